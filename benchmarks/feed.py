@@ -33,6 +33,8 @@ class Feed:
 
     def __init__(self, count: int) -> None:
         rng = random.Random(1)
+        self.access = self.live = self.selector = self.queries = self.alerts = self
+        self.attached, self.prometheus = False, None
         self.settings = Settings(dashboard=DashboardSettings(dispatch=False))
         self.jobs: object = None
         self.ask: object = None
@@ -90,7 +92,7 @@ class Feed:
     async def top(self, name: str, count: int = 20) -> tuple[object, ...]:
         return ()
 
-    _list_uses = top
+    list_uses = top
 
     def status(self, name: str) -> Status:
         return self._statuses[name]
@@ -98,7 +100,7 @@ class Feed:
     def history(self, name: str, metric: str) -> Sequence[float]:
         return self._rtts[(len(name) + self._step) % VARIANTS]
 
-    def _copy_histories(self, names: object, wanted: object) -> dict[str, Any]:
+    def copy_histories(self, names: object, wanted: object) -> dict[str, Any]:
         return {}
 
     async def start(self) -> None:

@@ -8,7 +8,7 @@ from typing import Self
 
 from .grid import AsyncGrid, AsyncNodeGroup, Nodes, PathLike, open_fleet
 from .job import AsyncJob
-from .loop import LoopThread, Proxy, blocking, plain
+from .loop import LoopThread, Proxy, blocking, blocking_iterator, plain
 
 
 def connect(inventory: PathLike | Sequence[PathLike] = (), *, settings: PathLike | None = None) -> Grid:
@@ -94,6 +94,11 @@ class NodeGroup(Proxy):
     updates = blocking(AsyncNodeGroup.updates)
     reboot = blocking(AsyncNodeGroup.reboot)
     provision = blocking(AsyncNodeGroup.provision)
+    events = blocking_iterator(AsyncNodeGroup.events)
+    logs = blocking_iterator(AsyncNodeGroup.logs)
+    mute = blocking(AsyncNodeGroup.mute)
+    unmute = blocking(AsyncNodeGroup.unmute)
+    mutes = blocking(AsyncNodeGroup.mutes)
 
     def submit(self, command: str, **options: object) -> Job:
         """Queue a job for any of these nodes. `options` are those of `gridtui job submit`, as in `cpus=2, array=range(100)`."""

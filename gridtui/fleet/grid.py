@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -18,7 +19,7 @@ from ..exec.summary import describe_failure
 from ..inventory import combine_selections
 from ..inventory.become import answer_with
 from ..jobs import JobId
-from ..model import State, amounts, find_nodes, list_names
+from ..model import Mute, MuteKind, State, amounts, clean, find_nodes, list_names
 from ..nodes.access import SecretPrompt
 from ..settings import load
 from .core import FleetCore
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 PathLike = str | os.PathLike[str]
 Nodes = str | Iterable[str]
 """A selection such as `@web`, or names."""
+_MUTE_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.ACKNOWLEDGED)
 
 
 @asynccontextmanager
@@ -330,6 +332,84 @@ class AsyncNodeGroup:
                 confirm_losses=report.announce_losses,
             )
         )
+
+    async def events(self) -> AsyncIterator[Progress]:
+        """Monitor the nodes while the caller iterates, and yield what `gridtui events` would list: changes of state, reboots, notes."""
+        from ..monitor.event_text import explain_event, is_news, label_event
+
+        names, live = {*(await self).names, None}, self._fleet.live
+        async with live.monitoring():
+            async for event in live.events(statuses=False):
+                if is_news(event) and event.node in names:
+                    text = ": ".join(filter(None, (label_event(event), explain_event(event, time.time()))))
+                    yield Progress(event.node or "", "event", clean(text, 2000), event)
+
+    async def logs(
+        self,
+        *,
+        unit: str | Sequence[str] = (),
+        file: str | Sequence[str] = (),
+        container: str | Sequence[str] = (),
+        priority: str = "",
+        since: float | str | None = None,
+        boot: int | None = None,
+        lines: int | None = None,
+        follow: bool = False,
+        sudo_password: str | None = None,
+    ) -> AsyncIterator[Progress]:
+        """Yield log lines, merged by time, like `gridtui logs`. `since` is an age or a time. What cannot be read yields a `notice`."""
+        from ..ops.logs import LogNotice, LogQuery
+
+        start = None if since is None else amounts.parse_time(str(since), time.time())
+        query, notices = LogQuery(unit, file, container, priority, start, lines, follow, boot=boot), list[LogNotice]()
+        names, ask = await self._list_logins(), _answer(sudo_password)
+        async with aclosing(self._fleet.queries.logs(query, names=names, on_notice=notices.append, ask=ask)) as batches:
+            reading = asyncio.ensure_future(anext(batches, None))
+            try:
+                while True:
+                    await asyncio.wait([reading], timeout=0.5)  # a notice does not wait for the next line
+                    while notices:
+                        if (notice := notices.pop(0)).text:
+                            yield Progress(notice.node, "notice", notice.text, notice)
+                    if reading.done():
+                        if (batch := reading.result()) is None:
+                            return
+                        for line in batch:
+                            yield Progress(line.node, "log", line.text, line)
+                        reading = asyncio.ensure_future(anext(batches, None))
+            finally:
+                reading.cancel()
+                await asyncio.wait([reading])
+
+    async def mute(self, duration: float | str | None = None, *, kind: str = "silenced", why: str = "") -> list[Mute]:
+        """Mute the nodes' alerts, and return the new mutes. `kind` is `silenced`, which needs a duration, `maintenance` or `acknowledged`."""
+        from ..jobs.jobs import queue_exists
+
+        if kind not in _MUTE_KINDS:
+            raise UsageError(f"invalid kind `{clean(kind, 40)}`", hint=f"try {', '.join(_MUTE_KINDS)}")
+        seconds = None if duration is None else amounts.parse_positive_duration(str(duration))
+        names, verdicts = (await self).names, {}
+        if kind == MuteKind.ACKNOWLEDGED:
+            if seconds:
+                raise UsageError("an acknowledgement has no duration", hint="it lasts until the alert is resolved")
+            verdicts = {name: result.details.verdict for name, result in (await self.check()).items()}
+        elif kind == MuteKind.MAINTENANCE and queue_exists() and self._fleet.jobs._has_backlogs(names):
+            hint = f"use `gridtui maintenance '{self._fleet.fold(names)}'`, which moves them"
+            raise UsageError("cannot start maintenance: handed-over jobs wait on these nodes", hint=hint)
+        return [*await self._fleet.alerts.mute(names, MuteKind(kind), seconds=seconds, comment=why, verdicts=verdicts)]
+
+    async def unmute(self) -> list[Mute]:
+        """End the nodes' silences, maintenance and acknowledgements, and return them."""
+        return [*await self._fleet.alerts.unmute((await self).names, *_MUTE_KINDS)]
+
+    async def mutes(self) -> list[Mute]:
+        """Return the mutes of the nodes, also those of other processes. Raises StateError."""
+        names, alerts = set((await self).names), self._fleet.alerts
+        if await asyncio.to_thread(alerts.store.refresh):
+            self._fleet.live.apply_mutes()
+        if alerts.store.error:
+            raise alerts.store.error
+        return [mute for mute in alerts.mutes() if mute.node in names and mute.kind in _MUTE_KINDS]
 
     async def submit(self, command: str, **options: object) -> AsyncJob:
         """Queue a job for any of these nodes. `options` are those of `gridtui job submit`, as in `cpus=2, array=range(100)`."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from ..errors import SshError, StateError
 from ..inventory.identity import find_origin
 from ..model import NOTHING, Node, RoundTrips
-from ..nodes.access import NodeAccess
+from ..nodes.access import NodeAccess, SecretPrompt
 from ..nodes.live import LiveState
 from ..nodes.selector import NodeSelector
 
@@ -163,6 +163,7 @@ class Queries:
         *,
         names: Iterable[str] | None = None,
         on_notice: Callable[[LogNotice], None] | None = None,
+        ask: SecretPrompt | None = None,
     ) -> AsyncGenerator[Sequence[LogLine], None]:
         """Yield batches of log lines, merged by time. Uses sudo like `journal`. Raises SelectionError or UsageError.
 
@@ -171,7 +172,10 @@ class Queries:
         from ..inventory.become import RunCommand, SudoPassword
         from ..ops.logs.stream import LogStream
 
-        nodes, password = await self._selector.resolve_nodes(names, where, exclude), SudoPassword(self._access.ask_sudo)
+        nodes, password = (
+            await self._selector.resolve_nodes(names, where, exclude),
+            SudoPassword(ask or self._access.ask_sudo),
+        )
         chosen = [node.name for node in nodes]
         # Only when it is needed, because it may ask for the vault's password.
         unlock = cache(lambda: asyncio.ensure_future(self._access.unlock_sudo_passwords(nodes)))

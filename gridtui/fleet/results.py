@@ -91,11 +91,11 @@ class Results(Mapping[str, Result]):
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """What `on_event` gets. Printing it gives one line."""
+    """What `on_event` gets, and what `events` and `logs` yield. Printing it gives one line."""
 
     node: str
     """Empty if it concerns all nodes."""
-    kind: Literal["stdout", "stderr", "step", "notice", "result"]
+    kind: Literal["stdout", "stderr", "step", "notice", "result", "event", "log"]
     text: str
     """Safe to print."""
     details: Any = field(default=None, repr=False, compare=False)

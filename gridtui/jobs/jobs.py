@@ -14,7 +14,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -307,6 +307,9 @@ class Jobs:
     @property
     def _sources(self) -> Sequence[Path]:
         return self._fleet.access.inventory.sources
+
+    def _has_backlogs(self, names: Container[str]) -> bool:
+        return any(placed.is_in_backlog and placed.attempt.node in names for placed in self._queue.placed())
 
     async def when_unlocked(self, change: Callable[[], R]) -> R:
         """Make one change, such as `lambda: jobs.cancel(ids)`. If the queue is locked, wait up to 10 s without blocking the event loop."""

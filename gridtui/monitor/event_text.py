@@ -17,6 +17,13 @@ def is_alarm(event: Event) -> bool:
     return isinstance(event, NodeRebooted) or (isinstance(event, MessageLogged) and event.alarm)
 
 
+def is_news(event: Event) -> bool:
+    """Whether an event is worth a line: not a sample, and not a node that is healthy when it is first seen."""
+    if isinstance(event, VerdictChanged):
+        return event.before.known or event.after.state is not State.OK
+    return isinstance(event, NodeRebooted | MessageLogged)
+
+
 def event_time(event: Event) -> float:
     if isinstance(event, VerdictChanged | NodeRebooted | MessageLogged):
         return event.time

@@ -459,12 +459,10 @@ class LiveState:
         if self._alerts is None:
             from ..monitor.mutes import FleetAlerts
 
-            self._alerts = FleetAlerts(
-                self._access.nodes, self.status, self._access.require_writable, self._on_mutes_changed
-            )
+            self._alerts = FleetAlerts(self._access.nodes, self.status, self._access.require_writable, self.apply_mutes)
         return self._alerts
 
-    def _on_mutes_changed(self) -> None:
+    def apply_mutes(self) -> None:
         for monitor in filter(None, (self.monitor, self.job_monitor)):
             monitor.apply_mutes()
 

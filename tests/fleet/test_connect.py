@@ -107,6 +107,51 @@ def test_check(fleet):
     assert (results["down"].status, results["down"].ok) == ("critical", False) and "refused" in results["down"].error
 
 
+def test_mutes_are_shared_with_other_processes(fleet, tmp_path):
+    with gridtui.connect(tmp_path / "hosts") as other:
+        assert other.mutes() == []
+        (mute,) = fleet.on("web1").mute("2h", why="new fans")
+        assert (mute.node, mute.kind, mute.why, round(mute.until - mute.since)) == (
+            "web1",
+            "silenced",
+            "new fans",
+            7200,
+        )
+        fleet.on("web2").mute(kind="maintenance")
+        assert other.on("web1").mutes() == [mute] and other.on("state=maintenance").names == ("web2",)
+        assert [mute.node for mute in other.on("down").mute(kind="acknowledged")] == ["down"]
+        assert [mute.kind for mute in other.unmute()] == ["silenced", "maintenance", "acknowledged"]
+    for arguments in ({}, {"kind": "asleep"}, {"kind": "acknowledged", "duration": 60}):
+        with pytest.raises(UsageError):
+            fleet.mute(**arguments)
+    assert fleet.mutes() == []
+
+
+def test_events_are_those_of_the_group(fleet):
+    for event in fleet.on("down").events():
+        if event.node:
+            break
+    assert (event.node, event.kind, event.details.after.layer) == ("down", "event", "tcp")
+    assert str(event).startswith("down: down: tcp: ") and fleet._grid._fleet.live.monitor is None
+    assert fleet.on("web1").run("true").ok
+
+
+def test_logs_tell_what_cannot_be_read(fleet, tmp_path):
+    (path := tmp_path / "app.log").write_text("one\ntwo\n")
+    items = list(fleet.on("web1,down").logs(file=str(path), lines=1))
+    assert sorted((item.node, item.kind) for item in items) == [("down", "notice"), ("web1", "log")]
+    assert [str(item) for item in items if item.kind == "log"] == ["web1: two"]
+
+    assert next(fleet.on("down").logs(follow=True)).kind == "notice"
+    following = (
+        item.text for item in fleet.on("web1").logs(file=str(path), lines=1, follow=True) if item.kind == "log"
+    )
+    assert next(following) == "two"
+    with path.open("a") as file:
+        file.write("three\n")
+    assert next(following) == "three"
+
+
 def test_playbook(fleet, tmp_path):
     play = "- hosts: all\n  gather_facts: false\n  tasks:\n    - name: write\n      copy: {content: hi, dest: '{{ file }}'}\n"
     (tmp_path / "play.yml").write_text(play)

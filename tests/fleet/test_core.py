@@ -65,7 +65,7 @@ async def test_ending_a_watch_keeps_shared_connections(fleet: Fleet) -> None:
             run = asyncio.create_task(fleet.exec("sleep 1; echo a"))
             await asyncio.sleep(0.5)
         assert all(one.ok for one in (await run).values())
-    assert fleet._pool is None, "the last one to leave closes them"
+    assert fleet.access.pool is None, "the last one to leave closes them"
 
 
 async def test_a_failed_watch_can_be_restarted(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:

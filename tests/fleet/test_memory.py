@@ -13,7 +13,6 @@ from gridtui import Fleet, sim
 from gridtui.cli.formats import render
 from gridtui.events import MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.fleet.check_state import CheckState
-from gridtui.fleet.core import identify_check
 from gridtui.model import CustomCheck, Mute, MuteKind, Node, Reach, Reading, Reason, State, Verdict, worst
 from gridtui.monitor import health, rejections
 from gridtui.monitor.health import parse_thresholds
@@ -184,7 +183,7 @@ async def test_a_check_of_a_release_continues(path, where, tmp_path, monkeypatch
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     (tmp_path / "hosts.yaml").write_text("all: {hosts: {here: {ansible_connection: local}}}")
     fleet = Fleet.open(tmp_path / "hosts.yaml", Settings(thresholds=CALM | {"uptime": {"warn": 1}}))
-    shutil.copy(path, CheckState.locate(identify_check(fleet, where)))
+    shutil.copy(path, CheckState.locate(fleet.access.identify_check(where)))
     stored = json.loads(path.read_text())["nodes"]["here"]
     report = await fleet.check(where, damp=True)
     assert not report.nodes[0].changed

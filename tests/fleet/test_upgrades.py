@@ -77,7 +77,7 @@ class World:
         return {"confirm": confirm, "on_step": lambda *_: None, "on_result": on_result, "stop": self.stop}
 
     async def upgrade(self, hooks=None, **options):
-        return await self.fleet._upgrade(NAMES, upgrades.UpgradeOptions(**options), **hooks or self.hooks())
+        return await self.fleet.updates.apply(NAMES, upgrades.UpgradeOptions(**options), **hooks or self.hooks())
 
 
 @pytest.fixture
@@ -152,14 +152,14 @@ async def test_a_busy_node_holds_up_only_its_gateway(world):
             world.busy.clear()
 
     world.busy = {"n4"}
-    await asyncio.wait_for(world.fleet._reboot(NAMES, when_free=True, **world.hooks(on_result)), 20)
+    await asyncio.wait_for(world.fleet.reboots.run(NAMES, when_free=True, **world.hooks(on_result)), 20)
     done = world.list_done()
     assert done[-2:] == ["n4", "n3"] and done.index("n2") < done.index("n1") and sorted(done) == NAMES
 
 
 async def test_a_new_problem_stops_the_reboots(world):
     world.busy, world.sickening = {"n2"}, {"n5"}
-    results = await world.fleet._reboot(NAMES, **world.hooks())
+    results = await world.fleet.reboots.run(NAMES, **world.hooks())
     assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]
 
 
@@ -168,6 +168,6 @@ async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):
         return Containers(tuple(Container("podman", "", f"c{n}", "", "Up", is_temporary=n >= 7) for n in range(14)))
 
     monkeypatch.setattr(reboots, "add_root_containers", list_containers)
-    warning = await reboots.Rebooter(None, None, None, None, Stop())._describe_containers(None)
+    warning = await reboots.Rebooter(None, None, None, Stop())._describe_containers(None)
     assert all(f"removes the container c{n} " in warning for n in range(7, 14))
     assert warning.count("stops the container") == 5 and warning.endswith("stops 2 more")

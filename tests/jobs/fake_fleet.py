@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
 from gridtui.errors import SelectionError
@@ -21,11 +21,12 @@ from ..ops.audit.offline import OfflineTrail
 
 
 class FakeFleet:
-    """The part of `Fleet` that jobs need."""
+    """Stands for a `JobView` and its objects."""
 
-    attached = False
+    attached, ask, inventory = False, None, SimpleNamespace(sources=())
 
     def __init__(self, names: Sequence[str], settings: Settings | None = None, cpus: int = 4) -> None:
+        self.access = self.live = self
         self.settings = settings or Settings()
         self.nodes: Mapping[str, Node] = {
             name: Node(name, name, vars=MappingProxyType({"gridtui_slots": cpus})) for name in names

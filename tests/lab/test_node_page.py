@@ -12,10 +12,10 @@ import pytest
 from gridtui._base.store.files import ensure_state_dir
 from gridtui.errors import UsageError
 from gridtui.events import MessageLogged
-from gridtui.exec.services import ServiceChange
 from gridtui.exec.signals import SignalStatus
 from gridtui.fleet import Fleet
 from gridtui.monitor.probes import Process
+from gridtui.ops.services import ServiceChange
 from gridtui.settings import GuardSettings, PostureSettings, Settings
 from tests.waiting import async_until
 

@@ -7,8 +7,8 @@ import signal
 import pytest
 
 from gridtui import Fleet
-from gridtui.fleet import job_view
 from gridtui.jobs import JobId, JobState, Spec
+from gridtui.jobs import view as job_view
 from gridtui.monitor import attestation
 from gridtui.settings import load
 
@@ -62,7 +62,7 @@ async def test_a_started_fleet_places_jobs_by_the_job_login(lab, program, monkey
         assert "cannot start jobs: permission denied for missing@" in str(fleet.log())
         assert fleet.status("node2").reach.up
         fleet.jobs.cancel([never])
-        await async_until(lambda: fleet._job_view._monitor is None)
+        await async_until(lambda: fleet.live.job_monitor is None)
     await dispatcher
     assert set(lab.run("node1", ["cat", "/tmp/who"]).stdout.split()) == {"root"}
 

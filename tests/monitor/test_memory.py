@@ -28,7 +28,7 @@ async def test_a_watched_node_has_a_bound(tmp_path: Path) -> None:
         fleet = Fleet(inventory.load([simulated.inventory]), Settings(intervals=intervals))
         async with watching(fleet) as watched:
             await watched.all_up(list(fleet.nodes))
-            monitor = fleet._monitor
+            monitor = fleet.monitor
             assert monitor
 
             async def filled(times: float) -> int:

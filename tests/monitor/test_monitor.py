@@ -149,8 +149,8 @@ async def test_verification_uses_the_open_channel(servers: list[Sshd]) -> None:
     async with watching(fleet) as watched:
         await watched.all_up(["n1"])
         before = servers[0].log().count("Connection from")
-        assert fleet._monitor
-        watch = fleet._monitor.watch("n1")
+        assert fleet.monitor
+        watch = fleet.monitor.watch("n1")
         assert isinstance(watch, watcher.NodeWatcher)
         for _ in range(3):
             watch._on_ping("n1", 0.001)
@@ -167,8 +167,8 @@ async def test_a_node_that_filters_pings_is_verified_only_at_first(servers: list
     fleet = Fleet(inventory_of(node_of(servers[0], "n1", ping_interval=600.0)), quick(NONE))
     async with watching(fleet) as watched:
         await watched.all_up(["n1"])
-        assert fleet._monitor
-        watch = fleet._monitor.watch("n1")
+        assert fleet.monitor
+        watch = fleet.monitor.watch("n1")
         assert isinstance(watch, watcher.NodeWatcher)
         watch._ping_answered, watch._pings_lost = False, 0
         doubted = []
@@ -275,8 +275,8 @@ async def test_a_pause_without_echoes_is_a_gap_of_its_length_and_no_loss(servers
     fleet = Fleet(inventory_of(node_of(servers[0], "n1")), quick(NONE))
     async with watching(fleet) as watched:
         await watched.until(lambda: fleet.status("n1").trips.received >= 5, 20, "five echoes")
-        assert fleet._monitor
-        watch = fleet._monitor.watch("n1")
+        assert fleet.monitor
+        watch = fleet.monitor.watch("n1")
         watch._last_ping_at -= 20  # as if this machine had slept
         assert 95 <= sum(value != value for value in fleet.history("n1", "echoes")) <= 101
         sent = fleet.status("n1").trips.sent

@@ -252,7 +252,7 @@ def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
         settings = {"web": rules_for(WEB, Settings())}
         with checking.CheckState.open(["a"]) as stored:
             report = checking.conclude_check(
-                fleet, now, exams, settings, stored, {}, (), False, True, pytest.fail, None
+                fleet.access, fleet.alerts.store, now, exams, settings, stored, {}, (), False, True, pytest.fail, None
             )
         seen += "." if report.state is State.OK else "!"
     assert seen == alerts

@@ -189,7 +189,7 @@ from gridtui import Fleet, inventory, settings
 async def main():
     async with Fleet(inventory.localhost(), settings.Settings(monitor=settings.MonitorSettings(workers=2))) as fleet:
         await anext(fleet.events())
-        print(fleet._monitor._source.workers[0].pid, flush=True)
+        print(fleet.monitor._source.workers[0].pid, flush=True)
         await asyncio.Event().wait()
 
 asyncio.run(main())

@@ -19,7 +19,7 @@ MAC = "02:00:00:00:00:0"
 @pytest.fixture
 def switch(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    switch = power.PowerSwitch(AsyncMock(), Mock(connect=AsyncMock()))
+    switch = power.PowerSwitch(AsyncMock(), AsyncMock(), AsyncMock(), Mock(connect=AsyncMock()))
     switch._find_senders = AsyncMock(return_value=[Node("neighbour", "198.18.0.6")])
     switch._answers = AsyncMock(return_value=False)
     # A failure to send ends `wake` at once.

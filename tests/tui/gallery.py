@@ -270,8 +270,8 @@ async def _events(app: Dashboard, pilot: Pilot[int]) -> None:
 async def _alerts(app: Dashboard, pilot: Pilot[int]) -> None:
     fleet = app.context.fleet
     ill = [name for name in fleet.nodes if fleet.status(name).verdict.alert]
-    await fleet.mute(ill[:1], MuteKind.ACKNOWLEDGED, why="a new disk is on its way")
-    await fleet.mute(ill[1:2], MuteKind.SILENCED, seconds=7200, why="[b]fans[/]")
+    await fleet.mute(ill[:1], MuteKind.ACKNOWLEDGED, comment="a new disk is on its way")
+    await fleet.mute(ill[1:2], MuteKind.SILENCED, seconds=7200, comment="[b]fans[/]")
     await until(pilot, lambda: app.context.notifier.count == len(ill) - 2)
     await act(pilot, "alerts")
     await until(pilot, lambda: isinstance(app.screen, AlertsScreen) and app.screen.rows.count)

@@ -41,7 +41,7 @@ async def test_argument_completions(scene: str) -> None:
     async with app.run_test(size=(120, 40)) as pilot:
         await open_scene(app, pilot, scene)
         ill = [name for name in names if fleet.status(name).verdict.alert]
-        await fleet.mute(ill[:1], MuteKind.ACKNOWLEDGED, why="new fans")
+        await fleet.mute(ill[:1], MuteKind.ACKNOWLEDGED, comment="new fans")
         app.fleet_screen.views.command_save("night")
         for words, wanted in {
             "silence ": ["15m", "1h", "8h", "1d"],

@@ -118,7 +118,7 @@ async def test_after_a_restart(sshd: Sshd, tmp_path: Path) -> None:
     app = Dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
-        await until(pilot, lambda: fleet._recorder and fleet._recorder.recent)
+        await until(pilot, lambda: fleet.live._recorder and fleet.live._recorder.recent)
         await until(pilot, lambda: all(fleet.status(name).trips.received for name in NAMES))
         released = fleet.history("lossy", "rtt")
         assert math.inf not in released and any(value != value for value in released)

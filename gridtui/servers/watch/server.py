@@ -21,9 +21,9 @@ from ...fleet.core import FleetCore
 from ...inventory import combine_selections
 from ...inventory.identity import find_origin
 from ...inventory.reload import InventoryWatch
-from ...model import State, clean
+from ...model import clean
 from ...monitor.attached import share_nodes
-from ...monitor.event_text import explain_event
+from ...monitor.event_text import explain_event, is_news
 from ...monitor.notify.live import send_heartbeats
 from ...monitor.workers.link import WorkerLink
 from ...settings import describe_monitoring
@@ -194,7 +194,7 @@ class WatchServer:
                 self.log(f"{event.node}: {event.text}" if event.node else event.text)
             elif isinstance(event, NodeRebooted):
                 self.log("; ".join(filter(None, (f"{event.node}: rebooted", explain_event(event, event.time)))))
-            elif isinstance(event, VerdictChanged) and (event.before.known or event.after.state is not State.OK):
+            elif isinstance(event, VerdictChanged) and is_news(event):
                 texts = [reason.text for reason in event.after.reasons if not reason.soft]
                 if texts and event.after.mute:
                     texts.append(event.after.mute.kind.value)

@@ -35,7 +35,7 @@ async def test_plots_are_prefilled_after_a_restart() -> None:
         assert recording.facts()["localhost"].cpus > 0
     slow = replace(QUICK, intervals=Intervals(fast=60.0))
     async with Fleet.open(settings=slow) as fleet:
-        await async_until(lambda: fleet._recorder and fleet._recorder.recent)
+        await async_until(lambda: fleet.live._recorder and fleet.live._recorder.recent)
         await async_until(lambda: fleet.history("localhost", "mem"))
         values = fleet.history("localhost", "mem")
         assert [value for value in values if value == value]
@@ -64,8 +64,8 @@ async def test_an_unusable_directory_is_logged_and_monitoring_continues(
 
 async def test_a_second_fleet_over_the_same_nodes_misses_nothing() -> None:
     async with Fleet.open(settings=QUICK) as first:
-        await async_until(lambda: first._recorder and first._recorder._writer)
+        await async_until(lambda: first.live._recorder and first.live._recorder._writer)
         async with Fleet.open(settings=QUICK) as second:
-            await async_until(lambda: second._recorder and second._recorder.error)
+            await async_until(lambda: second.live._recorder and second.live._recorder.error)
             assert second.recording_error == ""
             assert not [event for event in second.log() if isinstance(event, MessageLogged) and event.alarm]

@@ -494,7 +494,7 @@ async def test_an_acknowledgement_shows_in_the_table_and_node_screen() -> None:
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
         disk = list(fleet.nodes)[5]
-        await fleet.mute([disk], MuteKind.ACKNOWLEDGED, why="ticket 4711")
+        await fleet.mute([disk], MuteKind.ACKNOWLEDGED, comment="ticket 4711")
         await until(pilot, lambda: "✓ /var is" in screen_text(app))
         table(app).seek(disk)
         await until(pilot, lambda: "by ada: ticket 4711" in screen_text(app))

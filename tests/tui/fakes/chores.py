@@ -29,10 +29,18 @@ class FakeMachine:
 class FakeChores:
     """Mixed into `FakeFleet`. The order and the checks of a rollout are tested in tests/fleet."""
 
-    _ask_sudo = None
+    ask_sudo = None
     hostile_text = ""
 
-    def _create_runner(self):
+    @property
+    def updates(self):
+        return SimpleNamespace(list=self._list_updates, apply=self._upgrade)
+
+    @property
+    def reboots(self):
+        return SimpleNamespace(run=self._reboot)
+
+    def create_runner(self):
         machines = vars(self).setdefault("machines", {})
 
         async def run(node, script, name, *arguments, on_lines=None, **options):
@@ -47,19 +55,19 @@ class FakeChores:
 
         return SimpleNamespace(run=run)
 
-    async def _find_sudo_password(self, nodes):
+    async def find_sudo_password(self, nodes):
         return None
 
     async def _list_updates(self, names, refresh):
         self.require_writable()
         return {
-            name: await Updater(self._create_runner()).list(self.nodes[name], refresh=refresh)
+            name: await Updater(self.create_runner()).list(self.nodes[name], refresh=refresh)
             for name in names
             if name in self.nodes
         }
 
     async def _upgrade(self, names, options, *, confirm, on_step, on_result, stop):
-        updater, plans = Updater(self._create_runner()), {}
+        updater, plans = Updater(self.create_runner()), {}
         for name, before in (await self._list_updates(names, True)).items():
             plans[name] = await updater.plan(self.nodes[name], before, security=options.security, drivers=False)
         if not await confirm(

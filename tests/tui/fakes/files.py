@@ -20,12 +20,12 @@ class FakeFiles(NodeFiles):
 
     @cached_property
     def trees(self) -> dict[str, dict[str, bytes]]:
-        names = list(self._fleet.nodes)[:26]
+        names = list(self._access.nodes)[:26]
         common = {f"{HOME}/host-{name.replace('/', '').replace(chr(0), '')}": name.encode() for name in names}
         common |= {f"{HOME}/logs/app.log": b"started\n", SECRET: b"root:*\n"}
         peers = "".join(f"peer = {name}\n" for name in names).replace("\0", "")  # NUL means binary
         configs = [{CONFIG: f"workers = {count}\n{peers}".encode()} for count in (4, 4, 4, 8, 4, 4)]
-        return {name: common | [*configs, {}][at % 7] for at, name in enumerate(self._fleet.nodes)}
+        return {name: common | [*configs, {}][at % 7] for at, name in enumerate(self._access.nodes)}
 
     async def _execute(self, node: Node, task: Task, password: SudoPassword | None) -> ExecResult:
         arguments: Any = parse_request(task.command)

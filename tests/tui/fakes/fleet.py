@@ -278,11 +278,14 @@ class ForwardList(list):
 
 
 class FakeFleet(FakeChores):
-    """The interface of `Fleet`; `extra` nodes come first."""
+    """Stands for a `FleetCore` and its objects; `extra` nodes come first."""
+
+    attached, prometheus = False, None
 
     def __init__(
         self, count: int = 12, extra: Sequence[Node] = (), live: bool = False, settings: Settings | None = None
     ) -> None:
+        self.access = self.live = self.selector = self.queries = self.changes = self.alerts = self
         self.fakes = {node.name: FakeNode(node, seed) for seed, node in enumerate([*extra, *nodes(count)])}
         self.nodes: Mapping[str, Node] = {name: fake.node for name, fake in self.fakes.items()}
         self.settings = settings or Settings()
@@ -301,7 +304,7 @@ class FakeFleet(FakeChores):
         self.stored_runs: list[StoredRun] = []
         self.posture_checks: list[str] = []
         self.known: dict[str, PostureReport] = {}
-        self.files = FakeFiles(self)  # type: ignore[arg-type]
+        self.files = FakeFiles(self, self, self.audit)
         self.jobs = FakeJobs(lambda: self.now, self.require_writable)
         self.logs = FakeLogs(self.status, START)
         self.mutes_by_node: dict[str, Sequence[Mute]] = {}
@@ -350,7 +353,7 @@ class FakeFleet(FakeChores):
         self.recording: Path | None = None
         self.recording_error = ""
         self.controller: Verdict | None = None
-        self.live = live
+        self._is_live = live
         self.now = time.time() if live else START
         self.refreshed: list[str] = []
         self.retried: list[str] = []
@@ -382,7 +385,7 @@ class FakeFleet(FakeChores):
         return [one for said in self.mutes_by_node.values() for one in said if mutes.is_active(one, self.now)]
 
     async def mute(
-        self, names: Iterable[str], hush: MuteKind, *, seconds: float | None = None, why: str = ""
+        self, names: Iterable[str], hush: MuteKind, *, seconds: float | None = None, comment: str = ""
     ) -> Sequence[Mute]:
         self.require_writable()
         if self.refusal:
@@ -391,10 +394,10 @@ class FakeFleet(FakeChores):
         for name in names:
             node, verdict = self.nodes[name], self.verdict(name)
             if hush is MuteKind.ACKNOWLEDGED:
-                given = mutes.create_acknowledgement(node, verdict, self.now, "ada", why)
+                given = mutes.create_acknowledgement(node, verdict, self.now, "ada", comment)
             else:
                 given = mutes.create_mute(
-                    node, hush, self.now, None if seconds is None else self.now + seconds, "ada", why
+                    node, hush, self.now, None if seconds is None else self.now + seconds, "ada", comment
                 )
             if given is not None:
                 made.append(given)
@@ -443,7 +446,7 @@ class FakeFleet(FakeChores):
             return [math.nan if trip == math.inf else trip for trip in fake.trips]
         return list(fake.trips if metric == "echoes" else fake.history.get(metric, ()))
 
-    def _copy_histories(self, names, wanted):
+    def copy_histories(self, names, wanted):
         histories = {}
         for name in names:
             fake = self.fakes[name]
@@ -459,7 +462,7 @@ class FakeFleet(FakeChores):
             histories[name] = LiveHistory(series, sorted(presence))
         return histories
 
-    def _get_setup_error(self, name):
+    def get_setup_error(self, name):
         return None
 
     def log(self) -> Sequence[Event]:
@@ -483,7 +486,7 @@ class FakeFleet(FakeChores):
             raise self.start_error
         self.forwards = ForwardList()
         self.started = True
-        if self.live:
+        if self._is_live:
             self._task = asyncio.create_task(self._run())
 
     async def close(self) -> None:
@@ -511,7 +514,7 @@ class FakeFleet(FakeChores):
             raise ShellError(f"{name} is not connected")
         return tuple(self.processes)
 
-    async def _list_uses(self, name: str) -> Sequence[object]:
+    async def list_uses(self, name: str) -> Sequence[object]:
         return ()
 
     async def journal(self, name: str, unit: str, lines: int = 300) -> Journal:
@@ -734,7 +737,7 @@ class FakeFleet(FakeChores):
         """Samples of 2 s from all nodes, or from some."""
         chosen = list(names) if names is not None else list(self.fakes)
         for left in reversed(range(ticks)):
-            if not self.live:
+            if not self._is_live:
                 self.now += 2.0
             for name in chosen:
                 self.fakes[name].tick(self.now, full, last=not left)

@@ -9,17 +9,16 @@ from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any
 
-from gridtui.exec.services import Services
-
 from gridtui.exec import ExecResult, ExecStatus, Task
 from gridtui.exec.sudo import Ask
+from gridtui.ops.services import Services
 from gridtui.sim.services import SimUnit, simulate_systemctl
 from gridtui.ssh.connection import Completed
 
 
 class FakeServices(Services):
     def __init__(self, fleet: Any) -> None:
-        super().__init__(self, self._open)
+        super().__init__(self, self._open, self.exec)
         self.fleet = fleet
         self.description = "A [b]web[/] server"
         self.states: dict[str, dict[str, SimUnit]] = defaultdict(self._create_units)
@@ -40,7 +39,7 @@ class FakeServices(Services):
     def nodes(self) -> Any:
         return self.fleet.nodes
 
-    _ask_sudo = None
+    ask_sudo = None
 
     @property
     def settings(self) -> Any:
@@ -49,7 +48,7 @@ class FakeServices(Services):
     def require_writable(self) -> None:
         self.fleet.require_writable()
 
-    async def _run(self, node: str, command: str, sudo: bool = False) -> Completed:
+    async def _answer(self, node: str, command: str, sudo: bool = False) -> Completed:
         if node in self.frozen:
             await asyncio.Event().wait()
         if nonce := re.search(r"@(\w{16}) end", command):
@@ -65,7 +64,7 @@ class FakeServices(Services):
         return Completed(0, output.replace("Uid=0", f"Uid={0 if sudo else self.uid}").encode(), b"")
 
     async def _open(self, node: str) -> Any:
-        return SimpleNamespace(run=lambda command, **limits: self._run(node, command))
+        return SimpleNamespace(run=lambda command, **limits: self._answer(node, command))
 
     async def exec(
         self, task: Task, *, names: Iterable[str], on_result: Callable[[ExecResult], None], ask: Ask | None
@@ -75,7 +74,9 @@ class FakeServices(Services):
             if refused:
                 on_result(ExecResult(node, ExecStatus.FAILED, 1, error="sudo: the password was refused"))
             else:
-                on_result(ExecResult(node, ExecStatus.OK, 0, (await self._run(node, task.command, task.sudo)).stdout))
+                on_result(
+                    ExecResult(node, ExecStatus.OK, 0, (await self._answer(node, task.command, task.sudo)).stdout)
+                )
 
 
 async def wait_for_replies(pilot: Any) -> Any:

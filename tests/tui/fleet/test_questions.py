@@ -66,7 +66,7 @@ async def test_one_word_answers_at_80_columns(words, names, shown):
         return [NodeUse("ann", "process", "runs sleep")] * (name == "gpu02")
 
     (fleet := FakeFleet(5)).advance(3)
-    fleet._list_uses = list_uses
+    fleet.list_uses = list_uses
     for name in fleet.nodes:
         set_sample(fleet, name, cpu=98.0 if name.startswith("db") else 1.0, reboot=float(name == "web03"))
     facts = fleet.fakes["gpu05"].facts
@@ -88,7 +88,7 @@ def make_waiting_fleet(count):
         return answer
 
     (fleet := FakeFleet(count)).advance(3)
-    fleet._list_uses, answers = list_uses, defaultdict(asyncio.Queue)
+    fleet.list_uses, answers = list_uses, defaultdict(asyncio.Queue)
     for name in fleet.nodes:
         set_sample(fleet, name)
     return fleet, answers

@@ -110,7 +110,7 @@ async def test_a_frozen_node_keeps_its_dated_process_list():
 
 async def test_a_user_without_a_terminal_is_listed() -> None:
     fleet = mixed_fleet(12, ticks=4)
-    fleet._list_uses = lambda name: asyncio.sleep(0, parse_uses("process ann runs sleep\nend"))
+    fleet.list_uses = lambda name: asyncio.sleep(0, parse_uses("process ann runs sleep\nend"))
     app = make_dashboard(fleet)
     async with app.run_test(size=(200, 60)) as pilot:
         await page(pilot, app, "web06")

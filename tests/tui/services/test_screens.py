@@ -6,12 +6,12 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from gridtui.exec.services import _parse_result
 from textual.pilot import Pilot
 
 from gridtui.exec import ExecResult, ExecStatus
 from gridtui.model import Layer
 from gridtui.monitor.probes.services import Service
+from gridtui.ops.services import _parse_result
 from gridtui.tui.kit.dialogs import SecretScreen
 from gridtui.tui.services import unit_screen
 from gridtui.tui.services.changes import preview_change
