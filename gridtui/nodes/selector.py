@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
 from ..errors import LoginError, SelectionError
+from ..inventory import RequiredData
 from ..model import NOTHING, Node, clean, find_nodes, login_key
 from ..model.metrics import CHECK, FROM_COMMANDS, UPDATE_COUNTS
 from .access import NodeAccess
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 
 
 class NodeSelector:
+    """Resolves selections such as `@web & cpu<20`, and examines nodes once."""
+
     def __init__(self, access: NodeAccess, live: LiveState) -> None:
         self._access, self._live = access, live
 
@@ -29,9 +32,8 @@ class NodeSelector:
         """Resolve a selection against current values, in inventory order. Raises SelectionError."""
         chosen = inventories.select(text, self._access.inventory)
         self.validate(chosen)
-        return chosen.resolve(
-            self._access.inventory, self._live.status if self._live.monitor else self._live.build_status
-        )
+        live = self._live
+        return chosen.resolve(self._access.inventory, live.status if live.monitor else live.build_status)
 
     def candidates(self, chosen: Selection) -> list[str]:
         """Return the nodes that may match a selection; exact if it needs no live values. Raises SelectionError."""
@@ -71,30 +73,23 @@ class NodeSelector:
         return logins
 
     async def _choose(self, where: str, exclude: str) -> list[str]:
-        if (
-            self._live.monitor
-            and (where.strip() or exclude.strip())
-            and self._has_values(where.strip(), exclude.strip())
-        ):
-            left = set(self.select(exclude)) if exclude.strip() else set()
-            found = self.select(where) if where.strip() else list(self._access.nodes)
-            names = [name for name in found if name not in left]
+        wanted, unwanted = where.strip(), exclude.strip()
+        if self._live.monitor and (wanted or unwanted) and self._has_values(wanted, unwanted):
+            excluded = set(self.select(exclude)) if unwanted else set()
+            names = [name for name in (self.select(where) if wanted else self._access.nodes) if name not in excluded]
             self._require_samples(where, exclude, (name for name in names if not self._live.status(name).reach.up))
             return names
         return list(await self.select_once(where, exclude))
 
     def _has_values(self, where: str, exclude: str) -> bool:
         """Whether the monitor can answer yet. Just after the start, `exclude="cpu>50"` would exclude nothing."""
-        chosen, required = (
-            inventories.combine_selections(where, exclude, self._access.inventory),
-            inventories.RequiredData,
-        )
+        chosen = inventories.combine_selections(where, exclude, self._access.inventory)
         for status in map(self._live.status, chosen.candidates(self._access.inventory) if chosen.needs else ()):
-            has_sample = required.SAMPLE not in chosen.needs or (status.sample and "cpu" in status.sample.metrics)
+            has_sample = RequiredData.SAMPLE not in chosen.needs or (status.sample and "cpu" in status.sample.metrics)
             has_sample = has_sample and all(
                 status.sample and name in status.sample.metrics for name in chosen.fields & UPDATE_COUNTS
             )
-            has_facts = required.FACTS not in chosen.needs or status.facts
+            has_facts = RequiredData.FACTS not in chosen.needs or status.facts
             if status.reach.pending or (status.reach.up and not (status.node.ping_only or (has_sample and has_facts))):
                 return False
         return True
@@ -154,8 +149,8 @@ class NodeSelector:
         )
         nodes = find_nodes(self._access.nodes, self.candidates(chosen) if names is None else names)
         sample, facts = (
-            sample or inventories.RequiredData.SAMPLE in chosen.needs,
-            facts or inventories.RequiredData.FACTS in chosen.needs,
+            sample or RequiredData.SAMPLE in chosen.needs,
+            facts or RequiredData.FACTS in chosen.needs,
         )
         if not rules and any(name.startswith(FROM_COMMANDS) for name in chosen.fields):
             rules = rules_by_node(nodes, self._access.settings)

@@ -11,10 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from gridtui import Fleet
+from gridtui import Fleet, SyncFleet
 from gridtui._base import compat
+from gridtui.inventory import localhost
 from gridtui.jobs.engines.guarded import GuardedEngine
 from gridtui.jobs.engines.ssh import SshEngine
+from gridtui.settings import Settings
 
 HERE = Path(__file__).parent
 
@@ -77,6 +79,19 @@ async def test_an_engine_with_the_old_members(base):
     await engine.remove("n1", [])
     assert (engine.self_placing, engine.capabilities("n1"), engine.last_error("")) == (True, "n1", "no licence")
     assert plugin.calls == ["end", "forget"]
+
+
+def test_an_engine_finds_the_old_name_of_hold_connections():
+    view = Fleet(localhost(), Settings()).job_view
+    assert view.holding == view.hold_connections
+
+
+def test_fleet_gets_no_new_members():
+    released = "".join(path.read_text() for path in HERE.glob("*/surface.txt"))
+    instance_attributes = {"inventory", "settings", "configured", "warnings", "ask", "note", "attached", "notifies"}
+    for cls in (Fleet, SyncFleet):
+        members = {name for name in vars(cls) if not name.startswith("_") and f"{cls.__name__}.{name}:" not in released}
+        assert members <= {*instance_attributes, "on_members_changed"}, "add it to `gridtui.connect` instead"
 
 
 @pytest.mark.slow

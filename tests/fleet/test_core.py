@@ -78,8 +78,8 @@ async def test_a_failed_watch_can_be_restarted(fleet: Fleet, monkeypatch: pytest
             async with fleet.monitoring():
                 raise AssertionError("not here")
     async with fleet.monitoring():
-        assert vars(fleet)["_monitor"]
-    assert not vars(fleet)["_monitor"] and not vars(fleet)["_pool"]
+        assert fleet.monitor
+    assert not fleet.monitor and not fleet.access.pool
 
 
 @pytest.mark.invariant

@@ -112,4 +112,4 @@ def test_cron_is_told_once_that_the_copy_has_other_nodes(capsys):
 def test_a_damaged_list_is_reported():
     locate_state(OLD)
     (state_folder() / "inventories.json").write_text("{")
-    assert "is damaged" in CliContext((OLD,)).fleet().warnings[0]
+    assert "is damaged" in CliContext((OLD,)).fleet().access.warnings[0]

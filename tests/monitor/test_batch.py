@@ -29,7 +29,7 @@ async def test_batched_nodes_are_refreshed_and_rescheduled(tmp_path: Path, monke
             await watched.until(
                 lambda: all("cpu" in fleet.status(name).sample.metrics for name in fleet.nodes), 90, "the first rates"
             )
-            monitor = vars(fleet)["_monitor"]
+            monitor = fleet.monitor
             fleet.refresh([refreshed])
             monitor.set_nodes({**fleet.nodes, faster: replace(fleet.nodes[faster], interval=0.2)})
             await watched.until(lambda: len(fleet.history(refreshed, "mem")) == 3, 90, "refresh")

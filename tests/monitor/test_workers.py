@@ -53,7 +53,7 @@ def two_workers(ssh: SshSettings) -> Settings:
 
 
 def find_worker(fleet: Fleet, index: int) -> int:
-    return int(vars(fleet)["_monitor"]._source.workers[index].pid)
+    return int(fleet.monitor._source.workers[index].pid)
 
 
 def is_running(pid: int) -> bool:

@@ -276,10 +276,15 @@ async def test_a_replay_is_a_source(replay: Replay) -> None:
     values = replay.history(name, "cpu")
     assert len(values) == 300 and values[-1] > values[-20]
     assert replay.history(name, "nonsense") == []
-    for refused in (replay.exec, replay.push, replay.playbook, replay.signal, replay.mute, replay.top):
+    for refused in (replay.alerts.mute, replay.queries.top, replay.live.reload):
         with pytest.raises(UsageError, match="not available in a replay"):
             await refused("x")
-    for method in (replay.require_writable, replay.playbooks, lambda: replay.jobs, lambda: replay.shell(name)):
+    for method in (
+        replay.access.require_writable,
+        replay.queries.playbooks,
+        lambda: replay.jobs,
+        lambda: replay.changes,
+    ):
         with pytest.raises(GridtuiError):
             method()
     assert [event.node for event in replay.log()] == [name, name]
