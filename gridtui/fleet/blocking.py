@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Self
 
 from .grid import AsyncGrid, AsyncNodeGroup, Nodes, PathLike, open_fleet
 from .job import AsyncJob
-from .loop import LoopThread, Proxy, blocking, blocking_iterator, plain
+from .loop import LoopThread, Proxy, blocking, blocking_iterator, open_in_thread, plain
 
 
 def connect(inventory: PathLike | Sequence[PathLike] = (), *, settings: PathLike | None = None) -> Grid:
@@ -17,19 +16,8 @@ def connect(inventory: PathLike | Sequence[PathLike] = (), *, settings: PathLike
     with gridtui.connect("inventory.yaml") as fleet:
         print(fleet.on("@web").run("uname -r").grouped())
     """
-    thread = LoopThread()
-
-    async def open_grid() -> AsyncGrid:
-        fleet = await asyncio.to_thread(open_fleet, inventory, settings)
-        await thread.cleanup.enter_async_context(fleet.access.hold_connections())
-        thread.cleanup.push_async_callback(fleet.close)
-        return AsyncGrid(fleet)
-
-    try:
-        return Grid(thread, thread.run(open_grid))
-    except BaseException:
-        thread.close()
-        raise
+    thread, fleet = open_in_thread(lambda: open_fleet(inventory, settings))
+    return Grid(thread, AsyncGrid(fleet))
 
 
 class Job(Proxy):

@@ -24,10 +24,12 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from .._base.fanout import Stop
 from ..errors import UsageError
+from .core import FleetCore
 
 P = ParamSpec("P")
 T = TypeVar("T")
 R = TypeVar("R")
+F = TypeVar("F", bound=FleetCore)
 
 
 class LoopThread:
@@ -145,6 +147,23 @@ class LoopThread:
         error, self._error = self._error, None
         if error:
             raise error
+
+
+def open_in_thread(open_fleet: Callable[[], F]) -> tuple[LoopThread, F]:
+    """Open a fleet for a new thread, which holds its connections and closes it in the end."""
+    thread = LoopThread()
+
+    async def enter() -> F:
+        fleet = await asyncio.to_thread(open_fleet)
+        await thread.cleanup.enter_async_context(fleet.access.hold_connections())
+        thread.cleanup.push_async_callback(fleet.close)
+        return fleet
+
+    try:
+        return thread, thread.run(enter)
+    except BaseException:
+        thread.close()
+        raise
 
 
 def _close_at_exit(reference: weakref.ref[LoopThread]) -> None:

@@ -6,7 +6,6 @@ with SyncFleet.open(["inventory.yaml"]) as fleet:
 
 from __future__ import annotations
 
-import asyncio
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -20,7 +19,7 @@ from ..nodes.access import SecretPrompt
 from ..settings import Settings
 from .executor import GridFuture
 from .interface import Fleet
-from .loop import LoopThread, Proxy, blocking, blocking_context, blocking_iterator, plain
+from .loop import LoopThread, Proxy, blocking, blocking_context, blocking_iterator, open_in_thread, plain
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -117,19 +116,7 @@ class SyncFleet(Proxy):
         timeout: float | None = None,
     ) -> Self:
         """Read the inventory like `Fleet.open`. Raises InventoryError."""
-        thread = LoopThread()
-
-        async def open_fleet() -> Fleet:
-            fleet = await asyncio.to_thread(Fleet.open, sources, settings, ask, timeout=timeout)
-            await thread.cleanup.enter_async_context(fleet.hold_connections())
-            thread.cleanup.push_async_callback(fleet.close)
-            return fleet
-
-        try:
-            return cls(thread, thread.run(open_fleet))
-        except BaseException:
-            thread.close()
-            raise
+        return cls(*open_in_thread(lambda: Fleet.open(sources, settings, ask, timeout=timeout)))
 
     def close(self) -> None:
         """Cancel running calls, stop monitoring and close all connections. Jobs keep running. Later calls raise UsageError."""

@@ -110,7 +110,7 @@ class FleetColumn:
 
 @lru_cache(256)
 def format_bar(percent: float | None, width: int, role: str = "") -> StyledText:
-    """A bar coloured by its value, unless it has a `role`."""
+    """A bar in the colour of `role`, or else of `usage_role`."""
     filled, rest = text.bar(percent, width)
     return ((filled, role or usage_role(percent)), (rest, "track"))
 
