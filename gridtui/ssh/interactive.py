@@ -77,7 +77,8 @@ class InteractiveLogins:
             return path
         if not isinstance(denial, KeysInsufficient):
             raise denial
-        typed = [name for name in _TYPED if name in denial.methods and name in route.other_methods]
+        allowed = [name for name in _TYPED if name in route.other_methods]
+        typed = [name for name in allowed if name in denial.methods]
         if proves and not denial.key_accepted:
             typed = []
         wants_ticket = _KERBEROS in route.other_methods and (
@@ -104,7 +105,7 @@ class InteractiveLogins:
             if ask is None or self._declined:
                 raise self._explain(node, route, path, denial)
             # One typed method only, or ssh would ask again after a wrong answer.
-            methods = typed[:1] if len(typed) == len(_TYPED) else _TYPED if typed or not proves else ()
+            methods = typed[:1] if len(typed) == len(_TYPED) else allowed if typed or not proves else ()
             try:
                 return await self._start(node, route, path, ask, methods, proves)
             except LoginError as error:
@@ -148,7 +149,7 @@ class InteractiveLogins:
                 async with agent.serve(ask, route.agent) as unlocked:
                     options = [
                         ("ControlPersist", str(5 if proves else PERSIST)),
-                        ("BatchMode", "no" if ask else "yes"),
+                        ("BatchMode", "no" if ask and not route.batch_mode else "yes"),
                         ("NumberOfPasswordPrompts", "1"),
                         ("PreferredAuthentications", ",".join([system.UNATTENDED, *typed])),
                         *system.agent_options(unlocked),

@@ -84,6 +84,7 @@ class Route:
     """Warnings about ignored options."""
     other_methods: frozenset[str] = frozenset()
     """The ways to log in that ssh_config allows and only the system's ssh has: names of RFC 4252, and `pkcs11`."""
+    batch_mode: bool = False
 
     @property
     def where(self) -> str:
@@ -265,6 +266,7 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
         rekey=(int(rekey[0]), int(rekey[1])),
         notes=tuple(notes),
         other_methods=_list_other_methods(one),
+        batch_mode=one("batchmode") == "yes",
     )
 
 

@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+import re
 import shutil
 import socket
 from dataclasses import replace
 
 import asyncssh
 import pytest
+from asyncssh.sk_eddsa import _SKEd25519Key
 
 from gridtui._base import lookup
 from gridtui.errors import ConnectError, ConnectionLost, LoginError, ShellError
@@ -15,7 +17,7 @@ from gridtui.model import Node
 from gridtui.ops.forwards import Forwards
 from gridtui.ping import resolve_address
 from gridtui.settings import SshSettings
-from gridtui.ssh import Pool, interactive, multiplexed
+from gridtui.ssh import Pool, interactive, keys, multiplexed
 from gridtui.ssh.agent import get_unlocked, serve
 from gridtui.ssh.masters import ControlMasters
 from gridtui.ssh.route import Endpoint, Route
@@ -132,6 +134,31 @@ async def test_ssh_config_can_forbid_questions(passwords, option):
     assert not ask.questions
 
 
+@pytest.mark.parametrize(
+    ("option", "passphrase", "asked"),
+    [
+        ({}, None, ["password"]),
+        ({"batchmode": "yes"}, None, []),
+        ({"preferredauthentications": "publickey"}, None, []),
+        ({}, "phrase", ["passphrase"]),
+        ({"batchmode": "yes"}, "phrase", []),
+    ],
+)
+async def test_ssh_config_also_forbids_questions_with_a_security_key(
+    make_sshd, tmp_path, monkeypatch, option, passphrase, asked
+):
+    monkeypatch.setattr(keys, "sk_available", False)
+    key, path = _SKEd25519Key(b"x" * 32, "ssh:", 1, b"handle"), tmp_path / "sk"
+    path.touch(0o600)
+    key.write_private_key(path, passphrase=passphrase)
+    key.write_public_key(f"{path}.pub")
+    sshd = make_sshd(options=["PasswordAuthentication yes"], identity=path if passphrase else None)
+    async with Pool(sshd.settings(), ask := Prompt(None)) as pool:
+        with pytest.raises(LoginError):
+            await pool.connect(replace(sshd.node(ssh_options=option), identity=str(path)))
+    assert [re.search("password|passphrase", question)[0] for question in ask.questions] == asked
+
+
 def test_a_question_names_its_host():
     route = Route("n", Endpoint("far", user="me"))
     assert interactive._word_question(b"Passphrase\n\x1b[2Jfor key: ", route) == "(me@far) Passphrase ·[2Jfor key"
@@ -198,9 +225,9 @@ async def test_the_lent_keys_join_those_of_the_users_agent(tmp_path, agent):
     theirs.add(keygen(tmp_path / "theirs"))
     get_unlocked(ask)[b""] = asyncssh.generate_private_key("ssh-ed25519")
     async with serve(ask, str(theirs.socket)) as path, asyncssh.connect_agent(path) as client:
-        keys = await client.get_keys()
-        assert [key.get_comment() for key in keys] == ["gridtui", "theirs"]
-        assert all([await key.sign_async(b"text") for key in keys])
+        lent = await client.get_keys()
+        assert [key.get_comment() for key in lent] == ["gridtui", "theirs"]
+        assert all([await key.sign_async(b"text") for key in lent])
 
 
 async def test_the_systems_ssh_reads_the_files_in_home(shared, home):
