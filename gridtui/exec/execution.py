@@ -9,7 +9,7 @@ from typing import Literal
 
 from .._base.cancellation import time_limit
 from ..errors import ShellError, SshError
-from ..model import clean, size
+from ..model import size
 from ..ssh import Channel, Connection, portable, preamble
 from .lines import ChunkPassthrough, LineSplitter
 from .model import ExecResult, ExecStatus, Task
@@ -411,10 +411,11 @@ class Execution:
             return self._make_result(
                 ExecStatus.FAILED, exit_status, self._sudo_error or self._handshake.explain_failure(exit_status)
             )
+        if channel and channel.signal:  # sshd has no name for some, such as SIGBUS
+            name = "an unknown signal" if exit_status is None else f"SIG{channel.signal}"
+            return self._make_result(ExecStatus.FAILED, exit_status, f"terminated by {name}")
         if exit_status is None:
             return self._make_result(ExecStatus.FAILED, None, "the node reported no exit status")
-        if channel and channel.signal:
-            return self._make_result(ExecStatus.FAILED, exit_status, f"terminated by SIG{clean(channel.signal, 20)}")
         return self._make_result(ExecStatus.FAILED if exit_status else ExecStatus.OK, exit_status, "")
 
     def _unreachable(self, error: SshError, *, left: bool = False) -> ExecResult:

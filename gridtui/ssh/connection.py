@@ -31,7 +31,7 @@ class Completed:
     truncated: bool = False
     """Whether output beyond the limit was discarded."""
     signal: str = ""
-    """The signal that ended it, without SIG (`TERM`), or ''."""
+    """The signal that ended it, without SIG (`TERM`), or '' if none was observed. A shared master passes on only the status."""
 
 
 class Receiver(Protocol):

@@ -1,7 +1,7 @@
 """The transport over a shared OpenSSH master (see `shared`). Each command is an `ssh` process.
 
 ssh can neither send a signal nor report one. A small shell on the node therefore stays above the command: it prints the command's process
-id, and turns a signal into the status 128 + n.
+id, and turns a signal into the status 128 + n, where ssh would give 255. No shell can tell that from `exit 128 + n`, so no signal is named.
 """
 
 from __future__ import annotations
@@ -174,9 +174,6 @@ class MultiplexedChannel(LocalChannel):
         super().process_exited()
         if self.signal:  # of the local ssh
             self.exit_status, self.signal = -1, ""
-        elif self._pid and self.exit_status and 128 < self.exit_status < 160:
-            with contextlib.suppress(ValueError):
-                self.signal = signals.Signals(self.exit_status - 128).name.removeprefix("SIG")
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.exit_status == _FAILED and self._connection.is_open and not self._closing:
@@ -193,12 +190,13 @@ class MultiplexedChannel(LocalChannel):
             self.accepted.set_result(not is_refused)
         if receiver is None or is_refused:
             return
+        may_be_killed = self._pid and (self.exit_status or 0) > 128  # while the login shell was starting
         error: SshError | None = None
         if self._closing:
             pass
         elif self.exit_status == _FAILED and not connection.is_open:
             error, self.exit_status = connection._closed_error(), -1
-        elif begun or self.signal or (self.exit_status and refusals.find_syntax_error(stderr)):
+        elif begun or may_be_killed or (self.exit_status and refusals.find_syntax_error(stderr)):
             if held[1]:
                 self._receiver = receiver
                 self._deliver(stderr, is_error=True)

@@ -102,7 +102,7 @@ async def test_a_silent_command_that_cannot_be_ended(
 async def test_an_unknown_signal_name_is_sanitised(odd: tuple[Pool, list[Node]]) -> None:
     found = await one(odd, Task("odd-signal"))
     assert found.status is ExecStatus.FAILED
-    assert "\x1b" not in found.error
+    assert found.error == "terminated by an unknown signal"
 
 
 async def test_a_dropped_connection(odd: tuple[Pool, list[Node]]) -> None:

@@ -16,6 +16,7 @@ from gridtui.errors import ConnectionLost, ShellError, SshError
 from gridtui.model import Node
 from gridtui.ssh import Connection, Pool, quote
 from gridtui.ssh.connection import FLOOD
+from gridtui.ssh.multiplexed import MultiplexedConnection
 from gridtui.ssh.remote import RemoteConnection
 
 from .openssh import Sshd
@@ -64,7 +65,7 @@ async def pool_and_node(request: pytest.FixtureRequest, shared: Sshd) -> AsyncIt
     node = shared.node() if request.param != "local" else Node("here", "localhost", local=True)
     with shared.share_master() if request.param == "master" else contextlib.nullcontext():
         async with Pool(shared.settings()) as pool:
-            assert hasattr(await pool.connect(node), "is_shared") == (request.param == "master")
+            assert isinstance(await pool.connect(node), MultiplexedConnection) == (request.param == "master")
             yield pool, node
 
 
@@ -102,7 +103,14 @@ async def test_signal_status_follows_shell_convention(
     connection: Connection, command: str, status: int, signal: str
 ) -> None:
     done = await connection.run(command)
-    assert (done.exit_status, done.signal) == (status, signal)
+    can_observe = not isinstance(connection, MultiplexedConnection)
+    assert (done.exit_status, done.signal) == (status, signal if can_observe else "")
+
+
+async def test_an_exit_status_is_never_taken_for_a_signal(connection: Connection) -> None:
+    for status in (1, *range(126, 166), 255):
+        done = await connection.run(f"exit {status}")
+        assert (done.exit_status, done.signal) == (status, "")
 
 
 async def test_a_missing_program_is_a_status_not_an_error(connection: Connection) -> None:

@@ -72,6 +72,17 @@ async def test_shell_greeting_is_removed(make_sshd: MakeSshd) -> None:
     assert (done.stdout, done.stderr, done.exit_status) == (b"out", b"err", 3)
 
 
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "tcsh"])
+async def test_a_master_passes_on_the_status(make_sshd: MakeSshd, shell: str) -> None:
+    sshd = make_sshd(options=[f'ForceCommand SHELL={shell} exec {shell} -c "$SSH_ORIGINAL_COMMAND"'])
+    with sshd.share_master():
+        async with Pool(sshd.settings()) as pool:
+            connection = await pool.connect(sshd.node())
+            for command in ("exit 130", "exec /bin/sh -c 'kill -INT $$'"):
+                done = await connection.run(command)
+                assert (done.exit_status, done.signal, done.stderr) == (130, "", b"")
+
+
 async def test_outputs_that_the_login_shell_joins_have_one_mark(make_sshd: MakeSshd) -> None:
     sshd = make_sshd(options=['ForceCommand exec 2>&1; exec bash -c "$SSH_ORIGINAL_COMMAND"'])
     async with Pool(sshd.settings()) as pool:
