@@ -10,66 +10,10 @@ from typing import Literal
 from .._base.cancellation import time_limit
 from ..errors import ShellError, SshError
 from ..model import size
-from ..ssh import Channel, Connection, portable, preamble
+from ..ssh import Channel, Connection, preamble
 from .lines import ChunkPassthrough, LineSplitter
 from .model import ExecResult, ExecStatus, Task
 from .sudo import NoPasswordError, SudoHandshake, SudoPassword, SudoStage
-
-REAP_TIMEOUT = 8.0
-"""Seconds allowed for `_reap_orphans`."""
-
-_REAP_TENTHS = 10
-"""Tenths of a second to wait after each signal."""
-
-# /proc/PID/fd shows both ends of a pipe as the same `pipe:[inode]`: proc(5).
-# The children are read before sshd's pipes, or a command that starts in between would look like an orphan.
-_REAP_SCRIPT = """
-exec 2>/dev/null
-up=$PPID
-[ -r /proc/$up/fd ] || exit 3
-orphans() {
-    set --
-    for child in $(cat /proc/$up/task/*/children); do
-        [ "$child" = $$ ] || set -- "$@" "$child" "$(readlink /proc/$child/fd/1)" "$(readlink /proc/$child/fd/2)"
-    done
-    held=" "
-    for end in /proc/$up/fd/*; do held="$held$(readlink "$end") "; done
-    while [ $# != 0 ]; do
-        child=$1 out=$2 err=$3
-        shift 3
-        case $out in pipe:*) ;; *) out=$err ;; esac
-        case $out in pipe:*) ;; *) continue ;; esac
-        case $held in *" $out "*) continue ;; esac
-        case $err in pipe:*) case $held in *" $err "*) continue ;; esac ;; esac
-        echo "$child"
-    done
-}
-for signal in SIGNALS; do
-    found=$(orphans)
-    [ "$found" ] || exit 0
-    for child in $found; do kill -s $signal -- "-$child"; done
-    tick=0
-    while [ $tick -lt TENTHS ] && [ "$(orphans)" ]; do tick=$((tick + 1)); sleep 0.1; done
-done
-[ "$(orphans)" ] && exit 4
-exit 0
-"""
-
-
-async def _reap_orphans(connection: Connection, *signals: str) -> bool:
-    """Send `signals` in turn to the commands whose channels were closed. Return whether they are confirmed gone.
-
-    sshd terminates nothing when a channel closes, and does not forward signals to root logins, but it does close its ends of the pipes. On
-    Linux, the orphans are therefore the children of this connection's sshd whose output pipes sshd no longer holds. Their process groups
-    are signalled. Commands with an open channel and daemonised processes are not affected.
-    """
-    script = _REAP_SCRIPT.replace("SIGNALS", " ".join(signals)).replace("TENTHS", str(_REAP_TENTHS))
-    try:
-        done = await connection.run(f"exec {portable(script)}", timeout=REAP_TIMEOUT)
-    except SshError:
-        return False
-    return done.exit_status == 0
-
 
 Stream = Literal["stdout", "stderr"]
 OnLines = Callable[[str, Stream, Sequence[bytes]], None]
@@ -113,11 +57,9 @@ class Execution:
         on_lines: OnLines | None = None,
         password: SudoPassword | None = None,
         grace: float = GRACE,
-        remote: bool = True,
     ) -> None:
         self._node, self._task, self._connection, self._budget = node, task, connection, budget
-        self._on_lines, self._password = on_lines, password
-        self._grace, self._remote = grace, remote
+        self._on_lines, self._password, self._grace = on_lines, password, grace
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._handshake = SudoHandshake() if task.sudo else None
@@ -216,7 +158,7 @@ class Execution:
                 raise
             if self._runner:
                 self._runner.uncancel()
-            return self._build_result(left=not (self._remote and await self._reap()))  # it may already have been sent
+            return self._build_result(left=not await self._reap())  # it may already have been sent
         except SshError as error:
             self._closed = True
             return self._unreachable(error)
@@ -239,8 +181,6 @@ class Execution:
             if await self._wait_for_exit(self._grace):
                 return True
         channel.close()
-        if not self._remote:
-            return await self._wait_for_exit(GRACE)  # the local transport kills the whole process group
         return await self._reap()
 
     @property
@@ -249,11 +189,10 @@ class Execution:
 
     async def _reap(self) -> bool:
         """Terminate the command after its channel was closed. Return whether it is confirmed gone."""
-        # The sshd of a shared master also runs the commands of other programs.
-        if self._abandoned or not self._connection.is_open or getattr(self._connection, "is_shared", False):
+        if self._abandoned or not self._connection.is_open:
             return False
         signals = ("TERM", "KILL") if self._is_forceful else ("TERM",)
-        reaping = asyncio.create_task(_reap_orphans(self._connection, *signals))
+        reaping = asyncio.create_task(self._connection.reap_orphans(*signals))
         try:
             while not reaping.done() and not self._abandoned:
                 self._wake = self._loop.create_future()

@@ -39,7 +39,7 @@ class SudoPosture:
         task = Task(posture.COMMAND, script, sudo=uid != "0", timeout=posture.TIMEOUT, limit=posture.LIMIT)
         async with self._gate:
             done = await Execution(
-                node.name, task, connection, OutputBudget(posture.LIMIT), password=self._password, remote=not node.local
+                node.name, task, connection, OutputBudget(posture.LIMIT), password=self._password
             ).finish()
         answer = None if done.error else posture.parse(done.stdout, nonce, time.time(), None)
         return answer, done if answer else replace(done, error=done.error or "unexpected reply from the node")

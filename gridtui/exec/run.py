@@ -83,7 +83,6 @@ class ExecRun:
             on_lines=self._on_lines,
             password=self._password and self._password.for_node(node),
             grace=GRACE_ROOT if is_root else GRACE,
-            remote=not node.local,
         )
         with self._fanout.running(execution):
             return await execution.finish()

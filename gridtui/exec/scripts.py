@@ -67,13 +67,7 @@ class ScriptRunner:
         task = Task(command, os.fsencode(f"{{\n{script}\n}} </dev/null\n"), root and not is_root, timeout, limit)
         password = self._password.for_node(self._unlocked.get(node.name, node))
         result = await Execution(
-            node.name,
-            task,
-            connection,
-            OutputBudget(2 * limit),
-            on_lines=on_lines,
-            password=password,
-            remote=not node.local,
+            node.name, task, connection, OutputBudget(2 * limit), on_lines=on_lines, password=password
         ).finish()
         if result.ok and result.truncated and not on_lines:
             return replace(result, status=ExecStatus.FAILED, error="the node's reply is too long")

@@ -12,17 +12,17 @@ import re
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
-
-import asyncssh
+from typing import TYPE_CHECKING, Any
 
 from .._base.cancellation import time_limit
 from ..errors import ConnectError, SshError, UsageError
 from ..model import Node, clean
-from ..ssh import Pool
-from ..ssh.multiplexed import MultiplexedConnection
-from ..ssh.remote import RemoteConnection
-from ..ssh.transport import ProxyProcess
+
+if TYPE_CHECKING:
+    import asyncssh
+
+    from ..ssh import Connection, Pool
+    from ..ssh.connection import Tunnel
 
 LOOPBACK = "127.0.0.1"
 CONNECT_TIMEOUT = 15.0
@@ -135,12 +135,10 @@ class Forwards:
         for forward in self:
             await self.remove(forward)
 
-    async def _connect(self, pool: Pool, forward: PortForward) -> RemoteConnection | MultiplexedConnection:
-        node = self._nodes().get(forward.node)
-        connection = await pool.connect(node) if node else None
-        if not isinstance(connection, RemoteConnection | MultiplexedConnection):
+    async def _connect(self, pool: Pool, forward: PortForward) -> Connection:
+        if (node := self._nodes().get(forward.node)) is None or node.local:
             raise ConnectError("the node is no longer in the inventory")
-        return connection
+        return await pool.connect(node)
 
     async def _keep_connected(self, forward: PortForward) -> None:
         async with self._hold() as pool:
@@ -162,51 +160,30 @@ class Forwards:
 
     async def _serve(self, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            async with self._hold() as pool, time_limit(CONNECT_TIMEOUT):
-                connection = await self._connect(pool, forward)
-                if isinstance(connection, RemoteConnection):
-                    from_node, to_node = await connection.ssh.open_connection(forward.host, forward.port)
-                else:
-                    proxy = await ProxyProcess.start(connection.build_tunnel_command(forward.host, forward.port))
-        except (SshError, asyncssh.Error, OSError) as error:
-            forward.error = _describe_error(error, forward)
-            return
-        forward.error = ""
-        if not isinstance(connection, RemoteConnection):
-            await _serve_over_master(proxy, forward, reader, writer)
-            return
-        forward.clients += 1
-        try:
-            async with asyncio.TaskGroup() as group:
-                upload = group.create_task(_copy(reader, to_node, forward, "sent"))
-                await _copy(from_node, writer, forward, "received")
-                await to_node.wait_closed()  # after its end of file, the target may still read
-                upload.cancel()
-        except* (OSError, asyncssh.Error):
-            pass  # one side has gone away
-        finally:
-            forward.clients -= 1
-            to_node.channel.abort()
+            async with contextlib.AsyncExitStack() as stack:
+                async with self._hold() as pool, time_limit(CONNECT_TIMEOUT):
+                    connection = await self._connect(pool, forward)
+                    tunnel = await stack.enter_async_context(connection.open_tunnel(forward.host, forward.port))
+                forward.error = ""
+                await _relay(forward, tunnel, reader, writer)
+        except (SshError, OSError) as error:
+            forward.error = f"cannot reach {forward.target}: {clean(str(error), 200) or 'timed out'}"
 
 
-async def _serve_over_master(
-    proxy: ProxyProcess, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+async def _relay(
+    forward: PortForward, tunnel: Tunnel, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     forward.clients += 1
     try:
-        from_node, to_node = await asyncio.open_connection(sock=proxy.socket.dup())
-        with contextlib.closing(to_node):
-            async with asyncio.TaskGroup() as group:
-                upload = group.create_task(_copy(reader, to_node, forward, "sent"))
-                await _copy(from_node, writer, forward, "received")
-                upload.cancel()
+        async with asyncio.TaskGroup() as group:
+            upload = group.create_task(_copy(reader, tunnel.writer, forward, "sent"))
+            await _copy(tunnel.reader, writer, forward, "received")
+            await tunnel.wait_closed()  # after its end of file, the target may still read
+            upload.cancel()
     except* OSError:
-        pass
+        pass  # one side has gone away
     finally:
         forward.clients -= 1
-        if proxy.last_error():
-            forward.error = f"cannot reach {forward.target}, or forwarding is not allowed"
-        await proxy.close()
 
 
 async def _copy(
@@ -226,9 +203,3 @@ async def _copy(
         setattr(forward, counter, getattr(forward, counter) + len(data))
         await asyncio.sleep(0)  # neither call waits while data is buffered
     sink.write_eof()
-
-
-def _describe_error(error: Exception, forward: PortForward) -> str:
-    if isinstance(error, asyncssh.ChannelOpenError) and error.code == asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED:
-        return "forwarding is not allowed; check AllowTcpForwarding and PermitOpen in sshd_config"
-    return f"cannot reach {forward.target}: {clean(str(error), 200) or 'timed out'}"

@@ -81,8 +81,7 @@ async def transfer_files(
         return result(TransferStatus.FAILED, f"SFTP does not support {option}")
     try:
         connection = await pool.connect(node)
-        ssh = getattr(connection, "ssh", None)
-        if ssh is None:
+        if (ssh := connection.ssh) is None:
             raise _SftpTransferError(
                 f"SFTP is not available for {'the local node' if node.local else 'a login that needs ssh'}"
             )

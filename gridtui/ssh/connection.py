@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from .._base.cancellation import time_limit
 from ..errors import Evidence, ShellError, SshError
 from ..model import clean
+from .preamble import PreambleFilter
+
+if TYPE_CHECKING:
+    import asyncssh
 
 FLOOD = 64
 """A command is aborted when its output exceeds the limit by this factor, so that `yes` does not run forever."""
@@ -62,6 +68,10 @@ class Channel(Protocol):
     def signal(self) -> str:
         """As `Completed.signal`."""
 
+    @property
+    def has_preamble(self) -> bool:
+        """Whether the login shell printed something on standard output before the command began."""
+
     def write(self, data: bytes) -> None:
         """Buffer data for standard input. Does nothing after the command has ended."""
 
@@ -86,6 +96,17 @@ class Channel(Protocol):
     def close(self) -> None:
         """Close the channel. The command gets EOF on its input, and `closed(None)` follows."""
 
+    def abort(self) -> None:
+        """Like `close`, but input that is not yet sent may be discarded."""
+
+
+class Tunnel(NamedTuple):
+    """A TCP connection that a node has opened for us."""
+
+    reader: asyncio.StreamReader | asyncssh.SSHReader[bytes]
+    writer: asyncio.StreamWriter | asyncssh.SSHWriter[bytes]
+    wait_closed: Callable[[], Awaitable[None]]
+
 
 class Connection(Protocol):
     """An open connection to a node, shared by all users of the pool."""
@@ -98,6 +119,10 @@ class Connection(Protocol):
     def login_seconds(self) -> float:
         """How long the login took, TCP included; 0 for the local transport."""
 
+    @property
+    def ssh(self) -> asyncssh.SSHClientConnection | None:
+        """For SFTP and forwarded sockets, which only asyncssh offers."""
+
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
@@ -109,11 +134,40 @@ class Connection(Protocol):
     async def open(self, command: str, receiver: Receiver) -> Channel:
         """Start a shell command and stream its output to `receiver`. Raises ConnectionLost or ShellError."""
 
+    def open_tunnel(self, host: str, port: int) -> AbstractAsyncContextManager[Tunnel]:
+        """Connect from the node to a port. Raises OSError with the reason, on entry or, if it is only known then, on exit."""
+
+    async def reap_orphans(self, *signals: str) -> bool:
+        """End the commands whose channels were closed, sending `signals` in turn if necessary. Return whether they are confirmed gone."""
+
     async def closed(self) -> SshError | None:
         """Wait until the connection ends. Returns the cause, or None after `close`."""
 
     async def close(self) -> None:
         """Close the connection and all its channels. Idempotent."""
+
+
+async def run_command(
+    connection: Connection, where: str, node: str, command: str, input: bytes, timeout: float | None, limit: int
+) -> Completed:
+    """Implement `Connection.run` with `Connection.open`."""
+    output = OutputCollector(limit)
+    try:
+        async with time_limit(timeout):
+            channel = await connection.open(command, output)
+            output.stop = channel.abort
+            channel.write(input)
+            channel.write_eof()
+            error = await output.ended
+    except TimeoutError:
+        evidence = Evidence(node, clean(command, 500), None, clean(bytes(output.stderr[-STDERR_TAIL:])))
+        raise ShellError(f"{where}: the command did not end within {timeout:g} s", evidence=evidence) from None
+    finally:
+        output.stop()
+    if error:
+        raise error
+    status = -1 if channel.exit_status is None else channel.exit_status
+    return Completed(status, bytes(output.stdout), bytes(output.stderr), output.truncated, channel.signal)
 
 
 class OutputCollector:
@@ -137,14 +191,6 @@ class OutputCollector:
         if not self.ended.done():
             self.ended.set_result(error)
 
-    def build_result(self, channel: Channel) -> Completed:
-        status = -1 if channel.exit_status is None else channel.exit_status
-        return Completed(status, bytes(self.stdout), bytes(self.stderr), self.truncated, channel.signal)
-
-    def timeout_error(self, where: str, node: str, command: str, timeout: float | None) -> ShellError:
-        evidence = Evidence(node, clean(command, 500), None, clean(bytes(self.stderr[-STDERR_TAIL:])))
-        return ShellError(f"{where}: the command did not end within {timeout:g} s", evidence=evidence)
-
     def _append(self, buffer: bytearray, data: bytes) -> None:
         self._left -= len(data)
         free = self._limit - len(buffer)
@@ -164,6 +210,8 @@ class BaseChannel:
         self.signal = ""
         self._receiver: Receiver | None = receiver
         self._stderr = bytearray()
+        self._filters = PreambleFilter(), PreambleFilter()
+        """For standard output and standard error."""
         self._closing = False
         self._writable = asyncio.Event()
         self._writable.set()
@@ -171,6 +219,10 @@ class BaseChannel:
     @property
     def stderr(self) -> str:
         return clean(bytes(self._stderr))
+
+    @property
+    def has_preamble(self) -> bool:
+        return self._filters[0].found and bool(self._filters[0].before)
 
     async def drain(self) -> None:
         await self._writable.wait()

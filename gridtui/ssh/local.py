@@ -12,7 +12,7 @@ from typing import cast
 from .._base.cancellation import time_limit
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
-from .connection import BaseChannel, Completed, OutputCollector, Receiver
+from .connection import BaseChannel, Completed, Receiver, Tunnel, run_command
 
 SHELL = "/bin/sh"
 
@@ -22,6 +22,8 @@ GRACE = 1.0
 
 class LocalConnection:
     """A `Connection` to this machine."""
+
+    ssh = None
 
     def __init__(self, node: str, sessions: int) -> None:
         self.login_seconds = 0.0
@@ -37,21 +39,22 @@ class LocalConnection:
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
-        collector = OutputCollector(limit)
-        try:
-            async with time_limit(timeout):
-                channel = await self.open(command, collector)
-                collector.stop = channel.close
-                channel.write(input)
-                channel.write_eof()
-                error = await collector.ended
-        except TimeoutError:
-            raise collector.timeout_error(self._node, self._node, command, timeout) from None
-        finally:
-            collector.stop()
-        if error or not self.is_open:
-            raise error or self._closed_error()
-        return collector.build_result(channel)
+        done = await run_command(self, self._node, self._node, command, input, timeout, limit)
+        if not self.is_open:
+            raise self._closed_error()
+        return done
+
+    def open_tunnel(self, host: str, port: int) -> contextlib.AbstractAsyncContextManager[Tunnel]:
+        raise OSError("the node is this machine")
+
+    async def reap_orphans(self, *signals: str) -> bool:
+        """Closing a channel kills its process group, so this only waits."""
+        with contextlib.suppress(TimeoutError):
+            async with time_limit(3 * GRACE):
+                for channel in [channel for channel in self._processes if channel._closing or not channel._receiver]:
+                    await channel.gone.wait()
+                return True
+        return False
 
     async def closed(self) -> SshError | None:
         await asyncio.shield(self._end)
@@ -149,6 +152,8 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
         self._closing = True
         if self._transport:
             self._terminate()  # if it is still starting, `connection_made` terminates it
+
+    abort = close
 
     def _terminate(self) -> None:
         self.write_eof()

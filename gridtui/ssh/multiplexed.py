@@ -11,13 +11,15 @@ import contextlib
 import re
 import signal as signals
 import socket
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 from ..errors import ConnectionLost, ShellError, SshError
 from . import children, preamble, refusals, shared
-from .connection import Receiver
+from .connection import Receiver, Tunnel
 from .local import LocalChannel, LocalConnection
 from .quote import portable, quote
+from .transport import ProxyProcess
 
 _PID = "gridtui-process"
 # As under sshd, the command leads a session. The outer shell would report a signal on its standard error.
@@ -40,8 +42,6 @@ _LOSS_DELAY = 0.2
 class MultiplexedConnection(LocalConnection):
     """A `Connection` over a master. Closing it leaves the master running. Raises ConnectionLost."""
 
-    is_shared = True
-
     def __init__(self, path: Path, where: str, node: str, sessions: int, login_seconds: float) -> None:
         super().__init__(node, sessions)
         self.login_seconds, self.where, self._path = login_seconds, where, path
@@ -56,8 +56,6 @@ class MultiplexedConnection(LocalConnection):
         return shared.build_tunnel_command(self._path, host, port)
 
     async def open(self, command: str, receiver: Receiver) -> MultiplexedChannel:
-        if not command:
-            raise ShellError(f"{self.where}: no command")
         until = asyncio.get_running_loop().time() + SESSION_WAIT
         while True:
             channel = await super().open(command, receiver)
@@ -74,6 +72,21 @@ class MultiplexedConnection(LocalConnection):
                     f"{self.where}: sshd allows no more sessions", hint="raise MaxSessions in its sshd_config"
                 )
             await asyncio.sleep(_RETRY)
+
+    @contextlib.asynccontextmanager
+    async def open_tunnel(self, host: str, port: int) -> AsyncIterator[Tunnel]:
+        proxy = await ProxyProcess.start(self.build_tunnel_command(host, port))
+        try:
+            reader, writer = await asyncio.open_connection(sock=proxy.socket.dup())
+            with contextlib.closing(writer):
+                yield Tunnel(reader, writer, proxy.wait_closed)
+            if proxy.last_error():  # a master does not tell its clients why
+                raise OSError("the port is closed, or forwarding is not allowed")
+        finally:
+            await proxy.close()
+
+    async def reap_orphans(self, *signals: str) -> bool:
+        return False  # the master's sshd also runs the commands of other programs
 
     async def closed(self) -> SshError | None:
         await super().closed()
@@ -140,7 +153,6 @@ class MultiplexedChannel(LocalChannel):
     def __init__(self, connection: MultiplexedConnection, receiver: Receiver) -> None:
         super().__init__(receiver, connection._ended)
         self._connection = connection
-        self._filters = preamble.PreambleFilter(), preamble.PreambleFilter()
         self._pid = 0
         self.accepted: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """False if sshd refused the session. The receiver then hears nothing."""
@@ -161,11 +173,11 @@ class MultiplexedChannel(LocalChannel):
         stream = self._filters[fd != 1]
         data = stream.feed(data)
         if fd == 1 and not self.accepted.done():
-            if found := re.search(rf"{_PID} ([1-9]\d{{0,8}})\n".encode(), stream.before):
-                self._pid = int(found[1])
+            if match := re.search(rf"{_PID} ([1-9]\d{{0,8}})\n".encode(), stream.before):
+                self._pid, stream.before = int(match[1]), stream.before.replace(match[0], b"")
                 if self._closing:
                     self.kill("TERM")
-            if found or data:
+            if match or data:
                 self.accepted.set_result(True)
         if data and not self._closing:
             self._deliver(data, is_error=fd != 1)
@@ -184,7 +196,7 @@ class MultiplexedChannel(LocalChannel):
     def _finish(self, receiver: Receiver | None) -> None:
         connection, begun = self._connection, self._filters[0].found
         held = [stream.end() for stream in self._filters]
-        stdout, stderr = (re.sub(rf"{_PID} \d+\n".encode(), b"", stream.before) for stream in self._filters)
+        stdout, stderr = (stream.before for stream in self._filters)
         is_refused = not self._pid and self.exit_status == _FAILED and _REFUSED in stderr
         if not self.accepted.done():
             self.accepted.set_result(not is_refused)

@@ -66,8 +66,8 @@ class _PoolEntry:
 
     node: Node
     backoff: Backoff
-    connection: RemoteConnection | LocalConnection | None = None
-    attempt: asyncio.Task[RemoteConnection | LocalConnection] | None = None
+    connection: Connection | None = None
+    attempt: asyncio.Task[Connection] | None = None
     waiting: int = 0
     is_interactive: bool = False
     """Whether the attempt has gone on to the system's ssh."""
@@ -204,7 +204,7 @@ class Pool:
         await self.keys.close()
         await self._homes.close()
 
-    async def _connect(self, node: Node, chain: tuple[Node, ...]) -> RemoteConnection | LocalConnection:
+    async def _connect(self, node: Node, chain: tuple[Node, ...]) -> Connection:
         """`chain`: the nodes whose login waits for this jump host."""
         while not self._closed:
             entry = self._entry(node)
@@ -241,7 +241,7 @@ class Pool:
         entry.node = node
         return entry
 
-    async def _attempt(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> RemoteConnection | LocalConnection:
+    async def _attempt(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> Connection:
         await entry.backoff.wait()
         node = entry.node
         try:
@@ -268,7 +268,7 @@ class Pool:
         entry.watch = asyncio.create_task(self._watch(entry, connection), name=f"watch {entry.node.name}")
         return connection
 
-    async def _open(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> RemoteConnection | MultiplexedConnection:
+    async def _open(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> Connection:
         """Choose the transport: a shared master if there is one, else asyncssh, and the system's ssh if that is denied."""
         node, began = entry.node, time.monotonic()
         route = await self._routes.find(node)
@@ -324,7 +324,7 @@ class Pool:
                             self.keys,
                             self._settings.login_timeout,
                             self.logins.throttle,
-                            tunnel=tunnel.ssh if isinstance(tunnel, RemoteConnection) else None,
+                            tunnel=tunnel.ssh if tunnel else None,
                             until=self._until,
                             last=node.name in self._last,
                         )
@@ -353,9 +353,7 @@ class Pool:
             )
         return connection
 
-    async def _jump(
-        self, node: Node, route: Route, chain: tuple[Node, ...]
-    ) -> RemoteConnection | MultiplexedConnection:
+    async def _jump(self, node: Node, route: Route, chain: tuple[Node, ...]) -> Connection:
         """The connection to the last hop, shared by all nodes behind it. Raises SshError of its layer."""
         via = build_jump_node(route.jump[-1], route.jump[:-1], node)
         if _identity(via) in map(_identity, chain):
@@ -363,16 +361,14 @@ class Pool:
                 f"{route.where}: ProxyJump forms a loop: {' → '.join(hop.name for hop in (*chain, via))}"
             )
         try:
-            connection = await self._connect(via, chain)
+            return await self._connect(via, chain)
         except SshError as error:
             # Report the jump host's layer, because the node itself was never reached.
             own = type(error)(f"{via.name}: {error.message}")
             vars(own).update(vars(error), message=own.message)
             raise own from error
-        assert isinstance(connection, RemoteConnection | MultiplexedConnection)
-        return connection
 
-    async def _watch(self, entry: _PoolEntry, connection: RemoteConnection | LocalConnection) -> None:
+    async def _watch(self, entry: _PoolEntry, connection: Connection) -> None:
         """Update the back-off from the connection's lifetime: one that drops at once is a failure."""
         begun = time.monotonic()
         with contextlib.suppress(TimeoutError):
@@ -389,7 +385,7 @@ class Pool:
             await connection.close()
 
 
-def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[RemoteConnection | LocalConnection]) -> None:
+def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[Connection]) -> None:
     entry.attempt, entry.is_interactive = None, False
     if not task.cancelled():
         task.exception()  # mark it as retrieved, in case no waiter is left

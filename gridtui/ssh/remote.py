@@ -10,18 +10,18 @@ import contextlib
 import math
 import signal as signals
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import asyncssh
 
-from .._base.cancellation import time_limit
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
 from . import failures, preamble, refusals
-from .connection import BaseChannel, Completed, OutputCollector, Receiver
+from .connection import BaseChannel, Completed, Receiver, Tunnel, run_command
 from .login import LoginResult
 from .patches import disable_packet_log
+from .quote import portable
 
 _FULL = (
     asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED,
@@ -29,6 +29,7 @@ _FULL = (
     asyncssh.OPEN_RESOURCE_SHORTAGE,
 )
 """Codes that servers use for the session limit (RFC 4254, 5.1). OpenSSH uses CONNECT_FAILED."""
+_PROHIBITED = "forwarding is not allowed; check AllowTcpForwarding and PermitOpen in sshd_config"
 
 LINGER = (0.05, 0.2, 0.5, 1.0)
 """Retry delays for a refused channel while no other is open: sshd counts a session until its process exits."""
@@ -45,6 +46,43 @@ EXTRA_LOGIN_AFTER = 1.0
 EXTRA_LOGIN_RETRY = 60.0
 """Seconds before a failed extra login is retried. A rejected one is never retried."""
 
+REAP_TIMEOUT = 8.0
+"""Seconds allowed for `reap_orphans`."""
+
+# /proc/PID/fd shows both ends of a pipe as the same `pipe:[inode]`: proc(5).
+# The children are read before sshd's pipes, or a command that starts in between would look like an orphan.
+_REAP_SCRIPT = """
+exec 2>/dev/null
+up=$PPID
+[ -r /proc/$up/fd ] || exit 3
+orphans() {
+    set --
+    for child in $(cat /proc/$up/task/*/children); do
+        [ "$child" = $$ ] || set -- "$@" "$child" "$(readlink /proc/$child/fd/1)" "$(readlink /proc/$child/fd/2)"
+    done
+    held=" "
+    for end in /proc/$up/fd/*; do held="$held$(readlink "$end") "; done
+    while [ $# != 0 ]; do
+        child=$1 out=$2 err=$3
+        shift 3
+        case $out in pipe:*) ;; *) out=$err ;; esac
+        case $out in pipe:*) ;; *) continue ;; esac
+        case $held in *" $out "*) continue ;; esac
+        case $err in pipe:*) case $held in *" $err "*) continue ;; esac ;; esac
+        echo "$child"
+    done
+}
+for signal in "$@"; do
+    children=$(orphans)
+    [ "$children" ] || exit 0
+    for child in $children; do kill -s $signal -- "-$child"; done
+    tick=0
+    while [ $tick -lt 10 ] && [ "$(orphans)" ]; do tick=$((tick + 1)); sleep 0.1; done
+done
+[ "$(orphans)" ] && exit 4
+exit 0
+"""
+
 ExtraLogin = Callable[[], Awaitable["RemoteConnection"]]
 
 
@@ -57,7 +95,7 @@ class RemoteConnection:
     def __init__(
         self, login: LoginResult, where: str, node: str, sessions: int, more: ExtraLogin | None = None
     ) -> None:
-        self._ssh, self._client, self._proxy = login.connection, login.client, login.proxy
+        self.ssh, self._client, self._proxy = login.connection, login.client, login.proxy
         self.login_seconds = login.seconds
         self._where, self._node = where, node
         self._sessions = self._limit = sessions
@@ -69,29 +107,20 @@ class RemoteConnection:
         """Loop time at which a command last started or ended."""
         self._served = False
         self._queue: deque[asyncio.Future[None]] = deque()
-        self._closing = False
+        self.closing = False
+        """Whether the connection was closed from this side."""
         self._more, self._next_login, self._refusal = more, 0.0, ""
         self._other: RemoteConnection | None = None
         self._adding = asyncio.Lock()
 
     @property
     def is_open(self) -> bool:
-        return not self._closing and not self._client.ended.done() and not self._ssh.is_closed()
+        return not self.closing and not self._client.ended.done() and not self.ssh.is_closed()
 
     @property
     def is_busy(self) -> bool:
         """Whether a command is running."""
         return self.is_open and bool(self._used or (self._other and self._other.is_busy))
-
-    @property
-    def closing(self) -> bool:
-        """Whether the connection was closed from this side."""
-        return self._closing
-
-    @property
-    def ssh(self) -> asyncssh.SSHClientConnection:
-        """The asyncssh connection, for tunnels to nodes behind this one."""
-        return self._ssh
 
     @property
     def pinned(self) -> str:
@@ -101,39 +130,51 @@ class RemoteConnection:
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
-        collector = OutputCollector(limit)
+        done = await run_command(self, self._where, self._node, command, input, timeout, limit)
+        if done.exit_status == -1 and not self.is_open:
+            raise self.lost()
+        return done
+
+    @contextlib.asynccontextmanager
+    async def open_tunnel(self, host: str, port: int) -> AsyncIterator[Tunnel]:
         try:
-            async with time_limit(timeout):
-                channel = await self.open(command, collector)
-                collector.stop = channel.abort
-                channel.write(input)
-                channel.write_eof()
-                error = await collector.ended
-        except TimeoutError:
-            raise collector.timeout_error(self._where, self._node, command, timeout) from None
+            reader, writer = await self.ssh.open_connection(host, port)
+        except asyncssh.Error as error:
+            is_prohibited = error.code == asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED
+            raise OSError(_PROHIBITED if is_prohibited and self.is_open else str(error)) from None
+        try:
+            yield Tunnel(reader, writer, writer.wait_closed)
+        except* asyncssh.Error:
+            pass  # `closed` reports the loss
         finally:
-            collector.stop()
-        if error is None and channel.exit_status == -1 and not self.is_open:
-            error = self.lost()
-        if error:
-            raise error
-        return collector.build_result(channel)
+            writer.channel.abort()
+
+    async def reap_orphans(self, *signals: str) -> bool:
+        """sshd terminates nothing when a channel closes, and forwards no signals to root logins, but it closes its ends of the pipes.
+
+        On Linux, the orphans are therefore the children of this connection's sshd whose output pipes sshd no longer holds. Their process
+        groups get `signals` in turn. Commands with an open channel and daemonised processes are not affected.
+        """
+        try:
+            return (await self.run(f"exec {portable(_REAP_SCRIPT, *signals)}", timeout=REAP_TIMEOUT)).exit_status == 0
+        except SshError:
+            return False
 
     async def closed(self) -> SshError | None:
         cause = await asyncio.shield(self._client.ended)
-        return None if self._closing else failures.translate_disconnect(cause, self._where, self._node)
+        return None if self.closing else failures.translate_disconnect(cause, self._where, self._node)
 
     async def close(self) -> None:
         if not self._client.ended.done():  # preserve the cause of an earlier disconnect
-            self._closing = True
+            self.closing = True
         if self._other:
             await self._other.close()
-        self._ssh.close()
+        self.ssh.close()
         try:
-            await asyncio.wait_for(self._ssh.wait_closed(), 1.0)
+            await asyncio.wait_for(self.ssh.wait_closed(), 1.0)
         except TimeoutError:
-            self._ssh.abort()
-            await self._ssh.wait_closed()
+            self.ssh.abort()
+            await self.ssh.wait_closed()
         finally:
             for waiter in self._queue:
                 if not waiter.done():
@@ -198,9 +239,7 @@ class RemoteConnection:
         text: Any = preamble.add_marker(command).encode("utf-8", "surrogateescape")
         self._starting += 1
         try:
-            await self._ssh.create_session(
-                lambda: session, text, encoding=None, request_pty=False, x11_forwarding=False
-            )
+            await self.ssh.create_session(lambda: session, text, encoding=None, request_pty=False, x11_forwarding=False)
         except AttributeError:
             if self.is_open:
                 raise
@@ -295,15 +334,8 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         self._connection = connection
         super().__init__(receiver)
         self._channel: asyncssh.SSHClientChannel[bytes] | None = None
-        self._filters = preamble.PreambleFilter(), preamble.PreambleFilter()
-        """For standard output and standard error."""
         self._holds = True
         self._lingers = False
-
-    @property
-    def has_preamble(self) -> bool:
-        """Whether the login shell printed something on standard output before the command began."""
-        return self._filters[0].found and bool(self._filters[0].before)
 
     def write(self, data: bytes) -> None:
         if self._channel and data:
@@ -337,7 +369,6 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
             self._channel.close()
 
     def abort(self) -> None:
-        """Close the channel and discard unsent data."""
         self._closing = True
         if self._channel:
             self._terminate()

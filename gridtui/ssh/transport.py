@@ -61,6 +61,10 @@ class ProxyProcess:
         lines = bytes(self._stderr).split(b"\n")
         return next((text for line in reversed(lines) if (text := clean(line.strip(), 200))), "")
 
+    async def wait_closed(self) -> None:
+        """Wait until the command has ended, and its errors are read."""
+        await asyncio.wait([self._reader])
+
     async def close(self) -> None:
         """Terminate the command's process group."""
         self.socket.close()
@@ -73,7 +77,7 @@ class ProxyProcess:
                 os.killpg(self._process.pid, signal.SIGKILL)
             await self._process.wait()
         self._reader.cancel()
-        await asyncio.wait([self._reader])
+        await self.wait_closed()
 
     async def _read(self) -> None:
         assert self._process.stderr is not None

@@ -94,7 +94,7 @@ async def test_a_silent_command_that_cannot_be_ended(
     odd: tuple[Pool, list[Node]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("gridtui.exec.run.GRACE", 0.1)
-    monkeypatch.setattr("gridtui.exec.execution.REAP_TIMEOUT", 0.3)
+    monkeypatch.setattr("gridtui.ssh.remote.REAP_TIMEOUT", 0.3)
     found = await one(odd, Task("silent", timeout=0.2))
     assert (found.status, found.left) == (ExecStatus.TIMEOUT, True)
 

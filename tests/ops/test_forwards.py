@@ -72,9 +72,15 @@ def test_invalid(spec):
         forwards.parse_forward(spec)
 
 
+@pytest.fixture(params=["asyncssh", "master"])
+def transport(request, sshd_and_fleet):
+    with sshd_and_fleet[0].share_master() if request.param == "master" else contextlib.nullcontext():
+        yield request.param
+
+
 @pytest.mark.invariant
 @pytest.mark.parametrize("sshd_and_fleet", [["MaxSessions 1"]], indirect=True)
-async def test_many_clients_share_one_login_and_lose_no_byte(target, sshd_and_fleet):
+async def test_many_clients_share_one_login_and_lose_no_byte(target, sshd_and_fleet, transport):
     sshd, fleet = sshd_and_fleet
     forward = await fleet.forwards.add("node", str(target.port))
     assert forward.local_port != target.port  # taken by the target
@@ -108,11 +114,13 @@ async def test_a_forward_survives_an_outage_and_frees_its_port_when_removed(targ
     [([], "Connection refused"), (["AllowTcpForwarding no"], "AllowTcpForwarding")],
     indirect=["sshd_and_fleet"],
 )
-async def test_a_failed_client_leaves_its_reason(target, sshd_and_fleet, reason):
+async def test_a_failed_client_leaves_its_reason(target, sshd_and_fleet, transport, reason):
     forward = await sshd_and_fleet[1].forwards.add("node", f"0:{target.port}")
     target.close()
     assert await exchange(forward) == b""
-    assert reason in forward.error
+    await async_until(lambda: not forward.clients and forward.error)
+    assert forward.error.startswith(f"cannot reach localhost:{target.port}: ")
+    assert (reason if transport == "asyncssh" else "the port is closed, or forwarding is not allowed") in forward.error
 
 
 async def test_refusals_add_nothing(target, sshd_and_fleet):

@@ -159,12 +159,5 @@ class NodeFiles:
                 connection = await pool.connect(node)
             except SshError as error:
                 raise FileError("unreachable", str(error)) from error
-            budget = OutputBudget(task.limit)
-            return await Execution(
-                node.name,
-                task,
-                connection,
-                budget,
-                password=password and password.for_node(node),
-                remote=not node.local,
-            ).finish()
+            password = password and password.for_node(node)
+            return await Execution(node.name, task, connection, OutputBudget(task.limit), password=password).finish()

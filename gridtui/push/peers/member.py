@@ -20,8 +20,7 @@ import asyncssh
 from ..._base.cancellation import time_limit
 from ...errors import SshError
 from ...model import Node, clean
-from ...ssh import Connection, portable, preamble, quote
-from ...ssh.remote import RemoteChannel, RemoteConnection
+from ...ssh import Channel, Connection, portable, preamble, quote
 from .agent import FeederAgent
 from .payload import RelayError
 
@@ -87,8 +86,8 @@ class RelayMember:
         self.agent = FeederAgent()
         self.ready: ReadyMessage | None = None
         self._on_message = on_message
-        self._channel: RemoteChannel | None = None
-        self._connection: Connection | None = None
+        self._channel: Channel | None = None
+        self._ssh: asyncssh.SSHClientConnection | None = None
         self._listener: asyncssh.SSHListener | None = None
         self._forward_lock = asyncio.Lock()
         self._rest = b""
@@ -109,9 +108,9 @@ class RelayMember:
         self, connection: Connection, destination: str, install_command: str, gzip: bool, top_names: list[str]
     ) -> None:
         """Start the node's script. Raises SshError, RelayError."""
-        if not isinstance(connection, RemoteConnection):
+        if connection.ssh is None:
             raise RelayError("its login needs the system's ssh")
-        self._connection = connection
+        self._ssh = connection.ssh
         text = portable(
             load_script(), destination, install_command, "gzip" if gzip else "tar", str(_LIFETIME), *top_names
         )
@@ -119,8 +118,7 @@ class RelayMember:
 
     def host_key(self) -> tuple[str, str, bytes]:
         """Return the verified host key as (algorithms, known_hosts text, wire format). Raises RelayError."""
-        assert isinstance(self._connection, RemoteConnection)
-        key = self._connection.ssh.get_server_host_key()
+        key = self._ssh.get_server_host_key() if self._ssh else None
         if key is None:
             raise RelayError("unknown host key")
         kind, blob = key.export_public_key("openssh").decode().split()[:2]
@@ -129,14 +127,14 @@ class RelayMember:
 
     async def forward_agent(self) -> None:
         """Forward the agent to a socket in the node's private directory. Raises RelayError if sshd refuses."""
-        assert isinstance(self._connection, RemoteConnection)
+        assert self._ssh
         assert self.ready
         async with self._forward_lock:  # two receivers may need the agent at the same time
             if self._listener is not None:
                 return
             try:
                 async with time_limit(_FORWARD_TIMEOUT):
-                    self._listener = await self._connection.ssh.start_unix_server(
+                    self._listener = await self._ssh.start_unix_server(
                         lambda: self.agent.serve, f"{self.ready.directory}/agent", encoding=None
                     )
             except (OSError, asyncssh.Error):

@@ -10,7 +10,6 @@ import pytest
 from gridtui.model import Node
 from gridtui.push.peers.member import MAX_BURST, RelayMember, load_script, parse_ready
 from gridtui.push.peers.payload import RelayError
-from gridtui.ssh.remote import RemoteConnection
 
 GOOD = "/tmp/gridtui-peers-a1B2c3D4 198.18.0.11 22 root no 1000 rsync --server -We.LsfxCIvu --timeout=30 . in/"
 
@@ -99,8 +98,6 @@ async def test_two_neighbours_at_once_share_one_socket() -> None:
 
     member = RelayMember(Node("n", "n"), 0, lambda *_: None)
     member.ready = parse_ready(GOOD.split())
-    connection = RemoteConnection.__new__(RemoteConnection)
-    connection._ssh = Ssh()  # type: ignore[assignment]
-    member._connection = connection
+    member._ssh = Ssh()  # type: ignore[assignment]
     await asyncio.gather(member.forward_agent(), member.forward_agent())
     assert made == [f"{member.ready.directory}/agent"]
