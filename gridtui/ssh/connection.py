@@ -222,7 +222,7 @@ class BaseChannel:
 
     @property
     def has_preamble(self) -> bool:
-        return self._filters[0].found and bool(self._filters[0].before)
+        return self._filters[0].has_marker and bool(self._filters[0].before)
 
     async def drain(self) -> None:
         await self._writable.wait()

@@ -132,8 +132,8 @@ _HINTS = {
 
 def _connect_error(error: BaseException, where: str, evidence: Evidence) -> SshError:
     number = getattr(error, "errno", None)
-    if not isinstance(number, int) and (found := re.findall(r"\[Errno (\d+)\]", str(error))):
-        number = int(found[-1])  # asyncio combines the errors of several addresses into one message
+    if not isinstance(number, int) and (numbers := re.findall(r"\[Errno (\d+)\]", str(error))):
+        number = int(numbers[-1])  # asyncio combines the errors of several addresses into one message
     if number == errno.ETIMEDOUT:
         return ConnectError(
             f"{where}: no TCP connection: timed out", hint=_HINTS[errno.EHOSTUNREACH], evidence=evidence

@@ -125,8 +125,8 @@ class KnownHosts:
                 else:
                     rest.append(item)
             self.hashed = rest
-        found = [*self.exact.get(name, ()), *(entry for entry in self.patterns if _matches(entry.names, name))]
-        return sorted(found, key=lambda entry: entry.line)
+        entries = [*self.exact.get(name, ()), *(entry for entry in self.patterns if _matches(entry.names, name))]
+        return sorted(entries, key=lambda entry: entry.line)
 
 
 def parse(text: str, file: Path) -> KnownHosts:
@@ -172,15 +172,15 @@ def _hash_parts(names: str) -> tuple[bytes, bytes] | None:
 
 def _matches(names: str, name: str) -> bool:
     """A comma-separated pattern list: any match, unless a `!` pattern matches (ssh_config(5), PATTERNS)."""
-    found = False
+    is_match = False
     for pattern in names.split(","):
         negated = pattern[:1] == "!"
         # only * and ? are special there: [ must not open a character class
         if fnmatch.fnmatchcase(name, pattern[negated:].replace("[", "[[]")):
             if negated:
                 return False
-            found = True
-    return found
+            is_match = True
+    return is_match
 
 
 _cache: dict[Path, tuple[tuple[int, int, int], KnownHosts]] = {}

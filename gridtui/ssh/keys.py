@@ -75,23 +75,23 @@ class SharedAgent(asyncssh.SSHAgentClient):
 
     def _read_child_faults(self) -> list[bytes]:
         """Return `cminflt` (proc(5)) of the agent, which grows when a child has ended. A daemon's socket names its parent."""
-        pids, found = [os.environ.get("SSH_AGENT_PID", "")], []
+        pids, faults = [os.environ.get("SSH_AGENT_PID", "")], []
         with contextlib.suppress(AttributeError, OSError):
             peer = self._writer.get_extra_info("socket")  # type: ignore[union-attr]
             pids.append(str(struct.unpack("3i", peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]))
         for pid in filter(str.isdecimal, pids):
             with contextlib.suppress(OSError):
-                found.append(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[8])
-        return found
+                faults.append(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[8])
+        return faults
 
     async def limited(self, agent_keys: frozenset[bytes]) -> frozenset[bytes]:
         """Return the keys that are restricted to certain hosts. Concurrent logins share the result."""
         async with self._check_lock:
-            checked_at, keys, found = self._known
+            checked_at, keys, restricted = self._known
             if patches.APPLY and (keys != agent_keys or time.monotonic() > checked_at + RESTRICTION_TTL):
-                found = await _find_restricted(self._path, agent_keys)
-                self._known = time.monotonic(), agent_keys, found
-            return found
+                restricted = await _find_restricted(self._path, agent_keys)
+                self._known = time.monotonic(), agent_keys, restricted
+            return restricted
 
 
 @dataclass(frozen=True, slots=True)

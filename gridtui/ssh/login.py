@@ -146,7 +146,7 @@ class LoginClient(asyncssh.SSHClient):
         if self._agent is None and self._session:
             try:
                 self._agent = await bind_agent(self._offer.agent, self._session)
-                self._allowed_keys = {held.public_data for held in await self._agent.get_keys()}
+                self._allowed_keys = {key.public_data for key in await self._agent.get_keys()}
             except (OSError, ValueError):
                 return False
         pair._agent = self._agent  # type: ignore[attr-defined]
@@ -347,12 +347,12 @@ def _build_options(route: Route, client: LoginClient) -> dict[str, Any]:
 def _filter_algorithms(route: Route, keyword: str, possible: list[bytes]) -> tuple[str, ...]:
     """Return the configured algorithms that asyncssh supports; empty if the option is not set. Raises ResolveError."""
     named = route.algorithms.get(keyword, ())
-    found = tuple(name for name in named if name.encode() in possible)
-    if named and not found:
+    supported = tuple(name for name in named if name.encode() in possible)
+    if named and not supported:
         raise ResolveError(
             f"{route.where}: none of the {keyword} that ssh_config allows is supported: {clean(','.join(named), 200)}"
         )
-    return found
+    return supported
 
 
 def _build_error(

@@ -194,7 +194,7 @@ class MultiplexedChannel(LocalChannel):
             super().connection_lost(exc)
 
     def _finish(self, receiver: Receiver | None) -> None:
-        connection, begun = self._connection, self._filters[0].found
+        connection, begun = self._connection, self._filters[0].has_marker
         held = [stream.end() for stream in self._filters]
         stdout, stderr = (stream.before for stream in self._filters)
         is_refused = not self._pid and self.exit_status == _FAILED and _REFUSED in stderr

@@ -155,11 +155,11 @@ class Pool:
     def forget(self, node: Node) -> None:
         """Clear the back-off, a rejected login and the cached route, for a retry requested by the user."""
         self._interactive.forget()
-        for found in self._list_hops(node):
-            self._routes.forget(found.name)
-            self.logins.forget(login_key(found))
-            self.wake(found)
-            if entry := self._entries.get(login_key(found)):
+        for hop in self._list_hops(node):
+            self._routes.forget(hop.name)
+            self.logins.forget(login_key(hop))
+            self.wake(hop)
+            if entry := self._entries.get(login_key(hop)):
                 entry.is_requested = True
 
     def note_home(self, node: Node, source: str, address: str) -> None:

@@ -37,12 +37,12 @@ def remove_marker(command: str) -> str:
 class PreambleFilter:
     """Filters one output stream of a marked command."""
 
-    __slots__ = ("_open", "before", "found")
+    __slots__ = ("_open", "before", "has_marker")
 
     def __init__(self) -> None:
         self.before = b""
         """The text before the marker, or the start of the output if there was no marker."""
-        self.found = False
+        self.has_marker = False
         self._open = False
 
     def feed(self, data: bytes) -> bytes:
@@ -52,7 +52,7 @@ class PreambleFilter:
         self.before += data
         before, mark, after = self.before.partition(_LINE)
         if mark:
-            self.before, self.found, self._open = before, True, True
+            self.before, self.has_marker, self._open = before, True, True
             return after
         return self.end() if len(self.before) > LIMIT else b""
 

@@ -425,7 +425,7 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
     def connection_lost(self, exc: Exception | None) -> None:
         self._channel = None
         self._writable.set()
-        begun, held = self._filters[0].found, [stream.end() for stream in self._filters]
+        begun, held = self._filters[0].has_marker, [stream.end() for stream in self._filters]
         stdout, stderr = (stream.before for stream in self._filters)
         error: SshError | None = None
         if self._closing or self._connection.closing:

@@ -111,8 +111,8 @@ class RouteCache:
 
     def route(self, node: Node) -> Route:
         """Return the route, blocking while `ssh -G` runs. Raises ResolveError with the file and line of an error."""
-        if found := self.known(node):
-            return found
+        if cached := self.known(node):
+            return cached
         query = self._build_query(node)
         return self._add(node, ssh_config.find_cached(query) or ssh_config.run_query(query))
 

@@ -107,17 +107,17 @@ def find_for(node: Node, settings: SshSettings) -> Path | None:
 
 def list_for(nodes: Iterable[Node], settings: SshSettings) -> dict[Path, tuple[Node, bool]]:
     """Map the sockets on the way to `nodes` to their login, and whether that is one of `nodes`. Blocks while `ssh -G` runs."""
-    found: dict[Path, tuple[Node, bool]] = {}
+    logins: dict[Path, tuple[Node, bool]] = {}
     routes = RouteCache(settings)
     for node in nodes if _is_private(_get_folder()) else ():
         with contextlib.suppress(ResolveError):
             jump = () if node.local else routes.route(node).jump
             for hop in (build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump)):
                 if path := find(routes.route(hop)):
-                    found.setdefault(path, (hop, False))
+                    logins.setdefault(path, (hop, False))
             if not node.local and (path := find(routes.route(node))):
-                found[path] = node, True
-    return found
+                logins[path] = node, True
+    return logins
 
 
 def adopt(node: Node, settings: SshSettings) -> Path | None:

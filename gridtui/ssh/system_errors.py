@@ -30,12 +30,12 @@ def translate_ssh_error(node: Node, log: deque[str]) -> SshError:
     evidence = build_evidence(node, log)
     last = lines[-1] if lines else "ssh exited without a message"
 
-    def found(pattern: str) -> str | None:
+    def extract(pattern: str) -> str | None:
         match = re.search(pattern, text)
         return match[1] if match else None
 
     if "REMOTE HOST IDENTIFICATION HAS CHANGED" in text or "host key has just changed" in text:
-        shown = found(r"(SHA256:[A-Za-z0-9+/=]+)") or ""
+        shown = extract(r"(SHA256:[A-Za-z0-9+/=]+)") or ""
         return HostKeyChanged(
             f"{node.name}: its host key has changed",
             fingerprint=shown,
@@ -48,16 +48,16 @@ def translate_ssh_error(node: Node, log: deque[str]) -> SshError:
             hint="log in once with ssh and compare the fingerprint, or use --host-keys accept-new",
             evidence=evidence,
         )
-    if reason := found(r"Could not resolve hostname [^\n]*?: ([^\n]+)"):
+    if reason := extract(r"Could not resolve hostname [^\n]*?: ([^\n]+)"):
         return ResolveError(f"{node.name}: cannot resolve the host name ({reason})", evidence=evidence)
-    if reason := found(r"(?m)^(?:ssh: )?connect to (?:host|address) [^\n]*: ([^:\n]+)$"):
+    if reason := extract(r"(?m)^(?:ssh: )?connect to (?:host|address) [^\n]*: ([^:\n]+)$"):
         return ConnectError(f"{node.name}: {reason[:1].lower()}{reason[1:]}", evidence=evidence)
     if "timed out during banner" in text:
         return BannerError(f"{node.name}: connected, but received no SSH banner", evidence=evidence)
     if re.search(r"_exchange_identification|banner exchange", text):
         return BannerError(f"{node.name}: closed the connection before the SSH banner", evidence=evidence)
     # From this stage on, the log can also contain the server's banners and PAM messages.
-    if reason := found(r"(?m)^(?:\S+: )?(Permission denied \([^\n]*|Permission denied)$") or found(
+    if reason := extract(r"(?m)^(?:\S+: )?(Permission denied \([^\n]*|Permission denied)$") or extract(
         r"(?m)^(?:Received disconnect from [^\n]*: |Disconnected[^\n]*: )?(Too many authentication failures)"
     ):
         return LoginError(

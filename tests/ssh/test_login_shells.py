@@ -55,12 +55,12 @@ def test_text_before_the_marker_is_dropped(size: int) -> None:
     said = b"load: gridtui-" + preamble.MARK.encode() + b"\n\0out\n" + preamble.MARK.encode() + b"\n"
     cut = preamble.PreambleFilter()
     out = b"".join(cut.feed(said[at : at + size]) for at in range(0, len(said), size)) + cut.end()
-    assert (out, cut.before, cut.found) == (b"\0out\n" + preamble.MARK.encode() + b"\n", b"load: gridtui-", True)
+    assert (out, cut.before, cut.has_marker) == (b"\0out\n" + preamble.MARK.encode() + b"\n", b"load: gridtui-", True)
 
 
 def test_output_without_a_mark_is_passed_on() -> None:
     cut = preamble.PreambleFilter()
-    assert (cut.feed(b"who are you?"), cut.end(), cut.found) == (b"", b"who are you?", False)
+    assert (cut.feed(b"who are you?"), cut.end(), cut.has_marker) == (b"", b"who are you?", False)
     endless = preamble.PreambleFilter()
     assert sum(len(endless.feed(b"x" * 1000)) for _ in range(100)) == 100_000
 

@@ -129,7 +129,7 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
         raise lost
     if code == 255 and not link.node.local:
         raise ConnectionLost(f"{node}: connection lost", evidence=Evidence(node=node, stderr=error))
-    if not output.found:
+    if not output.has_marker:
         refusal = refusals.explain_session(output.before, stderr, code)
         raise StagingError(f"{node}: {refusal.text}", hint=refusal.hint)
     link.has_preamble = link.has_preamble or bool(output.before)

@@ -183,9 +183,9 @@ class ConfigFiles:
         while glob.has_magic(above) or not os.path.isdir(above):
             above = os.path.dirname(above)
         self._stamps[above] = _stamp(above)
-        found = sorted(glob.glob(path))
-        self._stamps.update((place, _stamp(place)) for place in {os.path.dirname(name) for name in found})
-        return [Path(name) for name in found if not os.path.isdir(name)]
+        names = sorted(glob.glob(path))
+        self._stamps.update((place, _stamp(place)) for place in {os.path.dirname(name) for name in names})
+        return [Path(name) for name in names if not os.path.isdir(name)]
 
 
 _known: dict[tuple[Path, ...], tuple[float, ConfigFiles]] = {}

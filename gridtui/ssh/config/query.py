@@ -179,8 +179,8 @@ def query_options(
 ) -> dict[str, tuple[str, ...]]:
     """Return `hostname`, `user`, `port` and all non-default options from `ssh -G`. `text` is its input. Raises ResolveError."""
     defaults = _defaults()
-    found = _run([*arguments, "--", host], stop, text)
-    return {key: value for key, value in found.items() if value != defaults.get(key) or key in _ALWAYS_PRINTED}
+    effective = _run([*arguments, "--", host], stop, text)
+    return {key: value for key, value in effective.items() if value != defaults.get(key) or key in _ALWAYS_PRINTED}
 
 
 def query_control_path(node: Node, settings: SshSettings, template: str = "") -> str:
@@ -189,8 +189,8 @@ def query_control_path(node: Node, settings: SshSettings, template: str = "") ->
     if node.is_login_encrypted or not (template or any(name == "controlpath" for name, _ in query.host_config.lines)):
         return ""
     first = ["-o", f"ControlPath={template}"] if template else []
-    found = _run([*query.file, *first, *inventory_args(node), "--", node.address], dropped=())
-    return found.get("controlpath", ("",))[0]
+    effective = _run([*query.file, *first, *inventory_args(node), "--", node.address], dropped=())
+    return effective.get("controlpath", ("",))[0]
 
 
 def list_default_ciphers() -> list[str]:
@@ -256,18 +256,18 @@ def _run(
         raise ResolveError(f"cannot run ssh: {getattr(error, 'strerror', None) or error}") from None
     if status:
         raise _parse_error(errors, arguments)
-    found: dict[str, tuple[str, ...]] = {}
+    effective: dict[str, tuple[str, ...]] = {}
     for line in output.decode("utf-8", "surrogateescape").split("\n"):
         key, _, value = line.partition(" ")
         key = _RENAMED.get(key.lower(), key.lower())
         if key and key not in dropped:
-            found[key] = (*found.get(key, ()), value)
-    if missing := [key for key in _ALWAYS_PRINTED if key not in found]:
+            effective[key] = (*effective.get(key, ()), value)
+    if missing := [key for key in _ALWAYS_PRINTED if key not in effective]:
         raise ResolveError(
             f"cannot read ssh_config: `ssh -G` did not print {', '.join(missing)}",
             hint="check that `ssh -V` names OpenSSH",
         )
-    return found
+    return effective
 
 
 def _communicate(argv: list[str], stop: threading.Event, text: str) -> tuple[int, bytes, bytes]:
