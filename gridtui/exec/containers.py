@@ -25,9 +25,9 @@ async def add_root_containers(own: Containers, node: Node, runner: ScriptRunner)
         return replace(own, errors=(*own.errors, done.error))
     roots, known = probes.parse_containers(nonce, done.stdout), {container.id for container in own.found}
     added = (replace(container, needs_root=True) for container in roots.found if container.id not in known)
-    every = sorted((*own.found, *added), key=lambda container: not container.running)
+    merged = sorted((*own.found, *added), key=lambda container: not container.running)
     errors = (*(error for error in own.errors if "permission denied" not in error), *roots.errors)
-    return Containers(tuple(every), tuple(dict.fromkeys((*own.engines, *roots.engines))), tuple(dict.fromkeys(errors)))
+    return Containers(tuple(merged), tuple(dict.fromkeys((*own.engines, *roots.engines))), tuple(dict.fromkeys(errors)))
 
 
 def describe_containers(containers: Containers) -> dict[str, Service]:

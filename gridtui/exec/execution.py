@@ -360,7 +360,7 @@ class Execution:
     def _unreachable(self, error: SshError, *, left: bool = False) -> ExecResult:
         if isinstance(error, ShellError):
             left = False
-        return self._make_result(ExecStatus.UNREACHABLE, None, str(error), left=left, layer=error)
+        return self._make_result(ExecStatus.UNREACHABLE, None, str(error), left=left, cause=error)
 
     def _make_result(
         self,
@@ -369,7 +369,7 @@ class Execution:
         error: str,
         *,
         left: bool = False,
-        layer: SshError | None = None,
+        cause: SshError | None = None,
     ) -> ExecResult:
         return ExecResult(
             self._node,
@@ -378,7 +378,7 @@ class Execution:
             bytes(self._stdout),
             bytes(self._stderr),
             self._loop.time() - self._started,
-            layer.layer if layer else None,
+            cause.layer if cause else None,
             error,
             self._truncated,
             left,

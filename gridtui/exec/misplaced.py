@@ -68,7 +68,7 @@ def _resembles_nodes(text: str, inventory: Inventory) -> bool:
 
 def _read_options(words: Sequence[str], at: int, options: Mapping[str, bool]) -> tuple[int, list[tuple[str, str]]]:
     """Return where the run of our options that begins at `at` ends, and their names and values."""
-    found = []
+    given = []
     while at < len(words):
         word = words[at]
         name, _, value = word.partition("=") if word.startswith("--") else (word[:2], "", word[2:])
@@ -80,6 +80,6 @@ def _read_options(words: Sequence[str], at: int, options: Mapping[str, bool]) ->
             break
         if options[name] and not value:
             value = words[at := at + 1]
-        found.append((name, value))
+        given.append((name, value))
         at += 1
-    return at, found
+    return at, given

@@ -52,13 +52,13 @@ class OutputGroup:
 
 def gather(outcomes: Iterable[ExecResult]) -> list[OutputGroup]:
     """Group the nodes that ran by output, status and exit status. The largest group comes first, with ties in node order."""
-    found: dict[tuple[object, ...], list[ExecResult]] = {}
+    by_output: dict[tuple[object, ...], list[ExecResult]] = {}
     for outcome in outcomes:
         if outcome.status in (ExecStatus.UNREACHABLE, ExecStatus.SKIPPED) and not (outcome.stdout or outcome.stderr):
             continue
         key = (outcome.stdout, outcome.stderr, outcome.status, outcome.exit, outcome.truncated)
-        found.setdefault(key, []).append(outcome)
-    groups = [OutputGroup(tuple(result.node for result in members), members[0]) for members in found.values()]
+        by_output.setdefault(key, []).append(outcome)
+    groups = [OutputGroup(tuple(result.node for result in members), members[0]) for members in by_output.values()]
     return sorted(groups, key=lambda group: -len(group.nodes))
 
 
