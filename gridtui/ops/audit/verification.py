@@ -195,14 +195,14 @@ async def verify_logs(
     """Implement `AuditTrail.verify`."""
     paths = {path.stem: path for path in (*log.list_logs(), log.own_path())}
     signers = await asyncio.to_thread(AllowedSigners, settings, signer)
-    found: dict[tuple[str, str | None], list[LogHead]] = {}
+    heads_by_login: dict[tuple[str, str | None], list[LogHead]] = {}
     result, slots = AuditReport([]), asyncio.Semaphore(MAX_READERS)
 
     async def ask(login: Node) -> None:
         try:
             await pool.connect(login)
             async with slots:
-                found[login.name, login.user] = [
+                heads_by_login[login.name, login.user] = [
                     head for head in await witnesses.read_heads(pool, login) if head.log in paths
                 ]
         except SshError as error:
@@ -210,7 +210,7 @@ async def verify_logs(
 
     def compare(path: Path) -> LogReport:
         comparison = _Comparison(check_log(path.stem, log.read_lines(path), signers, not log.is_imported(path)))
-        for (node, _), heads in found.items():
+        for (node, _), heads in heads_by_login.items():
             # A copy is normally older than what the nodes have seen.
             limit = comparison.report.entries if log.is_imported(path) else float("inf")
             agrees = [comparison.add(node, head) for head in heads if head.log == path.stem and head.number <= limit]
@@ -227,7 +227,7 @@ async def verify_logs(
     result.logs = [report for report in reports if report.entries or report.problems]
 
     async def store_missing(node: Node) -> None:
-        stored = set(found[node.name, node.user])
+        stored = set(heads_by_login[node.name, node.user])
         if heads := [
             log.last_signed
             for log in result.logs
@@ -236,7 +236,7 @@ async def verify_logs(
             await witnesses.store_heads(await witnesses.connect(pool, node), heads)
 
     if store:
-        await asyncio.gather(*(store_missing(node) for node in remote if (node.name, node.user) in found))
+        await asyncio.gather(*(store_missing(node) for node in remote if (node.name, node.user) in heads_by_login))
     return result
 
 

@@ -77,10 +77,10 @@ class NodeFiles:
         self, node: str, path: str, sudo: SudoSession | None = None, part: int = 0, verb: str = "open"
     ) -> FileContent:
         """Like `open`, for files only."""
-        found = await self.open(node, path, sudo, part, verb)
-        if isinstance(found, DirectoryListing):
+        content = await self.open(node, path, sudo, part, verb)
+        if isinstance(content, DirectoryListing):
             raise FileError("directory")
-        return found
+        return content
 
     async def write(self, before: FileContent, data: bytes, sudo: SudoSession | None = None) -> bool:
         """Replace a file's content unless it has changed since `before`. Return whether that was atomic, rather than in place.

@@ -159,8 +159,8 @@ def _parse_listing(path: str, reply: str, separator: str) -> DirectoryListing:
         return DirectoryListing(path)
     records, status, *accounts, links = reply.split("\0")
     users, groups = (
-        {number: name for name, _, number in (line.partition(":") for line in reversed(lines.split("\n")))}
-        for lines in accounts
+        {number: name for name, _, number in (line.partition(":") for line in reversed(table.split("\n")))}
+        for table in accounts
     )
     targets = {}
     for link in links.split(f"{separator}\n")[:-1]:

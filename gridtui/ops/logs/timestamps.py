@@ -60,19 +60,19 @@ def parse_timestamp(text: str, zone: tzinfo, written: float, previous: float = 0
             head, first = head[: match.start()], match
     if first is None:
         return None
-    found = first.groupdict("")
-    fraction = float(f"0.{found['fraction']}")
-    if "epoch" in found:
-        return int(found["epoch"]) + fraction
-    month = int(found["month"]) if found["month"].isdigit() else _MONTHS.index(found["month"]) + 1
-    day, hour, minute, second = (int(found[name]) for name in ("day", "hour", "minute", "second"))
+    parts = first.groupdict("")
+    fraction = float(f"0.{parts['fraction']}")
+    if "epoch" in parts:
+        return int(parts["epoch"]) + fraction
+    month = int(parts["month"]) if parts["month"].isdigit() else _MONTHS.index(parts["month"]) + 1
+    day, hour, minute, second = (int(parts[name]) for name in ("day", "hour", "minute", "second"))
     latest = written + 86400
-    newest = int(found.get("year") or datetime.fromtimestamp(latest, UTC).year)
-    if found.get("half"):
-        hour = hour % 12 + 12 * (found["half"] == "P")
-    if found.get("offset") or found.get("zone"):
-        zone = _parse_offset(found["offset"]) if found["offset"] else timezone(timedelta(hours=_ZONES[found["zone"]]))
-    for year in (newest,) if found.get("year") else (newest, newest - 1):
+    newest = int(parts.get("year") or datetime.fromtimestamp(latest, UTC).year)
+    if parts.get("half"):
+        hour = hour % 12 + 12 * (parts["half"] == "P")
+    if parts.get("offset") or parts.get("zone"):
+        zone = _parse_offset(parts["offset"]) if parts["offset"] else timezone(timedelta(hours=_ZONES[parts["zone"]]))
+    for year in (newest,) if parts.get("year") else (newest, newest - 1):
         with suppress(ValueError):
             local = datetime(year, month, day, hour, minute, second, tzinfo=zone)
             when = (local if local.timestamp() > previous - _SLACK else local.replace(fold=1)).timestamp() + fraction

@@ -136,8 +136,8 @@ async def measure_links(
                     later.append(link)
             await asyncio.gather(*(_send(pool, link, by_name[link.source], by_name[link.target]) for link in batch))
             waiting = later
-    order = {name: at for at, name in enumerate(by_name)}
-    return sorted(links, key=lambda link: (order[link.source], order[link.target]))
+    positions = {name: at for at, name in enumerate(by_name)}
+    return sorted(links, key=lambda link: (positions[link.source], positions[link.target]))
 
 
 def _parse_ping(link: Link, text: str) -> None:

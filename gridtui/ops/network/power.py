@@ -214,7 +214,7 @@ class PowerSwitch:
         is_near = any(source and ip_address(source) in card.address.network for card, source in sources)
 
         def is_neighbour(machine: Machine) -> bool:
-            return any(own.address.network in networks for own in _list_cards(machine))
+            return any(card.address.network in networks for card in _list_cards(machine))
 
         async def ask(other: Node) -> bool:
             with contextlib.suppress(SshError):
@@ -286,10 +286,10 @@ def _list_cards(machine: Machine) -> list[Interface]:
     """Return the cards that may receive a magic packet, each with the address of the bridge, bond or VLAN above it, if any."""
     stacked = re.findall(r"(\S+),(\S+),(\S+)", machine.cards)
     cards = []
-    for own in split_interfaces(machine.interfaces):
-        if own.mac and own.address.version == 4 and own.address.network.prefixlen < 31:
-            below = [Interface(card, mac, own.address) for upper, card, mac in stacked if upper == own.name]
-            cards += below if below or _GUEST_NETWORK.match(own.name) else [own]
+    for interface in split_interfaces(machine.interfaces):
+        if interface.mac and interface.address.version == 4 and interface.address.network.prefixlen < 31:
+            below = [Interface(card, mac, interface.address) for upper, card, mac in stacked if upper == interface.name]
+            cards += below if below or _GUEST_NETWORK.match(interface.name) else [interface]
     return cards[:32]
 
 
