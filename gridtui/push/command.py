@@ -98,8 +98,8 @@ def find_rsync_problem() -> str:
         text = subprocess.run(["rsync", "--version"], capture_output=True, check=False).stdout
     except OSError:
         text = b""
-    found = re.match(rb"rsync +version v?(\d+)\.(\d+)", text)
-    is_usable = found and (int(found[1]), int(found[2])) >= (3, 1)
+    version = re.match(rb"rsync +version v?(\d+)\.(\d+)", text)
+    is_usable = version and (int(version[1]), int(version[2])) >= (3, 1)
     return "" if is_usable else "this machine needs rsync 3.1 or later: brew install rsync"
 
 

@@ -82,12 +82,12 @@ def find_dangers(plan: TransferPlan) -> list[str]:
     """Return the reasons why this plan needs explicit confirmation."""
     if not deletes_on_nodes(plan):
         return []
-    found = [
+    empty_sources = [
         f"--delete with the empty directory {clean(source)} would remove everything in {clean(_target_directory(plan, source))}"
         for source in _source_directories(plan)
         if (means_contents(source) or not os.path.islink(source)) and _is_empty(source)
     ]
-    return found + [
+    return empty_sources + [
         f"--delete in {clean(directory)}: {reason}"
         for directory in find_targets(plan)
         if (reason := explain_danger(directory))

@@ -181,15 +181,15 @@ class _Precheck:
             return self._keeps(path := self._locate(name)) or path in above_keys
 
         def find_entries() -> list[tuple[SourceEntry, str]]:
-            found = []
+            critical = []
             for entry in self._sources.walk(keeps):
                 path = self._locate("" if is_renamed else entry.name)
                 is_vital = (
                     path in self._above_homes or path in above_keys or (path.count("/") <= 2 and self._keeps(path))
                 )
                 if entry.name and (logins.depend_on(path) or is_vital or (keeps(entry.name) and entry.is_directory)):
-                    found.append((entry, path))
-            return found
+                    critical.append((entry, path))
+            return critical
 
         entries = await asyncio.to_thread(find_entries)
         if entries and self._sources.is_filtered:

@@ -32,11 +32,11 @@ def format_failures(outcomes: Iterable[TransferResult], fold: fanout.Fold) -> li
 
 def group_changes(outcomes: Iterable[TransferResult]) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
     """Return (nodes, itemised changes) for each distinct list of changes, the largest group first."""
-    found: dict[tuple[str, ...], list[str]] = {}
+    nodes_by_changes: dict[tuple[str, ...], list[str]] = {}
     for outcome in outcomes:
         if outcome.ok or outcome.changes:
-            found.setdefault(outcome.changes, []).append(outcome.node)
-    return sorted(((tuple(nodes), lines) for lines, nodes in found.items()), key=lambda pair: -len(pair[0]))
+            nodes_by_changes.setdefault(outcome.changes, []).append(outcome.node)
+    return sorted(((tuple(nodes), lines) for lines, nodes in nodes_by_changes.items()), key=lambda pair: -len(pair[0]))
 
 
 def sum_progress(progress: Mapping[str, TransferProgress], nodes: int) -> TransferProgress:

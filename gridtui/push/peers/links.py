@@ -20,7 +20,7 @@ from ...ssh.masters import ControlMasters, MasterConnection
 from .. import command
 from .member import RelayMember
 from .payload import ArchivePacker, ArchivePart, RelayError
-from .swarm import CONTROLLER, Attach, Detach, Drop, Latencies, Order, Swarm
+from .swarm import CONTROLLER, Attach, Detach, Drop, Instruction, Latencies, Swarm
 
 _FEED_SLOTS = 2
 """Parts sent concurrently, so that the link stays busy while one is being finished."""
@@ -137,10 +137,10 @@ class RelayLinks:
         self._parts: dict[int, ArchivePart] = {}
         self._grants = 0
 
-    def apply(self, orders: list[Order]) -> None:
-        """Carry out the swarm's orders in the background."""
-        for order in orders:
-            match order:
+    def apply(self, instructions: list[Instruction]) -> None:
+        """Carry out the swarm's instructions in the background."""
+        for instruction in instructions:
+            match instruction:
                 case Attach(feeder=feeder, receiver=receiver):
                     self._start(
                         self._link_controller(receiver) if feeder == CONTROLLER else self._link_nodes(feeder, receiver)
@@ -202,10 +202,10 @@ class RelayLinks:
     async def _link_controller(self, receiver: str) -> None:
         member = self._members[receiver]
         assert member.ready
-        order = self._swarm.build_attach_order(receiver)
-        if order.feeder != CONTROLLER:
+        attach = self._swarm.build_attach(receiver)
+        if attach.feeder != CONTROLLER:
             return
-        feed = ControllerFeed(self._masters, member, self._packer.directory, order.first, frozenset(order.skip))
+        feed = ControllerFeed(self._masters, member, self._packer.directory, attach.first, frozenset(attach.skip))
         self._feeds[receiver] = feed
         for number in sorted(self._parts):
             feed.offer(number)
@@ -230,15 +230,15 @@ class RelayLinks:
             )
             if reason := await self._wait_for_reply("grant", target.number, grant, _GRANT_TIMEOUT):
                 raise RelayError(reason)
-            order = self._swarm.build_attach_order(receiver)
-            if order.feeder != feeder:
+            attach = self._swarm.build_attach(receiver)
+            if attach.feeder != feeder:
                 return
             source.send("key", str(target.number), known)
             if target.prints:
                 source.send("prints", str(target.number))
-            skip = ",".join(map(str, order.skip)) or "-"
+            skip = ",".join(map(str, attach.skip)) or "-"
             at = (target.ready.user, target.ready.address, str(target.ready.port))
-            source.send("feed", str(target.number), *at, algorithms, str(order.first), skip)
+            source.send("feed", str(target.number), *at, algorithms, str(attach.first), skip)
             if reason := await self._wait_for_reply("link", source.number, target.number, _LOGIN_TIMEOUT):
                 raise RelayError(reason)
             self._on_link(feeder, receiver, "")

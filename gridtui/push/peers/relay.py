@@ -34,7 +34,7 @@ from .payload import (
     build_manifest,
     part_size,
 )
-from .swarm import Latencies, Order, Swarm, build_chains
+from .swarm import Instruction, Latencies, Swarm, build_chains
 
 _READY_TIMEOUT = 30.0
 """Seconds for a node to report that it is ready."""
@@ -362,9 +362,9 @@ class Relay:
         assert self._links
         self._links.add_part(part)
 
-    def _apply(self, orders: list[Order]) -> None:
-        if orders and self._links:
-            self._links.apply(orders)
+    def _apply(self, instructions: list[Instruction]) -> None:
+        if instructions and self._links:
+            self._links.apply(instructions)
             self._report_feeders()
 
     def _report_feeders(self) -> None:

@@ -1,4 +1,4 @@
-"""Choose each node's feeder, and reroute when a feeder dies, stalls or cannot reach its receiver. No I/O: events in, orders out.
+"""Choose each node's feeder, and reroute when a feeder dies, stalls or cannot reach its receiver. No I/O: events in, instructions out.
 
 A feeder is another node or the controller. Nodes forward each part as soon as it is verified. A node that does not deliver is demoted to
 the end of its chain, where it delays no other node. The first node of a chain is not demoted for receiving slowly, because there is no rate
@@ -106,7 +106,7 @@ class Drop:
     part: int
 
 
-Order = Attach | Detach | Drop
+Instruction = Attach | Detach | Drop
 
 
 @dataclass(slots=True)
@@ -177,8 +177,8 @@ class Swarm:
 
     # events
 
-    def start(self) -> list[Order]:
-        """Return the initial orders."""
+    def start(self) -> list[Instruction]:
+        """Return the initial instructions."""
         return [Attach(member.feeder, member.name) for member in self._members.values()]
 
     def produce(self, count: int, *, last: bool = False) -> None:
@@ -193,7 +193,7 @@ class Swarm:
             member.linked, member.last_arrival = True, now
             member.initial_lag = max(0, self._lead(member))
 
-    def on_part(self, name: str, part: int, now: float) -> list[Order]:
+    def on_part(self, name: str, part: int, now: float) -> list[Instruction]:
         """Record a verified part on a node."""
         member = self._members.get(name)
         if member is None or part in member.parts:
@@ -206,7 +206,7 @@ class Swarm:
         member.last_arrival, member.waiting_since = now, None
         return self._drop_shared_parts()
 
-    def on_link_failed(self, feeder: str, receiver: str, now: float, reason: str = "") -> list[Order]:
+    def on_link_failed(self, feeder: str, receiver: str, now: float, reason: str = "") -> list[Instruction]:
         """Reroute after a link could not be opened or failed repeatedly."""
         self._failed_links.add((feeder, receiver))
         member = self._members.get(receiver)
@@ -214,19 +214,19 @@ class Swarm:
             return []
         return self._reroute(member, now, reason, swap=feeder != CONTROLLER)
 
-    def remove(self, name: str, now: float) -> list[Order]:
+    def remove(self, name: str, now: float) -> list[Instruction]:
         """Remove a node and move its receivers up."""
         gone = self._members.pop(name, None)
         if gone is None:
             return []
-        orders: list[Order] = []
+        instructions: list[Instruction] = []
         if gone.feeder in self._members or gone.feeder == CONTROLLER:
-            orders.append(Detach(gone.feeder, name))
+            instructions.append(Detach(gone.feeder, name))
         for child in [member for member in self._members.values() if member.feeder == name]:
-            orders += self._attach(child, self._choose_feeder(child, gone.feeder), now)
-        return [*orders, *self._drop_shared_parts()]
+            instructions += self._attach(child, self._choose_feeder(child, gone.feeder), now)
+        return [*instructions, *self._drop_shared_parts()]
 
-    def tick(self, now: float) -> list[Order]:
+    def tick(self, now: float) -> list[Instruction]:
         """Reroute around stalled and slow nodes. Call about once a second."""
         stalled = [member for member in self._members.values() if self._is_stalled(member, now)]
         for member in stalled:
@@ -269,7 +269,7 @@ class Swarm:
             return statistics.median(member.gaps) > 2 * usual
         return member.waiting_since is not None and now - member.waiting_since > max(MIN_STALL_TIMEOUT, 4 * usual)
 
-    def _handle_slow_link(self, member: _SwarmNode, now: float) -> list[Order]:
+    def _handle_slow_link(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Either end may be the cause: replace the feeder first, and demote the receiver if that does not help."""
         member.strikes += 1
         if member.strikes > 1 or member.feeder == CONTROLLER:
@@ -278,40 +278,40 @@ class Swarm:
         member.usual_gap = statistics.median(above.gaps) if above.gaps else None
         return self._swap(member, now)
 
-    def _demote(self, member: _SwarmNode, now: float) -> list[Order]:
+    def _demote(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Move a node to the end of its chain."""
         children = [child for child in self._members.values() if child.feeder == member.name]
         member.is_demoted = True
-        orders: list[Order] = []
+        instructions: list[Instruction] = []
         for child in children:
-            orders += self._attach(child, self._choose_feeder(child, member.feeder), now)
+            instructions += self._attach(child, self._choose_feeder(child, member.feeder), now)
         if children:
-            orders += self._move_behind(member, self._tail(children[0]), now)
-        return orders
+            instructions += self._move_behind(member, self._tail(children[0]), now)
+        return instructions
 
-    def _swap(self, member: _SwarmNode, now: float) -> list[Order]:
+    def _swap(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Move a receiver up to its feeder's feeder, and the feeder to the end of the chain."""
         feeder = self._members[member.feeder]
         feeder.is_demoted = True
-        orders: list[Order] = []
+        instructions: list[Instruction] = []
         for child in [child for child in self._members.values() if child.feeder == feeder.name]:
-            orders += self._attach(child, self._choose_feeder(child, feeder.feeder), now)
-        return [*orders, *self._move_behind(feeder, self._tail(member), now)]
+            instructions += self._attach(child, self._choose_feeder(child, feeder.feeder), now)
+        return [*instructions, *self._move_behind(feeder, self._tail(member), now)]
 
-    def _move_behind(self, member: _SwarmNode, tail: str, now: float) -> list[Order]:
+    def _move_behind(self, member: _SwarmNode, tail: str, now: float) -> list[Instruction]:
         if tail == member.name or not self._can_reach(tail, member.name):
             return []
         return self._attach(member, tail, now)
 
-    def _reroute(self, member: _SwarmNode, now: float, reason: str, *, swap: bool) -> list[Order]:
+    def _reroute(self, member: _SwarmNode, now: float, reason: str, *, swap: bool) -> list[Instruction]:
         """Find another feeder after a link failure."""
         above = self._members[member.feeder].feeder if swap and member.feeder in self._members else CONTROLLER
         if swap and member.feeder in self._members and self._can_reach(above, member.name):
             tail = self._tail(member)
             if self._can_reach(tail, member.feeder):
                 feeder = self._members[member.feeder]
-                orders = self._attach(member, above, now)
-                return [*orders, *self._attach(feeder, tail, now)] if len(self.receivers(feeder.name)) == 0 else orders
+                instructions = self._attach(member, above, now)
+                return instructions if self.receivers(feeder.name) else instructions + self._attach(feeder, tail, now)
         chosen = self._choose_feeder(member, above)
         if not self._can_reach(chosen, member.name):
             self.failed[member.name] = reason
@@ -348,13 +348,13 @@ class Swarm:
 
     def _downstream(self, name: str) -> set[str]:
         """Return the node and all nodes fed through it."""
-        found, queue = {name}, [name]
+        reached, queue = {name}, [name]
         while queue:
             for child in self.receivers(queue.pop()):
-                if child not in found:
-                    found.add(child)
+                if child not in reached:
+                    reached.add(child)
                     queue.append(child)
-        return found
+        return reached
 
     def _tail(self, member: _SwarmNode) -> str:
         name, seen = member.name, {member.name}
@@ -363,27 +363,27 @@ class Swarm:
             seen.add(name)
         return name
 
-    def _attach(self, member: _SwarmNode, feeder: str, now: float) -> list[Order]:
+    def _attach(self, member: _SwarmNode, feeder: str, now: float) -> list[Instruction]:
         if feeder == member.feeder:
             return []
-        orders: list[Order] = []
+        instructions: list[Instruction] = []
         if member.feeder == CONTROLLER or member.feeder in self._members:
-            orders.append(Detach(member.feeder, member.name))
+            instructions.append(Detach(member.feeder, member.name))
         member.feeder, member.last_arrival, member.linked, member.waiting_since = feeder, now, False, None
         member.gaps.clear()
-        return [*orders, self.build_attach_order(member.name)]
+        return [*instructions, self.build_attach(member.name)]
 
-    def build_attach_order(self, name: str) -> Attach:
-        """Return the order for a node's current feeder, without the parts that the node has."""
+    def build_attach(self, name: str) -> Attach:
+        """Return the instruction for a node's current feeder, without the parts that the node has."""
         member = self._members[name]
         first = 0
         while first in member.parts:
             first += 1
         return Attach(member.feeder, name, first, tuple(sorted(part for part in member.parts if part > first)))
 
-    def _drop_shared_parts(self) -> list[Order]:
-        orders: list[Order] = []
+    def _drop_shared_parts(self) -> list[Instruction]:
+        instructions: list[Instruction] = []
         while self._members and all(self._dropped in member.parts for member in self._members.values()):
-            orders.append(Drop(self._dropped))
+            instructions.append(Drop(self._dropped))
             self._dropped += 1
-        return orders
+        return instructions

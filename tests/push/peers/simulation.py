@@ -9,7 +9,7 @@ import heapq
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from gridtui.push.peers.swarm import CONTROLLER, Attach, Detach, Order, Swarm
+from gridtui.push.peers.swarm import CONTROLLER, Attach, Detach, Instruction, Swarm
 
 LINK = 0.2
 """Seconds per login."""
@@ -86,18 +86,20 @@ class World:
         if len(self.holds[receiver]) == self.parts:
             self.done.setdefault(receiver, self.now)
 
-    def _apply(self, orders: Sequence[Order]) -> None:
-        for order in orders:
-            if isinstance(order, Attach):
-                if (order.feeder, order.receiver) in self.walls:
-                    self._at(self.now + 3, "wall", order.feeder, order.receiver)
+    def _apply(self, instructions: Sequence[Instruction]) -> None:
+        for instruction in instructions:
+            if isinstance(instruction, Attach):
+                if (instruction.feeder, instruction.receiver) in self.walls:
+                    self._at(self.now + 3, "wall", instruction.feeder, instruction.receiver)
                     continue
-                self.sent[order.feeder, order.receiver] = set(range(order.first)) | set(order.skip)
-                self._at(self.now + LINK, "link", order.feeder, order.receiver)
-            elif isinstance(order, Detach):
-                self.sent.pop((order.feeder, order.receiver), None)
-                if self.busy.get(order.feeder, ("", 0))[0] == order.receiver:
-                    del self.busy[order.feeder]
+                self.sent[instruction.feeder, instruction.receiver] = set(range(instruction.first)) | set(
+                    instruction.skip
+                )
+                self._at(self.now + LINK, "link", instruction.feeder, instruction.receiver)
+            elif isinstance(instruction, Detach):
+                self.sent.pop((instruction.feeder, instruction.receiver), None)
+                if self.busy.get(instruction.feeder, ("", 0))[0] == instruction.receiver:
+                    del self.busy[instruction.feeder]
 
     def _send(self, feeder: str) -> None:
         if feeder in self.busy or feeder in self.dead:

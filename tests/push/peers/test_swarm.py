@@ -84,8 +84,8 @@ def test_a_frozen_relay_is_passed_by() -> None:
 def test_a_node_that_no_feeder_reaches_fails() -> None:
     swarm = Swarm([["a", "b"]], {("a", "b"): None, ("b", "a"): None})
     swarm.produce(3)
-    orders = swarm.on_link_failed("a", "b", 1.0, "refused")
-    assert Attach(CONTROLLER, "b") in orders
+    instructions = swarm.on_link_failed("a", "b", 1.0, "refused")
+    assert Attach(CONTROLLER, "b") in instructions
     swarm.on_link_failed(CONTROLLER, "b", 2.0, "refused here too")
     assert swarm.failed == {"b": "refused here too"}
     assert swarm.nodes == ["a"]
