@@ -40,7 +40,7 @@ def load(path: Path) -> Fingerprints:
 
 def parse(text: str, source: str) -> Fingerprints:
     """Parse a fingerprint file. Raises UsageError."""
-    found: dict[str, set[str]] = {}
+    by_name: dict[str, set[str]] = {}
     for number, line in enumerate(text.splitlines(), 1):
         words = line.split()
         if not words or words[0].startswith("#"):
@@ -55,8 +55,8 @@ def parse(text: str, source: str) -> Fingerprints:
                 f"{source}:{number}:{column}: expected a fingerprint (SHA256:...) or a key after {clean(words[0], 80)!r}"
             )
         for name in words[0].lower().split(","):
-            found.setdefault(name, set()).update(prints)
-    return {name: frozenset(prints) for name, prints in found.items()}
+            by_name.setdefault(name, set()).update(prints)
+    return {name: frozenset(prints) for name, prints in by_name.items()}
 
 
 def find_expected(presented: PresentedHostKey, expected: Fingerprints, address: str) -> frozenset[str]:

@@ -27,13 +27,13 @@ def describe_failures(outcomes: Iterable[ProvisionOutcome], fold: Fold) -> list[
 
 def group_messages(outcomes: Iterable[ProvisionOutcome], fold: Fold) -> list[str]:
     """Return the playbooks' debug messages, grouping nodes with identical text."""
-    found: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    nodes_by_message: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for outcome in outcomes:
         for step in outcome.steps:
             if step.messages:
-                found.setdefault((step.name, step.messages), []).append(outcome.node)
+                nodes_by_message.setdefault((step.name, step.messages), []).append(outcome.node)
     lines = []
-    for (name, texts), nodes in found.items():
+    for (name, texts), nodes in nodes_by_message.items():
         lines += [f"{name} on {fold(nodes)}:", *(f"  {text}" for text in texts)]
     return lines
 
@@ -42,12 +42,12 @@ def suggest_inventory_changes(
     outcomes: Iterable[ProvisionOutcome], nodes: Mapping[str, Node], key: str, fold: Fold
 ) -> list[str]:
     """Suggest inventory changes for the ready nodes. `key` is the path from `--key`, or ''."""
-    found: dict[str, list[str]] = {}
+    nodes_by_change: dict[str, list[str]] = {}
     for outcome in outcomes:
         if outcome.status in (ProvisionStatus.OK, ProvisionStatus.CHANGED):
             for text in _advice(outcome, nodes[outcome.node], key):
-                found.setdefault(text, []).append(outcome.node)
-    return [f"{text} for {fold(names)}" for text, names in found.items()]
+                nodes_by_change.setdefault(text, []).append(outcome.node)
+    return [f"{text} for {fold(names)}" for text, names in nodes_by_change.items()]
 
 
 def _advice(outcome: ProvisionOutcome, node: Node, key: str) -> Iterator[str]:
