@@ -124,9 +124,9 @@ def _set_up(sock: socket.socket, family: int, method: PingMethod) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)  # beyond net.core.rmem_max, for CAP_NET_ADMIN
     except OSError:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER)
-    for stamps in (_SO_TIMESTAMPNS_NEW, _SO_TIMESTAMPNS_OLD):
+    for timestamp_option in (_SO_TIMESTAMPNS_NEW, _SO_TIMESTAMPNS_OLD):
         with contextlib.suppress(OSError):
-            sock.setsockopt(socket.SOL_SOCKET, stamps, 1)
+            sock.setsockopt(socket.SOL_SOCKET, timestamp_option, 1)
             break
     if method is PingMethod.ICMP:
         # A datagram socket reports unreachable hosts only through its error queue.
@@ -365,13 +365,13 @@ class IcmpTransport:
 
     def _read_errors(self) -> bool:
         """Process an unprivileged socket's error queue (ip(7), IP_RECVERR). Returns False if it was empty."""
-        found = False
+        has_errors = False
         for _ in range(256 if platform.LINUX else 0):
             try:
                 data, ancillary, _, name = self._sock.recvmsg(2048, 512, socket.MSG_ERRQUEUE)
             except OSError:
-                return found
-            found = True
+                return has_errors
+            has_errors = True
             for level, kind, extended in ancillary:
                 ours = (socket.IPPROTO_IP, IP_RECVERR), (socket.IPPROTO_IPV6, IPV6_RECVERR)
                 if (level, kind) not in ours or len(extended) < 16:
@@ -383,7 +383,7 @@ class IcmpTransport:
                         self._fail_echo(*icmp_error)
                 elif len(data) >= 8 and describe_icmp_error(self._codec.family, icmp_type, icmp_code) == "":
                     self._fail_echo(int.from_bytes(data[6:8], "big"), name[0], _describe_send_error(number))
-        return found
+        return has_errors
 
     def _fail_echo(self, low: int, host: str, why: str) -> None:
         echo = self._pending.get(low)

@@ -74,8 +74,8 @@ def find_source_address(address: str) -> str | None:
             sock.connect((destination.host, 9, *destination.sockaddr[2:]))
         except OSError:
             return ""
-        found = str(sock.getsockname()[0])
-        return None if ipaddress.ip_address(found.partition("%")[0]).is_loopback else found
+        source = str(sock.getsockname()[0])
+        return None if ipaddress.ip_address(source.partition("%")[0]).is_loopback else source
 
 
 async def check_tcp(host: str, port: int, timeout: float) -> None:

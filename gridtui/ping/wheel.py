@@ -24,7 +24,7 @@ SUSPEND_GAP: Final = 1.0
 class TimerWheel:
     """Runs scheduled callbacks. Each tick first calls `before()` and, after a suspension, `on_suspend(seconds)`."""
 
-    __slots__ = ("_before", "_handle", "_loop", "_on_suspend", "_order", "_slots", "_suspended", "_ticking", "_wake")
+    __slots__ = ("_before", "_handle", "_heap", "_loop", "_on_suspend", "_slots", "_suspended", "_ticking", "_wake")
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, before: Callable[[], None], on_suspend: Callable[[float], None]
@@ -33,8 +33,8 @@ class TimerWheel:
         self._before = before
         self._on_suspend = on_suspend
         self._slots: dict[int, list[tuple[Callable[..., None], Any, Any]]] = {}
-        self._order: list[int] = []
-        """A heap of the slots' numbers."""
+        self._heap: list[int] = []
+        """The numbers of the slots."""
         self._handle: asyncio.TimerHandle | None = None
         self._wake = 0.0
         self._suspended = 0.0
@@ -46,7 +46,7 @@ class TimerWheel:
         entries = self._slots.get(slot)
         if entries is None:
             self._slots[slot] = [(function, first, second)]
-            heapq.heappush(self._order, slot)
+            heapq.heappush(self._heap, slot)
             if not self._ticking and (self._handle is None or slot * TICK < self._wake):
                 self._schedule()
         else:
@@ -60,12 +60,12 @@ class TimerWheel:
             self._handle.cancel()
             self._handle = None
         self._slots.clear()
-        self._order.clear()
+        self._heap.clear()
 
     def _schedule(self) -> None:
         if self._handle is not None:
             self._handle.cancel()
-        self._wake = self._order[0] * TICK
+        self._wake = self._heap[0] * TICK
         # The loop's clock stands still while the machine is suspended.
         self._suspended = platform.read_boot_clock() - time.monotonic()
         self._handle = self._loop.call_at(self._wake, self._tick)
@@ -80,14 +80,14 @@ class TimerWheel:
             if gap > SUSPEND_GAP:
                 self._on_suspend(gap)
             current = int(self._loop.time() / TICK)
-            order, slots = self._order, self._slots
-            while order and order[0] <= current:
-                for function, first, second in slots.pop(heapq.heappop(order)):
+            heap, slots = self._heap, self._slots
+            while heap and heap[0] <= current:
+                for function, first, second in slots.pop(heapq.heappop(heap)):
                     try:
                         function(first, second)
                     except Exception as error:  # the other callbacks of this slot must still run
                         self._loop.call_exception_handler({"message": f"{function!r} raised", "exception": error})
         finally:
             self._ticking = False
-            if self._order and self._handle is None:
+            if self._heap and self._handle is None:
                 self._schedule()
