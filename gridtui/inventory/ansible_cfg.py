@@ -69,22 +69,22 @@ def read_inventory_paths() -> tuple[list[Path], str]:
 
 def read_connection_defaults() -> dict[str, tuple[str, str]]:
     """Map connection variables to their configured value and its origin. Precedence: inventory, these values, ssh_config."""
-    return {name: found for name, key in _CONNECTION.items() if (found := read_setting(*key)[:2])[0]}
+    return {name: setting for name, key in _CONNECTION.items() if (setting := read_setting(*key)[:2])[0]}
 
 
 def find_vault_passwords() -> list[tuple[str, Path]]:
     """Return the label and path of each vault password file or program. `prompt` is returned as a path too."""
     identities, _, _ = read_setting("defaults", "vault_identity_list", "ANSIBLE_VAULT_IDENTITY_LIST")
     label, _, _ = read_setting("defaults", "vault_identity", "ANSIBLE_VAULT_IDENTITY")
-    found = []
-    for item in identities.split(","):
-        name, at, path = item.strip().strip("'\"").partition("@")
+    passwords = []
+    for identity in identities.split(","):
+        name, at, path = identity.strip().strip("'\"").partition("@")
         if path or name:
-            found.append((name if at else label or "default", _expand(path if at else name)))
+            passwords.append((name if at else label or "default", _expand(path if at else name)))
     path, _, folder = read_setting("defaults", "vault_password_file", "ANSIBLE_VAULT_PASSWORD_FILE")
     if path:
-        found.append((label or "default", folder / _expand(path.replace("{{CWD}}", os.getcwd()))))
-    return found
+        passwords.append((label or "default", folder / _expand(path.replace("{{CWD}}", os.getcwd()))))
+    return passwords
 
 
 def read_setting(section: str, key: str, variable: str) -> tuple[str, str, Path]:

@@ -133,12 +133,12 @@ def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
 
 def _parse_skipped(stderr: str) -> dict[str, str]:
     """Map each unreadable source to the error of the first plugin that tried it; later plugins only guess."""
-    found: dict[str, str] = {}
+    reasons: dict[str, str] = {}
     reason = ""
     for message in re.split(r"^(?=\[\w+\]: )", stderr, flags=re.MULTILINE):
         text = " ".join(message.split("\n\n")[0].split())  # older versions of Ansible break lines
         if match := _UNREAD.fullmatch(text):
-            found[match[1]], reason = clean(reason, 300).rstrip("."), ""
+            reasons[match[1]], reason = clean(reason, 300).rstrip("."), ""
         elif (match := _FAILED.match(text)) and "no root 'plugin' key" not in text:
             reason = reason or text[match.end() :]
-    return found
+    return reasons

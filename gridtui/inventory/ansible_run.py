@@ -156,9 +156,9 @@ class _TemplateRun:
 
         hidden = _find_hidden(names, host, self._vault)
         self._unreadable |= hidden
-        found = {name: value for name, value in host.magic_variables().items() if name in known}
-        found |= {name: host.variables[name] for name in sorted(known & host.variables.keys())}
-        values = {self._rename(name): self._export_value(name, value) for name, value in found.items()}
+        variables = {name: value for name, value in host.magic_variables().items() if name in known}
+        variables |= {name: host.variables[name] for name in sorted(known & host.variables.keys())}
+        values = {self._rename(name): self._export_value(name, value) for name, value in variables.items()}
         return values | {self._rename(name): _UNREADABLE for name in hidden}
 
     def _rename(self, name: str) -> str:
@@ -229,18 +229,18 @@ class _TemplateRun:
             self._pure and not self._decrypted and not self._secret and not (self._unknown_facts and _caches_facts())
         )
         cache = _read_cache() if cacheable else {}
-        found = cache.get(key)
-        if not isinstance(found, list) or len(found) != len(self._requests):
+        results = cache.get(key)
+        if not isinstance(results, list) or len(results) != len(self._requests):
             text, failure = _run(inventory, playbook, TIMEOUT + len(self._requests) / 10)
-            found = self._parse_output(text, failure)
+            results = self._parse_output(text, failure)
             if cacheable and not failure:
-                _write_cache(cache, key, found)
+                _write_cache(cache, key, results)
         return [
             TemplateResult(
                 self._build_error(index, error) if error else value,
                 not self._used_names[index].isdisjoint(self._decrypted),
             )
-            for index, (value, error) in enumerate(found)
+            for index, (value, error) in enumerate(results)
         ]
 
     def _build_error(self, index: int, reason: str) -> TemplateError:
@@ -258,21 +258,21 @@ class _TemplateRun:
 
     def _parse_output(self, text: str, failure: str) -> list[tuple[Any, str]]:
         """Parse Ansible's output into a (value, error) pair per template."""
-        found: dict[int, tuple[Any, str]] = {}
+        results: dict[int, tuple[Any, str]] = {}
         decoder = json.JSONDecoder()
         for match in _RESULT.finditer(text):
             if match[4] is None:  # a host's last line
                 continue
             message = decoder.raw_decode(text, match.end())[0].get("msg")
             if not match[3]:
-                found[int(match[4])] = (
+                results[int(match[4])] = (
                     (_parse_value(message), "") if match[1] == "ok" else (None, _parse_error(str(message)))
                 )
             elif match[1] == "ok":
                 for index, value in json.loads(message) if isinstance(message, str) else message:
-                    found[index] = (_parse_value(value), "")
+                    results[index] = (_parse_value(value), "")
         none = (None, failure or "Ansible returned no value")
-        return [found.get(index, none) for index in range(len(self._requests))]
+        return [results.get(index, none) for index in range(len(self._requests))]
 
 
 def _build_task(message: str, loop: Any, label: str) -> dict[str, Any]:
@@ -409,7 +409,7 @@ def _read_cache() -> dict[str, Any]:
     return {}
 
 
-def _write_cache(cache: dict[str, Any], key: str, found: list[tuple[Any, str]]) -> None:
-    runs = dict([*cache.items(), (key, found)][-_MAX_CACHED:])
+def _write_cache(cache: dict[str, Any], key: str, results: list[tuple[Any, str]]) -> None:
+    runs = dict([*cache.items(), (key, results)][-_MAX_CACHED:])
     with contextlib.suppress(StateError):  # then Ansible runs again
         store.write_json(store.ensure_state_dir() / _CACHE, {"schema": 1, "runs": runs})

@@ -192,10 +192,10 @@ def locate(node: Any, keys: Sequence[Any]) -> tuple[int | None, int | None]:
             if "pairs" not in noted:
                 # The last duplicate key wins.
                 noted["pairs"] = {pair[0].value: pair for pair in node.value if isinstance(pair[0], yaml.ScalarNode)}
-            found = noted["pairs"].get(str(key))
-            if found is None:
+            entry = noted["pairs"].get(str(key))
+            if entry is None:
                 break
-            mark, node = found[0].start_mark, found[1]
+            mark, node = entry[0].start_mark, entry[1]
         elif isinstance(node, yaml.SequenceNode) and isinstance(key, int) and key < len(node.value):
             node = node.value[key]
             mark = node.start_mark
@@ -297,7 +297,7 @@ class Locator:
         self._texts: dict[Path, str] = {}
         self._lines: dict[Path, list[str]] = {}
         self._roots: dict[Path, Any] = {}
-        self._found: dict[SourceLocation, tuple[int | None, int | None]] = {}
+        self._positions: dict[SourceLocation, tuple[int | None, int | None]] = {}
 
     def read(self, file: Path) -> str:
         """Like `read_text`, but prefer a draft."""
@@ -311,9 +311,9 @@ class Locator:
     def locate(self, place: SourceLocation) -> tuple[int | None, int | None]:
         if place.column is not None or not place.keys:
             return place.line, place.column
-        if place not in self._found:
-            self._found[place] = self._locate(place)
-        return self._found[place]
+        if place not in self._positions:
+            self._positions[place] = self._locate(place)
+        return self._positions[place]
 
     def text(self, place: SourceLocation) -> str:
         """`file:line:column`, as far as it is known."""

@@ -248,10 +248,10 @@ class InventoryDraft:
         old, new = (
             {
                 name: (node.groups, node.vars, not node.problem)
-                for name, node in inventory.inventory.nodes.items()
+                for name, node in parsed.inventory.nodes.items()
                 if name not in names
             }
-            for inventory in (self.before, after)
+            for parsed in (self.before, after)
         )
         changed = [name for name in {**old, **new} if old.get(name) != new.get(name)]
         for name, group in self.before.tree.groups.items():

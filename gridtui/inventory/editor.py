@@ -94,7 +94,7 @@ class IniEditor(FileEditor):
         return {group for group, _ in self._host_lines()}
 
     def add_host(self, group: str, name: str) -> None:
-        if starts := [start for found, start in self._host_lines() if found == group]:
+        if starts := [start for line_group, start in self._host_lines() if line_group == group]:
             self.insert_lines(starts[-1] + 1, [self.text[self.line_start(starts[-1]) : starts[-1]] + name])
         else:
             end = len(self.text.rstrip())

@@ -65,12 +65,12 @@ def import_hosts(config: Path | None = None, known_hosts: Path | None = None) ->
     if not (from_config.hosts or from_known.hosts):
         return "\n".join([*lines, EMPTY])
     lines += ["all:", "  children:"]
-    for group, hosts in (("ssh_config", from_config), ("known_hosts", from_known)):
-        if not hosts.hosts:
+    for group, imported in (("ssh_config", from_config), ("known_hosts", from_known)):
+        if not imported.hosts:
             lines.append(f"    {group}: {{}}")
             continue
         lines += [f"    {group}:", "      hosts:"]
-        for name, values in hosts.hosts.items():
+        for name, values in imported.hosts.items():
             lines.append(f"        {json.dumps(name)}:{'' if values else ' {}'}")
             # A JSON string is always valid YAML.
             lines += [f"          {key}: {json.dumps(value)}" for key, value in values.items()]
@@ -90,20 +90,20 @@ def list_aliases(config: str = "") -> dict[str, str]:
 
 
 def _from_config(file: Path) -> _ImportedHosts:
-    hosts = _ImportedHosts()
+    imported = _ImportedHosts()
     try:
         file.open("rb").close()
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(file)) from None
     aliases: dict[str, None] = {}
     for patterns in ssh_config.ConfigFiles([file]).hosts():
-        _collect_aliases(patterns, aliases, hosts)
+        _collect_aliases(patterns, aliases, imported)
     valid = []
     for alias in aliases:
         try:
             valid.append(check_name(alias))
         except PatternError as error:
-            hosts.skipped.append(str(error))
+            imported.skipped.append(str(error))
     stop = threading.Event()
     with ThreadPoolExecutor(4) as pool:
         try:
@@ -115,11 +115,11 @@ def _from_config(file: Path) -> _ImportedHosts:
         address = str(variables.get("ansible_host", alias))
         is_public = _is_code_host(address)
         if is_public or variables.get("ansible_user") == "git":
-            hosts.code_hosts |= {alias, address}
-            hosts.skipped.append(f"{alias} ({'code host' if is_public else 'code host: its user is git'})")
+            imported.code_hosts |= {alias, address}
+            imported.skipped.append(f"{alias} ({'code host' if is_public else 'code host: its user is git'})")
         else:
-            hosts.hosts[alias] = variables
-    return hosts
+            imported.hosts[alias] = variables
+    return imported
 
 
 def _is_code_host(name: str) -> bool:
@@ -167,7 +167,7 @@ def _build_variables(alias: str, options: ssh_config.Options) -> dict[str, objec
 
 
 def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
-    hosts = _ImportedHosts()
+    imported = _ImportedHosts()
     try:
         text = file.read_text("utf-8", "replace")
     except OSError as error:
@@ -188,19 +188,19 @@ def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
             continue
         name, port = _known_name(words[0].split(","))
         if tuple(words[1:3]) in code_keys:
-            hosts.skipped.append(f"{name} (code host)")
+            imported.skipped.append(f"{name} (code host)")
             continue
         try:
             check_name(name)
         except PatternError:
-            hosts.skipped.append(f"known_hosts name {clean(words[0], 60)}")
+            imported.skipped.append(f"known_hosts name {clean(words[0], 60)}")
             continue
-        hosts.hosts.setdefault(name, {"ansible_port": port} if port is not None else {})
+        imported.hosts.setdefault(name, {"ansible_port": port} if port is not None else {})
     if hashed:
         notes.append(f"{len(hashed)} hashed name(s) in known_hosts cannot be decoded and were skipped")
     if marked:
         notes.append(f"{marked} line(s) of known_hosts with @revoked or @cert-authority were skipped")
-    return hosts
+    return imported
 
 
 def _known_name(names: list[str]) -> tuple[str, int | None]:

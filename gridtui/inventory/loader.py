@@ -66,14 +66,14 @@ class VarsDirectory:
             return result
         for file in files:
             try:
-                found = self._read_file(file, name)
+                variables = self._read_file(file, name)
             except InventoryError as error:
                 place = SourceLocation(Path(error.file or str(file)), error.line, error.column)
                 self.tree.fail(error.message, place, error.hint)
                 continue
-            for variable in found:
+            for variable in variables:
                 self.places[name, variable] = SourceLocation(file, keys=(variable,))
-            result.update(found)
+            result.update(variables)
         return result
 
     def _names(self) -> frozenset[str]:
@@ -111,8 +111,8 @@ class VarsDirectory:
             raise InventoryError(
                 f"variables must be a mapping, not a {shown}", file=str(file), line=1, hint="write `name: value`"
             )
-        found = dict(filter_variables(data, SourceLocation(file), self.tree))
-        return found if self.tree.check_values(found, SourceLocation(file)) else {}
+        variables = dict(filter_variables(data, SourceLocation(file), self.tree))
+        return variables if self.tree.check_values(variables, SourceLocation(file)) else {}
 
 
 _MAGIC = {

@@ -371,14 +371,14 @@ def _read_options(
             fail(name, f"{name} is {quote_value(text)}; it must be text with ssh options", "")
             continue
         try:
-            found, unknown = parse_ssh_args(text)
+            parsed, unknown = parse_ssh_args(text)
         except ValueError as error:
             fail(name, f"cannot parse {name}: {str(error).lower()}", "close the quote")
             continue
         if unknown:
             warn(name, f"{name}: `{clean(unknown[0], 60)}` is ignored")
-        for key, value in found.items():
+        for key, value in parsed.items():
             options.setdefault(key, value)
         if name == "ansible_ssh_args":
-            first = found
+            first = parsed
     return options, first

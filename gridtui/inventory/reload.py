@@ -95,7 +95,7 @@ class InventoryWatch:
                 path for name in ("group_vars", "host_vars") for path in list_vars_directories(self._sources, name)
             ]
         visited: set[tuple[int, int]] = set()
-        return dict(found for path in (*self._sources, *folders) for found in _stamp_files(str(path), visited))
+        return dict(entry for path in (*self._sources, *folders) for entry in _stamp_files(str(path), visited))
 
 
 def _stamp_files(path: str, visited: set[tuple[int, int]]) -> Iterator[tuple[str, FileStamp]]:

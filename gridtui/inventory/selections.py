@@ -368,7 +368,7 @@ def _look_up(operand: _NodeSet, text: str, inventory: Inventory) -> frozenset[st
     if groups and words == ["*"]:
         return frozenset(inventory.nodes)
     known = inventory.groups if groups else inventory.nodes
-    found: set[str] = set()
+    selected: set[str] = set()
     missing: list[str] = []
     for word in words:
         wild = "*" in word or "?" in word
@@ -376,9 +376,9 @@ def _look_up(operand: _NodeSet, text: str, inventory: Inventory) -> frozenset[st
         if not hits:
             missing.append(word)
         elif groups:
-            found.update(host for group in hits for host in inventory.groups[group])
+            selected.update(host for group in hits for host in inventory.groups[group])
         else:
-            found.update(hits)
+            selected.update(hits)
     if missing:
         sign, what = ("@", "group") if groups else ("", "node")
         near = difflib.get_close_matches(missing[0], known, 1) if len(missing) == 1 else []
@@ -394,4 +394,4 @@ def _look_up(operand: _NodeSet, text: str, inventory: Inventory) -> frozenset[st
             raise build_error(f"unknown {what} `{sign}{clean(missing[0], 60)}`", hint)
         shown = clean(names.fold(missing), 80)
         raise build_error(f"unknown {what}s `{sign}{shown}`", hint)
-    return frozenset(found)
+    return frozenset(selected)

@@ -143,7 +143,7 @@ def read_sources(sources: Sequence[Path], fail: ErrorCallback, locator: Locator)
     texts: list[tuple[Path, str | None]] = []
     broken: dict[Path, InventoryError] = {}
     """Invalid files in directories, which are skipped as in Ansible. An explicitly named file must be valid."""
-    optional = {file for found in inside.values() for file in found} - set(sources)
+    optional = {file for contained in inside.values() for file in contained} - set(sources)
     for file in (file for source in sources for file in inside.get(source, [source])):
         try:
             texts.append((file, _read_static(file, locator)))

@@ -107,9 +107,9 @@ def render(value: Any, scope: TemplateScope, depth: int = 0) -> Any:
 
 def _look_up(match: re.Match[str], scope: TemplateScope, depth: int) -> Any:
     try:
-        found = os.environ.get(match["env"], "") if match["env"] else _follow(match, scope, depth)
-        if found or not match["empty"]:
-            return found
+        value = os.environ.get(match["env"], "") if match["env"] else _follow(match, scope, depth)
+        if value or not match["empty"]:
+            return value
     except UndefinedVariableError:
         if match["default"] is None:
             raise
@@ -131,18 +131,18 @@ def _follow(match: re.Match[str], scope: TemplateScope, depth: int) -> Any:
         if name in _ANSIBLE_ONLY | _SYNTAX or (name.startswith("ansible_") and name not in CONNECTION):
             raise NeedsAnsible(f"only Ansible can evaluate `{shown}`")
         raise own.hidden(name) or missing
-    found = own.names[name]
+    value = own.names[name]
     for key in keys:
-        if isinstance(found, str | VaultValue):
-            found = render(found, own, depth + 1)
-        if not isinstance(found, Mapping) or hasattr(dict, key):
+        if isinstance(value, str | VaultValue):
+            value = render(value, own, depth + 1)
+        if not isinstance(value, Mapping) or hasattr(dict, key):
             raise NeedsAnsible(f"only Ansible can evaluate `{shown}`")
-        if key not in found:
+        if key not in value:
             raise missing
-        found = found[key]
-    found = render(found, own, depth + 1)
+        value = value[key]
+    value = render(value, own, depth + 1)
     scope.encrypted |= own.encrypted
-    return found
+    return value
 
 
 def find_used_names(value: Any, variables: Mapping[str, Any]) -> set[str]:
@@ -158,7 +158,7 @@ def find_mentioned_names(values: Iterable[Any], variables: Sequence[Mapping[str,
 def _closure(
     values: Iterable[Any], variables: Sequence[Mapping[str, Any]], names: Callable[[str], set[str]]
 ) -> set[str]:
-    found: set[str] = set()
+    reached: set[str] = set()
     seen: set[int] = set()
     waiting = list(values)
     while waiting:
@@ -169,10 +169,10 @@ def _closure(
                 new.update(*map(names, _texts(value)))
         if "*" in new:
             new |= {name for variable in variables for name in variable}
-        new -= found
-        found |= new
+        new -= reached
+        reached |= new
         waiting = [variable[name] for name in new for variable in variables if name in variable]
-    return found - {"*"}
+    return reached - {"*"}
 
 
 def _texts(value: Any) -> Iterator[str]:
@@ -189,12 +189,12 @@ def _roots(text: str) -> set[str]:
         return set()
     inside = " ".join(re.findall(r"\{\{.*?\}\}|\{%.*?%\}", text, re.DOTALL))
     names = _CALL.sub(" ", re.sub(r"'[^']*'|\"[^\"]*\"", "''", inside))
-    found = set(re.findall(r"(?<![\w.])[A-Za-z_]\w*", names)) - _SYNTAX
-    return found | {"*"} if re.search(r"\bvars\b|\bvarnames\b", text) else found
+    roots = set(re.findall(r"(?<![\w.])[A-Za-z_]\w*", names)) - _SYNTAX
+    return roots | {"*"} if re.search(r"\bvars\b|\bvarnames\b", text) else roots
 
 
 def _identifiers(text: str) -> set[str]:
     if not has_template(text):
         return {text} if text.isidentifier() else set()  # `hostvars[gate][key]`
-    found = set(re.findall(r"[A-Za-z_]\w*", text))
-    return found | {"*"} if _COMPUTED.search(text) else found
+    identifiers = set(re.findall(r"[A-Za-z_]\w*", text))
+    return identifiers | {"*"} if _COMPUTED.search(text) else identifiers

@@ -221,14 +221,14 @@ def _read_password(label: str, path: Path) -> bytes:
     try:
         is_program = path.stat().st_mode & 0o111 and not path.is_dir()
         if is_program:
-            found = _run([str(path), *(["--vault-id", label] if path.stem.endswith("-client") else [])])
+            password = _run([str(path), *(["--vault-id", label] if path.stem.endswith("-client") else [])])
         else:
-            found = path.read_bytes()
+            password = path.read_bytes()
     except OSError as error:
         raise VaultError(f"the vault password file {path} cannot be read: {error.strerror}", _CORRECT_HINT) from None
-    if not found.strip():
+    if not password.strip():
         raise VaultError(f"the vault password file {path} is empty", _CORRECT_HINT)
-    return found.strip(b"\r\n") if is_program else found.strip()
+    return password.strip(b"\r\n") if is_program else password.strip()
 
 
 def _run(argv: list[str]) -> bytes:

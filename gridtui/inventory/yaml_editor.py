@@ -89,16 +89,16 @@ class YamlEditor(FileEditor):
             self.put((*mention.keys, variable), value)
 
     def _groups(self) -> list[tuple[Keys, YamlEntry]]:
-        found: list[tuple[Keys, YamlEntry]] = [((name,), entry) for name, entry in self._root.children.items()]
-        for keys, group in found:
+        groups: list[tuple[Keys, YamlEntry]] = [((name,), entry) for name, entry in self._root.children.items()]
+        for keys, group in groups:
             children = group.children.get("children", YamlEntry()).children
-            found += [((*keys, "children", name), entry) for name, entry in children.items()]
-        return sorted(found, key=lambda pair: pair[1].children.get("hosts", pair[1]).start)
+            groups += [((*keys, "children", name), entry) for name, entry in children.items()]
+        return sorted(groups, key=lambda pair: pair[1].children.get("hosts", pair[1]).start)
 
     def _find_group(self, name: str) -> Keys:
         """The path of a group, preferably where it lists hosts; for a new group, the path that it should get."""
-        if found := [("hosts" in group.children, keys) for keys, group in self._groups() if keys[-1] == name]:
-            return max(reversed(found), key=lambda pair: pair[0])[1]
+        if candidates := [("hosts" in group.children, keys) for keys, group in self._groups() if keys[-1] == name]:
+            return max(reversed(candidates), key=lambda pair: pair[0])[1]
         if name in ("all", "ungrouped"):
             return ("all",)
         return ("all", "children", name) if list(self._root.children) == ["all"] else (name,)

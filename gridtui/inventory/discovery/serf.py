@@ -67,7 +67,7 @@ def _refresh(path: Path, static: Sequence[Path], declared: Inventory, settings: 
         hint = "`gridtui playbook run gossip` installs Serf"
         raise InventoryError(f"no member answers: {errors[0]}", file=source, hint=hint)
     asked, members = answer
-    user = next((own["ansible_user"] for own in seeds.values() if "ansible_user" in own), "")
+    user = next((seed_vars["ansible_user"] for seed_vars in seeds.values() if "ansible_user" in seed_vars), "")
     document, skipped = build_document(members, declared, user, asked.local or asked.address.startswith("127."))
     if (text := json.dumps(document, indent=1) + "\n") != before:
         files.write(path, text)
