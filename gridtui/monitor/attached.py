@@ -64,8 +64,8 @@ class AttachedSource:
                     end.close()
             return None
 
-        found = await asyncio.to_thread(connect)
-        return cls(await WorkerLink.open(found[0]), found[1], pool) if found else None
+        accepted = await asyncio.to_thread(connect)
+        return cls(await WorkerLink.open(accepted[0]), accepted[1], pool) if accepted else None
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
         number = self._numbers[node.name] = next(self._count)

@@ -103,7 +103,7 @@ class _Memory:
         """Damaged data costs only the history."""
 
         def read(entry: Any) -> Result:
-            found = {
+            readings = {
                 clean(name): Reading(math.nan if value is None else float(value), clean(text))
                 for name, (value, text) in (entry["readings"] or {}).items()
             }
@@ -114,7 +114,7 @@ class _Memory:
                 str(entry.get("stamp", "")),
                 bool(entry.get("is_measured", entry["readings"] is not None)),
             )
-            return Result(float(entry["time"]), found, values, spots, sources, stamp, is_measured)
+            return Result(float(entry["time"]), readings, values, spots, sources, stamp, is_measured)
 
         try:
             return cls(
@@ -252,8 +252,8 @@ class NodeCommands:
             if check := command.check:
                 if queries.home.hangs:
                     result = _describe_failure(check, f"cannot run: {queries.home.point} hangs")
-                found = result.readings if result and result.readings else {check.name: Reading(math.nan)}
-                readings.setdefault(CHECK, {}).update(found)
+                check_readings = result.readings if result and result.readings else {check.name: Reading(math.nan)}
+                readings.setdefault(CHECK, {}).update(check_readings)
                 values |= dict(result.values) if result else {}
             elif result:
                 spots += result.blind_spots

@@ -17,7 +17,7 @@ IdleCards = dict[str, tuple[float, float, str]]
 
 
 def get_gpus(parts: Mapping[str, Any]) -> tuple[Gpu, ...]:
-    return found if isinstance(found := parts.get("gpus"), tuple) else ()
+    return gpus if isinstance(gpus := parts.get("gpus"), tuple) else ()
 
 
 def track_idle(before: IdleCards, gpus: tuple[Gpu, ...], now: float) -> IdleCards:

@@ -148,12 +148,12 @@ class MuteStore:
     ) -> list[Mute]:
         """Build an acknowledgement for each node that has an alert of its own."""
         now, user = time.time(), _get_user()
-        found = (
+        acknowledgements = (
             rules.create_acknowledgement(node, verdict, now, user, comment, self.get(node.name))
             for node in nodes
             if (verdict := verdicts.get(node.name)) is not None
         )
-        return [mute for mute in found if mute is not None]
+        return [mute for mute in acknowledgements if mute is not None]
 
     def build_mutes(self, nodes: Iterable[Node], kind: MuteKind, seconds: float | None, comment: str) -> list[Mute]:
         """Build a silence or maintenance for each node. Raises UsageError."""

@@ -47,12 +47,12 @@ class Interface(NamedTuple):
 @lru_cache(4096)
 def split_interfaces(lines: tuple[str, ...]) -> tuple[Interface, ...]:
     """Parse `Facts.interfaces`."""
-    found = []
+    interfaces = []
     for line in lines:
         with contextlib.suppress(ValueError):
             name, mac, address = line.split()
-            found.append(Interface(name.strip("-"), mac.strip("-"), ip_interface(address)))
-    return tuple(found)
+            interfaces.append(Interface(name.strip("-"), mac.strip("-"), ip_interface(address)))
+    return tuple(interfaces)
 
 
 async def read_interfaces(connection: Connection) -> tuple[str, ...]:
@@ -72,17 +72,19 @@ def choose_addresses(nodes: Sequence[Node], interfaces: Sequence[Sequence[Interf
     Each node must have an interface.
     """
     mesh = [
-        [own for own in listed if own.name == node.vars.get("mesh_interface", MESH_INTERFACE)]
+        [card for card in listed if card.name == node.vars.get("mesh_interface", MESH_INTERFACE)]
         for node, listed in zip(nodes, interfaces, strict=True)
     ]
     # Every host of containers has the same address on its bridge.
-    counts = Counter(own.ip for listed in interfaces for own in listed)
-    unique = [[own for own in listed if counts[own.ip] == 1] or listed for listed in interfaces]
-    for choices in ([sorted(listed, key=lambda own: own.address.version) for listed in mesh], unique):
-        for network in (own.address.network for own in choices[0]):
-            found = [next((own for own in listed if own.address.network == network), None) for listed in choices]
-            if all(found):
-                return list(filter(None, found))
+    counts = Counter(card.ip for listed in interfaces for card in listed)
+    unique = [[card for card in listed if counts[card.ip] == 1] or listed for listed in interfaces]
+    for choices in ([sorted(listed, key=lambda card: card.address.version) for listed in mesh], unique):
+        for network in (card.address.network for card in choices[0]):
+            in_network = [
+                next((card for card in listed if card.address.network == network), None) for listed in choices
+            ]
+            if all(in_network):
+                return list(filter(None, in_network))
     return [listed[0] for listed in (mesh if all(mesh) else unique)]
 
 
@@ -183,8 +185,8 @@ def _hide_addresses(node: Node, lines: tuple[str, ...]) -> tuple[str, ...]:
     """An encrypted address is never stored. Its network is enough to wake the node."""
     if "address" not in node.encrypted:
         return lines
-    cards = (own for own in split_interfaces(lines) if own.mac and own.address.network.num_addresses > 2)
-    return tuple(f"{own.name} {own.mac} {own.address.network[1]}/{own.address.network.prefixlen}" for own in cards)
+    cards = (card for card in split_interfaces(lines) if card.mac and card.address.network.num_addresses > 2)
+    return tuple(f"{card.name} {card.mac} {card.address.network[1]}/{card.address.network.prefixlen}" for card in cards)
 
 
 def _build_key(node: Node) -> str:

@@ -120,15 +120,15 @@ class PostureSchedule:
 
     def list_due(self, names: Iterable[str], now: float, every: float) -> list[str]:
         """Return the nodes to query now. New nodes are scheduled within the interval."""
-        found = []
+        due = []
         for name in names:
             summary = self.summaries.get(name)
             # A later due time means that the clock was set back or the interval shortened.
             if summary is None or summary.due > now + every * (1 + SPREAD):
                 self.summaries[name] = replace(summary or PostureDigest(0.0), due=first_due_time(name, now, every))
             elif summary.due <= now:
-                found.append(name)
-        return found
+                due.append(name)
+        return due
 
     def postpone(self, name: str, now: float, every: float) -> None:
         """Schedule a retry after a failed query."""

@@ -18,7 +18,7 @@ def find_shortages(down: list[str], nodes: int) -> dict[str, list[str]]:
     """Map each shortage to the `down` nodes. Empty unless most of `nodes` are down."""
     if len(down) < health.MIN_NODES or 2 * len(down) <= nodes:
         return {}
-    return {found: down for found in (_check_memory(), _check_disk()) if found}
+    return {shortage: down for shortage in (_check_memory(), _check_disk()) if shortage}
 
 
 def _check_memory() -> str:

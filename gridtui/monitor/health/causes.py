@@ -93,12 +93,12 @@ def find_lost_routes(
 
     `route` gives the local address used to reach a node: '' if there is no route, None for a local node or one behind a gateway.
     """
-    found: dict[str, list[str]] = {}
+    by_route: dict[str, list[str]] = {}
     if len(silent) >= MIN_NODES:
         for name in names:
             if (via := route(name)) is not None:
-                found.setdefault(via, []).append(name)
-    return {route: names for route, names in found.items() if len(names) >= MIN_NODES and silent.issuperset(names)}
+                by_route.setdefault(via, []).append(name)
+    return {route: names for route, names in by_route.items() if len(names) >= MIN_NODES and silent.issuperset(names)}
 
 
 def evaluate_controller(
@@ -111,18 +111,20 @@ def evaluate_controller(
 ) -> Verdict:
     """Return the controller's verdict from its `lost` routes, the seconds that its clock is `behind` the nodes, and failed sources."""
     known = {reason.rule + reason.text: reason.since for reason in before.reasons} if before else {}
-    found: list[tuple[str, State, str, float | None]] = [
+    problems: list[tuple[str, State, str, float | None]] = [
         (REACH, State.CRITICAL, _ROUTE_MESSAGES.get(route, _DEFAULT_MESSAGE).format(len(names), route), None)
         for route, names in lost.items()
     ]
-    found += [(PROBE, State.UNKNOWN, text, None) for text in outages]
+    problems += [(PROBE, State.UNKNOWN, text, None) for text in outages]
     limits = {State.CRITICAL: clock.crit, State.WARNING: clock.warn} if clock else {}
     for state, limit in limits.items():
         if limit and limit.alerts(behind):
             text = f"the clock is {duration(abs(behind))} {'behind' if behind > 0 else 'ahead of'} the nodes"
-            found.append(("clock", state, text, -behind))
+            problems.append(("clock", state, text, -behind))
             break
-    reasons = tuple(Reason(rule, state, text, known.get(rule + text, now), value) for rule, state, text, value in found)
+    reasons = tuple(
+        Reason(rule, state, text, known.get(rule + text, now), value) for rule, state, text, value in problems
+    )
     state = worst(*(reason.state for reason in reasons))
     since = before.since if before and before.state is state else now
     return Verdict(CONTROLLER, state, since, reasons=reasons)

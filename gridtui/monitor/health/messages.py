@@ -139,9 +139,9 @@ def _pluralise(value: float, singular: str, many: str) -> str:
 
 
 def _join_names(names: Iterable[str]) -> str:
-    found = [clean(name, 80) for name in names if name]
-    rest = len(found) - _MAX_NAMES
-    return ", ".join(found[:_MAX_NAMES]) + (f" and {rest} more" if rest > 0 else "")
+    cleaned = [clean(name, 80) for name in names if name]
+    rest = len(cleaned) - _MAX_NAMES
+    return ", ".join(cleaned[:_MAX_NAMES]) + (f" and {rest} more" if rest > 0 else "")
 
 
 def _format_seconds(value: float) -> str:

@@ -96,29 +96,29 @@ def is_planned_outage(verdict: Verdict) -> bool:
 
 def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute]:
     """Return the acknowledgement of each problem that has one."""
-    found, starts = {}, {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
+    acknowledged, starts = {}, {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
     for mute in mutes:
         covered = dict(mute.rules)
         for key, state in get_violations(verdict).items() if covered else ():
             limit = covered.get(key, covered.get(split_key(key)[0]))
             is_same = mute.ended is None or starts.get(key, verdict.since) <= mute.ended
             if limit is not None and worst(limit, state) is limit and is_same:
-                found[key] = mute
-    return found
+                acknowledged[key] = mute
+    return acknowledged
 
 
 def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
     """Attach the strongest mute that covers all problems: maintenance, then silence, then acknowledgement."""
     active = [mute for mute in mutes if is_active(mute, now)]
-    found = [mute for mute in active if mute.kind not in _OF_PROBLEMS]
+    covering = [mute for mute in active if mute.kind not in _OF_PROBLEMS]
     acknowledged = find_acknowledged(verdict, active)
     if len(acknowledged) == len(get_violations(verdict)):
-        found += acknowledged.values()
-    if not found:
+        covering += acknowledged.values()
+    if not covering:
         is_current = verdict.mute is None and verdict.acknowledged == acknowledged.keys()
         return verdict if is_current else replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
-    mute = min(found, key=lambda mute: _RANK.index(mute.kind))
-    maintenance = verdict.maintenance or any(other.kind is MuteKind.MAINTENANCE for other in found)
+    mute = min(covering, key=lambda mute: _RANK.index(mute.kind))
+    maintenance = verdict.maintenance or any(other.kind is MuteKind.MAINTENANCE for other in covering)
     return replace(verdict, mute=mute, maintenance=maintenance, acknowledged=frozenset())
 
 
@@ -203,11 +203,11 @@ def _read_mute(item: Any) -> Mute | None:
     return Mute(kind, node, since, until, _read_text(item.get("who")), _read_text(item.get("why")), known, ended, where)
 
 
-def _read_rules(found: Mapping[Any, Any]) -> tuple[tuple[str, State], ...]:
+def _read_rules(state_names: Mapping[Any, Any]) -> tuple[tuple[str, State], ...]:
     return tuple(
         sorted(
             (clean(rule), State[name])
-            for rule, name in found.items()
+            for rule, name in state_names.items()
             if isinstance(rule, str) and isinstance(name, str) and name in State.__members__
         )
     )

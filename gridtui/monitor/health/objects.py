@@ -53,7 +53,7 @@ def _read_units(
 
 
 def _list_items(parts: Mapping[str, Any], part: str, attribute: str) -> list[tuple[str, Any]]:
-    items = found if isinstance(found := parts.get(part), tuple) else ()
+    items = value if isinstance(value := parts.get(part), tuple) else ()
     return [(clean(name, 256), item) for item in items if isinstance(name := getattr(item, attribute, None), str)]
 
 

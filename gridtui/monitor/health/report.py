@@ -126,13 +126,13 @@ class CheckReport:
     @property
     def counts(self) -> Mapping[str, int]:
         """Nodes per category. Only `total` and `up` overlap with others; a healthy node is `ok` even if muted."""
-        found = Counter(_categorise(node) for node in self.nodes)
+        counts = Counter(_categorise(node) for node in self.nodes)
         states = ("ok", "warning", "critical", "down", "unknown", "blamed")
         kinds = (*states, "maintenance", "silenced", "acknowledged", "asleep", "rebooting")
         return {
             "total": len(self.nodes),
             "up": sum(node.up for node in self.nodes),
-            **{kind: found[kind] for kind in kinds},
+            **{kind: counts[kind] for kind in kinds},
         }
 
 

@@ -200,10 +200,10 @@ def _read_rule(item: Any, setup: bool = False) -> RuleState | None:
     return INACTIVE if level.is_inactive else level
 
 
-def _read_levels(items: dict[str, Any]) -> dict[str, RuleState]:
+def _read_levels(entries: dict[str, Any]) -> dict[str, RuleState]:
     levels: dict[str, RuleState] = {}
-    for key, item in items.items():
-        if (level := _read_rule(item)) is INACTIVE:
+    for key, entry in entries.items():
+        if (level := _read_rule(entry)) is INACTIVE:
             levels[key] = INACTIVE
         elif level is not None:
             levels.setdefault(split_key(key)[0], INACTIVE)
@@ -266,10 +266,10 @@ def read_number(item: Any) -> float | None:
     if isinstance(item, bool) or not isinstance(item, int | float):
         return None
     try:
-        found = float(item)
+        number = float(item)
     except OverflowError:
         return None
-    return found if math.isfinite(found) else None
+    return number if math.isfinite(number) else None
 
 
 def _read_text(item: Any) -> str:

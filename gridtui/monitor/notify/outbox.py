@@ -282,15 +282,15 @@ def diagnose(settings: Settings) -> Sequence[tuple[bool, str, str]]:
         failures = outbox.read().failures
     except (SettingsError, StateError) as error:
         return [(False, error.message, error.hint)]
-    found = []
+    findings = []
     if (outbox.services or outbox.heartbeats) and path.stat().st_mode & 0o007:
-        found.append((False, f"other users can read {path}", f"chmod 600 {quote(str(path))}"))
+        findings.append((False, f"other users can read {path}", f"chmod 600 {quote(str(path))}"))
     for service in outbox.services:
         try:
             services.load_plugin(service)
         except SettingsError as error:
-            found.append((False, f"{service.label}: {error.message}", error.hint))
+            findings.append((False, f"{service.label}: {error.message}", error.hint))
         else:
             error_text = failures[service.id].error if service.id in failures else ""
-            found.append((not error_text, f"{service.label}: {error_text or 'valid URL'}", "gridtui notify --test"))
-    return found
+            findings.append((not error_text, f"{service.label}: {error_text or 'valid URL'}", "gridtui notify --test"))
+    return findings

@@ -160,15 +160,15 @@ def _broken(name: str) -> bool:
 
 
 def ssh_weak(scan: Scan) -> CheckResult:
-    found = _algorithms(scan)
-    return _join_names(name for name in found if _broken(name)) if isinstance(found, list) else found
+    algorithms = _algorithms(scan)
+    return _join_names(name for name in algorithms if _broken(name)) if isinstance(algorithms, list) else algorithms
 
 
 def ssh_old(scan: Scan) -> CheckResult:
-    found = _algorithms(scan)
-    if not isinstance(found, list):
-        return found
-    return _join_names(name for name in found if not _broken(name) and name.startswith(OLD))
+    algorithms = _algorithms(scan)
+    if not isinstance(algorithms, list):
+        return algorithms
+    return _join_names(name for name in algorithms if not _broken(name) and name.startswith(OLD))
 
 
 # ---- network ----
@@ -216,16 +216,16 @@ def dangerous_ports(scan: Scan) -> CheckResult:
         return ports
     if not any((port.protocol, port.port) in DANGEROUS for port in (*ports, *(scan.published or ()))):
         return ""
-    found = _unfiltered(scan)
-    if isinstance(found, Unsupported):
-        return found
-    names = {port: DANGEROUS.get((port.protocol, port.port)) for port in found}
+    unfiltered = _unfiltered(scan)
+    if isinstance(unfiltered, Unsupported):
+        return unfiltered
+    names = {port: DANGEROUS.get((port.protocol, port.port)) for port in unfiltered}
     return _join_names(f"{name} at {port}" for port, name in names.items() if name)
 
 
 def unfiltered_ports(scan: Scan) -> CheckResult:
-    found = _unfiltered(scan)
-    return found if isinstance(found, Unsupported) else _join_names(map(str, found))
+    ports = _unfiltered(scan)
+    return ports if isinstance(ports, Unsupported) else _join_names(map(str, ports))
 
 
 def no_firewall(scan: Scan) -> CheckResult:
@@ -262,8 +262,8 @@ def exposed_services(scan: Scan) -> CheckResult:
     if not scan.privileged and any(port.public and not port.process for port in scan.ports):
         return Unsupported(NEEDS_ROOT)
     # sshd needs full privileges by design.
-    found = [service for service in services.units if service.unit in reached - SSHD and service.exposure >= EXPOSED]
-    return _join_names(f"{service.unit} ({service.exposure:.1f} of 10)" for service in found)
+    exposed = [service for service in services.units if service.unit in reached - SSHD and service.exposure >= EXPOSED]
+    return _join_names(f"{service.unit} ({service.exposure:.1f} of 10)" for service in exposed)
 
 
 # ---- updates ----

@@ -172,8 +172,8 @@ class PostureDrift:
     def worse(self) -> tuple[str, ...]:
         """One line per regression: new findings, unless accepted or `fleeting`, and ports opened to the network. The metric `posture.drift`
         counts them."""
-        found = [finding.title for finding in self.appeared if not (finding.fleeting or finding.accepted)]
-        return (*found, *(f"{port} opened" for port in self.opened if port.public))
+        titles = [finding.title for finding in self.appeared if not (finding.fleeting or finding.accepted)]
+        return (*titles, *(f"{port} opened" for port in self.opened if port.public))
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,17 +31,17 @@ _PROC = re.compile(
 _SSH_SOCKET = re.compile(rb"^(sshd?\.socket) Listen=\S{1,80}:([0-9]{1,5}) \(Stream\)$", re.M)
 
 
-def ports(found: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | Unsupported:
+def ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | Unsupported:
     """List up to `MAX_PORTS` listening sockets, sorted by protocol, port and address."""
-    if "ports.ss" in found:
-        units = _units(found.get("ports.units", b""))
-        listed = [port for line in found["ports.ss"].split(b"\n") if (port := _ss(line.rstrip(), units))]
-    elif "ports.proc" in found:
-        listed = [port for line in found["ports.proc"].split(b"\n") if (port := _proc(line.rstrip()))]
+    if "ports.ss" in sections:
+        units = _units(sections.get("ports.units", b""))
+        listed = [port for line in sections["ports.ss"].split(b"\n") if (port := _ss(line.rstrip(), units))]
+    elif "ports.proc" in sections:
+        listed = [port for line in sections["ports.proc"].split(b"\n") if (port := _proc(line.rstrip()))]
     else:
         return NOT_REPORTED
     activated = {
-        ("tcp", int(number)): unit.decode() for unit, number in _SSH_SOCKET.findall(found.get("ports.sshd", b""))
+        ("tcp", int(number)): unit.decode() for unit, number in _SSH_SOCKET.findall(sections.get("ports.sshd", b""))
     }
     for at, port in enumerate(listed):
         if port.process in ("", "systemd") and (unit := activated.get((port.protocol, port.port))):
@@ -65,11 +65,11 @@ def _ss(line: bytes, units: Mapping[bytes, str]) -> ListeningPort | None:
 
 
 def _units(text: bytes) -> dict[bytes, str]:
-    found: dict[bytes, str] = {}
+    units: dict[bytes, str] = {}
     for line in text.split(b"\n")[: 2 * MAX_PORTS]:
         if match := _UNIT.fullmatch(line.rstrip()):
-            found.setdefault(match[1], match[2].decode("ascii"))
-    return found
+            units.setdefault(match[1], match[2].decode("ascii"))
+    return units
 
 
 def _address(text: bytes) -> tuple[str, bool]:
@@ -116,22 +116,22 @@ _LAST = re.compile(
 )
 
 
-def firewall(found: Mapping[str, bytes]) -> Firewall | Unsupported:
+def firewall(sections: Mapping[str, bytes]) -> Firewall | Unsupported:
     """Determine whether an input chain denies by default, through its policy or an unconditional last rule.
 
     Earlier allow rules are not evaluated.
     """
-    if not any(name in found for name in ("firewall.nft", "firewall.iptables", "firewall.ip6tables", "firewall.none")):
+    if sections.keys().isdisjoint(("firewall.nft", "firewall.iptables", "firewall.ip6tables", "firewall.none")):
         return NOT_REPORTED
     drops: dict[int, str] = {}
-    for line in found.get("firewall.nft", b"").split(b"\n")[:64]:
+    for line in sections.get("firewall.nft", b"").split(b"\n")[:64]:
         match = _CHAIN.fullmatch(clean(line.replace(b"\t", b" "), 600).strip())
         if match and match[1] in ("inet", "ip", "ip6") and (match[3] == "drop" or _LAST.fullmatch(match[4].strip())):
             for version in (4, 6):
                 if match[1] in ("inet", "ip" if version == 4 else "ip6"):
                     drops.setdefault(version, f"nft {match[1]} {match[2]}")
     for version, name in ((4, "iptables"), (6, "ip6tables")):
-        if _dropped(found.get(f"firewall.{name}", b"")):
+        if _dropped(sections.get(f"firewall.{name}", b"")):
             drops.setdefault(version, name)
     by = ", ".join(dict.fromkeys(drops.values()))
     return Firewall(4 in drops, 6 in drops, by)
@@ -153,15 +153,15 @@ _DENIES = re.compile(
 )
 
 
-def published_ports(found: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | None:
+def published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | None:
     """List published container ports that neither the playbook `firewall` nor DOCKER-USER covers; None if the rules were not read.
 
     Docker and podman publish ports with DNAT. These packets are forwarded and bypass all input chains.
     """
-    if "firewall.dnat" not in found:
+    if "firewall.dnat" not in sections:
         return None
     nft, ipv4, ipv6 = (
-        found.get(f"firewall.dnat.{name}", b"").decode("ascii", "replace").split("\n")[:MAX_PORTS]
+        sections.get(f"firewall.dnat.{name}", b"").decode("ascii", "replace").split("\n")[:MAX_PORTS]
         for name in ("nft", "iptables", "ip6tables")
     )
     if "covered" in nft:

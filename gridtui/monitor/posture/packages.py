@@ -24,10 +24,10 @@ _NEVRA = re.compile(rb"([A-Za-z0-9][A-Za-z0-9+._-]{0,127}?)-(?:[0-9]{1,9}:)?[^-]
 _LISTED = re.compile(rb"listed ([0-9]{1,11})")
 
 
-def updates(found: Mapping[str, bytes], node_time: int | None) -> Updates | Unsupported:
+def updates(sections: Mapping[str, bytes], node_time: int | None) -> Updates | Unsupported:
     """Parse pending updates. File times are compared with `node_time`, the node's own clock."""
     for manager, reader in (("apt", _apt), ("dnf", _dnf)):
-        text = found.get(f"updates.{manager}")
+        text = sections.get(f"updates.{manager}")
         if text is None:
             continue
         rows = [line.rstrip() for line in text.split(b"\n")[:2048]]
@@ -64,11 +64,11 @@ _PERIODIC = re.compile(rb'APT::Periodic::(Enable|Unattended-Upgrade|Update-Packa
 _TIMERS = (b"dnf-automatic.timer", b"dnf-automatic-install.timer", b"dnf5-automatic.timer")
 
 
-def automatic(found: Mapping[str, bytes]) -> AutomaticUpdates | Unsupported:
-    if "automatic.apt" in found:
-        return _apt_automatic([line.strip() for line in found["automatic.apt"].split(b"\n")[:64]])
-    if "automatic.dnf" in found:
-        rows = [line.split() for line in found["automatic.dnf"].split(b"\n")[:64]]
+def automatic(sections: Mapping[str, bytes]) -> AutomaticUpdates | Unsupported:
+    if "automatic.apt" in sections:
+        return _apt_automatic([line.strip() for line in sections["automatic.apt"].split(b"\n")[:64]])
+    if "automatic.dnf" in sections:
+        rows = [line.split() for line in sections["automatic.dnf"].split(b"\n")[:64]]
         enabled = [
             row[0].decode("ascii") for row in rows if len(row) == 2 and row[0] in _TIMERS and row[1] == b"enabled"
         ]

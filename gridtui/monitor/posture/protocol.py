@@ -58,8 +58,8 @@ def parse(text: bytes, nonce: str, now: float, services: Services | None = None)
 
     `now` is the controller's clock. The cached `services` are used if the node reports them as unchanged.
     """
-    found, unavailable = sections(text[:LIMIT], nonce)
-    who = [*found.get("who", b"").split(b"\n"), b"", b"", b""]
+    sections, unavailable = split_sections(text[:LIMIT], nonce)
+    who = [*sections.get("who", b"").split(b"\n"), b"", b"", b""]
     if not re.fullmatch(rb"[0-9]{1,10}", who[0]):
         return None
 
@@ -67,43 +67,43 @@ def parse(text: bytes, nonce: str, now: float, services: Services | None = None)
         if name in unavailable:
             return unavailable[name]
         try:
-            return reader(found)
+            return reader(sections)
         except (ValueError, IndexError, KeyError, OverflowError) as error:
             return Unsupported(f"malformed: {clean(str(error), 60)}")
 
-    container = found.get("container") == b"yes"
+    container = sections.get("container") == b"yes"
     node_time = int(who[2]) if re.fullmatch(rb"[0-9]{1,11}", who[2]) else None
     return Scan(
         time=now,
         privileged=who[0] == b"0",
         user=clean(who[1], 64),
-        os=system.release(found.get("os", b"")),
+        os=system.release(sections.get("os", b"")),
         container=container,
         ports=read("ports", network.ports),
-        services=read("services", lambda found: system.services(found, services)),
+        services=read("services", lambda sections: system.services(sections, services)),
         sshd=read("sshd", sshd.read),
         firewall=read("firewall", network.firewall),
-        updates=read("updates", lambda found: packages.updates(found, node_time)),
+        updates=read("updates", lambda sections: packages.updates(sections, node_time)),
         automatic=read("automatic", packages.automatic),
-        clock=read("clock", lambda found: system.clock(found, container)),
+        clock=read("clock", lambda sections: system.clock(sections, container)),
         accounts=read("accounts", system.accounts),
         sudo=read("sudo", system.sudo),
         writable=read("writable", system.writable),
-        mandatory=read("mac", lambda found: system.mandatory(found, container)),
+        mandatory=read("mac", lambda sections: system.mandatory(sections, container)),
         sysctls=read("sysctls", system.sysctls),
         detection=read("ids", system.detection),
         reboot=read("reboot", system.reboot),
         lynis=read("lynis", system.lynis),
-        cpu=system.cost(found.get("cost", b"")),
-        redirects=system.redirects(found),
-        published=network.published_ports(found),
+        cpu=system.cost(sections.get("cost", b"")),
+        redirects=system.redirects(sections),
+        published=network.published_ports(sections),
     )
 
 
-def sections(text: bytes, nonce: str) -> tuple[dict[str, bytes], dict[str, Unsupported]]:
+def split_sections(text: bytes, nonce: str) -> tuple[dict[str, bytes], dict[str, Unsupported]]:
     """Split output into readable sections and unavailable ones. The first section of each name wins."""
     pieces = re.split(rf"^@{re.escape(nonce)} {_NAME}\n".encode(), text + b"\n", flags=re.M)
-    found: dict[str, bytes] = {}
+    readable: dict[str, bytes] = {}
     unavailable: dict[str, Unsupported] = {}
     for name, reason, body in zip(pieces[1::3], pieces[2::3], pieces[3::3], strict=True):
         key = name.decode("ascii")
@@ -111,5 +111,5 @@ def sections(text: bytes, nonce: str) -> tuple[dict[str, bytes], dict[str, Unsup
             unavailable.setdefault(key, Unsupported(reason.decode("ascii")))
         else:
             width = _WIDTHS.get(key, _WIDTH)
-            found.setdefault(key, b"\n".join(line[:width] for line in body.strip(b"\n").split(b"\n")))
-    return found, unavailable
+            readable.setdefault(key, b"\n".join(line[:width] for line in body.strip(b"\n").split(b"\n")))
+    return readable, unavailable

@@ -81,17 +81,17 @@ _DEPTH = 8
 _LINES = 4000
 
 
-def read(found: Mapping[str, bytes]) -> Sshd | Unsupported | NotApplicable:
-    if "sshd.none" in found:
+def read(sections: Mapping[str, bytes]) -> Sshd | Unsupported | NotApplicable:
+    if "sshd.none" in sections:
         return NotApplicable("no sshd")
-    if "sshd.effective" in found:
-        settings = dict(_merge(_pairs(found["sshd.effective"].split(b"\n"))))
+    if "sshd.effective" in sections:
+        settings = dict(_merge(_pairs(sections["sshd.effective"].split(b"\n"))))
         if "passwordauthentication" not in settings:
             return Unsupported("malformed: sshd -T")
         # sshd -T omits unset lists.
         return Sshd(MappingProxyType({"allowusers": "", "allowgroups": "", **settings}), True)
-    if "sshd.files" in found:
-        return _files(found["sshd.files"], found.get("sshd.options", b""))
+    if "sshd.files" in sections:
+        return _files(sections["sshd.files"], sections.get("sshd.options", b""))
     return NOT_REPORTED
 
 
@@ -104,16 +104,16 @@ def _pairs(lines: list[bytes]) -> Iterator[tuple[str, str]]:
 
 
 def _merge(pairs: Iterator[tuple[str, str]]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    settings: dict[str, str] = {}
     for name, value in pairs:
         if name in KEYWORDS:
-            if name not in found:
-                found[name] = value
+            if name not in settings:
+                settings[name] = value
             elif name in _LISTS:
-                found[name] = f"{found[name]} {value}"
-    if found.get("permitrootlogin") == "without-password":  # deprecated alias
-        found["permitrootlogin"] = "prohibit-password"
-    return found
+                settings[name] = f"{settings[name]} {value}"
+    if settings.get("permitrootlogin") == "without-password":  # deprecated alias
+        settings["permitrootlogin"] = "prohibit-password"
+    return settings
 
 
 class _ConfigTree:

@@ -27,9 +27,9 @@ from .scan import (
 _MAX_ROWS = 64
 
 
-def _rows(found: Mapping[str, bytes], name: str, limit: int = _MAX_ROWS) -> list[bytes]:
+def _rows(sections: Mapping[str, bytes], name: str, limit: int = _MAX_ROWS) -> list[bytes]:
     """Return the first lines of a section. Raises KeyError if it is missing."""
-    return [line.rstrip() for line in found[name].split(b"\n", limit)[:limit]]
+    return [line.rstrip() for line in sections[name].split(b"\n", limit)[:limit]]
 
 
 def release(text: bytes) -> str:
@@ -43,16 +43,16 @@ _EXPOSURE = re.compile(
 )
 
 
-def services(found: Mapping[str, bytes], known: Services | None) -> Services | Unsupported | NotApplicable:
+def services(sections: Mapping[str, bytes], known: Services | None) -> Services | Unsupported | NotApplicable:
     """Parse service exposure, or return `known` if the node reports no change."""
-    if "services.none" in found:
+    if "services.none" in sections:
         return NotApplicable("no systemd")
-    if "services.same" in found:
-        checksum = found["services.same"].strip().decode("ascii", "replace")
+    if "services.same" in sections:
+        checksum = sections["services.same"].strip().decode("ascii", "replace")
         return known if known is not None and known.checksum == checksum else NOT_REPORTED
-    if "services" not in found:
+    if "services" not in sections:
         return NOT_REPORTED
-    first, *rows = _rows(found, "services", 512)
+    first, *rows = _rows(sections, "services", 512)
     if not re.fullmatch(rb"[0-9]{1,32}", first):
         return NOT_REPORTED
     matches = [match for row in rows if (match := _EXPOSURE.fullmatch(clean(row, 200)))]
@@ -63,12 +63,12 @@ def services(found: Mapping[str, bytes], known: Services | None) -> Services | U
 _DAEMONS = ("chronyd", "ntpd", "openntpd", "ntpsec", "systemd-timesyn", "systemd-timesyncd")
 
 
-def clock(found: Mapping[str, bytes], container: bool) -> ClockSync | Unsupported | NotApplicable:
+def clock(sections: Mapping[str, bytes], container: bool) -> ClockSync | Unsupported | NotApplicable:
     if container:
         return NotApplicable("a container uses its host's clock")
-    if "clock" not in found:
+    if "clock" not in sections:
         return NOT_REPORTED
-    rows = [line.decode("ascii", "replace") for line in _rows(found, "clock")]
+    rows = [line.decode("ascii", "replace") for line in _rows(sections, "clock")]
     daemons = [row for row in rows if row in _DAEMONS]
     if "NTPSynchronized=yes" in rows:
         return ClockSync(True, daemons[0] if daemons else "")
@@ -78,9 +78,9 @@ def clock(found: Mapping[str, bytes], container: bool) -> ClockSync | Unsupporte
     return ClockSync(False, "no time daemon is running")
 
 
-def accounts(found: Mapping[str, bytes]) -> Accounts | Unsupported:
+def accounts(sections: Mapping[str, bytes]) -> Accounts | Unsupported:
     """Accounts with uid 0 or an empty password."""
-    rows = _rows(found, "accounts", 128)
+    rows = _rows(sections, "accounts", 128)
     names: dict[bytes, list[str]] = {b"uid0": [], b"empty": []}
     for row in rows:
         kind, _, name = row.partition(b" ")
@@ -96,19 +96,19 @@ _ALL = re.compile(
 )
 
 
-def sudo(found: Mapping[str, bytes]) -> tuple[str, ...]:
+def sudo(sections: Mapping[str, bytes]) -> tuple[str, ...]:
     """List the lines that allow all commands without a password. Aliases are not resolved."""
-    rows = (clean(row.strip().replace(b"\t", b" "), 160) for row in _rows(found, "sudo"))
+    rows = (clean(row.strip().replace(b"\t", b" "), 160) for row in _rows(sections, "sudo"))
     return tuple(row for row in rows if row and _ALL.search(row))
 
 
-def writable(found: Mapping[str, bytes]) -> tuple[str, ...]:
-    return tuple(clean(row, 200) for row in _rows(found, "writable") if row.startswith(b"/"))
+def writable(sections: Mapping[str, bytes]) -> tuple[str, ...]:
+    return tuple(clean(row, 200) for row in _rows(sections, "writable") if row.startswith(b"/"))
 
 
-def mandatory(found: Mapping[str, bytes], container: bool) -> AccessControl | NotApplicable:
+def mandatory(sections: Mapping[str, bytes], container: bool) -> AccessControl | NotApplicable:
     """Parse the mode of AppArmor or SELinux."""
-    rows = dict(row.split(b" ", 1) for row in _rows(found, "mac") if b" " in row)
+    rows = dict(row.split(b" ", 1) for row in _rows(sections, "mac") if b" " in row)
     modules = rows.get(b"lsm", b"").split(b",")
     if rows.get(b"selinux") in (b"0", b"1"):
         return AccessControl("selinux", "enforcing" if rows[b"selinux"] == b"1" else "permissive")
@@ -122,25 +122,25 @@ def mandatory(found: Mapping[str, bytes], container: bool) -> AccessControl | No
 _SYSCTL = re.compile(rb"/proc/sys/([a-z0-9_/]{1,64}):(-?[0-9]{1,6})")
 
 
-def sysctls(found: Mapping[str, bytes]) -> Mapping[str, str] | Unsupported:
+def sysctls(sections: Mapping[str, bytes]) -> Mapping[str, str] | Unsupported:
     """Kernel settings by their dotted names."""
-    matches = [match for row in _rows(found, "sysctls") if (match := _SYSCTL.fullmatch(row))]
+    matches = [match for row in _rows(sections, "sysctls") if (match := _SYSCTL.fullmatch(row))]
     values = {match[1].decode("ascii").replace("/", "."): match[2].decode("ascii") for match in matches}
     return MappingProxyType(values) if values else Unsupported("cannot read /proc/sys")
 
 
-def redirects(found: Mapping[str, bytes]) -> tuple[str, ...] | None:
+def redirects(sections: Mapping[str, bytes]) -> tuple[str, ...] | None:
     """The settings by which single interfaces accept ICMP redirects. As in sysctl(8), the VLAN eth0.5 is written `eth0/5`."""
-    if "sysctls.redirects" not in found:
+    if "sysctls.redirects" not in sections:
         return None
     return tuple(
-        clean(row, 80).translate(str.maketrans("./", "/.")) for row in _rows(found, "sysctls.redirects") if row
+        clean(row, 80).translate(str.maketrans("./", "/.")) for row in _rows(sections, "sysctls.redirects") if row
     )
 
 
-def detection(found: Mapping[str, bytes]) -> IntrusionDetection:
+def detection(sections: Mapping[str, bytes]) -> IntrusionDetection:
     """Parse the intrusion detection status. `probes.ids` describes the format."""
-    rows = _rows(found, "ids")
+    rows = _rows(sections, "ids")
     values = {name: value for name, _, value in (row.partition(b"=") for row in rows)}
     if values.get(b"schema") != b"1" or b"end=1" not in rows:
         return IntrusionDetection(False)
@@ -154,8 +154,8 @@ def detection(found: Mapping[str, bytes]) -> IntrusionDetection:
     )
 
 
-def reboot(found: Mapping[str, bytes]) -> PendingReboot | Unsupported:
-    rows = _rows(found, "reboot")
+def reboot(sections: Mapping[str, bytes]) -> PendingReboot | Unsupported:
+    rows = _rows(sections, "reboot")
     if b"complete" not in rows:
         return NOT_REPORTED
     if b"file" in rows:
@@ -167,11 +167,11 @@ def reboot(found: Mapping[str, bytes]) -> PendingReboot | Unsupported:
     return PendingReboot(False)
 
 
-def lynis(found: Mapping[str, bytes]) -> Lynis | Unsupported | NotApplicable:
+def lynis(sections: Mapping[str, bytes]) -> Lynis | Unsupported | NotApplicable:
     """The last report's index and date."""
-    if "lynis.none" in found:
+    if "lynis.none" in sections:
         return NotApplicable("no Lynis report")
-    values = dict(row.split(b"=", 1) for row in _rows(found, "lynis") if b"=" in row)
+    values = dict(row.split(b"=", 1) for row in _rows(sections, "lynis") if b"=" in row)
     index = values.get(b"hardening_index", b"").strip()
     if not re.fullmatch(rb"[0-9]{1,3}", index) or int(index) > 100:
         return Unsupported("the report has no hardening index")

@@ -103,8 +103,8 @@ def _rewrite_meminfo(meminfo: bytes, own: bytes, limit: int | None) -> bytes:
 
 def read_host_available(meminfo: bytes) -> float:
     """Return the bytes that the host can still provide, whatever the container's limit."""
-    found = _find(rb"MemAvailable: +#", meminfo)
-    return math.inf if found is None else 1024.0 * found
+    kibibytes = _find(rb"MemAvailable: +#", meminfo)
+    return math.inf if kibibytes is None else 1024.0 * kibibytes
 
 
 # Only a cgroup below the root has memory.current (v2), or lacks release_agent (v1). `loop` replaces the host's files in $F.

@@ -90,8 +90,8 @@ def build_input(function: str, *words: str, sudo: bool, refused: Iterable[str] =
 
 def strip_noise(stdout: bytes) -> bytes | None:
     """Remove what the login shell printed. Returns None if the script did not run."""
-    _, found, output = stdout.partition(_START)
-    return output if found else None
+    _, mark, output = stdout.partition(_START)
+    return output if mark else None
 
 
 def _suggest_access(output: bytes) -> str:

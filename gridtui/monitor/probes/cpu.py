@@ -53,12 +53,12 @@ def totals(text: bytes) -> Times | None:
 
 def cores(text: bytes) -> dict[int, tuple[int, int]]:
     """Core number to (ticks in use, all ticks)."""
-    found: dict[int, tuple[int, int]] = {}
+    ticks_by_core: dict[int, tuple[int, int]] = {}
     for groups in _CORE.findall(text)[:CORES]:
         number, user, nice, system, idle, iowait, irq, softirq, steal = map(int, groups)
         busy = user + nice + system + irq + softirq + steal
-        found[number] = (busy, busy + idle + iowait)
-    return found
+        ticks_by_core[number] = (busy, busy + idle + iowait)
+    return ticks_by_core
 
 
 def count(text: bytes) -> int:
@@ -82,12 +82,12 @@ def measure(out: MutableMapping[str, float], before: Times, after: Times) -> Non
 
 def shares(before: Mapping[int, tuple[int, int]], after: Mapping[int, tuple[int, int]]) -> dict[int, float]:
     """Return percent in use by core number, omitting cores whose counters did not advance."""
-    found: dict[int, float] = {}
+    percentages: dict[int, float] = {}
     for number, (busy, total) in after.items():
         old = before.get(number)
         if old is not None and total > old[1]:
-            found[number] = min(100.0, max(0.0, 100.0 * (busy - old[0]) / (total - old[1])))
-    return found
+            percentages[number] = min(100.0, max(0.0, 100.0 * (busy - old[0]) / (total - old[1])))
+    return percentages
 
 
 def parse(text: bytes, before: tuple[Times, Mapping[int, tuple[int, int]]] | None = None) -> Cpu | Unsupported:

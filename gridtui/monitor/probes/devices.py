@@ -45,11 +45,11 @@ class Devices:
 @lru_cache(16)  # most nodes have the same devices
 def parse(text: bytes) -> Devices:
     """The section's lines `net NAME` and `disk NAME`."""
-    found: dict[bytes, set[bytes]] = {b"net": set(), b"disk": set()}
+    names: dict[bytes, set[bytes]] = {b"net": set(), b"disk": set()}
     for line in lines(text, 2 * MAX_DEVICES):
         if match := _LINE.fullmatch(line):
-            found[match[1]].add(match[2])
-    return Devices(frozenset(found[b"net"]), frozenset(found[b"disk"]))
+            names[match[1]].add(match[2])
+    return Devices(frozenset(names[b"net"]), frozenset(names[b"disk"]))
 
 
 _SHELL = (

@@ -38,17 +38,17 @@ class Disk:
 def counters(text: bytes, devices: Devices) -> Counters:
     """Parse the counters of physical disks."""
     wanted = devices.disk
-    found = {
+    by_disk = {
         name: (int(read), int(written), int(busy))
         for name, read, written, busy in _LINE.findall(b"\n" + text)[: 4 * MAX_DEVICES]
         if wanted(name)
     }
     # NVMe multipath lists a namespace (nvme0n1) and each path to it (nvme0c0n1). New kernels count on both, old ones on the paths only.
     for path, subsystem, number in _NVME_PATH.findall(text) if b"nvme" in text else ():
-        if path in found:
+        if path in by_disk:
             namespace = subsystem + number
-            found.pop(path if any(found.get(namespace, ())) else namespace, None)
-    return found
+            by_disk.pop(path if any(by_disk.get(namespace, ())) else namespace, None)
+    return by_disk
 
 
 def measure(out: MutableMapping[str, float], before: Counters, after: Counters, seconds: float) -> None:

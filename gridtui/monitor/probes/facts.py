@@ -188,14 +188,14 @@ def parse_interfaces(text: bytes) -> tuple[str, ...]:
     """Turn the output of `INTERFACES` into `Facts.interfaces`."""
     listing = text[:FACTS_LIMIT].decode("ascii", "replace")
     macs = dict(re.findall(r"^/sys/class/net/([^/]+)/address:((?:[0-9a-f]{2}:){5}[0-9a-f]{2})$", listing, re.M))
-    found = re.findall(
+    rows = re.findall(
         r"^\d+: ([\w.-]{1,15}) +inet6? ([0-9a-f.:]{2,45})(/\d{1,3}| peer) .*scope global(?!.* (?:temporary|deprecated))",
         listing,
         re.M,
     )
     login = next(iter(re.findall(r"^login \S+ \d+ (?:::ffff:)?([0-9a-f.:]{2,45}) ", listing, re.M)), "")
-    found.sort(key=lambda entry: entry[1] != login)
-    entries = (f"{name} {macs.get(name, '-')} {ip}{prefix.removesuffix(' peer')}" for name, ip, prefix in found[:32])
+    rows.sort(key=lambda entry: entry[1] != login)
+    entries = (f"{name} {macs.get(name, '-')} {ip}{prefix.removesuffix(' peer')}" for name, ip, prefix in rows[:32])
     return tuple(entries) or ((f"- - {login}",) if login else ())
 
 
@@ -222,10 +222,10 @@ def parse_cards(text: bytes) -> str:
 
 def _sections(text: bytes) -> dict[str, bytes]:
     pieces = re.split(rb"^@gridtui-facts ([a-z]{1,16})\n", text + b"\n", flags=re.M)
-    found: dict[str, bytes] = {}
+    sections: dict[str, bytes] = {}
     for name, body in zip(pieces[1::2], pieces[2::2], strict=True):
-        found.setdefault(name.decode("ascii"), body)
-    return found
+        sections.setdefault(name.decode("ascii"), body)
+    return sections
 
 
 _ASSIGNMENT = re.compile(rb"([A-Za-z_]{1,32})=(.*)")
@@ -233,14 +233,14 @@ _ASSIGNMENT = re.compile(rb"([A-Za-z_]{1,32})=(.*)")
 
 def _assignments(text: bytes) -> dict[str, str]:
     """Parse `NAME=value` lines, with the shell quoting of os-release(5)."""
-    found: dict[str, str] = {}
+    values: dict[str, str] = {}
     for line in lines(text, 128):
         if match := _ASSIGNMENT.fullmatch(line.strip()):
             value = match[2].strip()
             if len(value) >= 2 and value[:1] == value[-1:] and value[:1] in b"\"'":
                 value = re.sub(rb"\\([$\"`\\])", rb"\1", value[1:-1])
-            found[match[1].decode("ascii")] = clean(value, 128)
-    return found
+            values[match[1].decode("ascii")] = clean(value, 128)
+    return values
 
 
 # Placeholders that board vendors leave in DMI tables.
@@ -315,7 +315,7 @@ _VENDORS = {b"0x1002": "AMD", b"0x8086": "Intel"}
 
 
 def _gpus(parts: Mapping[str, bytes]) -> tuple[str, ...]:
-    found = [
+    models = [
         clean(line.strip(), 64)
         for line in lines(parts.get("nvidia", b""), _GPUS)
         # nvidia-smi prints errors on standard output too.
@@ -325,39 +325,39 @@ def _gpus(parts: Mapping[str, bytes]) -> tuple[str, ...]:
     for line in lines(parts.get("pci", b""), _GPUS):
         if match := _DRM.fullmatch(line):
             cards.setdefault(match[1], {})[match[2]] = match[3].strip()
-    found += [
+    models += [
         clean(card.get(b"product_name", b""), 64) or f"{vendor} GPU {clean(card.get(b'device', b''), 16)}"
         for card in cards.values()
         if (vendor := _VENDORS.get(card.get(b"vendor", b"")))
     ]
-    return tuple(found)
+    return tuple(models)
 
 
 _WORD = re.compile(rb"[a-z0-9][a-z0-9_.+-]{0,31}")
 
 
 def _capabilities(parts: Mapping[str, bytes]) -> frozenset[str]:
-    found: set[str] = set()
+    capabilities: set[str] = set()
     known = {name.encode() for name in PROGRAMS}
     for line in lines(parts.get("programs", b""), 256):
         if line in known:
             word = line.decode("ascii")
-            found.add(_CAPABILITY_NAMES.get(word, word))
+            capabilities.add(_CAPABILITY_NAMES.get(word, word))
     for line in lines(parts.get("has", b""), 256):
         if _WORD.fullmatch(line):
-            found.add(line.decode("ascii"))
+            capabilities.add(line.decode("ascii"))
     modules = parts.get("lsm", b"").strip().split(b",")
-    found |= {name for name in ("landlock", "selinux", "apparmor") if name.encode() in modules}
+    capabilities |= {name for name in ("landlock", "selinux", "apparmor") if name.encode() in modules}
     flags = set(parts.get("flags", b"").split())
     if flags & {b"tdx_guest"}:
-        found.add("tdx")
+        capabilities.add("tdx")
     # Guests behind a paravisor, as on Azure, have no device. systemd 254 and later detect them.
     if (kind := parts.get("cvm", b"").strip()) in (b"sev-snp", b"tdx"):
-        found.add(kind.decode())
+        capabilities.add(kind.decode())
     if flags & {b"vmx", b"svm"}:
-        found.add("hardware-virtualisation")
-    found.discard("")
-    return _share(frozenset(found))
+        capabilities.add("hardware-virtualisation")
+    capabilities.discard("")
+    return _share(frozenset(capabilities))
 
 
 @lru_cache(256)

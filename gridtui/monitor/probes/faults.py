@@ -31,15 +31,15 @@ def parse(mounts: bytes, sysfs: bytes) -> RuleReadings | Unsupported:
         path, _, value = clean(line, 300).partition(":")
         files[path] = f"{files[path][:300]} {value}" if path in files else value
     points = {device: point for device, point, _ in reversed(list_mounts(mounts))}
-    found: dict[str, dict[str, Reading]] = {}
+    readings: dict[str, dict[str, Reading]] = {}
     for rule, name, reading in (*_find_read_only(mounts), *_find_errors(files, points), *_find_degraded(files)):
-        found.setdefault(rule, {})[name] = reading
+        readings.setdefault(rule, {})[name] = reading
     for chip, alarm in _match(files, "/sys/class/hwmon/([^/]+)/in0_lcrit_alarm"):
         if files.get(f"/sys/class/hwmon/{chip}/name") == "rpi_volt":
-            found["power.undervoltage"] = {
+            readings["power.undervoltage"] = {
                 "": Reading(float(alarm == "1"), "under-voltage: the power supply is too weak")
             }
-    return found or Unsupported("not reported")
+    return readings or Unsupported("not reported")
 
 
 def _match(files: Files, pattern: str) -> list[tuple[str, ...]]:

@@ -107,8 +107,8 @@ def parse(mounts: bytes, figures: bytes) -> tuple[FileSystem, ...] | Unsupported
         if listed:
             return malformed(figures) if figures.strip() else Unsupported("`stat -f` returned no output")
         return Unsupported("no local file system")
-    writable = {item.device for item in systems if not item.read_only}
-    return tuple(item for item in systems if not (item.read_only and item.device in writable))
+    writable = {system.device for system in systems if not system.read_only}
+    return tuple(system for system in systems if not (system.read_only and system.device in writable))
 
 
 def find_unmeasured(mounts: bytes, measured: Iterable[FileSystem]) -> dict[str, bytes]:
@@ -130,12 +130,12 @@ def parse_one(line: bytes, numbers: str) -> tuple[FileSystem, ...]:
 
 def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:
     # Read-only file systems (images, rescue partitions) are often full by design.
-    writable = [item for item in value if not item.read_only]
+    writable = [system for system in value if not system.read_only]
     if not writable:
         return {}
-    fullest = max(writable, key=lambda item: item.percent)
+    fullest = max(writable, key=lambda system: system.percent)
     out = {"disk": fullest.percent, "disk.free": float(fullest.free)}
-    inodes = [percent for item in writable if (percent := item.inodes_percent) is not None]
+    inodes = [percent for system in writable if (percent := system.inodes_percent) is not None]
     if inodes:
         out["disk.inodes"] = max(inodes)
     return out

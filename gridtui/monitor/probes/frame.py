@@ -123,9 +123,9 @@ class Decoder:
         """The section being received, which identifies a hung probe. None between blocks."""
         if self._header is None:
             return None
-        _, found, rest = bytes(self._buffer).rpartition(b"\n" + self._mark)
+        _, mark, rest = bytes(self._buffer).rpartition(b"\n" + self._mark)
         name = rest.partition(b"\n")[0]
-        return name.decode("ascii") if found and _SECTION.match(name) else FAST_SECTION
+        return name.decode("ascii") if mark and _SECTION.match(name) else FAST_SECTION
 
     @property
     def gpu_wait(self) -> float:

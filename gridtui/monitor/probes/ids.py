@@ -103,14 +103,14 @@ def _choice(known: Mapping[bytes, bytes], name: bytes, choices: frozenset[bytes]
 
 
 def metrics(value: Ids) -> Mapping[str, float]:
-    found = {
+    numbers = {
         "ids.age": value.age,
         "ids.bans": value.bans,
         "ids.failed_logins": value.failed_logins,
         "ids.changed": value.changed,
         "ids.changed.age": value.changed_age,
     }
-    return {name: float(number) for name, number in found.items() if number is not None}
+    return {name: float(number) for name, number in numbers.items() if number is not None}
 
 
 # $d is the header's timestamp. Without the file, no process is started.

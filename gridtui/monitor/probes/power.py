@@ -73,10 +73,10 @@ def parse(text: bytes) -> Power | Unsupported:
 
 
 def metrics(value: Power) -> Mapping[str, float]:
-    found = {} if value.on_battery is None else {"battery.on": float(value.on_battery)}
+    numbers = {} if value.on_battery is None else {"battery.on": float(value.on_battery)}
     if value.percent is not None:
-        found["battery"] = value.percent
-    return found
+        numbers["battery"] = value.percent
+    return numbers
 
 
 # A function, because `filesystems` uses the global "$@". The time limit covers drivers that query an embedded controller.

@@ -37,9 +37,9 @@ def parse(cpu: bytes, memory: bytes, io: bytes) -> Pressure | Unsupported:
 
 def measure(out: dict[str, float], cpu: bytes, memory: bytes, io: bytes) -> None:
     """Write the metrics into `out`."""
-    found = _SOME.match(cpu), _SOME.match(memory), _SOME.match(io), _FULL.search(memory), _FULL.search(io)
-    if found[0] or found[1] or found[2]:
-        for index, match in enumerate(found):
+    matches = _SOME.match(cpu), _SOME.match(memory), _SOME.match(io), _FULL.search(memory), _FULL.search(io)
+    if matches[0] or matches[1] or matches[2]:
+        for index, match in enumerate(matches):
             if match:
                 out[_NAMES[index]] = share if (share := float(match[1])) < 100.0 else 100.0
 

@@ -50,8 +50,8 @@ def parse_safely(probe: Probe, *texts: bytes) -> Any:
 def find_maxima(readings: RuleReadings) -> dict[str, float]:
     """Return the metric of each rule: the value of its worst object."""
     return {
-        rule: max((reading.value for reading in found.values() if not math.isnan(reading.value)), default=0.0)
-        for rule, found in readings.items()
+        rule: max((reading.value for reading in by_object.values() if not math.isnan(reading.value)), default=0.0)
+        for rule, by_object in readings.items()
     }
 
 

@@ -63,21 +63,23 @@ def from_json(data: object) -> Counters | None:
     if not isinstance(boot_id, str) or not boot_id or not isinstance(uptime, float | int) or not 0 <= uptime < 1e12:
         return None
     times = _numbers(data.get("cpu"), 8)
-    found: dict[int, tuple[int, int]] = {}
+    by_core: dict[int, tuple[int, int]] = {}
     for number, pair in _table(data.get("cores"), CORES):
         numbers = _numbers(pair, 2)
         if numbers is not None and number.isascii() and number.isdigit() and len(number) < 6:
-            found[int(number)] = (numbers[0], numbers[1])
-    return Counters(boot_id, float(uptime), times, b"", _devices(data.get("disks")), _devices(data.get("nets")), found)
+            by_core[int(number)] = (numbers[0], numbers[1])
+    return Counters(
+        boot_id, float(uptime), times, b"", _devices(data.get("disks")), _devices(data.get("nets")), by_core
+    )
 
 
 def _devices(data: object) -> DeviceCounters:
-    found: DeviceCounters = {}
+    by_device: DeviceCounters = {}
     for name, value in _table(data, MAX_DEVICES):
         numbers = _numbers(value, 3)
         if numbers is not None:
-            found[name.encode("latin-1", "replace")] = (numbers[0], numbers[1], numbers[2])
-    return found
+            by_device[name.encode("latin-1", "replace")] = (numbers[0], numbers[1], numbers[2])
+    return by_device
 
 
 def _table(data: object, limit: int) -> list[tuple[str, object]]:
@@ -304,7 +306,7 @@ class Sampler:
             taken["clock"] = now
             self._slow_metrics["clock"] = {} if isinstance(offset, Unsupported) else clock.metrics(offset)
         self._slow_parts = {**parts, "taken": MappingProxyType(taken)}
-        self._slow = {name: value for found in self._slow_metrics.values() for name, value in found.items()}
+        self._slow = {name: value for metrics in self._slow_metrics.values() for name, value in metrics.items()}
 
     def _cost(self, tier: Tier, own: bytes) -> float | None:
         """Return the node's mean CPU time per block of this tier, or None until there are enough blocks."""

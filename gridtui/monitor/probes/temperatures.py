@@ -64,7 +64,7 @@ def parse(text: bytes) -> tuple[Temperature, ...] | Unsupported:
 
 
 def metrics(value: tuple[Temperature, ...]) -> Mapping[str, float]:
-    return {"temp": max(item.celsius for item in value)}
+    return {"temp": max(sensor.celsius for sensor in value)}
 
 
 _SHELL = (

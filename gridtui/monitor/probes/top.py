@@ -113,15 +113,15 @@ def parse_top(text: bytes, count: int = 20) -> tuple[Process, ...]:
     for pid, line in _rows(_COMMAND, parts.get(b"@commands", [])):
         commands.setdefault(pid, []).append(line)
     reader = b"".join(parts.get(b"@self", [])).strip()
-    found = []
+    ranked = []
     for pid, comm, state, parent, user_time, system_time, nice, threads, start, rss in _rows(_STAT, stats[1:]):
         if reader in (pid, parent):  # this query would match many searches
             continue
         spent = int(user_time) + int(system_time)
         old = before.get((pid, start), 0)  # a new process used all its time in this interval
         share = 100.0 * max(0, spent - old) * _TICK / seconds if seconds > 0 else 0.0
-        found.append((share, max(0, int(rss)) * page, pid, comm, state, parent, spent, nice, threads, start))
-    found.sort(key=lambda row: row[:2], reverse=True)
+        ranked.append((share, max(0, int(rss)) * page, pid, comm, state, parent, spent, nice, threads, start))
+    ranked.sort(key=lambda row: row[:2], reverse=True)
     return tuple(
         Process(
             int(pid),
@@ -139,7 +139,7 @@ def parse_top(text: bytes, count: int = 20) -> tuple[Process, ...]:
             root or (bool(login_user) and owners.get(pid) == login_user),
             _join_command(commands.get(pid, [])),
         )
-        for share, memory, pid, comm, state, parent, spent, nice, threads, start in found[: max(0, count)]
+        for share, memory, pid, comm, state, parent, spent, nice, threads, start in ranked[: max(0, count)]
     )
 
 

@@ -65,12 +65,12 @@ def _session(user: bytes, terminal: bytes, host: bytes, idle: Mapping[bytes, flo
 
 
 def _who(text: bytes) -> list[tuple[bytes, bytes, bytes]]:
-    found = []
+    sessions = []
     for line in lines(text, MAX_SESSIONS):
         if match := _WHO.match(line):
             host = _HOST.search(match[3])
-            found.append((match[1], match[2], host[1] if host else b""))
-    return found
+            sessions.append((match[1], match[2], host[1] if host else b""))
+    return sessions
 
 
 def _logind(text: bytes) -> list[tuple[bytes, bytes, bytes]]:
@@ -78,13 +78,13 @@ def _logind(text: bytes) -> list[tuple[bytes, bytes, bytes]]:
     for line in lines(text, 8 * MAX_SESSIONS):
         if match := _FIELD.fullmatch(line):
             fields.setdefault(match[1], {})[match[2]] = match[3]
-    found = []
+    sessions = []
     for session in list(fields.values())[:MAX_SESSIONS]:
         screen = session.get(b"TYPE") in (b"x11", b"wayland", b"mir")
         is_user = session.get(b"CLASS", b"user").startswith(b"user") and session.get(b"STATE") != b"closing"
         if is_user and b"USER" in session and (screen or session.get(b"TTY")):
-            found.append((session[b"USER"], session.get(b"TTY", b""), session.get(b"REMOTE_HOST", b"")))
-    return found
+            sessions.append((session[b"USER"], session.get(b"TTY", b""), session.get(b"REMOTE_HOST", b"")))
+    return sessions
 
 
 def metrics(value: tuple[LoginSession, ...]) -> Mapping[str, float]:

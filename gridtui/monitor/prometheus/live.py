@@ -116,17 +116,17 @@ class PrometheusSource:
                 await reader.reload()
         self._wake.clear()
         nodes = list(self._nodes.values())
-        exams = await run_detached(lambda: reader.read(listing, [node.node for node in nodes]))
-        async for node in self._walk(nodes):
-            node.observe(exam := exams[node.node.name], reader.choose_interval(listing, exam))
+        exams = await run_detached(lambda: reader.read(listing, [scraped.node for scraped in nodes]))
+        async for scraped in self._walk(nodes):
+            scraped.observe(exam := exams[scraped.node.name], reader.choose_interval(listing, exam))
         if self._first:
             self._first = False
             with suppress(PrometheusError):
                 await run_detached(lambda: reader.load_charts(listing, exams.values()))
 
     async def _walk(self, nodes: list[ScrapedNode]) -> AsyncIterator[ScrapedNode]:
-        for count, node in enumerate(nodes):
+        for count, scraped in enumerate(nodes):
             if count % BATCH == 0:
                 await asyncio.sleep(0)
-            if self._nodes.get(node.node.name) is node:
-                yield node
+            if self._nodes.get(scraped.node.name) is scraped:
+                yield scraped

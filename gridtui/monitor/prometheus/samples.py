@@ -181,20 +181,20 @@ def _read_filesystems(series: NodeSeries) -> tuple[filesystems.FileSystem, ...]:
         if (mount := labels.get("mountpoint", "")) in free and size > 0
     ]
     distinct: dict[tuple[str, int], filesystems.FileSystem] = {}  # bind mounts count once
-    for item in sorted(systems, key=lambda item: (item.read_only, len(item.mount), item.mount)):
-        distinct.setdefault((item.device, item.size), item)
+    for system in sorted(systems, key=lambda system: (system.read_only, len(system.mount), system.mount)):
+        distinct.setdefault((system.device, system.size), system)
     return tuple(distinct.values())
 
 
 def _read_temperatures(series: NodeSeries) -> tuple[temperatures.Temperature, ...]:
-    found, limits = (
+    celsius, limits = (
         {
             clean(" ".join(labels[key] for key in sorted(labels)), 64): value
             for labels, value in series.rows.get(name, ())
         }
         for name in ("temp", "critical")
     )
-    sensors = (temperatures.Temperature(name, found[name], limits.get(name)) for name in sorted(found))
+    sensors = (temperatures.Temperature(name, celsius[name], limits.get(name)) for name in sorted(celsius))
     return tuple(filter(temperatures.is_connected, sensors))
 
 
@@ -216,7 +216,7 @@ def _read_gpus(series: NodeSeries) -> tuple[gpus.Gpu, ...]:
     for labels, value in series.rows.get("gpu", ()):
         if (number := labels.get("gpu", "")).isdecimal() and len(number) < 4 and value >= 0:
             cards.setdefault(int(number), (labels, {}))[1][labels.get(FIELD, "")] = value
-    found = []
+    readings = []
     for index, (labels, values) in sorted(cards.items()):
         used, free, reserved = (
             int(values[name]) << 20 if name in values else None for name in ("FB_USED", "FB_FREE", "FB_RESERVED")
@@ -224,5 +224,5 @@ def _read_gpus(series: NodeSeries) -> tuple[gpus.Gpu, ...]:
         total = None if used is None or free is None else used + free + (reserved or 0)
         model, uuid = clean(labels.get("modelName", "NVIDIA GPU"), 64), clean(labels.get("UUID", ""), 64)
         share, celsius, watts = map(values.get, ("GPU_UTIL", "GPU_TEMP", "POWER_USAGE"))
-        found.append(gpus.Gpu(model, uuid, share, total, used, free, celsius, watts, index))
-    return tuple(found)
+        readings.append(gpus.Gpu(model, uuid, share, total, used, free, celsius, watts, index))
+    return tuple(readings)

@@ -258,14 +258,14 @@ def unpack_journal(
     rows: Iterable[tuple[int, int, bytes, bytes | None]],
     first: int,
     slots: int,
-    order: Sequence[int],
+    node_ids: Sequence[int],
     wanted: frozenset[str] | None = None,
 ) -> Callable[[int], Piece]:
-    """Return a function that gives `slots` slots from `first` for each index of `order`, the ids of the segment's nodes.
+    """Return a function that gives `slots` slots from `first` for each index of `node_ids`, the ids of the segment's nodes.
 
     The rows have `start`, `slots`, `body` and `objects`. Raises StateError, or built-in errors for invalid cells.
     """
-    width = COUNT * len(order)
+    width = COUNT * len(node_ids)
     records = [bytes(width)] * slots
     objects: list[tuple[int, dict[str, dict[str, str]]]] = []
     for start, count, body, packed in rows:
@@ -278,7 +278,7 @@ def unpack_journal(
     metrics = [(at, name) for at, name in enumerate(RECORDED) if is_wanted(name, wanted)]
 
     def read_node(index: int) -> Piece:
-        own = [(start, nodes.get(str(order[index]), {})) for start, nodes in objects]
+        own = [(start, nodes.get(str(node_ids[index]), {})) for start, nodes in objects]
         pieces = (
             (start, {clean(name): bytes.fromhex(codes) for name, codes in series.items() if is_wanted(name, wanted)})
             for start, series in own

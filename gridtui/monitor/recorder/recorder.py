@@ -61,15 +61,15 @@ class RecentHistory:
         if oldest is None:
             return ()
         count = min(count, math.ceil((begin - oldest) / step))
-        found = []
+        resampled = []
         # An interval shorter than a slot repeats the slot's value.
         ends = [max(0, math.floor(begin - back * step) + 1) for back in range(count, -1, -1)]
         for before, end in pairwise(ends):
             at = end - 1
             while at > before and values[at] != values[at]:
                 at -= 1
-            found.append(values[at])
-        return found
+            resampled.append(values[at])
+        return resampled
 
 
 FLUSH_INTERVAL = 60.0

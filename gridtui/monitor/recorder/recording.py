@@ -84,8 +84,8 @@ class Recording:
         self.path = database.path
         self.database = database
         with self._translate_errors():
-            found = {name for (name,) in database.rows("SELECT name FROM sqlite_master WHERE type = 'table'")}
-            if not found.issuperset(TABLES):
+            tables = {name for (name,) in database.rows("SELECT name FROM sqlite_master WHERE type = 'table'")}
+            if not tables.issuperset(TABLES):
                 raise StateError(f"{self.path} is not a recording")
             self._has_objects = database.value("PRAGMA user_version") > 1
             self.about = {
@@ -171,16 +171,16 @@ class Recording:
 
     def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
         """Return the periods longer than `MIN_GAP` in which nothing, or nothing of the node `name`, was recorded."""
-        found = []
+        gaps = []
         end = since
         for segment in self.list_segments(since, until, max(until, self.until)):
             if segment.includes(name):
                 if segment.since - end > MIN_GAP:
-                    found.append((end, segment.since))
+                    gaps.append((end, segment.since))
                 end = max(end, segment.until)
         if until - end > MIN_GAP:
-            found.append((end, until))
-        return found
+            gaps.append((end, until))
+        return gaps
 
     # ---- values ----
 
@@ -279,13 +279,13 @@ class Recording:
         )
         for span, group in groupby(rows, itemgetter(0)):
             blocks = [row[1:] for row in group]
-            order = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
+            node_ids = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
             begin = blocks[0][0] // 90 * 90  # aligned to the slots of all tiers
             end = -(-max(start + count for start, count, *_ in blocks) // 90) * 90
-            if not 0 <= (end - begin) * len(order) <= 1 << 26:
+            if not 0 <= (end - begin) * len(node_ids) <= 1 << 26:
                 raise StateError(f"{self.path} is damaged: invalid journal length")
-            read_node = codec.unpack_journal(blocks, begin, end - begin, order, wanted)
-            for index, node in enumerate(order):
+            read_node = codec.unpack_journal(blocks, begin, end - begin, node_ids, wanted)
+            for index, node in enumerate(node_ids):
                 if node in ids:
                     yield ids[node], FINE.step, begin, read_node(index)
 
@@ -336,20 +336,20 @@ class Recording:
                 f"SELECT time, node, kind, body FROM happened WHERE time <= ? AND kind <> {int(serialiser.RowKind.STATE)} ORDER BY time DESC, id DESC LIMIT ?",  # noqa: S608 - our own words
                 (until, count),
             )
-            found = (
+            events = (
                 serialiser.read_event(int(kind), float(time), self._names.get(node), serialiser.loads(body))
                 for time, node, kind, body in reversed(rows)
             )
-            return [event for event in found if event]
+            return [event for event in events if event]
 
     def next_event(self, time: float) -> float:
         """Return the time of the next event, or infinity."""
         with self._translate_errors():
-            found = self.database.value(
+            earliest = self.database.value(
                 f"SELECT min(time) FROM happened WHERE time > ? AND kind <> {int(serialiser.RowKind.STATE)}",  # noqa: S608
                 (time,),
             )
-            return math.inf if found is None else float(found)
+            return math.inf if earliest is None else float(earliest)
 
     def alarms(self) -> list[float]:
         """Return the times of alerts, reboots and alarms. Matches in SQL instead of parsing, as there may be a million rows."""
@@ -399,7 +399,7 @@ class Recording:
         self, names: Iterable[str], since: float, until: float
     ) -> dict[str, list[tuple[float, serialiser.StateSnapshot]]]:
         """Return each node's state at `since`, followed by its changes up to `until`."""
-        found: dict[str, list[tuple[float, serialiser.StateSnapshot]]] = {}
+        states: dict[str, list[tuple[float, serialiser.StateSnapshot]]] = {}
         with self._translate_errors():
             for name in names:
                 if (number := self._ids.get(name)) is None:
@@ -412,11 +412,11 @@ class Recording:
                     f"SELECT time, body FROM happened WHERE node = ? AND time > ? AND time <= ? AND {_STATES} ORDER BY time, id",  # noqa: S608
                     (number, since, until),
                 )
-                found[name] = [
+                states[name] = [
                     (float(time), serialiser.read_state(name, float(time), serialiser.loads(body)))
                     for time, body in (*before, *within)
                 ]
-        return found
+        return states
 
     def facts(self) -> dict[str, Facts]:
         """Return each node's latest facts."""

@@ -125,10 +125,10 @@ def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]
 
 def read_number(value: Any) -> float:
     """Raises ValueError or TypeError unless `value` is a finite number."""
-    found = float(value)
-    if not math.isfinite(found):
+    number = float(value)
+    if not math.isfinite(number):
         raise ValueError("not a finite number")
-    return found
+    return number
 
 
 def _read_verdict(node: str, data: Mapping[str, Any]) -> Verdict:
@@ -221,10 +221,10 @@ _FACTS = {name: hint for name, hint in get_type_hints(Facts).items() if name not
 
 def encode_facts(facts: Facts) -> str:
     data: dict[str, Any] = {}
-    for item in fields(facts):
-        value = getattr(facts, item.name)
-        if item.name not in ("node", "extra") and value:
-            data[item.name] = sorted(value) if isinstance(value, frozenset) else value
+    for field in fields(facts):
+        value = getattr(facts, field.name)
+        if field.name not in ("node", "extra") and value:
+            data[field.name] = sorted(value) if isinstance(value, frozenset) else value
     return dumps(data)
 
 

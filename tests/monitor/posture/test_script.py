@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.monitor import posture
-from gridtui.monitor.posture.protocol import sections
+from gridtui.monitor.posture.protocol import split_sections
 from gridtui.monitor.posture.scan import Firewall
 
 SHELLS = (("dash",), ("busybox", "sh"), ("bash", "--posix"))
@@ -34,7 +34,7 @@ def ask(*shell: str, path: str = "", **options: object) -> tuple[str, bytes]:
 def test_each_shell_answers_every_part(shell: tuple[str, ...]) -> None:
     nonce, text = ask(*shell)
     assert len(text) < posture.LIMIT / 4
-    found, refused = sections(text, nonce)
+    found, refused = split_sections(text, nonce)
     parts = {name.split(".")[0] for name in (*found, *refused)}
     wanted = {"who", "os", "container", "ports", "sshd", "firewall", "updates", "automatic", "clock", "accounts", "sudo", "writable",
               "mac", "sysctls", "ids", "reboot", "lynis", "services", "cost", "end"}  # fmt: skip
@@ -71,7 +71,7 @@ def test_a_hostile_login_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("U", "x'; echo owned; '")
     monkeypatch.setenv("IFS", "/")
     nonce, text = ask("dash")
-    found, _ = sections(text, nonce)
+    found, _ = split_sections(text, nonce)
     assert found["who"].split(b"\n")[1] == b"root"
     assert b"owned" not in text
 
