@@ -95,23 +95,23 @@ def invalid(kind: str, text: str, reason: str = "") -> UsageError:
 def parse_duration(text: str, *, bare: int | None = 1, least: float = 0.0, most: float = MAX_SECONDS) -> float:
     """Parse `90`, `1.5h`, `1h30m`, `2 days`, `1:30:00` or `1-02:00:00`. `bare` is the unit of a bare number in seconds; None requires a
     unit."""
-    found = _seconds(text, bare)
-    if not least <= found <= most:
+    seconds = _seconds(text, bare)
+    if not least <= seconds <= most:
         limit = (
             f"the minimum is {format_exact_duration(least)}"
-            if found < least
+            if seconds < least
             else f"the maximum is {format_exact_duration(most)}"
         )
         raise invalid("duration", text, limit)
-    return found
+    return seconds
 
 
 def parse_positive_duration(text: str, *, bare: int = 1, most: float = MAX_SECONDS) -> float:
     """Parse a duration above 0."""
-    found = parse_duration(text, bare=bare, most=most)
-    if not found:
+    seconds = parse_duration(text, bare=bare, most=most)
+    if not seconds:
         raise invalid("duration", text, "it must be above 0")
-    return found
+    return seconds
 
 
 def _seconds(text: str, bare: int | None) -> float:
@@ -223,10 +223,10 @@ def parse_size(text: str, *, bare: int = 1, most: int = MAX_BYTES) -> int:
 
 def parse_rate(text: str, *, bare: int = 1, least: int = 0) -> int:
     """Parse bytes per second: a size, with or without `/s`."""
-    found = _bytes(text, "rate", _units(bare, rate=True), MAX_BYTES)
-    if found < least:
+    per_second = _bytes(text, "rate", _units(bare, rate=True), MAX_BYTES)
+    if per_second < least:
         raise invalid("rate", text, f"the minimum is {format_exact_size(least)}")
-    return found
+    return per_second
 
 
 def _units(bare: int = 1, rate: bool = False) -> Mapping[str, int]:
