@@ -64,13 +64,13 @@ def predict_outcome(key: str, text: str, names: Mapping[str, str]) -> SimOutcome
     lines = [line.strip() for line in _SPLIT.split(plain)]
     commands = [line for line in lines if line and not line.startswith(("export ", "#"))]
     args = {command.split()[0] for command in commands}
-    seconds = sum(float(found) for found in _SLEEP.findall(plain))
+    seconds = sum(map(float, _SLEEP.findall(plain)))
     if args - _QUICK and not seconds:
         digest = hashlib.sha256(f"{key}\n{text}".encode()).digest()
         seconds = 2.0 + 18.0 * int.from_bytes(digest[:4], "big") / 2**32
     status = 0
-    if found := _EXIT.search(plain):
-        status = 1 if found[2] else min(255, int(found[1]))
+    if match := _EXIT.search(plain):
+        status = 1 if match[2] else min(255, int(match[1]))
     replies = [_echoed(command) for command in commands if command.startswith("echo")]
     if args - _QUICK:
         replies.insert(0, f"simulated: {commands[0][:200]}\n")
