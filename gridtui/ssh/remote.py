@@ -188,10 +188,6 @@ class RemoteConnection:
             cause or (ended.result() if ended.done() else None), self._where, self._node
         )
 
-    def refused(self, stdout: bytes, stderr: bytes, status: int) -> ShellError:
-        """Build the error for a session that did not run its command."""
-        return refusals.session_error(stdout, stderr, self._node, self._where, status)
-
     async def open(self, command: str, receiver: Receiver) -> RemoteChannel:
         if not command:
             raise ShellError(f"{self._where}: no command")  # asyncssh would start an interactive shell
@@ -423,15 +419,15 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         self.exit_status = 128 + number if isinstance(number, signals.Signals) else -1
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._channel = None
+        connection, self._channel = self._connection, None
         self._writable.set()
         begun, held = self._filters[0].has_marker, [stream.end() for stream in self._filters]
         stdout, stderr = (stream.before for stream in self._filters)
         error: SshError | None = None
-        if self._closing or self._connection.closing:
+        if self._closing or connection.closing:
             pass
-        elif exc is not None or not self._connection.is_open:
-            error = self._connection.lost(exc)
+        elif exc is not None or not connection.is_open:
+            error = connection.lost(exc)
         elif (
             begun
             or self.exit_status is None
@@ -440,13 +436,13 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         ):
             pass
         else:  # an expired password, `nologin`, a forced command: something else ran, or nothing
-            error = self._connection.refused(stdout, stderr, self.exit_status)
+            error = refusals.session_error(stdout, stderr, connection._node, connection._where, self.exit_status)
             held = []
         for is_error, data in enumerate(held):
             if data:
                 self._deliver(data, bool(is_error))
         receiver, self._receiver = self._receiver, None
-        self._connection.last_activity = asyncio.get_running_loop().time()
+        connection.last_activity = asyncio.get_running_loop().time()
         self.free()
         if self.exit_status is None:
             self.exit_status = -1
