@@ -537,13 +537,13 @@ def _xdg(variable: str, fallback: str) -> Path:
 def configured_engines(settings: JobSettings, nodes: Mapping[str, Node]) -> list[str]:
     """Return the default engine, then those of the inventory, of `$GRIDTUI_ENGINE`, and those that have settings."""
     default = JobSettings()
-    found = {
+    engines = {
         *(str(node.vars.get("gridtui_engine") or "") for node in nodes.values()),
         os.environ.get("GRIDTUI_ENGINE", "").strip(),
         *(name for name in ("slurm", "htcondor", "kubernetes") if getattr(settings, name) != getattr(default, name)),
         *settings.engines,
     }
-    return [settings.engine, *sorted(found - {"", settings.engine})]
+    return [settings.engine, *sorted(engines - {"", settings.engine})]
 
 
 install_aliases(__name__)

@@ -100,8 +100,8 @@ async def connect_first(
 
 
 def _getaddrinfo(host: str, port: int, family: int, flags: int = 0) -> list[ResolvedAddress]:
-    found = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM, 0, flags)
-    return [ResolvedAddress(family, address) for family, _, _, _, address in found]
+    entries = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM, 0, flags)
+    return [ResolvedAddress(family, address) for family, _, _, _, address in entries]
 
 
 def _serve_requests() -> None:

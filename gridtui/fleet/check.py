@@ -442,9 +442,9 @@ def _build_observation(
 def _collect_metrics(exam: Examination | None, summary: PostureDigest | None) -> dict[str, float]:
     if exam is None:
         return {}
-    found = (copy_metrics(exam.sample) if exam.sample else {}) | trip_metrics(exam.trips)
+    metrics = (copy_metrics(exam.sample) if exam.sample else {}) | trip_metrics(exam.trips)
     # Old posture metrics must not hide that a node sends no samples.
-    return {**found, **summary.metrics()} if summary and exam.sample and exam.sample.metrics else found
+    return {**metrics, **summary.metrics()} if summary and exam.sample and exam.sample.metrics else metrics
 
 
 def _ignore(error: StateError) -> None:

@@ -130,16 +130,16 @@ class Rebooter:
         boot = re.findall(r"^mark=.*", text, re.M)
         if not after_upgrade and self._boots.setdefault(node.name, boot) != boot:
             return RebootResult(node.name, "rebooted", warning="someone else did that meanwhile")
-        found = tuple(map(str, uses.parse_uses(text.partition("\n== uses\n")[2].partition("\n== ")[0].strip())))
+        in_use = tuple(map(str, uses.parse_uses(text.partition("\n== uses\n")[2].partition("\n== ")[0].strip())))
         passphrase, broken = (
             losses.find_passphrase_warning(text),
             losses.find_broken_packages(text) * (not after_upgrade),
         )
-        if broken and not (found or self._force):
+        if broken and not (in_use or self._force):
             return RebootResult(node.name, "skipped", f"{broken}; fix: gridtui updates --apply, or --force")
-        status = "in-use" if found and not self._force else "planned"
+        status = "in-use" if in_use and not self._force else "planned"
         warnings = passphrase, broken, await self._describe_containers(node)
-        return RebootResult(node.name, status, uses=found, warning="; ".join(filter(None, warnings)))
+        return RebootResult(node.name, status, uses=in_use, warning="; ".join(filter(None, warnings)))
 
     async def _describe_containers(self, node: Node) -> str:
         """Name root's containers that their engine will not start again."""
@@ -173,8 +173,8 @@ class Rebooter:
     async def _run_playbook(self, node: Node, planned: RebootResult) -> RebootResult:
         latecomers: list[str] = []
 
-        async def confirm(found: Sequence[PlaybookLoss]) -> bool:
-            latecomers.extend(loss.what for loss in found if loss.what not in planned.warning and not self._force)
+        async def confirm(new_losses: Sequence[PlaybookLoss]) -> bool:
+            latecomers.extend(loss.what for loss in new_losses if loss.what not in planned.warning and not self._force)
             return not latecomers
 
         def on_progress(event: object) -> None:

@@ -97,11 +97,11 @@ class Database:
             with _translate_errors(path):
                 for pragma in ("trusted_schema = OFF", "query_only = ON", "cell_size_check = ON"):
                     connection.execute(f"PRAGMA {pragma}")
-            found = database.rows("SELECT type, name, sql FROM sqlite_master")
+            schema = database.rows("SELECT type, name, sql FROM sqlite_master")
             # Views and triggers would run untrusted SQL.
             if any(
                 kind not in ("table", "index") or str(sql).upper().startswith("CREATE VIRTUAL")
-                for kind, _, sql in found
+                for kind, _, sql in schema
             ):
                 raise StateError(f"cannot read {path}: views, triggers and virtual tables are not allowed")
             if database.value("PRAGMA user_version") > len(migrations):
