@@ -162,8 +162,21 @@ SPELLINGS = {"--dry-run": "--check", "--install": "--install-unit", "--remove": 
 class Subcommand(click.Command):
     """A command with the conventions that all share: a selection as its arguments if it has no others, spellings and grouped help."""
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, brief: str = "", **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.brief = brief.split()
+        if brief:  # click then leaves only `--help` to its own option
+            self.params.append(
+                click.Option(
+                    ["-h"],
+                    is_flag=True,
+                    is_eager=True,
+                    expose_value=False,
+                    allow_from_autoenv=False,
+                    callback=self._print_brief_help,
+                    help="Show only the common options.",
+                )
+            )
         self.added_flags: set[str] = set()
         for option in self.params:
             for pair in SPELLINGS.items():
@@ -184,6 +197,13 @@ class Subcommand(click.Command):
             ctx.params["where"] = ",".join(selected)
         return rest
 
+    def _print_brief_help(self, ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
+        if is_given and not ctx.resilient_parsing:
+            from .help import format_brief_help
+
+            output.data(format_brief_help(ctx, self.brief, frozenset(SPELLINGS.values())))
+            ctx.exit()
+
     def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from .help import write_examples
 
@@ -197,15 +217,16 @@ class Subcommand(click.Command):
 
 
 def subcommand(
-    name: str, short_help: str | None = None, kind: type[click.Command] = Subcommand
+    name: str, short_help: str | None = None, kind: type[Subcommand] = Subcommand, brief: str = ""
 ) -> Callable[[Callable[..., int]], click.Command]:
     """Turn a function into a command that receives the `CliContext` and returns the exit status.
 
     Only subcommands need `short_help`; the summaries of top-level commands are in `main.COMMANDS`.
+    If `--help` fills more than two screens, `brief="--gpus -w ..."` names the options that `-h` shows.
     """
 
     def decorate(function: Callable[..., int]) -> click.Command:
-        return click.command(name, kind, short_help=short_help)(common_options(click.pass_obj(function)))
+        return click.command(name, kind, short_help=short_help, brief=brief)(common_options(click.pass_obj(function)))
 
     return decorate
 

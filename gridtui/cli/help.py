@@ -1,6 +1,9 @@
-"""The examples and option groups in `--help`."""
+"""The examples and option groups in `--help`, and the brief help of `-h`."""
 
 from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
 
 import click
 
@@ -60,10 +63,23 @@ _LONG = 18
 """Options from which a command's are grouped."""
 
 
-def write_examples(ctx: click.Context, formatter: click.HelpFormatter) -> None:
+def format_brief_help(ctx: click.Context, flags: Sequence[str], hidden: frozenset[str]) -> str:
+    """Return one screen: the command's summary, an example, and the first clause of the help of each of `flags`."""
+    formatter = ctx.make_formatter()
+    ctx.command.format_usage(ctx, formatter)
+    formatter.write_paragraph()
+    formatter.write_text(ctx.command.get_short_help_str(200))
+    write_examples(ctx, formatter, most=1)
+    rows = {flag: row for option, row in _describe_options(ctx, hidden) for flag in option.opts}
+    with formatter.section("Common options"):
+        formatter.write_dl([(rows[flag][0], re.sub(r"([:;] |\. [A-Z ]).*", ".", rows[flag][1])) for flag in flags])
+    return f"{formatter.getvalue()}\nFor all options, run `{ctx.command_path} --help`."
+
+
+def write_examples(ctx: click.Context, formatter: click.HelpFormatter, most: int | None = None) -> None:
     if examples := _EXAMPLES.get(ctx.command_path.partition(" ")[2]):
-        with formatter.section("Examples"):
-            for example in examples:
+        with formatter.section("Example" if most == 1 else "Examples"):
+            for example in examples[:most]:
                 formatter.write(f"  gridtui {example}\n")
 
 
@@ -76,13 +92,16 @@ def write_options(ctx: click.Context, formatter: click.HelpFormatter, hidden: fr
     if "--grep" in flags:
         titles.pop("--exclude", None)  # of lines, not of files
     sections: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Options", *groups)}
-    for option in options:
-        if record := option.get_help_record(ctx):
-            names = ", ".join(name for name in record[0].split(", ") if name not in hidden)
-            sections[next((titles[flag] for flag in option.opts if flag in titles), "Options")].append(
-                (names, record[1])
-            )
+    for option, row in _describe_options(ctx, hidden):
+        sections[next((titles[flag] for flag in option.opts if flag in titles), "Options")].append(row)
     for title, rows in sections.items():
         if rows:
             with formatter.section(title):
                 formatter.write_dl(rows)
+
+
+def _describe_options(ctx: click.Context, hidden: frozenset[str]) -> Iterator[tuple[click.Parameter, tuple[str, str]]]:
+    """Yield each option with its row in the help: its names without the `hidden` spellings, and its text."""
+    for option in ctx.command.get_params(ctx):
+        if isinstance(option, click.Option) and (record := option.get_help_record(ctx)):
+            yield option, (", ".join(name for name in record[0].split(", ") if name not in hidden), record[1])

@@ -172,7 +172,7 @@ def test_script_headers_set_options(inside: Inside) -> None:
     done = inside.run("job", "submit", path)
     assert done.status == 2
     assert done.stderr.startswith(f"error: {path}:4: invalid value for '--memory': invalid size `8Q`")
-    for line in ("-- true", "other.sh", "--help", "-f x.yaml"):
+    for line in ("-- true", "other.sh", "--help", "-h", "-f x.yaml"):
         path.write_text(f"#!/bin/sh\n#GRIDTUI {line}\n")
         assert f"{path}:2: " in inside.run("job", "submit", path).stderr
 

@@ -142,10 +142,24 @@ def test_evidence_and_traceback_only_when_asked_for(program: Program) -> None:
 
 
 def test_every_command_has_help() -> None:
+    """`-h` is brief exactly where `--help` fills more than two screens, except for the list of all commands."""
     for name in list_commands("command", cli):
         path = ["gridtui", *name.split()[1:]]
-        result = CliRunner().invoke(cli, [*path[1:], "--help"], prog_name=path[0])
-        assert result.exit_code == 0 and result.output.startswith(f"Usage: {' '.join(path)} "), (name, result)
+        full, brief = (CliRunner().invoke(cli, [*path[1:], flag], prog_name=path[0]) for flag in ("--help", "-h"))
+        for result in (full, brief):
+            assert result.exit_code == 0 and result.output.startswith(f"Usage: {' '.join(path)} "), (name, result)
+        if len(full.output.splitlines()) <= 48 or path == ["gridtui"]:
+            assert brief.output == full.output, name
+        else:
+            lines = brief.output.splitlines()
+            assert len(lines) <= 24 and max(map(len, lines)) <= 80, name
+            assert "Example:" in lines and lines[-1] == f"For all options, run `{' '.join(path)} --help`."
+
+
+def test_brief_help_has_one_clause_for_each_common_option() -> None:
+    text = " ".join(CliRunner().invoke(cli, ["playbook", "run", "-h"], prog_name="gridtui").output.split())
+    assert "-w, --where SEL Select nodes. -x" in text and "e.g. `1,10%,100%`. --yes" in text
+    assert "--forks" not in text and "--check" not in text
 
 
 def test_help_and_version(program: Program) -> None:

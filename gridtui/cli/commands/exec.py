@@ -42,7 +42,11 @@ class _ExecOutputMode:
         return not (self.gather or self.diff or self.json)
 
 
-@subcommand("exec", short_help="Run a command on many nodes.")
+@subcommand(
+    "exec",
+    short_help="Run a command on many nodes.",
+    brief="-i -w -x -b --diff --sudo -t --batch --retry-failed --json",
+)
 @selection_options
 @click.option("-b", "--gather", is_flag=True, help="Group identical output and print it at the end.")
 @click.option("--diff", is_flag=True, help="Show differences from the most common output.")

@@ -112,7 +112,11 @@ class _PlaybookDisplay:
     verbosity: int
 
 
-@subcommand("run", short_help="Run playbooks on many nodes.")
+@subcommand(
+    "run",
+    short_help="Run playbooks on many nodes.",
+    brief="-i -w -x --dry-run --diff --undo -e --tags -K --batch --yes",
+)
 @selection_options
 @click.option("-C", "--check", is_flag=True, help="Report what would change, without changing it.")
 @click.option("-D", "--diff", is_flag=True, help="Show changed lines, grouping nodes with identical diffs.")

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ...provision import PresentedHostKey, ProvisionPlan
 
 
-@subcommand("provision")
+@subcommand("provision", brief="-i -w -u -k -K --key --profile --dry-run --yes")
 @selection_options
 @click.option("-k", "--ask-password", is_flag=True, help="Ask for the password of the first login, once for all nodes.")
 @click.option(

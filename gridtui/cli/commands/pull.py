@@ -15,7 +15,11 @@ from ..prompts import passphrase_prompt as passphrases
 from .push import parse_options, run_transfer, transfer_options
 
 
-@subcommand("pull", short_help="Copy files from many nodes, into one directory per node.")
+@subcommand(
+    "pull",
+    short_help="Copy files from many nodes, into one directory per node.",
+    brief="-i -w -x --dry-run --exclude --delete --sudo --bwlimit",
+)
 @selection_options
 @click.option("--delete", is_flag=True, help="Delete local files that are no longer on the node.")
 @transfer_options

@@ -131,7 +131,11 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
     return options, run_options
 
 
-@subcommand("push", short_help="Copy files to many nodes.")
+@subcommand(
+    "push",
+    short_help="Copy files to many nodes.",
+    brief="-i -w -x --dry-run --exclude --delete --sudo --chmod --chown --bwlimit",
+)
 @selection_options
 @click.option("--delete", is_flag=True, help="Delete remote files that are not in the sources.")
 @click.option("--yes-delete", is_flag=True, help="Confirm a dangerous --delete.")

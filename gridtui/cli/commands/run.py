@@ -34,9 +34,13 @@ _SYNC_INTERVAL = 5.0
 _COMMAND = submit.COMMAND_MARKER
 
 
-@subcommand("run", kind=submit.SubmitCommand)
+@subcommand(
+    "run",
+    kind=submit.SubmitCommand,
+    brief="-w --cpus --memory --gpus --wall --data --env --array -d --attach --port -t",
+)
 @click.option("--port", "ports", metavar="[LOCAL:]PORT", multiple=True, help="Forward a port while the job runs.")
-@click.option("-d", "--detach", is_flag=True, help="Hand the job over to the nodes, and print its number.")
+@click.option("-d", "--detach", is_flag=True, help="Hand the job over to the nodes; print its number.")
 @click.option("--attach", metavar="ID", help="Follow a job that was submitted earlier.")
 @click.option("--raw", is_flag=True, help="Do not sanitise output for a pipe.")
 @click.option(

@@ -189,7 +189,12 @@ def add_job_options(function: Body) -> Body:
     return add_field_options(FIELDS)(function)
 
 
-@subcommand("submit", short_help="Submit a command, a script or a job file.", kind=SubmitCommand)
+@subcommand(
+    "submit",
+    short_help="Submit a command, a script or a job file.",
+    kind=SubmitCommand,
+    brief="-w --cpus --memory --gpus --wall --input --output --into --array --retries --after --wait",
+)
 @click.option("-f", "--file", metavar="FILE", help="Read jobs from a YAML file; `-` is standard input.")
 @add_job_options
 @click.option("--wait", is_flag=True, help="Wait for the jobs to end. A single job's output goes to standard error.")
