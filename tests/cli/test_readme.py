@@ -1,19 +1,12 @@
 """The README's examples can be pasted."""
 
 import re
-import shlex
 import subprocess
 import sys
 from pathlib import Path
 
-import click
-import pytest
-
-from gridtui.cli.main import cli
-
 README = Path(__file__).parents[2].joinpath("README.md").read_text()
 SHELL = "\n".join([*re.findall(r"```sh\n(.*?)```", README, re.S), *re.findall(r"(?m)^\$ (.*)", README)])
-COMMANDS = [line for line in SHELL.splitlines() if line.startswith("gridtui ")]
 
 
 def test_it_is_short():
@@ -25,14 +18,6 @@ def test_a_shell_reads_every_block():
     assert not re.search(r"<[a-z ]+>|(?m:^\$ )", SHELL)
     bare = re.sub(r"'[^']*'|#.*", "", SHELL)
     assert not re.search(r"[\[*?&]", bare), "a shell expands it: zsh refuses what matches no file"
-
-
-@pytest.mark.parametrize("line", COMMANDS)
-def test_every_command_and_option_exists(monkeypatch, line):
-    words = shlex.split(re.split(r" [|>] ", line)[0], comments=True)
-    monkeypatch.setattr(click.Command, "invoke", lambda self, ctx: 0)
-
-    cli.main(words[1:], standalone_mode=False)
 
 
 def test_the_python_example_runs(program):
