@@ -18,7 +18,7 @@ PAGES = sorted(
 )
 FENCED = re.compile(r"(?ms)^ *```(\w*)\n(.*?)^ *```")
 WORD = r"""(?!#|\d[<>])(?:'[^']*'|"[^"]*"|[^\s|&;()<>'"`])+"""
-COMMAND = re.compile(rf"(?m)(?:^ *|[$|&;:] |[(`]|=\S* |/bin/)gridtui((?: +{WORD})+)")
+COMMAND = re.compile(rf"(?m)(?:^ *|[$|&;:*] |[(`]|=\S* |/bin/)gridtui((?: +{WORD})+)")
 PLACEHOLDER = re.compile(r"\b[A-Z]+\b|[$…]|\.\.\.")
 NO_ARGUMENTS = (click.MissingParameter, click.exceptions.NoArgsIsHelpError)
 OWN_NAMES = COMMANDS.keys() - {"du", "ping", "reboot", "sleep", "ssh"}
