@@ -3,7 +3,7 @@ set -eu
 LC_ALL=C
 export LC_ALL
 turn=0
-for file in texts/*.md; do
+find texts/ -name '*.md' | sort | while IFS= read -r file; do
     turn=$((turn % $2 + 1))
     [ "$turn" -ne "$1" ] || cat "$file"
 done | tr 'A-Z' 'a-z' | tr -cs 'a-z' '\n' | awk -v job="$1" '
