@@ -1,4 +1,4 @@
-"""Isolation at every level, as the grid user on a hardened node and as root. docs/reference/jobs.md summarises the table `WORKS`."""
+"""Isolation at every level, as the grid user on a hardened node and as root. docs/reference/placement.md summarises the table `WORKS`."""
 
 from __future__ import annotations
 

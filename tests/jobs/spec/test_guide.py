@@ -1,4 +1,4 @@
-"""docs/reference/jobs.md lists every field, and its examples are read by the program."""
+"""The reference of jobs lists every field, and its examples are read by the program."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 
 from gridtui.jobs.spec import FIELDS, IDLE, FieldShape, parse_yaml
 
-GUIDE = (Path(__file__).parents[3] / "docs" / "reference/jobs.md").read_text()
+REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
+GUIDE = "".join((REFERENCE / name).read_text() for name in ("jobs.md", "placement.md"))
 
 
 def test_every_field_is_in_the_guide() -> None:
