@@ -28,6 +28,11 @@ def test_links_and_paths(page):
         assert (ROOT / "benchmarks" / f"{name}.py").exists()
 
 
+def test_the_index_has_every_page():
+    linked = {ROOT / "docs" / name for name in re.findall(r"\]\(([^)#]+)", (ROOT / "docs/README.md").read_text())}
+    assert set(MANUAL) - linked == {ROOT / "docs/README.md"}
+
+
 def test_the_code_names_existing_pages():
     named = {
         name for file in ROOT.glob("gridtui/**/*.py") for name in re.findall(r"docs/[\w/-]+\.md", file.read_text())

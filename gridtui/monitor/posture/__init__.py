@@ -1,7 +1,7 @@
 """Security posture of a node: findings with fixes, a score, and drift since the previous scan.
 
 `script` runs on the node, `parse` turns its output into a `Scan`, `assess` evaluates it, and `drift` compares two scans. Connections and
-storage are in `monitor.posture`. See docs/reference/monitoring.md.
+storage are in `monitor.posture`. See docs/reference/posture.md.
 """
 
 from __future__ import annotations

@@ -77,7 +77,7 @@ CHECKS: tuple[PostureCheck, ...] = (
           advice="set fs.protected_hardlinks=1, fs.protected_symlinks=1, fs.protected_fifos=1 and fs.protected_regular=1 in /etc/sysctl.d"),
     PostureCheck("selinux-permissive", MEDIUM, 6, "SELinux is permissive", checks.permissive, advice="setenforce 1, and set it in /etc/selinux/config"),
     PostureCheck("sudo-everything", MEDIUM, 6, "sudo allows all commands without a password", checks.sudo_everything,
-          advice="list specific commands in /etc/sudoers.d; the playbook base writes an unrestricted rule for the grid user"),
+          advice="list specific commands in /etc/sudoers.d; the playbook base writes an unrestricted rule if base_sudo_all is set"),
     PostureCheck("updates-manual", MEDIUM, 6, "automatic security updates are off", checks.manual_updates, "updates"),
     PostureCheck("updates-lists", LOW, 4, "the package lists are old", checks.old_lists, "updates", fleeting=True),
     PostureCheck("reboot-due", LOW, 4, "a reboot is due", checks.reboot_due, "reboot", fleeting=True),
