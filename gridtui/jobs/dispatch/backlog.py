@@ -171,7 +171,7 @@ class BacklogStep:
     ) -> None:
         if not await self._reassign(request.key, placement, is_recalled=False) or not attempt.handed_over:
             return
-        attempt.started = False  # without a reply, it has to be polled
+        attempt.report = AttemptReport(request.key, Phase.UNKNOWN)  # without a reply, it has to be polled
         report = await self._engine.launch(request, *scripts)
         if report.phase is Phase.WAITING or report.elapsed:  # the entry's own GPUs apply
             await self._reassign(request.key, replace(placement, gpus=attempt.order.gpus), is_recalled=False)
@@ -189,7 +189,7 @@ class BacklogStep:
             await self._context.replicate()
         if find_closed(self._context.fleet, self._queue, [request.node]) or not attempt.handed_over:
             return
-        attempt.started = False
+        attempt.report = AttemptReport(request.key, Phase.UNKNOWN)
         reports = await self._engine.recall(attempt.node, [request.key])
         is_recalled = [report.phase for report in reports] == [Phase.UNKNOWN]
         if not is_recalled or not await self._reassign(request.key, placement, is_recalled=True):
@@ -222,7 +222,7 @@ class BacklogStep:
                 key: attempt
                 for key, attempt in record.attempts.items()
                 if key.id.number in self._context.handed_over
-                and not attempt.ranks
+                and not attempt.group
                 and (node in closed or (attempt.handed_over and key in requested))
             }
             self._stopped.update(attempts)

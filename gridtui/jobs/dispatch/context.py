@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any, NamedTuple, TypeVar
 
 from ... import settings as settings_
@@ -25,9 +27,35 @@ from ..queue.verification import VerificationResult
 from ..view import JobView
 
 FINAL_PHASES = (Phase.ENDED, Phase.LOST)
+QUEUED_PHASES = (Phase.WAITING, Phase.HELD)
 LOCK_RETRY = 0.1
+_STORED_PHASES = {JobState.STARTING: Phase.UNKNOWN, JobState.QUEUED: Phase.WAITING}
+"""The other states of a placed job have the names of their phases."""
 
 _Result = TypeVar("_Result")
+
+
+class RankState(Enum):
+    """The state of an attempt's ranks as a whole. Only `RankStep._advance` changes it, and only downwards in this list."""
+
+    RUNNING = auto()
+    """No rank has failed. A new dispatcher begins here too, and catches up as the nodes report."""
+    FAILING = auto()
+    """A rank has failed. If it is an MPI daemon, mpirun gets time to report that by itself."""
+    STOPPING = auto()
+    """The remaining ranks are told to stop, until they confirm it or are given up."""
+    ENDED = auto()
+    """All ranks have ended or are lost. Their logs are saved, and then the queue gets the result."""
+
+
+@dataclass(slots=True, eq=False)
+class RankGroup:
+    """The ranks of one attempt, each tracked on its own node."""
+
+    ranks: Sequence[TrackedAttempt]
+    state: RankState = RankState.RUNNING
+    failed_at: float = math.inf
+    stop_sent_at: float = -math.inf
 
 
 @dataclass(slots=True, eq=False)
@@ -38,16 +66,12 @@ class TrackedAttempt:
     user: str
     node: str
     """Empty until a self-placing engine has chosen a node."""
-    started: bool = False
-    """The node has confirmed the attempt."""
-    engine_queued: bool = False
-    """The attempt waits in a self-placing engine's own queue."""
+    report: AttemptReport
+    """Its last known state. The phase is UNKNOWN until the node has confirmed the attempt."""
     start_error: str = ""
     """The engine's error from the last `start`, if any."""
     ended: bool = False
     """The attempt has ended, but its outputs are not fetched yet."""
-    frozen: bool = False
-    """Frozen or held, as last reported."""
     changed_at: float = 0.0
     """When the engine last sent an unsolicited report."""
     hold_requested: bool = False
@@ -62,10 +86,7 @@ class TrackedAttempt:
     """The last request to cancel it asked for SIGINT."""
     placed: float = 0.0
     """As `time.time()`."""
-    ranks: Sequence[TrackedAttempt] = field(default=(), repr=False)
-    """All ranks of a job that has ranks, this one included."""
-    final: AttemptReport | None = None
-    """How this rank has ended."""
+    group: RankGroup | None = field(default=None, repr=False)
     last_checkpoint_task: asyncio.Task[None] | None = None
     """Fetches the checkpoint after a crash."""
     keeps_files: bool = False
@@ -76,6 +97,18 @@ class TrackedAttempt:
     """It has ended, and the node may be running the next one."""
     is_reported: bool = False
     """This dispatcher has heard of it from its node."""
+
+    @property
+    def ranks(self) -> Sequence[TrackedAttempt]:
+        return self.group.ranks if self.group else (self,)
+
+    @property
+    def started(self) -> bool:
+        return self.report.phase is not Phase.UNKNOWN
+
+    @property
+    def frozen(self) -> bool:
+        return self.report.phase in (Phase.FROZEN, Phase.HELD)
 
     @property
     def holds_resources(self) -> bool:
@@ -157,25 +190,21 @@ class AttemptTracker:
         if tracked_attempt := self._attempts.get(order.key):
             return tracked_attempt
         ranks = [
-            TrackedAttempt(rank, user, rank.node or node, placed=placed, handed_over=handed_over)
+            TrackedAttempt(rank, user, rank.node or node, AttemptReport(rank.key, Phase.UNKNOWN))
             for rank in order.split_ranks()
         ]
+        group = RankGroup(ranks) if order.spec.has_ranks and order.node else None
         self.licences.update(order.spec.licences)
         for attempt in ranks:
-            attempt.ranks = ranks if order.spec.has_ranks and order.node else ()
-            self._add(attempt, now)
+            attempt.group, attempt.placed, attempt.handed_over = group, placed, handed_over
+            key, record = attempt.order.key, self.node(attempt.node, now)
+            if not record.attempts:  # the timeout starts with the first attempt
+                record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
+            self._attempts[key] = record.attempts[key] = attempt
+            if handed_over:
+                self.backlogs.setdefault(key.id.number, {}).setdefault(attempt.node, {})[key] = attempt
+            self._update_usage(attempt, order.spec.needs.cpus, placed)
         return ranks[0]
-
-    def _add(self, attempt: TrackedAttempt, now: float) -> None:
-        order = attempt.order
-        self._attempts[order.key] = attempt
-        record = self.node(attempt.node, now)
-        if not record.attempts:  # the timeout starts with the first attempt
-            record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
-        record.attempts[order.key] = attempt
-        if attempt.handed_over:
-            self.backlogs.setdefault(order.key.id.number, {}).setdefault(attempt.node, {})[order.key] = attempt
-        self._update_usage(attempt, order.spec.needs.cpus, attempt.placed)
 
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
         """Track stored attempts that are not tracked yet: those of an earlier dispatcher, or of a node that has returned."""
@@ -184,10 +213,9 @@ class AttemptTracker:
             placed = new[order.key]
             handed_over = bool(order.node) and placed.state is JobState.QUEUED
             first = self.add(order, placed.user, now, placed.attempt.placed, placed.attempt.node, handed_over)
-            for attempt in first.ranks or [first]:
-                attempt.started = placed.state is not JobState.STARTING and not handed_over
-                attempt.frozen = placed.state in (JobState.FROZEN, JobState.HELD)
-                attempt.engine_queued = placed.state in (JobState.QUEUED, JobState.HELD)
+            phase = Phase.UNKNOWN if handed_over else _STORED_PHASES.get(placed.state) or Phase(placed.state)
+            for rank in first.ranks:
+                rank.report = AttemptReport(rank.order.key, phase)
             if placed.attempt.ended is not None:
                 self.mark_ended(first)
 
@@ -202,7 +230,7 @@ class AttemptTracker:
         """Release the resources of an ended attempt. It stays tracked until its outputs are fetched."""
         if not attempt.ended:
             self.licences.subtract(attempt.order.spec.licences)
-            for rank in attempt.ranks or [attempt]:
+            for rank in attempt.ranks:
                 rank.ended = True
                 self._update_usage(rank, -rank.order.spec.needs.cpus, time.time())
 
@@ -211,7 +239,7 @@ class AttemptTracker:
             self.mark_ended(attempt)
             self._leave_backlog(attempt)
             self.node(attempt.node).version += attempt.is_continued
-            for rank in attempt.ranks or [attempt]:
+            for rank in attempt.ranks:
                 del self._attempts[rank.order.key]
                 self.node(rank.node).attempts.pop(rank.order.key, None)
         return attempt

@@ -157,11 +157,13 @@ class EngineLoop:
         self.requests_pending = True
         for node, keys in self._poll_step.check(elapsed).items():
             if not self.engine.self_placing:
-                reason, attempts = NO_CONTACT.format(node), list(map(self._tracker.get, keys))
+                attempts = list(filter(None, map(self._tracker.get, keys)))
                 for attempt in attempts:
-                    if attempt and attempt.ranks:
-                        self._rank_step.lose(attempt, "no contact for too long")
-                self._mark_lost([attempt.order.key for attempt in attempts if attempt and not attempt.ranks], reason)
+                    if attempt.group:
+                        self._rank_step.lose(attempt.group, attempt, "no contact for too long")
+                self._mark_lost(
+                    [attempt.order.key for attempt in attempts if not attempt.group], NO_CONTACT.format(node)
+                )
             else:
                 reason = f"cancelled, but may still run: {self.engine.name} was unavailable"
                 self._queue.abandon(keys, reason, time.time())
@@ -273,8 +275,8 @@ class EngineLoop:
             if not attempt and report.phase is not Phase.UNKNOWN and self._queue.controllers.is_orphan(report.key):
                 self._name_orphan(report)
                 continue
-            if attempt and attempt.ranks:
-                if combined := self._rank_step.combine(attempt, report):
+            if attempt and attempt.group:
+                if combined := self._rank_step.combine(attempt.group, attempt, report):
                     accepted[combined.key] = combined
                     if attempt.order.spec.checkpoints and not (attempt.ended or report.key.rank):
                         self._fetch_step.save_checkpoint(attempt)
@@ -289,8 +291,7 @@ class EngineLoop:
                         self._tracker.confirm_handover(attempt, report.elapsed or 0.0)
                     attempt.is_continued |= report._is_continued
                     self._tracker.move(attempt, report.node, loop_time())
-                    attempt.started, attempt.engine_queued = True, report.phase in (Phase.WAITING, Phase.HELD)
-                    attempt.frozen = report.phase in (Phase.FROZEN, Phase.HELD)
+                    attempt.report = report
                     if attempt.order.spec.checkpoints and not attempt.ended and report.phase not in FINAL_PHASES:
                         self._fetch_step.save_checkpoint(attempt)
                     if report.cause is Cause.REFUSED and isinstance(self.start_step, ClusterStartStep):
@@ -352,7 +353,7 @@ class EngineLoop:
             if report.phase in FINAL_PHASES and key not in fetched:
                 self._untrack(key)
             elif (attempt := self._tracker.get(key)) and attempt.handed_over:
-                attempt.started = self.requests_pending = True
+                attempt.report, self.requests_pending = report, True
                 self._tracker.node(attempt.node).version += 1
             node = reported_by.get(key, "")
             if (key in unwanted or report.phase is Phase.LOST) and salvage.is_worth_keeping(
@@ -371,18 +372,13 @@ class EngineLoop:
     def _untrack(self, key: AttemptKey) -> None:
         attempt = self._tracker.remove(key)
         self._fetch_step.abandon(key)
-        if attempt and attempt.ranks:
-            self._rank_step.forget(key)
-            for rank in attempt.ranks[1:]:
-                self._remove(rank.node, [rank.order.key], rank.keeps_files)
-        if attempt and attempt.fetch_task:
+        if attempt is None:
+            return
+        for rank in attempt.ranks[1:]:
+            self._remove(rank.node, [rank.order.key], rank.keeps_files)
+        if attempt.fetch_task:
             attempt.fetch_task.cancel()  # its outputs must not replace those of the current attempt
-        if (
-            attempt
-            and attempt.send_task
-            and attempt.in_flight
-            and not any(other in self._tracker for other in attempt.batch)
-        ):
+        if attempt.send_task and attempt.in_flight and not any(other in self._tracker for other in attempt.batch):
             attempt.send_task.cancel()
 
     def _remove_from_nodes(

@@ -125,7 +125,7 @@ class FetchStep:
         has_log = len(report.tail) == report.output if report.output else report.no_output
         if (
             has_log
-            and not attempt.ranks
+            and not attempt.group
             and not (has_outputs or order.spec.log or report.files or order.spec.verify or order.spec.checkpoints)
         ):
             with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
@@ -307,7 +307,7 @@ class FetchStep:
         await asyncio.to_thread(changes.apply_status, target, Path(spec.project), guard.sent, scanned)
         for name in changes.absent:
             guard.sent.pop(name, None)
-        if attempt.ranks:
+        if attempt.group:
             await asyncio.to_thread(_forget_optional, guard, notes)
         return fetched, changes
 
@@ -315,8 +315,8 @@ class FetchStep:
         self, rank: TrackedAttempt, into: Path, known: Sequence[str], guard: ReplacementGuard
     ) -> tuple[Sequence[str], bool]:
         """Add the outputs of a further rank to the `known` ones. Return all, and whether the rank has no other files."""
-        key, spec, count = rank.order.key, rank.order.spec, rank.final.files if rank.final else None
-        if count == 0 or (rank.final and rank.final.elapsed is None):
+        key, spec, count = rank.order.key, rank.order.spec, rank.report.files
+        if count == 0 or rank.report.elapsed is None:
             return known, True
         arrived, rank.keeps_files = results.incoming_directory(into, key), True
         fetched = await self._engine.fetch(

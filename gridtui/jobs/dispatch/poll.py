@@ -32,12 +32,8 @@ class PollStep:
     """Polls nodes in the background and puts their reports in the inbox."""
 
     def __init__(self, context: DispatchContext) -> None:
-        self._context, self._engine, self._fleet, self._tracker = (
-            context,
-            context.engine,
-            context.fleet,
-            context.tracker,
-        )
+        self._context = context
+        self._engine, self._fleet, self._tracker = context.engine, context.fleet, context.tracker
         self._lost_after = context.settings.lost_after
         self.up: set[str] = set()
         self._locked_out: set[str] = set()

@@ -185,12 +185,8 @@ class StartStep:
         """Send orders without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
         without_inputs = []
         for attempt in attempts:
-            if (
-                attempt.order.spec.inputs
-                or attempt.order.spec.project
-                or attempt.order.spec.checkpoints
-                or attempt.ranks
-            ):
+            spec = attempt.order.spec
+            if spec.inputs or spec.project or spec.checkpoints or attempt.group:
                 self.sender.send([attempt])
             else:
                 without_inputs.append(attempt)
@@ -234,8 +230,9 @@ class StartSender:
         """Start attempts with one call. If they have inputs, they must belong to one submission."""
         task = self._context.spawn(self._send(attempts))
         keys = tuple(attempt.order.key for attempt in attempts)
-        for attempt in attempts[0].ranks or attempts:
-            attempt.send_task, attempt.batch, attempt.start_error = task, keys, ""
+        for attempt in attempts:
+            for rank in attempt.ranks:
+                rank.send_task, rank.batch, rank.start_error = task, keys, ""
         return task
 
     async def _send(self, attempts: Sequence[TrackedAttempt]) -> None:
@@ -247,8 +244,9 @@ class StartSender:
         except GridtuiError as error:
             cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
             self._context.inbox.add_reports(
-                AttemptReport(attempt.order.key, Phase.ENDED, attempt.node, cause=cause, why=clean(str(error)))
-                for attempt in attempts[0].ranks or attempts
+                AttemptReport(rank.order.key, Phase.ENDED, rank.node, cause=cause, why=clean(str(error)))
+                for attempt in attempts
+                for rank in attempt.ranks
             )
             return
         await self._context.replicate()
@@ -272,12 +270,8 @@ class RequestStep:
     """Sends cancel, hold and release requests to nodes until they take effect."""
 
     def __init__(self, context: DispatchContext) -> None:
-        self._context, self._queue, self._engine, self._tracker = (
-            context,
-            context.queue,
-            context.engine,
-            context.tracker,
-        )
+        self._context = context
+        self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
 
     def send(self, now: float) -> None:
         """`now` is event loop time. Raises StateError."""
@@ -299,7 +293,7 @@ class RequestStep:
                 continue
             if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
                 attempt.send_task.cancel()  # abort the input transfer
-            for rank in attempt.ranks or [attempt]:
+            for rank in attempt.ranks:
                 to_terminate[self._engine.address(rank.node), attempt.is_interrupted].append(rank.order.key)
         for (node, is_interrupt), keys in to_terminate.items():
             self._context.spawn(self._terminate(node, keys, is_interrupt))

@@ -63,12 +63,7 @@ class RankStarter:
         try:
             await self._start()
         except _StartAbortedError as aborted:
-            return [
-                aborted.report
-                if rank.key == aborted.report.key
-                else AttemptReport(rank.key, Phase.ENDED, rank.node, cause=Cause.CANCELLED, no_output=True)
-                for rank in self._ranks
-            ]
+            return [aborted.report if rank.key == aborted.report.key else _cancel(rank) for rank in self._ranks]
         finally:
             self._engine.progress.pop(self._ranks[0].key, None)
         return [AttemptReport(rank.key, Phase.RUNNING, rank.node, level=rank.level, elapsed=0) for rank in self._ranks]
@@ -106,9 +101,8 @@ class RankStarter:
         try:
             return await step
         except (SshError, StagingError) as error:
-            raise _refuse(
-                rank, str(error), Cause.INVALID if isinstance(error, InputError) else Cause.REFUSED
-            ) from error
+            cause = Cause.INVALID if isinstance(error, InputError) else Cause.REFUSED
+            raise _refuse(rank, str(error), cause) from error
 
     async def _read_interfaces(self, at: int) -> Sequence[Interface]:
         if not (found := split_interfaces(await read_interfaces(await self._engine.connect(self._nodes[at])))):
@@ -171,6 +165,10 @@ class RankStarter:
             await asyncio.sleep(delay := min(1.0, delay * 1.3))
             await self._poll(first)
             log += await self._engine.read(first.node, first.key, len(log), 1 << 16) if len(log) < 1 << 22 else b""
+
+
+def _cancel(rank: StartRequest) -> AttemptReport:
+    return AttemptReport(rank.key, Phase.ENDED, rank.node, cause=Cause.CANCELLED, no_output=True)
 
 
 def _refuse(rank: StartRequest, reason: str, cause: Cause = Cause.REFUSED) -> _StartAbortedError:

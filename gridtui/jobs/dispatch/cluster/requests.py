@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from ....errors import EngineError
 from .. import start
-from ..context import LOCK_RETRY, DispatchContext, TrackedAttempt, loop_time
+from ..context import LOCK_RETRY, QUEUED_PHASES, DispatchContext, TrackedAttempt, loop_time
 from .poll import ClusterPollStep
 
 
@@ -32,7 +32,8 @@ class ClusterRequestStep(start.RequestStep):
                     continue
                 recent = attempt.hold_sent_at is not None and now - attempt.hold_sent_at < start.RESEND_AFTER
                 if not (hold and (attempt.frozen or recent)):
-                    groups[self._engine.address(attempt.node), attempt.engine_queued, hold].append(attempt)
+                    is_queued = attempt.report.phase in QUEUED_PHASES
+                    groups[self._engine.address(attempt.node), is_queued, hold].append(attempt)
         for (node, _, hold), attempts in groups.items():
             self._busy.update(attempts)
             self._context.spawn(self._request(node, attempts, hold))

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from ....errors import GridtuiError
 from ...model import Placement, ReadyJobs
 from ...placement import limit_obstacle
-from ..context import DispatchContext, TrackedAttempt, loop_time
+from ..context import QUEUED_PHASES, DispatchContext, TrackedAttempt, loop_time
 from ..place import PlaceStep, plan_round_robin
 from ..start import StartSender
 from .constraints import NodeConstraints, is_live
@@ -76,7 +76,7 @@ class ClusterStartStep:
         self._poll_step.jobs_waiting = bool(ready)
         if not ready or len(self._starts) >= MAX_STARTS:
             return
-        pending = [attempt for attempt in self._tracker if attempt.engine_queued or not attempt.started]
+        pending = [attempt for attempt in self._tracker if attempt.report.phase in QUEUED_PHASES or not attempt.started]
         waiting = Counter(attempt.order.key.id.number for attempt in pending)
         eligible = {attempt.order.key.id.number for attempt in pending if not attempt.frozen}
         unconfirmed = {attempt.order.key.id.number for attempt in pending if not attempt.started}
