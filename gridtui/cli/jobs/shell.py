@@ -160,7 +160,7 @@ async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.
     from ...ssh import system
 
     jobs, messages = fleet.jobs, list[str]()
-    (request,) = jobs._queue.orders([AttemptKey(jobs.queue_id, id, jobs.show(id).job.attempt)])
+    (request,) = jobs._queue.start_requests([AttemptKey(jobs.queue_id, id, jobs.show(id).job.attempt)])
     async with fleet.access.hold_connections() as pool:
         login, remote = await _prepare_session(fleet, pool, request, command, waiting is not None)
         argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote)

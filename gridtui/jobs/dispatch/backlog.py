@@ -140,8 +140,8 @@ class BacklogStep:
         return None
 
     def _spawn_start(self, attempt: TrackedAttempt, placement: Placement) -> None:
-        key, record = attempt.order.key, self._tracker.node(placement.node)
-        record.arriving[key] = Allocation(attempt.order.spec.needs, placement.gpus, time.time(), queue=key.queue)
+        key, record = attempt.key, self._tracker.node(placement.node)
+        record.arriving[key] = Allocation(attempt.request.spec.needs, placement.gpus, time.time(), queue=key.queue)
         record.version += 1
 
         def on_done(_: object) -> None:
@@ -156,8 +156,8 @@ class BacklogStep:
         self._context.await_at_stop(attempt.send_task)
 
     async def _start(self, attempt: TrackedAttempt, placement: Placement) -> None:
-        spec = self._queue.spec(attempt.order.key.id.number)  # its snapshot may be newer than the attempt
-        request = replace(attempt.order, spec=spec, node=placement.node, level=placement.level, gpus=placement.gpus)
+        spec = self._queue.spec(attempt.key.id.number)  # its snapshot may be newer than the attempt
+        request = replace(attempt.request, spec=spec, node=placement.node, level=placement.level, gpus=placement.gpus)
         scripts = None
         with contextlib.suppress(StagingError):  # an ordinary start reports it
             scripts = await self._engine.send_files(request)
@@ -174,9 +174,9 @@ class BacklogStep:
         attempt.report = AttemptReport(request.key, Phase.UNKNOWN)  # without a reply, it has to be polled
         report = await self._engine.launch(request, *scripts)
         if report.phase is Phase.WAITING or report.elapsed:  # the entry's own GPUs apply
-            await self._reassign(request.key, replace(placement, gpus=attempt.order.gpus), is_recalled=False)
+            await self._reassign(request.key, replace(placement, gpus=attempt.request.gpus), is_recalled=False)
         elif report.phase is Phase.RUNNING and attempt.handed_over:
-            attempt.order, attempt.placed = request, time.time()
+            attempt.request, attempt.placed = request, time.time()
             self._tracker.confirm_handover(attempt, 0.0)
         self._context.inbox.add_reports([report])
 
@@ -261,9 +261,9 @@ class BacklogStep:
 
     def follow(self, ended: Iterable[TrackedAttempt]) -> None:
         """Track the attempts that follow these, and ask for their states. Raises StateError."""
-        users = {replace(attempt.order.key, attempt=attempt.order.key.attempt + 1): attempt.user for attempt in ended}
+        users = {replace(attempt.key, attempt=attempt.key.attempt + 1): attempt.user for attempt in ended}
         by_node: dict[str, list[TrackedAttempt]] = {}
-        for request in self._queue.orders(list(users)) if users else ():
+        for request in self._queue.start_requests(list(users)) if users else ():
             attempt = self._tracker.add(request, users[request.key], loop_time(), time.time(), handed_over=True)
             by_node.setdefault(attempt.node, []).append(attempt)
         for node, attempts in by_node.items():

@@ -62,7 +62,7 @@ class RankGroup:
 class TrackedAttempt:
     """An attempt that is placed and not yet published."""
 
-    order: StartRequest
+    request: StartRequest
     user: str
     node: str
     """Empty until a self-placing engine has chosen a node."""
@@ -80,7 +80,7 @@ class TrackedAttempt:
     send_task: asyncio.Task[None] | None = None
     fetch_task: asyncio.Task[None] | None = None
     batch: tuple[AttemptKey, ...] = ()
-    """Attempts whose orders are sent in the same message."""
+    """Attempts whose start requests are sent in the same message."""
     cancel_sent_at: float | None = None
     is_interrupted: bool = False
     """The last request to cancel it asked for SIGINT."""
@@ -97,6 +97,10 @@ class TrackedAttempt:
     """It has ended, and the node may be running the next one."""
     is_reported: bool = False
     """This dispatcher has heard of it from its node."""
+
+    @property
+    def key(self) -> AttemptKey:
+        return self.request.key
 
     @property
     def ranks(self) -> Sequence[TrackedAttempt]:
@@ -118,7 +122,7 @@ class TrackedAttempt:
 
     @property
     def in_flight(self) -> bool:
-        """Whether the order is being sent. The attempt is not polled meanwhile."""
+        """Whether the start request is being sent. The attempt is not polled meanwhile."""
         return self.send_task is not None and not self.send_task.done()
 
 
@@ -184,55 +188,55 @@ class AttemptTracker:
             record.last_contact = min(now, record.last_contact + seconds)
 
     def add(
-        self, order: StartRequest, user: str, now: float, placed: float, node: str = "", handed_over: bool = False
+        self, request: StartRequest, user: str, now: float, placed: float, node: str = "", handed_over: bool = False
     ) -> TrackedAttempt:
         """Track an attempt, and each of its further ranks on its own node. Idempotent."""
-        if tracked_attempt := self._attempts.get(order.key):
+        if tracked_attempt := self._attempts.get(request.key):
             return tracked_attempt
         ranks = [
             TrackedAttempt(rank, user, rank.node or node, AttemptReport(rank.key, Phase.UNKNOWN))
-            for rank in order.split_ranks()
+            for rank in request.split_ranks()
         ]
-        group = RankGroup(ranks) if order.spec.has_ranks and order.node else None
-        self.licences.update(order.spec.licences)
+        group = RankGroup(ranks) if request.spec.has_ranks and request.node else None
+        self.licences.update(request.spec.licences)
         for attempt in ranks:
             attempt.group, attempt.placed, attempt.handed_over = group, placed, handed_over
-            key, record = attempt.order.key, self.node(attempt.node, now)
+            key, record = attempt.key, self.node(attempt.node, now)
             if not record.attempts:  # the timeout starts with the first attempt
                 record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
             self._attempts[key] = record.attempts[key] = attempt
             if handed_over:
                 self.backlogs.setdefault(key.id.number, {}).setdefault(attempt.node, {})[key] = attempt
-            self._update_usage(attempt, order.spec.needs.cpus, placed)
+            self._update_usage(attempt, request.spec.needs.cpus, placed)
         return ranks[0]
 
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
         """Track stored attempts that are not tracked yet: those of an earlier dispatcher, or of a node that has returned."""
-        new = {attempt.attempt.key: attempt for attempt in attempts if attempt.attempt.key not in self}
-        for order in queue.orders(sorted(new, key=lambda key: new[key].attempt.placed)):
-            placed = new[order.key]
-            handed_over = bool(order.node) and placed.state is JobState.QUEUED
-            first = self.add(order, placed.user, now, placed.attempt.placed, placed.attempt.node, handed_over)
+        new = {placed.attempt.key: placed for placed in attempts if placed.attempt.key not in self}
+        for request in queue.start_requests(sorted(new, key=lambda key: new[key].attempt.placed)):
+            placed = new[request.key]
+            handed_over = bool(request.node) and placed.state is JobState.QUEUED
+            first = self.add(request, placed.user, now, placed.attempt.placed, placed.attempt.node, handed_over)
             phase = Phase.UNKNOWN if handed_over else _STORED_PHASES.get(placed.state) or Phase(placed.state)
             for rank in first.ranks:
-                rank.report = AttemptReport(rank.order.key, phase)
+                rank.report = AttemptReport(rank.key, phase)
             if placed.attempt.ended is not None:
                 self.mark_ended(first)
 
     def move(self, attempt: TrackedAttempt, node: str, now: float) -> None:
         """Record the node that a self-placing engine chose."""
         if node and node != attempt.node:
-            self.node(attempt.node).attempts.pop(attempt.order.key, None)
+            self.node(attempt.node).attempts.pop(attempt.key, None)
             attempt.node = node
-            self.node(node, now).attempts[attempt.order.key] = attempt
+            self.node(node, now).attempts[attempt.key] = attempt
 
     def mark_ended(self, attempt: TrackedAttempt) -> None:
         """Release the resources of an ended attempt. It stays tracked until its outputs are fetched."""
         if not attempt.ended:
-            self.licences.subtract(attempt.order.spec.licences)
+            self.licences.subtract(attempt.request.spec.licences)
             for rank in attempt.ranks:
                 rank.ended = True
-                self._update_usage(rank, -rank.order.spec.needs.cpus, time.time())
+                self._update_usage(rank, -rank.request.spec.needs.cpus, time.time())
 
     def remove(self, key: AttemptKey) -> TrackedAttempt | None:
         if attempt := self._attempts.get(key):
@@ -240,14 +244,14 @@ class AttemptTracker:
             self._leave_backlog(attempt)
             self.node(attempt.node).version += attempt.is_continued
             for rank in attempt.ranks:
-                del self._attempts[rank.order.key]
-                self.node(rank.node).attempts.pop(rank.order.key, None)
+                del self._attempts[rank.key]
+                self.node(rank.node).attempts.pop(rank.key, None)
         return attempt
 
     def shares(self, node: str) -> list[Allocation]:
         """Return the resources that attempts hold on the node."""
         return [
-            Allocation(attempt.order.spec.needs, attempt.order.gpus, attempt.placed, queue=attempt.order.key.queue)
+            Allocation(attempt.request.spec.needs, attempt.request.gpus, attempt.placed, queue=attempt.key.queue)
             for attempt in self.node(node).attempts.values()
             if attempt.holds_resources
         ] + list(self.node(node).arriving.values())
@@ -258,22 +262,22 @@ class AttemptTracker:
             self._usage[attempt.user] = held
         else:
             self._usage.pop(attempt.user, None)
-        if not attempt.order.node:
+        if not attempt.request.node:
             return  # the engine does its own placement
         record = self.node(attempt.node)
         if not attempt.handed_over:
             running = (other for other in record.attempts.values() if not (other.ended or other.handed_over))
-            record.trace.record(sum(other.order.spec.needs.cpus for other in running), when)
+            record.trace.record(sum(other.request.spec.needs.cpus for other in running), when)
         record.version += 1
 
     def confirm_handover(self, attempt: TrackedAttempt, elapsed: float) -> None:
         """Record that a node has started an attempt of its backlog."""
         self._leave_backlog(attempt)
-        self._update_usage(attempt, attempt.order.spec.needs.cpus, time.time() - elapsed)
+        self._update_usage(attempt, attempt.request.spec.needs.cpus, time.time() - elapsed)
 
     def _leave_backlog(self, attempt: TrackedAttempt) -> None:
         if attempt.handed_over:
-            attempt.handed_over, key = False, attempt.order.key
+            attempt.handed_over, key = False, attempt.key
             nodes = self.backlogs[key.id.number]
             del nodes[attempt.node][key]
             if not nodes[attempt.node]:

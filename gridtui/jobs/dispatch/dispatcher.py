@@ -3,7 +3,7 @@
 Each engine that has attempts or ready jobs gets an `EngineLoop`. The loops share only the queue and the licences.
 
 All state outside the queue may be lost: a new dispatcher polls every node for the attempts that the queue lists. Commits precede messages:
-an attempt is stored before its node gets the order, and is removed from the node only after its result and outputs are stored.
+an attempt is stored before its node gets the request, and is removed from the node only after its result and outputs are stored.
 """
 
 from __future__ import annotations
@@ -368,7 +368,7 @@ class Dispatcher:
                         self._idle_ticks = 0
                     for engine_loop in self._engine_loops.values():
                         engine_loop.tick(TICK, stalled)
-                    stored = (jobs for loop in self._engine_loops.values() for jobs in loop.list_stored())
+                    stored = (submission for loop in self._engine_loops.values() for submission in loop.list_stored())
                     self._reasons.update(self._loop.time(), stored)
             except StateError as error:
                 await self._handle_queue_error(error)

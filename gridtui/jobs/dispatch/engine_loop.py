@@ -30,7 +30,7 @@ from .ranks import RankStep
 from .start import RequestStep, StartStep
 
 BATCH_SIZE = 128
-"""Reports, results or orders per step. About 30 ms, so that a dashboard on the same event loop stays responsive."""
+"""Reports, results or starts per step. About 30 ms, so that a dashboard on the same event loop stays responsive."""
 _DEMAND_INTERVAL = 0.5
 """Seconds after which the same jobs may fit other nodes."""
 
@@ -118,7 +118,7 @@ class EngineLoop:
 
     def is_fetching(self, numbers: Collection[int]) -> bool:
         """Whether results of these submissions are arriving, or a node is being asked for them."""
-        attempts = (attempt for attempt in self._tracker if attempt.order.key.id.number in numbers)
+        attempts = (attempt for attempt in self._tracker if attempt.key.id.number in numbers)
         return any(
             (attempt.ended or self._tracker.node(attempt.node).polling) and self.engine.capabilities(attempt.node)
             for attempt in attempts
@@ -126,7 +126,7 @@ class EngineLoop:
 
     def list_stored(self) -> list[ReadyJobs]:
         """Return the submissions of the last plan that have jobs in backlogs."""
-        return [jobs for jobs in self._lots if jobs.number in self._tracker.backlogs]
+        return [submission for submission in self._lots if submission.number in self._tracker.backlogs]
 
     def list_silent_nodes(self) -> set[str]:
         """Return the nodes that have not reported their attempts to this dispatcher."""
@@ -161,9 +161,7 @@ class EngineLoop:
                 for attempt in attempts:
                     if attempt.group:
                         self._rank_step.lose(attempt.group, attempt, "no contact for too long")
-                self._mark_lost(
-                    [attempt.order.key for attempt in attempts if not attempt.group], NO_CONTACT.format(node)
-                )
+                self._mark_lost([attempt.key for attempt in attempts if not attempt.group], NO_CONTACT.format(node))
             else:
                 reason = f"cancelled, but may still run: {self.engine.name} was unavailable"
                 self._queue.abandon(keys, reason, time.time())
@@ -187,19 +185,17 @@ class EngineLoop:
 
     def publish(self) -> None:
         batch = self._inbox.outputs[:BATCH_SIZE]
-        remaining = {
-            outputs.key: outputs.remaining for outputs in batch if outputs.remaining and outputs.remaining.files
-        }
-        done = [(outputs.key, outputs.directory, outputs.ok, outputs.note) for outputs in batch]
-        verifications = {outputs.key: outputs.verification for outputs in batch if outputs.verification}
+        remaining = {result.key: result.remaining for result in batch if result.remaining and result.remaining.files}
+        done = [(result.key, result.directory, result.ok, result.note) for result in batch]
+        verifications = {result.key: result.verification for result in batch if result.verification}
         states = self._queue.publish(
-            done, time.time(), remaining, {outputs.key for outputs in batch if outputs.final}, verifications
+            done, time.time(), remaining, {result.key for result in batch if result.final}, verifications
         )
-        self._follow(outputs.key for outputs in batch)
+        self._follow(result.key for result in batch)
         del self._inbox.outputs[:BATCH_SIZE]
         for key in verifications.keys() & states.keys():
             self._fetch_step.verify_step.conclude(key, verifications[key])
-        self._remove_from_nodes(outputs.key for outputs in batch if outputs.key not in remaining)
+        self._remove_from_nodes(result.key for result in batch if result.key not in remaining)
         self._remove_from_nodes(remaining, keep_files=True)
         if batch:  # more may be left, or the dispatcher's caller may be done
             self._inbox.has_work.set()
@@ -278,7 +274,7 @@ class EngineLoop:
             if attempt and attempt.group:
                 if combined := self._rank_step.combine(attempt.group, attempt, report):
                     accepted[combined.key] = combined
-                    if attempt.order.spec.checkpoints and not (attempt.ended or report.key.rank):
+                    if attempt.request.spec.checkpoints and not (attempt.ended or report.key.rank):
                         self._fetch_step.save_checkpoint(attempt)
             elif attempt and report.phase is Phase.UNKNOWN and self._may_take_back(attempt):
                 recalled += [report.key] * (not attempt.in_flight)
@@ -292,7 +288,7 @@ class EngineLoop:
                     attempt.is_continued |= report._is_continued
                     self._tracker.move(attempt, report.node, loop_time())
                     attempt.report = report
-                    if attempt.order.spec.checkpoints and not attempt.ended and report.phase not in FINAL_PHASES:
+                    if attempt.request.spec.checkpoints and not attempt.ended and report.phase not in FINAL_PHASES:
                         self._fetch_step.save_checkpoint(attempt)
                     if report.cause is Cause.REFUSED and isinstance(self.start_step, ClusterStartStep):
                         self.start_step.slow_down(attempt, report.why)
@@ -325,7 +321,7 @@ class EngineLoop:
         """A start that an earlier dispatcher did not send is planned again: the job may have been held since, or the node drained."""
         is_unsent = self._backlog_step is not None and not attempt.started and attempt.send_task is None
         return attempt.handed_over or (
-            is_unsent and (self.is_paused or attempt.order.key.id.number in self._context.handed_over)
+            is_unsent and (self.is_paused or attempt.key.id.number in self._context.handed_over)
         )
 
     def _name_orphan(self, report: AttemptReport) -> None:
@@ -375,7 +371,7 @@ class EngineLoop:
         if attempt is None:
             return
         for rank in attempt.ranks[1:]:
-            self._remove(rank.node, [rank.order.key], rank.keeps_files)
+            self._remove(rank.node, [rank.key], rank.keeps_files)
         if attempt.fetch_task:
             attempt.fetch_task.cancel()  # its outputs must not replace those of the current attempt
         if attempt.send_task and attempt.in_flight and not any(other in self._tracker for other in attempt.batch):

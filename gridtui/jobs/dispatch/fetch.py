@@ -77,14 +77,14 @@ class FetchStep:
 
     def save_checkpoint(self, attempt: TrackedAttempt) -> None:
         """Fetch a running attempt's newest checkpoint in the background."""
-        key = attempt.order.key
+        key = attempt.key
         self._new_checkpoints.add(key)
         if key not in self._checkpoint_tasks:
             self._checkpoint_tasks[key] = self._context.spawn(self._fetch_checkpoints(attempt.node, key))
 
     def postpone_loss(self, attempt: TrackedAttempt, report: AttemptReport) -> bool:
         """Whether the report of a crash must wait for the node's newest checkpoint. It then returns to the inbox."""
-        if not attempt.order.spec.checkpoints or not (report.phase is Phase.LOST or report.cause is Cause.BROKEN):
+        if not attempt.request.spec.checkpoints or not (report.phase is Phase.LOST or report.cause is Cause.BROKEN):
             return False
         if attempt.last_checkpoint_task is None:
             self.save_checkpoint(attempt)
@@ -112,26 +112,26 @@ class FetchStep:
 
     def start(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
         """Start fetching, or finish at once if the report already contains everything."""
-        order, key = attempt.order, attempt.order.key
+        request, key = attempt.request, attempt.key
         if key in self._active:
             return
         if report.cause is Cause.EXIT and report.exit is None and report.elapsed is None:
             self._inbox.add_outputs(AttemptOutputs(key))  # the attempt never started
             return
         # A short function result is part of the log.
-        has_outputs = order.spec.outputs and (order.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
-        if order.spec.project and report.files == 0:
+        has_outputs = request.spec.outputs and (request.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
+        if request.spec.project and report.files == 0:
             has_outputs = report._has_changes or self._logs.early(key).exists()
         has_log = len(report.tail) == report.output if report.output else report.no_output
         if (
             has_log
             and not attempt.group
-            and not (has_outputs or order.spec.log or report.files or order.spec.verify or order.spec.checkpoints)
+            and not (has_outputs or request.spec.log or report.files or request.spec.verify or request.spec.checkpoints)
         ):
             with contextlib.suppress(StateError):  # on error, fall back to a fetch, which retries
                 if report.tail:
                     self._logs.write(key, report.tail)
-                self._inbox.add_outputs(AttemptOutputs(key, note=_explain(order.spec, report, report.tail)))
+                self._inbox.add_outputs(AttemptOutputs(key, note=_explain(request.spec, report, report.tail)))
                 return
         self._active.add(key)
         attempt.fetch_task = self._context.spawn(self._fetch_and_clean_up(attempt, report))
@@ -146,7 +146,7 @@ class FetchStep:
 
     async def _fetch_and_clean_up(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
         """Fetch, then remove partial files of an abandoned attempt from its destination."""
-        key, spec = attempt.order.key, attempt.order.spec
+        key, spec = attempt.key, attempt.request.spec
         try:
             await self._fetch_with_retries(attempt, report)
         finally:
@@ -156,7 +156,7 @@ class FetchStep:
                     await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
 
     async def _fetch_with_retries(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
-        key, spec = attempt.order.key, attempt.order.spec
+        key, spec = attempt.key, attempt.request.spec
         failures, delay, reason, note, counted = 0, RETRY_DELAY, "", "", 0
         fetched: Sequence[str] | None = None
         guard: ReplacementGuard | None = None
@@ -240,7 +240,7 @@ class FetchStep:
 
         Array elements that share a directory never overwrite each other's files.
         """
-        key, spec = attempt.order.key, attempt.order.spec
+        key, spec = attempt.key, attempt.request.spec
         has_succeeded = is_success(report.exit, report.cause)
         if spec.checkpoints:
             await self._stop_checkpoints(key)
@@ -287,7 +287,7 @@ class FetchStep:
     async def _fetch_files(
         self, attempt: TrackedAttempt, report: AttemptReport, target: Path, log: Path, guard: ReplacementGuard
     ) -> tuple[Sequence[str], Changes | None]:
-        key, spec, engine = attempt.order.key, attempt.order.spec, self._engine.unguarded
+        key, spec, engine = attempt.key, attempt.request.spec, self._engine.unguarded
         patterns = _extend_outputs(spec)
         notes = await asyncio.to_thread(_read_notes, spec)
         if not (report._has_changes and isinstance(engine, SshEngine)):
@@ -315,7 +315,7 @@ class FetchStep:
         self, rank: TrackedAttempt, into: Path, known: Sequence[str], guard: ReplacementGuard
     ) -> tuple[Sequence[str], bool]:
         """Add the outputs of a further rank to the `known` ones. Return all, and whether the rank has no other files."""
-        key, spec, count = rank.order.key, rank.order.spec, rank.report.files
+        key, spec, count = rank.key, rank.request.spec, rank.report.files
         if count == 0 or rank.report.elapsed is None:
             return known, True
         arrived, rank.keeps_files = results.incoming_directory(into, key), True
@@ -331,7 +331,7 @@ class FetchStep:
         self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None
     ) -> AttemptOutputs:
         """Judge a result, and deliver it if it is accepted."""
-        key, spec = attempt.order.key, attempt.order.spec
+        key, spec = attempt.key, attempt.request.spec
         verification, source = await self.verify_step.verify(attempt), self._logs.unverified(key)
         if verification.verdict in (ResultVerdict.PENDING, ResultVerdict.UNDECIDED):
             return AttemptOutputs(key, str(source) if fetched else "", verification=verification)
@@ -360,7 +360,7 @@ class FetchStep:
         if not (wanted if report.files is None else report.files > counted):
             return None
         try:
-            files = await self._engine.files(attempt.node, attempt.order.key)
+            files = await self._engine.files(attempt.node, attempt.key)
         except EngineError:
             files = UnfetchedFiles(files=report.files or 0)
         return results.subtract_fetched(files, fetched, counted)
@@ -395,8 +395,7 @@ def _explain(spec: Spec, report: AttemptReport, tail: bytes) -> str:
 def _describe_kept(attempt: TrackedAttempt) -> str:
     nodes = ", ".join(rank.node for rank in attempt.ranks if rank.keeps_files)
     return (
-        nodes
-        and f"files that were not fetched stay on {nodes} in ~/.local/state/gridtui/jobs/kept/{attempt.order.key}-RANK"
+        nodes and f"files that were not fetched stay on {nodes} in ~/.local/state/gridtui/jobs/kept/{attempt.key}-RANK"
     )
 
 
@@ -415,10 +414,8 @@ def _describe_incomplete(fetched: Sequence[str]) -> str:
 
 def _check_conflicts(attempt: TrackedAttempt) -> ConflictCheck:
     """Names conflict only if all elements of an array use the same output directory."""
-    id = attempt.order.key.id
-    return (
-        partial(_claim_names, id) if id.index is not None and is_shared_path(attempt.order.spec.into) else lambda _: []
-    )
+    is_shared = attempt.key.id.index is not None and is_shared_path(attempt.request.spec.into)
+    return partial(_claim_names, attempt.key.id) if is_shared else lambda _: []
 
 
 def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:

@@ -73,20 +73,20 @@ class HandoverStep:
     def fill(self, ready: Sequence[ReadyJobs], nodes: Collection[str]) -> None:
         """Send jobs that are handed over to these nodes, and store why others remain. Raises StateError."""
         handed, clock, now = self._context.handed_over, loop_time(), time.time()
-        self._first_seen = {jobs.number: self._first_seen.get(jobs.number, clock) for jobs in ready}
+        self._first_seen = {submission.number: self._first_seen.get(submission.number, clock) for submission in ready}
         self._errors = {pair: error for pair, error in self._errors.items() if clock < error[0]}
-        is_new = self._is_waiting or any(not handed[jobs.number].unsent for jobs in ready)
+        is_new = self._is_waiting or any(not handed[submission.number].unsent for submission in ready)
         self._is_waiting = False
         if not ready or not (is_new or clock - self._tried_at >= INTERVAL):
             return
         self._tried_at = clock
         offers = self._place_step.offers(sorted(nodes), self._queue.node_restrictions(), now)
-        due = [jobs for jobs in ready if not self._awaits_nodes(jobs, offers)]
+        due = [submission for submission in ready if not self._awaits_nodes(submission, offers)]
         self._is_waiting = len(due) < len(ready)
         failing = {number for number, _ in self._errors}
         for group in (
-            [jobs for jobs in due if jobs.number not in failing],
-            *([jobs] for jobs in due if jobs.number in failing),
+            [submission for submission in due if submission.number not in failing],
+            *([submission] for submission in due if submission.number in failing),
         ):
             if group:
                 self._fill(group, offers)
@@ -115,7 +115,7 @@ class HandoverStep:
             if (capabilities := self._engine.capabilities(offer.node)) and capabilities.fleeting:
                 obstacles[offer.node] = f"on {offer.node}, {capabilities.fleeting}"
         usable = [offer for offer in offers if offer.node not in obstacles and self._engine.capabilities(offer.node)]
-        stored = (attempt.order for attempt in self._tracker if attempt.handed_over)
+        stored = (attempt.request for attempt in self._tracker if attempt.handed_over)
         placements, reasons = plan_backlog(ready, usable, match, now, stored)
         by_node: dict[tuple[str, int], list[StartRequest]] = defaultdict(list)
         for request in self._queue.hand_over(placements, now) if placements else ():
@@ -123,12 +123,12 @@ class HandoverStep:
         for requests in by_node.values():
             for start in range(0, len(requests), BATCH_SIZE):
                 self._spawn_store(requests[start : start + BATCH_SIZE])
-        if stuck := [jobs for jobs in ready if reasons.get(jobs.number) == NO_NODE][:20]:
+        if stuck := [submission for submission in ready if reasons.get(submission.number) == NO_NODE][:20]:
             offers = self._place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
-        for jobs in stuck:
-            texts = [text for node, text in obstacles.items() if node in match(jobs.spec.where)]
-            reasons[jobs.number] = texts[0] if texts else explain_wait(jobs, offers, match, now) or NO_NODE
-        current = {jobs.number: reasons.get(jobs.number, "") for jobs in ready}
+        for submission in stuck:
+            texts = [text for node, text in obstacles.items() if node in match(submission.spec.where)]
+            reasons[submission.number] = texts[0] if texts else explain_wait(submission, offers, match, now) or NO_NODE
+        current = {submission.number: reasons.get(submission.number, "") for submission in ready}
         self._queue.handovers.set_reasons(
             {number: text for number, text in current.items() if text != handed[number].unsent}
         )

@@ -115,18 +115,18 @@ class PlaceStep:
         self, demands: Collection[tuple[str, Needs]], restrictions: Mapping[str, NodeRestriction]
     ) -> set[str]:
         """Return the nodes where a job with one of these selections and needs may go, judged without contacting them."""
-        now, match, found = time.time(), cache(self.match()), set[str]()
+        now, match, candidates = time.time(), cache(self.match()), set[str]()
         offers = [
             offer
             for offer in self.offers(self._fleet.nodes if demands else (), restrictions, now)
             if offer.closed != IN_MAINTENANCE and not (offer.node in restrictions and restrictions[offer.node].drained)
         ]
         for where, needs in demands:
-            found.update(
+            candidates.update(
                 offer.node for offer in offers if offer.node in match(where) and not is_too_small(needs, offer)
             )
-            offers = [offer for offer in offers if offer.node not in found]
-        return found
+            offers = [offer for offer in offers if offer.node not in candidates]
+        return candidates
 
     def plan(
         self,

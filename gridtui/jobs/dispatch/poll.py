@@ -23,7 +23,7 @@ from .routing import accepts_engine
 POLL_INTERVAL = 30.0
 """Seconds without a report before a node is polled; less if `jobs.lost_after` is short."""
 POLL_RETRY = 3.0
-"""Seconds before a node is polled again if it did not respond or confirm an order."""
+"""Seconds before a node is polled again if it did not respond or confirm a start."""
 IDLE_AFTER = 10.0
 """Seconds after which the engine disconnects from a node that no job needs."""
 
@@ -150,8 +150,8 @@ class PollStep:
     def _take_responsive(self) -> set[str]:
         """Return the nodes that responded since the last check."""
         self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
-        found, self._tracker.responded = self._tracker.responded, set()
-        return found.union(filter(self._engine.capabilities, self.up) if self._indirect else self.up)
+        responded, self._tracker.responded = self._tracker.responded, set()
+        return responded.union(filter(self._engine.capabilities, self.up) if self._indirect else self.up)
 
     def _report_outage(self, responsive: Collection[str], elapsed: float, interval: float) -> None:
         """Warn when no node responds while jobs are running, and when that ends."""
@@ -231,8 +231,8 @@ class PollStep:
 
 
 async def poll_attempts(context: DispatchContext, node: str, attempts: Iterable[TrackedAttempt]) -> list[AttemptReport]:
-    """Poll the engine, omitting UNKNOWN for an order that was sent after the poll began."""
-    polled = {attempt.order.key: attempt.send_task for attempt in attempts if not attempt.in_flight}
+    """Poll the engine, omitting UNKNOWN for a start request that was sent after the poll began."""
+    polled = {attempt.key: attempt.send_task for attempt in attempts if not attempt.in_flight}
 
     def is_current(key: AttemptKey) -> bool:
         attempt = context.tracker.get(key)

@@ -51,7 +51,7 @@ class RankStep:
         """Give up a rank whose node is silent."""
         if rank.report.phase is Phase.LOST:
             return
-        rank.report = AttemptReport(rank.order.key, Phase.LOST, rank.node, why=reason)
+        rank.report = AttemptReport(rank.key, Phase.LOST, rank.node, why=reason)
         if rank.send_task:
             rank.send_task.cancel()
         if group.state is RankState.ENDED:  # its files cannot be fetched
@@ -60,7 +60,7 @@ class RankStep:
 
     def tick(self) -> None:
         for attempt in self._context.tracker:
-            if attempt.group and not attempt.order.key.rank:
+            if attempt.group and not attempt.key.rank:
                 self._advance(attempt.group)
 
     def _advance(self, group: RankGroup) -> None:
@@ -71,7 +71,7 @@ class RankStep:
         running = [rank for rank in group.ranks if rank.report.phase not in FINAL_PHASES]
         ends = [rank.report for rank in group.ranks if rank not in running]
         failures = [report for report in ends if not is_success(report.exit, report.cause)]
-        is_mpi = first.order.spec.mpi
+        is_mpi = first.request.spec.mpi
         if not running:
             group.state = RankState.ENDED
             for rank in group.ranks[1:]:  # until they are delivered
@@ -87,7 +87,7 @@ class RankStep:
             if not first.is_interrupted and now > group.stop_sent_at + STOP_TIMEOUT:
                 group.stop_sent_at = now
                 for rank in running:
-                    self._context.spawn(self._engine.terminate(rank.node, [rank.order.key], grace=grace))
+                    self._context.spawn(self._engine.terminate(rank.node, [rank.key], grace=grace))
             for rank in running:
                 if now > stop_at + grace + STOP_TIMEOUT and self._engine.capabilities(rank.node) is None:
                     self.lose(group, rank, "no contact")
@@ -97,7 +97,7 @@ class RankStep:
         result = _combine_results(ranks)
 
         async def save(rank: TrackedAttempt) -> None:
-            key, spec = rank.order.key, rank.order.spec
+            key, spec = rank.key, rank.request.spec
             try:
                 if not rank.report.no_output:
                     log = self._logs.prepare(key)
@@ -108,14 +108,14 @@ class RankStep:
                 self._context.on_warning(rank.node, f"cannot fetch rank {key.rank} of job {key.id}: {error}")
 
         ran = [rank for rank in ranks if rank.report.phase is Phase.ENDED and rank.report.elapsed is not None]
-        await asyncio.gather(*(save(rank) for rank in ran if rank.order.key.rank or result.phase is Phase.LOST))
+        await asyncio.gather(*(save(rank) for rank in ran if rank.key.rank or result.phase is Phase.LOST))
         self.concluded.append(result)
         self._context.inbox.has_work.set()
 
 
 def _combine_results(ranks: Sequence[TrackedAttempt]) -> AttemptReport:
     """The job ends like the rank that caused its end. `node` is that rank's; output and files are those of rank 0."""
-    reports, first, is_mpi = [rank.report for rank in ranks], ranks[0].report, ranks[0].order.spec.mpi
+    reports, first, is_mpi = [rank.report for rank in ranks], ranks[0].report, ranks[0].request.spec.mpi
 
     def weigh(report: AttemptReport) -> tuple[int, float]:
         if is_mpi and report is first and report.cause is Cause.EXIT and not report.exit:
@@ -126,18 +126,18 @@ def _combine_results(ranks: Sequence[TrackedAttempt]) -> AttemptReport:
             return 4 + (report.cause is not Cause.CANCELLED), 0.0
         return 2 + (is_mpi and report is not first), report.elapsed or 0.0
 
-    cause = min(reports, key=weigh)
-    reason = cause.why or (REASONS.get(cause.cause, "") if cause.cause else "")
-    is_from_mpirun = is_mpi and cause is first and cause.cause is Cause.EXIT
-    if weigh(cause)[0] in (1, 2, 3) and len(ranks) > 1 and not is_from_mpirun:
-        reason = f"rank {cause.key.rank} on {cause.node}: {reason or f'exit status {cause.exit}'}"
+    decisive = min(reports, key=weigh)
+    reason = decisive.why or (REASONS.get(decisive.cause, "") if decisive.cause else "")
+    is_from_mpirun = is_mpi and decisive is first and decisive.cause is Cause.EXIT
+    if weigh(decisive)[0] in (1, 2, 3) and len(ranks) > 1 and not is_from_mpirun:
+        reason = f"rank {decisive.key.rank} on {decisive.node}: {reason or f'exit status {decisive.exit}'}"
     cpu = [report.cpu for report in reports if report.cpu is not None]
     return replace(
         first,
-        phase=cause.phase,
-        node=cause.node,
-        exit=cause.exit,
-        cause=cause.cause,
+        phase=decisive.phase,
+        node=decisive.node,
+        exit=decisive.exit,
+        cause=decisive.cause,
         why=reason,
         elapsed=max((report.elapsed for report in reports if report.elapsed is not None), default=None),
         cpu=sum(cpu) if len(cpu) == len(reports) else None,

@@ -73,16 +73,16 @@ class EngineRouter:
                 self._assigned[spec.where] = {
                     assigned_engine(self._nodes[name]) for name in find_candidates(self._fleet, spec.where)
                 }
-        found, engine = self._assigned[spec.where], spec.engine or default
-        if not found or "" in found or engine in found:
+        assigned, engine = self._assigned[spec.where], spec.engine or default
+        if not assigned or "" in assigned or engine in assigned:
             return engine
-        if not spec.engine and len(found) == 1:
-            return min(found)
+        if not spec.engine and len(assigned) == 1:
+            return min(assigned)
         if spec.engine not in ("", "ssh") and not spec.where.strip():
             return engine  # a scheduler may have nodes outside the inventory
         nodes = f"the nodes of `{clean(spec.where, 100)}`" if spec.where.strip() else "the nodes"
         problem = f"cannot use the engine {clean(engine, 60)}" if spec.engine else "cannot choose an engine"
         raise UsageError(
-            f"{problem}: {nodes} have gridtui_engine {' or '.join(sorted(found))}",
-            hint=f"use --engine {min(found)}, or select other nodes",
+            f"{problem}: {nodes} have gridtui_engine {' or '.join(sorted(assigned))}",
+            hint=f"use --engine {min(assigned)}, or select other nodes",
         )

@@ -1,7 +1,7 @@
 """Start attempts on nodes, and send them cancel, hold and release requests.
 
-An attempt is committed to the queue before its order is sent. No order is sent before the submission has a snapshot of its inputs, so that
-all of its jobs get the same files.
+An attempt is committed to the queue before its start request is sent. None is sent before the submission has a snapshot of its inputs, so
+that all of its jobs get the same files.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ SNAPSHOT_RETRY = 10.0
 
 
 class StartStep:
-    """Plans placements, commits them in batches and sends the orders."""
+    """Plans placements, commits them in batches and sends their start requests."""
 
     def __init__(self, context: DispatchContext, place_step: PlaceStep, reachable: Collection[str]) -> None:
         """`reachable` is kept up to date by the poller."""
@@ -91,7 +91,7 @@ class StartStep:
                 nodes = [
                     name for name in nodes if (offered := self._engine.capabilities(name)) and not offered.fleeting
                 ]
-            inputs = {number: found for number, found in self._inputs.items() if found}
+            inputs = {number: sizes for number, sizes in self._inputs.items() if sizes}
             self._planned = list(self._place_step.plan(known, nodes, self._queue.node_restrictions(), inputs, now))
         if self._planned:
             self._users = {submission.number: submission.user for submission in ready}
@@ -117,11 +117,11 @@ class StartStep:
             if closed.isdisjoint(rank.node for rank in (chosen, *chosen.peers))
             and (placement := self.start_stored(chosen))
         }
-        for order in self._queue.place(list(placements.values()), now, self._engine.name):
-            attempt = self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)
+        for request in self._queue.place(list(placements.values()), now, self._engine.name):
+            attempt = self._tracker.add(request, self._users[request.key.id.number], loop_time(), now)
             by_node[attempt.node].append(attempt)
-            if order.spec.needs.memory:
-                self._warn_if_unlimited(order.node, placements[order.key.id].limits)
+            if request.spec.needs.memory:
+                self._warn_if_unlimited(request.node, placements[request.key.id].limits)
         for attempts in by_node.values():
             self.send(attempts)
         if planned[limit:]:
@@ -174,18 +174,18 @@ class StartStep:
         ]
 
     async def _read_inputs(self, submission: ReadyJobs) -> None:
-        found: Mapping[str, int] = {}
+        sizes: Mapping[str, int] = {}
         with contextlib.suppress(GridtuiError):  # reported when a job starts
-            found = await self._engine.inputs(await self.sender.ensure_snapshot(submission.number, submission.spec))
+            sizes = await self._engine.inputs(await self.sender.ensure_snapshot(submission.number, submission.spec))
         if submission.number in self._inputs:
-            self._inputs[submission.number] = found
+            self._inputs[submission.number] = sizes
             self._context.inbox.has_work.set()
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
-        """Send orders without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
+        """Send attempts without inputs as one batch, and the others separately, so that a transfer delays only its own job."""
         without_inputs = []
         for attempt in attempts:
-            spec = attempt.order.spec
+            spec = attempt.request.spec
             if spec.inputs or spec.project or spec.checkpoints or attempt.group:
                 self.sender.send([attempt])
             else:
@@ -195,7 +195,7 @@ class StartStep:
 
 
 class StartSender:
-    """Sends orders with their submission's input snapshot, and puts the replies in the inbox."""
+    """Sends start requests with their submission's input snapshot, and puts the replies in the inbox."""
 
     def __init__(self, context: DispatchContext) -> None:
         self._context, self._queue, self._engine = context, context.queue, context.engine
@@ -218,8 +218,8 @@ class StartSender:
             )  # another element may have taken the snapshot
             if not spec.snapshot:
                 try:
-                    async with snapshots.take_snapshots([source := snapshots.find_source(spec)]) as found:
-                        snapshot = found[source]
+                    async with snapshots.take_snapshots([source := snapshots.find_source(spec)]) as snapshot_by_source:
+                        snapshot = snapshot_by_source[source]
                         spec = await self._context.retry_locked(lambda: self._queue.pin_snapshot(number, snapshot))
                 except GridtuiError as error:
                     self._snapshot_errors[number] = loop_time(), error
@@ -229,22 +229,22 @@ class StartSender:
     def send(self, attempts: Sequence[TrackedAttempt]) -> asyncio.Task[None]:
         """Start attempts with one call. If they have inputs, they must belong to one submission."""
         task = self._context.spawn(self._send(attempts))
-        keys = tuple(attempt.order.key for attempt in attempts)
+        keys = tuple(attempt.key for attempt in attempts)
         for attempt in attempts:
             for rank in attempt.ranks:
                 rank.send_task, rank.batch, rank.start_error = task, keys, ""
         return task
 
     async def _send(self, attempts: Sequence[TrackedAttempt]) -> None:
-        orders = [attempt.order for attempt in attempts]
+        requests = [attempt.request for attempt in attempts]
         try:
-            if orders[0].spec.inputs:
-                spec = await self.ensure_snapshot(orders[0].key.id.number, orders[0].spec)
-                orders = [replace(order, spec=spec) for order in orders]
+            if requests[0].spec.inputs:
+                spec = await self.ensure_snapshot(requests[0].key.id.number, requests[0].spec)
+                requests = [replace(request, spec=spec) for request in requests]
         except GridtuiError as error:
             cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
             self._context.inbox.add_reports(
-                AttemptReport(rank.order.key, Phase.ENDED, rank.node, cause=cause, why=clean(str(error)))
+                AttemptReport(rank.key, Phase.ENDED, rank.node, cause=cause, why=clean(str(error)))
                 for attempt in attempts
                 for rank in attempt.ranks
             )
@@ -252,7 +252,7 @@ class StartSender:
         await self._context.replicate()
         asked_at = loop_time()
         try:
-            self._context.add_replies(await self._engine.start(orders), asked_at)
+            self._context.add_replies(await self._engine.start(requests), asked_at)
             problem = self._engine.last_error("") if self._engine.self_placing else ""
         except SshError as error:
             problem = str(error) if self._engine.self_placing else ""  # an unreachable node has refused nothing
@@ -294,7 +294,7 @@ class RequestStep:
             if attempt.send_task and len(attempt.batch) == 1 and not self._engine.self_placing:
                 attempt.send_task.cancel()  # abort the input transfer
             for rank in attempt.ranks:
-                to_terminate[self._engine.address(rank.node), attempt.is_interrupted].append(rank.order.key)
+                to_terminate[self._engine.address(rank.node), attempt.is_interrupted].append(rank.key)
         for (node, is_interrupt), keys in to_terminate.items():
             self._context.spawn(self._terminate(node, keys, is_interrupt))
 
@@ -302,7 +302,7 @@ class RequestStep:
         to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
         held = set(self._queue.hold_requests())
         for attempt in self._tracker:
-            hold = attempt.order.key.of_rank(0) in held
+            hold = attempt.key.of_rank(0) in held
             # Also resume attempts that the node froze. Only the node reliably knows whether a hold or its owner is the cause.
             ignored = attempt.frozen != hold and (
                 attempt.hold_sent_at is None or now - attempt.hold_sent_at >= RESEND_AFTER
@@ -313,7 +313,7 @@ class RequestStep:
                 and (attempt.hold_requested != hold or ignored)
             ):
                 attempt.hold_requested, attempt.hold_sent_at = hold, now
-                to_freeze[attempt.node, hold].append(attempt.order.key)
+                to_freeze[attempt.node, hold].append(attempt.key)
         for (node, frozen), keys in to_freeze.items():
             self._context.spawn(self._freeze(node, keys, frozen))
 
@@ -324,7 +324,7 @@ class RequestStep:
             await self._context.show_note(keys, describe_refusal(frozen, error))
 
     async def _terminate(self, node: str, keys: Sequence[AttemptKey], is_interrupt: bool) -> None:
-        """Wait for orders in flight first: a termination that overtakes its start would be lost."""
+        """Wait for starts in flight first: a termination that overtakes its start would be lost."""
         attempts = [attempt for key in keys if (attempt := self._tracker.get(key))]
         if sending := {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}:
             await asyncio.wait(sending)

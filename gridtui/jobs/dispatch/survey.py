@@ -108,8 +108,8 @@ class NodeSurvey:
         tracker.restore(self._queue, [placed for placed in self._queue.placed() if placed.attempt.ended is None], 0.0)
         for attempt in tracker:
             if attempt.handed_over:
-                tracker.remove(attempt.order.key)
-            elif attempt.order.key.id == exclude:
+                tracker.remove(attempt.key)
+            elif attempt.key.id == exclude:
                 tracker.mark_ended(attempt)  # its load is still attributed to this queue
         return PlaceStep(engine, self._fleet, tracker, self._fleet.settings.jobs.licences)
 

@@ -73,7 +73,7 @@ async def validate_submissions(
             try:
                 async with time_limit(ENGINE_TIMEOUT):
                     for submission in distinct.values():
-                        if rejection := await loaded.validate(_build_order(submission, engine, fleet)):
+                        if rejection := await loaded.validate(_build_request(submission, engine, fleet)):
                             raise rejection
             except (SshError, EngineError, TimeoutError) as error:
                 on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
@@ -142,7 +142,7 @@ def _describe_requirements(spec: Spec) -> object:
     )
 
 
-def _build_order(submission: Submission, engine: str, fleet: JobView) -> StartRequest:
+def _build_request(submission: Submission, engine: str, fleet: JobView) -> StartRequest:
     spec, index = submission.spec, submission.array[0] if submission.array else 1 if submission.each else None
     names = find_candidates(fleet, spec.where) if spec.where.strip() else ()
     allowed = tuple(name for name in names if accepts_engine(fleet.nodes[name], engine))

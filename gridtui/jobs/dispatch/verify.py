@@ -89,7 +89,7 @@ class VerifyStep:
 
     async def verify(self, attempt: TrackedAttempt) -> VerificationResult:
         """Compare a successful attempt's fetched result with the earlier ones. Raises OutputError."""
-        key, spec, context = attempt.order.key, attempt.order.spec, self._context
+        key, spec, context = attempt.key, attempt.request.spec, self._context
         assert spec.verify
         try:
             result = await asyncio.to_thread(digest_result, spec, key, self._logs.unverified(key), self._logs.log(key))

@@ -3,7 +3,7 @@
     held <-> queued -> starting -> running <-> frozen
     starting, running, frozen -> succeeded, failed, cancelled, lost, or queued again
 
-`starting` is committed before the order is sent, so a new dispatcher can resend it under the same key. `running` lasts until the outputs
+`starting` is committed before the request is sent, so a new dispatcher can resend it under the same key. `running` lasts until the outputs
 are fetched. An attempt in a self-placing engine's own queue is stored as `engine_queued` or `engine_held`, and shown as `queued` or `held`.
 
 WAL with `synchronous=FULL` makes each transaction survive SIGKILL and power cuts. A damaged file is never replaced automatically, because

@@ -94,20 +94,20 @@ class EngineRecords:
 
     def drain_requests(self) -> dict[tuple[bool, str], list[str]]:
         """Return the nodes whose drain or undrain is not forwarded yet, by (drained, reason)."""
-        found: dict[tuple[bool, str], list[str]] = {}
+        requests: dict[tuple[bool, str], list[str]] = {}
         for node, drained, why in self._database.rows("SELECT node, drained, why FROM drain_request"):
-            found.setdefault((bool(drained), why), []).append(node)
-        return found
+            requests.setdefault((bool(drained), why), []).append(node)
+        return requests
 
     def drop_drain_requests(self, nodes: Iterable[str], drained: bool) -> None:
         self._write("DELETE FROM drain_request WHERE node = ? AND drained = ?", ((node, drained) for node in nodes))
 
     def own_drains(self) -> dict[str, dict[str, bool]]:
         """Return the nodes that this queue has drained, by engine, and for each whether the engine showed gridtui's reason."""
-        found: dict[str, dict[str, bool]] = {}
+        drains: dict[str, dict[str, bool]] = {}
         for engine, node, marked in self._database.rows("SELECT engine, node, marked FROM engine_drain"):
-            found.setdefault(engine, {})[node] = bool(marked)
-        return found
+            drains.setdefault(engine, {})[node] = bool(marked)
+        return drains
 
     def add_own_drains(self, engine: str, marked: Mapping[str, bool]) -> None:
         self._write("REPLACE INTO engine_drain VALUES (?, ?, ?)", ((engine, *pair) for pair in marked.items()))

@@ -269,7 +269,7 @@ def select_unaudited(cursor: sqlite3.Cursor, queue: str, limit: int) -> list[tup
         " WHERE unaudited > 0 AND (ended IS NOT NULL OR unaudited = 2 AND started IS NOT NULL) LIMIT ?",
         (limit,),
     )
-    found = []
+    attempts = []
     for number, element, attempt, node, ended, status, cause in rows:
         if cause in (Cause.CANCELLED, Cause.EVICTED, Cause.REFUSED):
             word = cause
@@ -277,14 +277,14 @@ def select_unaudited(cursor: sqlite3.Cursor, queue: str, limit: int) -> list[tup
             word = (
                 "running" if ended is None else "failed" if status or cause not in (None, Cause.EXIT) else "succeeded"
             )
-        found.append(
+        attempts.append(
             (
                 AttemptKey(queue, job_id(number, element), attempt),
                 node,
                 "lost" if ended and status is cause is None else word,
             )
         )
-    return found
+    return attempts
 
 
 def select_placed(cursor: sqlite3.Cursor, queue: str) -> list[PlacedAttempt]:
@@ -312,14 +312,14 @@ def select_engines(cursor: sqlite3.Cursor) -> list[str]:
 
 
 def select_by_node(cursor: sqlite3.Cursor) -> dict[tuple[str, str], list[JobId]]:
-    found: dict[tuple[str, str], list[JobId]] = {}
+    by_node: dict[tuple[str, str], list[JobId]] = {}
     for engine, node, peers, number, element in cursor.execute(
         f"SELECT a.engine, a.node, a.peers, number, element FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
         f" WHERE {_IS_ACTIVE} AND a.node <> '' AND a.ended IS NULL AND (a.self_placed OR j.state <> 'engine_queued') ORDER BY number, element"
     ):
         for name in (node, *name_peers(peers)):
-            found.setdefault((engine or "ssh", name), []).append(job_id(number, element))
-    return found
+            by_node.setdefault((engine or "ssh", name), []).append(job_id(number, element))
+    return by_node
 
 
 def select_requests(cursor: sqlite3.Cursor, queue: str, *requests: str) -> list[AttemptKey]:
@@ -461,15 +461,15 @@ def select_gpu_hours(cursor: sqlite3.Cursor, since: float, until: float) -> list
         f" WHERE {_IS_ACTIVE} AND a.ended IS NULL AND {wanted}) GROUP BY number, node, peers",
         (since, until),
     ).fetchall()
-    found = []
+    hours = []
     for number, node, peers, total in rows:
         user, amount = cursor.execute(
             "SELECT user, coalesce(nullif(json_extract(body, '$.needs.gpu_share'), 0), json_extract(body, '$.needs.gpus'))"
             " FROM submission JOIN spec USING (number) WHERE number = ?",
             (number,),
         ).fetchone()
-        found += [(user, name, amount * total / 3600) for name in (node, *name_peers(peers)) if amount]
-    return found
+        hours += [(user, name, amount * total / 3600) for name in (node, *name_peers(peers)) if amount]
+    return hours
 
 
 def _spanning_attempts(

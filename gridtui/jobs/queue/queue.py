@@ -143,7 +143,7 @@ class Queue:
             lease.require_support(self._directory, "workspaces", "run a project, or pass secrets or a login")
         user = user or _login()
         numbers: dict[str, int] = {}
-        found = []
+        submitted = []
         with self._transaction(now) as tx:
             for submission in batch:
                 after = submission.waits_for(numbers)
@@ -157,10 +157,10 @@ class Queue:
                     held=submission.held,
                 )
                 numbers[submission.key] = number
-                found.append(number)
-            handovers.set_mode(tx, found if detach else (), "detached")
+                submitted.append(number)
+            handovers.set_mode(tx, submitted if detach else (), "detached")
         self.wake()
-        return found
+        return submitted
 
     def request_handover(self, numbers: Sequence[int]) -> None:
         """Hand submissions over explicitly."""
@@ -298,7 +298,7 @@ class Queue:
         return self._ready.list_submissions(now)
 
     def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[StartRequest]:
-        """Commit attempts and return their orders. Jobs that can no longer start are skipped."""
+        """Commit attempts and return their start requests. Jobs that can no longer start are skipped."""
         if not placements:
             return []
         with self._transaction(now) as tx:
@@ -307,9 +307,9 @@ class Queue:
     def hand_over(self, placements: Sequence[Placement], now: float) -> list[StartRequest]:
         """Like `place`, for the backlogs of nodes. The jobs stay queued."""
         with self._transaction(now) as tx:
-            orders = transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), "ssh")
-            transitions.move_to_backlog(tx, orders)
-            return orders
+            requests = transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), "ssh")
+            transitions.move_to_backlog(tx, requests)
+            return requests
 
     def reassign(self, key: AttemptKey, placement: Placement, *, is_recalled: bool) -> bool:
         with self._transaction() as tx:
@@ -328,11 +328,11 @@ class Queue:
         with self._transaction(now) as tx:
             return transitions.take_back(tx, keys)
 
-    def orders(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
-        """Rebuild the orders of placed attempts, to send them again."""
+    def start_requests(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
+        """Rebuild the start requests of placed attempts, to send them again."""
         with self._database.read() as cursor:
             tx = QueueTransaction(cursor, self.id, 0.0)
-            return transitions.load_orders(tx, keys, lambda number: self._specs.get(cursor, number))
+            return transitions.load_requests(tx, keys, lambda number: self._specs.get(cursor, number))
 
     def reopen(self) -> Queue:
         """Return another connection, for a thread."""
@@ -436,13 +436,13 @@ class Queue:
                 "INSERT OR IGNORE INTO output (number, name, element) VALUES (?, ?, ?)",
                 [(id.number, name, element_of(id)) for name in names],
             )
-            found = {
+            owners = {
                 name: cursor.execute(
                     "SELECT element FROM output WHERE number = ? AND name = ?", (id.number, name)
                 ).fetchone()[0]
                 for name in names
             }
-        return {name: owner for name, owner in found.items() if owner != element_of(id)}
+        return {name: owner for name, owner in owners.items() if owner != element_of(id)}
 
     def mark_lost(self, keys: Sequence[AttemptKey], reason: str, now: float) -> list[JobId]:
         """Requeue jobs whose node rebooted or was unreachable for too long, at most 20 times each."""
@@ -539,13 +539,13 @@ class Queue:
             chosen, values = queries.build_word_filter(words)
             rows = self._database.rows(f"SELECT stage, count(*) FROM submission WHERE {chosen} GROUP BY stage", values)
             return {SubmissionStage(stage): count for stage, count in rows}
-        found = queries.extract_totals(self._database.rows("SELECT what, jobs FROM total"), "submissions")
-        return {SubmissionStage(word): count for word, count in found.items()}
+        totals = queries.extract_totals(self._database.rows("SELECT what, jobs FROM total"), "submissions")
+        return {SubmissionStage(word): count for word, count in totals.items()}
 
     def counts(self) -> dict[JobState, int]:
         """Count jobs by state, from stored totals."""
-        found = queries.extract_totals(self._database.rows("SELECT what, jobs FROM total"), "jobs")
-        return queries.merge_counts(found.items())
+        totals = queries.extract_totals(self._database.rows("SELECT what, jobs FROM total"), "jobs")
+        return queries.merge_counts(totals.items())
 
     def count_waiting(self, number: int | None = None) -> int:
         """Count the queued jobs that no node or scheduler has yet, of one submission or of all."""

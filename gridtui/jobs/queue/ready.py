@@ -130,9 +130,9 @@ class ReadyCache:
                     self._submissions[number] = replace(submission, avoid={**submission.avoid, **avoid})
                 if self._submissions[number].spec.verify:
                     voters.setdefault(number, {}).update(select_voters(cursor, number, element))
-        for number, found in voters.items():
+        for number, by_index in voters.items():
             self._submissions[number] = replace(
-                self._submissions[number], voters={**self._submissions[number].voters, **found}
+                self._submissions[number], voters={**self._submissions[number].voters, **by_index}
             )
 
     def _read(self, cursor: sqlite3.Cursor, number: int, now: float) -> None:

@@ -82,12 +82,12 @@ def _find_lost(tx: QueueTransaction, row: JobRow, key: AttemptKey) -> tuple[str,
     """Return the node and start time of a lost attempt, unless the job has succeeded or was cancelled."""
     if row.state in (JobState.SUCCEEDED, JobState.CANCELLED):
         return None
-    found: tuple[str, float | None] | None = tx.cursor.execute(
+    lost: tuple[str, float | None] | None = tx.cursor.execute(
         "SELECT CASE WHEN self_placed THEN '' ELSE node END, started FROM attempt"
         " WHERE number = ? AND element = ? AND attempt = ? AND lost = 1",
         (row.number, row.element, key.attempt),
     ).fetchone()
-    return found
+    return lost
 
 
 def _should_reinstate(report: AttemptReport, row: JobRow) -> bool:

@@ -90,16 +90,16 @@ class JobRow(NamedTuple):
 
 
 def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
-    found = tx.cursor.execute(
+    columns = tx.cursor.execute(
         "SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures, j.losses, s.retries,"
         " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers, a.continued"
         " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
         " WHERE j.number = ? AND j.element = ?",
         (id.number, element_of(id)),
     ).fetchone()
-    if not found:
+    if not columns:
         return None
-    row = JobRow(*found)
+    row = JobRow(*columns)
     return row._replace(state=_STORED_STATES[row.state], cause=Cause(row.cause) if row.cause else None)
 
 
@@ -107,7 +107,7 @@ def place(
     tx: QueueTransaction, placements: Sequence[Placement], spec: Callable[[int], Spec], engine: str
 ) -> list[StartRequest]:
     """Create attempts, skipping jobs that were cancelled, held or placed since planning."""
-    orders = []
+    requests = []
     for placement in placements:
         number, element = placement.id.number, element_of(placement.id)
         row = tx.cursor.execute(
@@ -149,7 +149,7 @@ def place(
         tx.count_change(number, JobState.QUEUED, JobState.STARTING)
         tx.dequeued[number].append(element)
         key = tx.key(number, element, attempt)
-        orders.append(
+        requests.append(
             StartRequest(
                 key,
                 spec(number),
@@ -161,21 +161,21 @@ def place(
                 peers=placement.peers,
             )
         )
-    return orders
+    return requests
 
 
 def _encode_limits(placement: Placement) -> str:
     return json.dumps([placement.limits.enforced, placement.limits.why]) if placement.limits else ""
 
 
-def move_to_backlog(tx: QueueTransaction, orders: Sequence[StartRequest]) -> None:
+def move_to_backlog(tx: QueueTransaction, requests: Sequence[StartRequest]) -> None:
     """Mark new attempts as waiting on their nodes."""
-    for order in orders:
+    for request in requests:
         tx.cursor.execute(
             "UPDATE job SET state = ?, why = ? WHERE number = ? AND element = ?",
-            (PendingState.QUEUED, SENDING, order.key.id.number, element_of(order.key.id)),
+            (PendingState.QUEUED, SENDING, request.key.id.number, element_of(request.key.id)),
         )
-        tx.count_change(order.key.id.number, JobState.STARTING, PendingState.QUEUED)
+        tx.count_change(request.key.id.number, JobState.STARTING, PendingState.QUEUED)
 
 
 def reassign(tx: QueueTransaction, key: AttemptKey, placement: Placement, is_recalled: bool) -> bool:
@@ -467,8 +467,8 @@ def _requeue(
     return state
 
 
-def load_orders(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable[[int], Spec]) -> list[StartRequest]:
-    """Rebuild the orders of placed attempts."""
+def load_requests(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable[[int], Spec]) -> list[StartRequest]:
+    """Rebuild the start requests of placed attempts."""
     requests = []
     for key in keys:
         row = tx.cursor.execute(
@@ -478,17 +478,8 @@ def load_orders(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callable
             (key.id.number, element_of(key.id), key.attempt),
         ).fetchone()
         if row and key.queue == tx.queue and row[0] in ACTIVE:
-            gpus = tuple(map(int, row[4].split()))
-            requests.append(
-                StartRequest(
-                    key,
-                    spec(key.id.number),
-                    decode_item(row[1]),
-                    row[2],
-                    SandboxLevel(row[3]),
-                    gpus,
-                    row[5],
-                    peers=decode_peers(key.id, row[6]),
-                )
-            )
+            _, item, node, level, cards, engine, peers = row
+            gpus, peers = tuple(map(int, cards.split())), decode_peers(key.id, peers)
+            item, level = decode_item(item), SandboxLevel(level)
+            requests.append(StartRequest(key, spec(key.id.number), item, node, level, gpus, engine, peers=peers))
     return requests

@@ -52,9 +52,9 @@ class AwaitedJobs:
 
     def jobs(self) -> list[Job]:
         whole = sorted(self._whole)
-        found = [
+        elements = [
             job
             for start in range(0, len(whole), BATCH)
             for job in self._queue.jobs(numbers=whole[start : start + BATCH])
         ]
-        return sorted([*found, *map(self._queue.job, self._single)], key=lambda job: job.id)
+        return sorted([*elements, *map(self._queue.job, self._single)], key=lambda job: job.id)

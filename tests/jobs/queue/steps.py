@@ -19,16 +19,16 @@ TRUE = Spec("true")
 
 
 def start(queue: Queue, *ids: JobId, node: str = "n1", now: float = NOW) -> list[StartRequest]:
-    orders = queue.place([Placement(id, node, SandboxLevel.BWRAP, (0, 2)) for id in ids], now)
+    requests = queue.place([Placement(id, node, SandboxLevel.BWRAP, (0, 2)) for id in ids], now)
     queue.apply_reports(
-        [AttemptReport(order.key, Phase.RUNNING, node, level=SandboxLevel.PLAIN) for order in orders], now
+        [AttemptReport(request.key, Phase.RUNNING, node, level=SandboxLevel.PLAIN) for request in requests], now
     )
-    return orders
+    return requests
 
 
-def finish(queue: Queue, *orders: StartRequest, exit: int = 0, cause: Cause = Cause.EXIT, now: float = NOW) -> None:
+def finish(queue: Queue, *requests: StartRequest, exit: int = 0, cause: Cause = Cause.EXIT, now: float = NOW) -> None:
     taken = queue.apply_reports(
-        [AttemptReport(one.key, Phase.ENDED, one.node, exit=exit, cause=cause) for one in orders], now
+        [AttemptReport(one.key, Phase.ENDED, one.node, exit=exit, cause=cause) for one in requests], now
     )
     queue.publish([(key, "/out", True, "") for key in taken.fetch], now)
 

@@ -152,11 +152,11 @@ class QueueComparison(RuleBasedStateMachine):
         chosen = [id for id in ids if rng.random() < share]
         # Add outdated placements.
         chosen += [self.some_id(rng, whole=False) for _ in range(2)]
-        orders = self.queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in chosen], self.now)
-        assert [order.key for order in orders] == self.reference.place(chosen, self.now)
-        assert len({order.key.id for order in orders}) == len(orders)
-        self.keys += [order.key for order in orders]
-        assert self.queue.orders([order.key for order in orders]) == orders
+        requests = self.queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in chosen], self.now)
+        assert [request.key for request in requests] == self.reference.place(chosen, self.now)
+        assert len({request.key.id for request in requests}) == len(requests)
+        self.keys += [request.key for request in requests]
+        assert self.queue.start_requests([request.key for request in requests]) == requests
 
     def take(self, rng: random.Random) -> None:
         reports, usual = [], rng.random() < 0.7

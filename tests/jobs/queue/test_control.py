@@ -36,26 +36,26 @@ def test_cancel_running_jobs(queue: Queue, other: Queue) -> None:
 @pytest.mark.parametrize("phase", [Phase.LOST, Phase.UNKNOWN])
 def test_cancel_an_attempt_that_the_node_lacks(queue: Queue, phase: Phase) -> None:
     number = queue.submit(TRUE)
-    (order,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.PLAIN)], NOW)
+    (request,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.PLAIN)], NOW)
     queue.cancel([JobId(number)])
-    queue.apply_reports([AttemptReport(order.key, phase)], NOW)
+    queue.apply_reports([AttemptReport(request.key, phase)], NOW)
     assert states(queue, number) == ["cancelled"] and queue.attempts(JobId(number))[0].ended == NOW
 
 
-def test_an_order_that_never_arrived_is_sent_again(queue: Queue) -> None:
+def test_a_start_request_that_never_arrived_is_sent_again(queue: Queue) -> None:
     number = queue.submit(TRUE)
-    (order,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.PLAIN)], NOW)
-    assert queue.apply_reports([AttemptReport(order.key, Phase.UNKNOWN)], NOW) == queue.apply_reports([], NOW)
-    assert queue.orders([one.attempt.key for one in queue.placed()]) == [order]
+    (request,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.PLAIN)], NOW)
+    assert queue.apply_reports([AttemptReport(request.key, Phase.UNKNOWN)], NOW) == queue.apply_reports([], NOW)
+    assert queue.start_requests([one.attempt.key for one in queue.placed()]) == [request]
 
 
 def test_holding_parts_of_an_array(queue: Queue) -> None:
     number = queue.submit(Spec("true", retries=1), array=(1, 2, 3))
-    (order,) = start(queue, JobId(number, 1))
+    (request,) = start(queue, JobId(number, 1))
     assert queue.hold([JobId(number, 1), JobId(number, 2)]) == [JobId(number, 1), JobId(number, 2)]
     assert states(queue, number) == ["running", "held", "queued"] and ready(queue) == {number: [3]}
     assert queue.placed()[0].held
-    finish(queue, order, exit=1)
+    finish(queue, request, exit=1)
     assert states(queue, number) == ["held", "held", "queued"], "it does not start again by itself"
     assert queue.release([JobId(number)]) == [JobId(number, 1), JobId(number, 2)]
     assert ready(queue, NOW + 1) == {number: [1, 2, 3]}
@@ -73,7 +73,7 @@ def test_a_job_cancelled_after_planning_is_not_placed(queue: Queue, other: Queue
     chosen = [Placement(JobId(number), "n1", SandboxLevel.PLAIN) for number in numbers]
     other.cancel([JobId(numbers[0])])
     other.hold([JobId(numbers[1])])
-    assert [order.key.id.number for order in queue.place([*chosen, *chosen], NOW)] == numbers[2:]
+    assert [request.key.id.number for request in queue.place([*chosen, *chosen], NOW)] == numbers[2:]
     assert queue.place([Placement(JobId(99), "n1", SandboxLevel.PLAIN)], NOW) == []
 
 

@@ -19,11 +19,11 @@ from tests.jobs.queue.steps import TRUE, finish, ready, start, states
 def test_a_full_disk(tmp_path: Path) -> None:
     with disk(tmp_path / "small", kilobytes=1500) as folder, Queue.open(folder) as queue:
         number = queue.submit(TRUE, array=range(10))
-        (order,) = start(queue, JobId(number, 1))
+        (request,) = start(queue, JobId(number, 1))
         with pytest.raises(StateError, match=r"queue\.db cannot be written: the disk is full; free some space there"):
             queue.submit(TRUE, array=range(100_000))
         assert len(queue.jobs()) == 10 and ready(queue)[number] == [0, *range(2, 10)]
-        finish(queue, order)
+        finish(queue, request)
         assert states(queue, number).count("succeeded") == 1
 
 

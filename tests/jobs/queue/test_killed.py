@@ -67,7 +67,7 @@ def test_confirmed_operations_survive_sigkill(tmp_path: Path) -> None:
             if what == "submitted":
                 submitted[int(name)] = int(rest[0])
             elif what == "placed":
-                assert name not in placed, "one key, one order"
+                assert name not in placed, "one key, one request"
                 placed.add(name)
             elif what == "published":
                 states[name.rpartition(".")[0]] = rest[0]
@@ -100,9 +100,9 @@ def test_two_submit_and_cancel_while_a_third_dispatches(tmp_path: Path) -> None:
             ready = [
                 JobId(submission.number, index) for submission in queue.ready_jobs(now) for index in submission.ready
             ]
-            for order in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
-                assert order.key.id not in live, "on two nodes at once"
-                live[order.key.id] = order.key
+            for request in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
+                assert request.key.id not in live, "on two nodes at once"
+                live[request.key.id] = request.key
             keys = list(live.values())
             rng.shuffle(keys)
             reports = [

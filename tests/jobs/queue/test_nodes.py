@@ -71,9 +71,9 @@ def test_sandboxes_that_break_count_against_the_node_alone(queue: Queue) -> None
     number = queue.submit(TRUE)
     now = NOW
     for _ in range(3):
-        (order,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.BWRAP)], now)
-        report = AttemptReport(order.key, Phase.ENDED, "n1", cause=Cause.BROKEN, why="no user namespaces")
-        assert queue.apply_reports([report], now).remove == [order.key]
+        (request,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.BWRAP)], now)
+        report = AttemptReport(request.key, Phase.ENDED, "n1", cause=Cause.BROKEN, why="no user namespaces")
+        assert queue.apply_reports([report], now).remove == [request.key]
         assert queue.job(JobId(number)).why == "no user namespaces"
         now += 300
     assert queue.node_restrictions()["n1"].closed(now - 300) == "in quarantine: no user namespaces"

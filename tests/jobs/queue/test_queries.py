@@ -134,16 +134,16 @@ def test_usage_is_the_sum_of_attempts(queue: Queue, seed: int) -> None:
     for _ in range(60):
         id = JobId(queue.submit(Spec("true", needs=Needs(cpus=rng.choice((0.0, 0.5, 1.0, 3.0))))))
         placed = NOW + rng.uniform(0, 100)
-        (order,) = queue.place([Placement(id, rng.choice(("", "n1")), SandboxLevel.PLAIN)], placed)
+        (request,) = queue.place([Placement(id, rng.choice(("", "n1")), SandboxLevel.PLAIN)], placed)
         began = placed + rng.choice((0.0, 5.0))
         if rng.random() < 0.8:
-            queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "n1")], began)
+            queue.apply_reports([AttemptReport(request.key, Phase.RUNNING, "n1")], began)
         if rng.random() < 0.8:
             ended = began + rng.choice((0.0, 0.1, 3.0, 10.0, 77.0))
             if rng.random() < 0.8:
-                finish(queue, order, now=ended)
+                finish(queue, request, now=ended)
             else:
-                queue.mark_lost([order.key], "", ended)
+                queue.mark_lost([request.key], "", ended)
     attempts = [(one, job.cpus) for job in queue.jobs() for one in queue.attempts(job.id)]
     for _ in range(20):
         since, step, steps = NOW + rng.uniform(-20, 150), rng.choice((0.3, 1.0, 10.0, 40.0)), rng.randint(1, 8)
@@ -160,12 +160,12 @@ def test_usage_is_the_sum_of_attempts(queue: Queue, seed: int) -> None:
 
 def test_old_submissions_are_pruned(queue: Queue) -> None:
     old, late, open_one = queue.submit(TRUE), queue.submit(TRUE, array=(1, 2)), queue.submit(TRUE, array=(1, 2))
-    (order,) = start(queue, JobId(old))
-    finish(queue, order)
+    (request,) = start(queue, JobId(old))
+    finish(queue, request)
     run(queue, JobId(late, 1), JobId(late, 2), now=NOW + 86400)
     run(queue, JobId(open_one, 1))
     assert queue.prune(NOW + 86400 * 1.5, days=1) == [old]
-    assert queue.apply_reports([AttemptReport(order.key, Phase.ENDED, exit=0)], NOW).remove == [order.key]
+    assert queue.apply_reports([AttemptReport(request.key, Phase.ENDED, exit=0)], NOW).remove == [request.key]
     assert queue.attempts(JobId(old)) == [] and queue.counts() == {JobState.SUCCEEDED: 3, JobState.QUEUED: 1}
     assert queue.prune(NOW, days=9, most=2) == [] and queue.prune(NOW, days=9, most=1) == [late]
     assert [one.number for one in queue.progress()] == [open_one]
@@ -223,10 +223,10 @@ def test_the_retry_time_is_shown(queue: Queue) -> None:
 def test_job_usage(queue: Queue) -> None:
     number = queue.submit(Spec("true", retries=1), array=(1, 2, 3))
     for exit, cpu, now in ((1, 5.0, NOW), (0, 7.0, NOW + 100)):
-        (order,) = start(queue, JobId(number, 1), now=now)
-        end = AttemptReport(order.key, Phase.ENDED, "n1", exit=exit, cause=Cause.EXIT, cpu=cpu, memory=9)
+        (request,) = start(queue, JobId(number, 1), now=now)
+        end = AttemptReport(request.key, Phase.ENDED, "n1", exit=exit, cause=Cause.EXIT, cpu=cpu, memory=9)
         queue.apply_reports([end], now + 1)
-        queue.publish([(order.key, "", True, "")], now + 1)
+        queue.publish([(request.key, "", True, "")], now + 1)
     queue.place([Placement(JobId(number, 2), "n1", SandboxLevel.PLAIN)], NOW)
     assert queue.job_usage([number]) == {
         JobId(number, 1): JobUsage(7.0, 9, began=NOW),

@@ -61,8 +61,8 @@ def test_a_submission_round_trips(queue: Queue) -> None:
     assert (one.state, one.submitted, one.attempt, one.node) == (JobState.QUEUED, NOW, 0, "")
     (submission,) = queue.ready_jobs(NOW)
     assert submission == ReadyJobs(1, "eva", 7, spec, NOW, submission.ready)
-    (order,) = queue.place([Placement(JobId(1, 3), "n1", SandboxLevel.BWRAP, (1,))], NOW)
-    assert order == StartRequest(
+    (request,) = queue.place([Placement(JobId(1, 3), "n1", SandboxLevel.BWRAP, (1,))], NOW)
+    assert request == StartRequest(
         AttemptKey(queue.id, JobId(1, 3), 1), spec, "\udcff\u2028", "n1", SandboxLevel.BWRAP, (1,)
     )
 

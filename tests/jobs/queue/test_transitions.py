@@ -26,21 +26,23 @@ from tests.jobs.queue.steps import NOW, TRUE, finish, ready, run, start, states
 
 def test_an_attempt_from_beginning_to_end(queue: Queue) -> None:
     number = queue.submit(Spec("true", outputs=("x",)))
-    (order,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.BWRAP, (0, 2))], NOW)
-    assert queue.orders([order.key]) == [order] and order.gpus == (0, 2)
+    (request,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.BWRAP, (0, 2))], NOW)
+    assert queue.start_requests([request.key]) == [request] and request.gpus == (0, 2)
     assert queue.job(JobId(number)).state is JobState.STARTING
-    queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "n1", level=SandboxLevel.PLAIN, elapsed=2.0)], NOW + 5)
+    queue.apply_reports(
+        [AttemptReport(request.key, Phase.RUNNING, "n1", level=SandboxLevel.PLAIN, elapsed=2.0)], NOW + 5
+    )
     assert queue.job(JobId(number)).started == NOW + 3, "nodes report durations, not times"
     end = AttemptReport(
-        order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT, elapsed=10.0, cpu=1.5, memory=77, output=5, tail=b"x"
+        request.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT, elapsed=10.0, cpu=1.5, memory=77, output=5, tail=b"x"
     )
     # Ended 47 s before the report.
-    assert queue.apply_reports([end], NOW + 60).fetch == [order.key]
+    assert queue.apply_reports([end], NOW + 60).fetch == [request.key]
     assert queue.job(JobId(number)).state is JobState.RUNNING, "outputs are not fetched yet"
     assert queue.placed()[0].attempt.ended == NOW + 13
-    assert queue.apply_reports([end], NOW + 61).fetch == [order.key], "reported again after a restart"
-    assert queue.publish([(order.key, "/here", True, "")], NOW + 62) == {order.key: JobState.SUCCEEDED}
-    assert queue.publish([(order.key, "/there", True, "")], NOW + 63) == {}
+    assert queue.apply_reports([end], NOW + 61).fetch == [request.key], "reported again after a restart"
+    assert queue.publish([(request.key, "/here", True, "")], NOW + 62) == {request.key: JobState.SUCCEEDED}
+    assert queue.publish([(request.key, "/there", True, "")], NOW + 63) == {}
     (attempt,) = queue.attempts(JobId(number))
     assert (attempt.started, attempt.ended, attempt.exit, attempt.level) == (NOW + 3, NOW + 13, 0, SandboxLevel.PLAIN)
     assert (attempt.cpu, attempt.memory, attempt.fetched, attempt.cause) == (1.5, 77, "/here", Cause.EXIT)
@@ -55,8 +57,8 @@ def test_an_attempt_from_beginning_to_end(queue: Queue) -> None:
         SubmissionStage.ENDED,
         False,
     )
-    assert queue.orders([order.key]) == [] and queue.placed() == []
-    assert queue.apply_reports([end], NOW + 70).remove == [order.key]
+    assert queue.start_requests([request.key]) == [] and queue.placed() == []
+    assert queue.apply_reports([end], NOW + 70).remove == [request.key]
 
 
 @pytest.mark.parametrize(
@@ -75,9 +77,9 @@ def test_an_attempt_from_beginning_to_end(queue: Queue) -> None:
 )
 def test_failure_reasons(queue: Queue, exit: int | None, cause: Cause, ok: bool, trouble: str, why: str) -> None:
     number = queue.submit(TRUE)
-    (order,) = start(queue, JobId(number))
-    queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", exit=exit, cause=cause)], NOW)
-    assert queue.publish([(order.key, "", ok, trouble)], NOW) == {order.key: JobState.FAILED}
+    (request,) = start(queue, JobId(number))
+    queue.apply_reports([AttemptReport(request.key, Phase.ENDED, "n1", exit=exit, cause=cause)], NOW)
+    assert queue.publish([(request.key, "", ok, trouble)], NOW) == {request.key: JobState.FAILED}
     job = queue.job(JobId(number))
     assert (job.state, job.exit, job.why) == (JobState.FAILED, exit, why)
 
@@ -114,25 +116,25 @@ def test_placement_learns_the_failed_nodes(queue: Queue, tmp_path: Path) -> None
 def test_a_lost_attempt_is_not_a_failure(queue: Queue, phase: Phase) -> None:
     number, now = queue.submit(TRUE), NOW
     for _ in range(19):
-        (order,) = start(queue, JobId(number), now=now)
-        queue.apply_reports([AttemptReport(order.key, phase)], now)
+        (request,) = start(queue, JobId(number), now=now)
+        queue.apply_reports([AttemptReport(request.key, phase)], now)
         assert states(queue, number) == ["queued"]
         now += 600
-    (order,) = start(queue, JobId(number), now=now)
-    queue.apply_reports([AttemptReport(order.key, phase)], now)
+    (request,) = start(queue, JobId(number), now=now)
+    queue.apply_reports([AttemptReport(request.key, phase)], now)
     assert states(queue, number) == ["lost"]
     assert queue.job(JobId(number)).why.startswith("given up after 20 attempts: ")
 
 
 def test_a_job_lost_before_its_fetch_runs_again(queue: Queue) -> None:
     number = queue.submit(TRUE)
-    (order,) = start(queue, JobId(number))
-    assert queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT)], NOW).fetch == [
-        order.key
-    ]
-    queue.apply_reports([AttemptReport(order.key, Phase.LOST, "n1", why="its report cannot be read")], NOW)
+    (request,) = start(queue, JobId(number))
+    assert queue.apply_reports(
+        [AttemptReport(request.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT)], NOW
+    ).fetch == [request.key]
+    queue.apply_reports([AttemptReport(request.key, Phase.LOST, "n1", why="its report cannot be read")], NOW)
     assert states(queue, number) == ["queued"]
-    assert queue.publish([(order.key, "/out", True, "")], NOW) == {}
+    assert queue.publish([(request.key, "/out", True, "")], NOW) == {}
     run(queue, JobId(number))
     assert states(queue, number) == ["succeeded"]
 
@@ -140,11 +142,11 @@ def test_a_job_lost_before_its_fetch_runs_again(queue: Queue) -> None:
 def test_evictions_are_unlimited(queue: Queue) -> None:
     number, now = queue.submit(TRUE), NOW
     for _ in range(50):
-        (order,) = start(queue, JobId(number), now=now)
+        (request,) = start(queue, JobId(number), now=now)
         now += 100
-        taken = queue.apply_reports([AttemptReport(order.key, Phase.ENDED, cause=Cause.EVICTED, exit=143)], now)
-        assert taken.remove == [] and taken.fetch == [order.key]
-        queue.publish([(order.key, "/out", True, "")], now)
+        taken = queue.apply_reports([AttemptReport(request.key, Phase.ENDED, cause=Cause.EVICTED, exit=143)], now)
+        assert taken.remove == [] and taken.fetch == [request.key]
+        queue.publish([(request.key, "/out", True, "")], now)
     assert states(queue, number) == ["queued"] and ready(queue, now) == {number: [None]}
 
 
@@ -152,8 +154,8 @@ def test_evictions_are_unlimited(queue: Queue) -> None:
 def test_quick_rejections_back_off(queue: Queue, cause: Cause) -> None:
     number, now, pauses = queue.submit(TRUE), NOW, []
     for _ in range(12):
-        (order,) = start(queue, JobId(number), now=now)
-        finish(queue, order, exit=143, cause=cause, now=now)
+        (request,) = start(queue, JobId(number), now=now)
+        finish(queue, request, exit=143, cause=cause, now=now)
         pauses.append(next(s for s in (0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 300) if ready(queue, now + s)))
         now += pauses[-1]
     assert pauses == [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300]
@@ -162,8 +164,8 @@ def test_quick_rejections_back_off(queue: Queue, cause: Cause) -> None:
 def test_a_node_that_others_have_reserved_is_asked_again_soon(queue: Queue) -> None:
     number, now = queue.submit(TRUE), NOW
     for _ in range(5):
-        (order,) = start(queue, JobId(number), node="n1", now=now)
-        queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", cause=Cause.REFUSED, exit=75)], now)
+        (request,) = start(queue, JobId(number), node="n1", now=now)
+        queue.apply_reports([AttemptReport(request.key, Phase.ENDED, "n1", cause=Cause.REFUSED, exit=75)], now)
         now += 1
         (submission,) = queue.ready_jobs(now)
         assert not submission.avoid, "the job did not fail there"
@@ -177,8 +179,8 @@ def lost(queue: Queue, *, again: bool) -> tuple[StartRequest, StartRequest | Non
     return old, start(queue, JobId(number), node="n2")[0] if again else None
 
 
-def ended(order: StartRequest, exit: int = 0, cause: Cause = Cause.EXIT, node: str = "") -> AttemptReport:
-    return AttemptReport(order.key, Phase.ENDED, node or order.node, exit=exit, cause=cause)
+def ended(request: StartRequest, exit: int = 0, cause: Cause = Cause.EXIT, node: str = "") -> AttemptReport:
+    return AttemptReport(request.key, Phase.ENDED, node or request.node, exit=exit, cause=cause)
 
 
 @pytest.mark.invariant
@@ -224,7 +226,7 @@ def test_a_running_lost_attempt_is_reinstated_while_its_job_waits(queue: Queue) 
         queue.apply_reports([AttemptReport(old.key, Phase.RUNNING, "n1")], NOW) == type(queue.apply_reports([], NOW))()
     )
     assert states(queue, 1) == ["running"] and queue.hold_requests() == [old.key], "it must be frozen"
-    assert [order.key for order in queue.orders([old.key])] == [old.key]
+    assert [request.key for request in queue.start_requests([old.key])] == [old.key]
     finish(queue, old, exit=1)
     assert states(queue, 1) == ["failed"]
 
@@ -271,44 +273,44 @@ def test_another_node_cannot_reinstate_an_attempt(queue: Queue) -> None:
 def test_an_outdated_report_removes_no_files(queue: Queue) -> None:
     """The reply to a start may arrive after the end."""
     queue.submit(TRUE)
-    (order,) = start(queue, JobId(1))
-    queue.apply_reports([AttemptReport(order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT)], NOW)
-    queue.publish([(order.key, "", True, "")], NOW, {order.key: UnfetchedFiles(("a",), 1)})
+    (request,) = start(queue, JobId(1))
+    queue.apply_reports([AttemptReport(request.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT)], NOW)
+    queue.publish([(request.key, "", True, "")], NOW, {request.key: UnfetchedFiles(("a",), 1)})
     for phase in (Phase.RUNNING, Phase.ENDED):
-        taken = queue.apply_reports([AttemptReport(order.key, phase, "n1")], NOW)
-        assert (taken.keep, taken.remove) == ([order.key], [])
-    queue.set_remaining_files(order.key, None)
-    assert queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "n1")], NOW).remove == [order.key]
+        taken = queue.apply_reports([AttemptReport(request.key, phase, "n1")], NOW)
+        assert (taken.keep, taken.remove) == ([request.key], [])
+    queue.set_remaining_files(request.key, None)
+    assert queue.apply_reports([AttemptReport(request.key, Phase.RUNNING, "n1")], NOW).remove == [request.key]
 
 
 def test_keys_of_other_queues_are_not_touched(queue: Queue) -> None:
     queue.submit(TRUE)
-    (order,) = start(queue, JobId(1))
+    (request,) = start(queue, JobId(1))
     theirs = AttemptKey("ffffffff", JobId(1), 1)
     assert (
         queue.apply_reports([AttemptReport(theirs, phase) for phase in Phase], NOW)
         == type(queue.apply_reports([], NOW))()
     )
     assert queue.publish([(theirs, "", True, "")], NOW) == {} and queue.mark_lost([theirs], "", NOW) == []
-    assert queue.orders([theirs, order.key]) != [] and states(queue, 1) == ["running"]
+    assert queue.start_requests([theirs, request.key]) != [] and states(queue, 1) == ["running"]
 
 
 def test_an_engine_that_places_by_itself(queue: Queue) -> None:
     number = queue.submit(TRUE)
-    (order,) = queue.place([Placement(JobId(number), "", SandboxLevel.PLAIN)], NOW)
-    queue.apply_reports([AttemptReport(order.key, Phase.WAITING)], NOW)
+    (request,) = queue.place([Placement(JobId(number), "", SandboxLevel.PLAIN)], NOW)
+    queue.apply_reports([AttemptReport(request.key, Phase.WAITING)], NOW)
     assert (queue.job(JobId(number)).state, queue.job(JobId(number)).node) == (JobState.QUEUED, "")
-    queue.apply_reports([AttemptReport(order.key, Phase.RUNNING, "node\x1b7")], NOW)
+    queue.apply_reports([AttemptReport(request.key, Phase.RUNNING, "node\x1b7")], NOW)
     assert queue.job(JobId(number)).node == "node·7" == queue.attempts(JobId(number))[0].node
 
 
 def test_reports_are_sanitised(queue: Queue) -> None:
     number = queue.submit(TRUE)
-    (order,) = start(queue, JobId(number))
+    (request,) = start(queue, JobId(number))
     queue.apply_reports(
-        [AttemptReport(order.key, Phase.ENDED, exit=1, cause=Cause.EXIT, why="\x1b[2J" + "x" * 9999)], NOW
+        [AttemptReport(request.key, Phase.ENDED, exit=1, cause=Cause.EXIT, why="\x1b[2J" + "x" * 9999)], NOW
     )
-    queue.publish([(order.key, "", True, "")], NOW)
+    queue.publish([(request.key, "", True, "")], NOW)
     why = queue.job(JobId(number)).why
     assert why.startswith("·[2J") and len(why) == 500
 

@@ -48,8 +48,8 @@ def main(folder: Path, seed: int, count: int) -> None:
             ready = [
                 JobId(submission.number, index) for submission in queue.ready_jobs(now) for index in submission.ready
             ][:10]
-            for order in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
-                say("placed", order.key)
+            for request in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
+                say("placed", request.key)
         else:
             keys = [one.attempt.key for one in queue.placed() if one.state in PLACED][:8]
             reports = [

@@ -93,7 +93,7 @@ class ClusterPollStep:
         self._unavailable_for = self._unavailable_for + elapsed if self.outage else 0.0
         if self._unavailable_for <= lost_after:
             return {}
-        cancelled = [attempt.order.key for attempt in self._tracker if attempt.cancel_sent_at is not None]
+        cancelled = [attempt.key for attempt in self._tracker if attempt.cancel_sent_at is not None]
         return {"": cancelled} if cancelled else {}
 
     async def _poll(self) -> None:
@@ -105,7 +105,7 @@ class ClusterPollStep:
         try:
             reports = await self._query(list(asked))
             expected = any(
-                attempt.order.key in self._tracker and attempt.send_task is task for attempt, task in asked.items()
+                attempt.key in self._tracker and attempt.send_task is task for attempt, task in asked.items()
             )
             unanswered = expected and not self._engine.ignores_nodes  # others always explain an outage
             reason = "" if reports else self._engine.last_error("") or ("no response" if unanswered else "")
@@ -130,7 +130,7 @@ class ClusterPollStep:
         # Engines for the released protocol may report an attempt only when they are asked about its node.
         missing: dict[str, list[TrackedAttempt]] = defaultdict(list)
         for attempt in attempts:
-            key = attempt.order.key
+            key = attempt.key
             if attempt.node and key in self._tracker and (key not in reports or reports[key].phase is Phase.UNKNOWN):
                 reports.pop(key, None)
                 missing[attempt.node].append(attempt)

@@ -39,7 +39,7 @@ class ClusterRequestStep(start.RequestStep):
             self._context.spawn(self._request(node, attempts, hold))
 
     async def _request(self, node: str, attempts: Sequence[TrackedAttempt], hold: bool) -> None:
-        keys, refusal = [attempt.order.key for attempt in attempts], ""
+        keys, refusal = [attempt.key for attempt in attempts], ""
         try:
             try:
                 await self._engine.freeze(node, keys, hold)
@@ -49,7 +49,7 @@ class ClusterRequestStep(start.RequestStep):
                 return
             while any((key, "") in self._context.inbox.reports for key in keys):  # noqa: ASYNC110 - until they are applied
                 await asyncio.sleep(LOCK_RETRY)
-            refused = [attempt.order.key for attempt in attempts if refusal and attempt.frozen != hold]
+            refused = [attempt.key for attempt in attempts if refusal and attempt.frozen != hold]
             for attempt in attempts:
                 attempt.hold_sent_at = loop_time() if hold and not refusal else None
             answered = (refused, "hold") if hold else (keys, "release")

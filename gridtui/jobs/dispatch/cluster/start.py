@@ -48,7 +48,7 @@ class _ArrayThrottle:
 
 
 class ClusterStartStep:
-    """Commits attempts without a node and sends their orders. Methods raise StateError."""
+    """Commits attempts without a node and sends their start requests. Methods raise StateError."""
 
     has_plan = False
     """A plan never outlasts its round."""
@@ -56,7 +56,7 @@ class ClusterStartStep:
     def __init__(self, context: DispatchContext, place_step: PlaceStep, poll_step: ClusterPollStep) -> None:
         self._context, self._place_step, self._poll_step = context, place_step, poll_step
         self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
-        self._orders = StartSender(context)
+        self._sender = StartSender(context)
         self._planned: list[Placement] = []
         self._users: dict[int, str] = {}
         self._unsent: dict[TrackedAttempt, None] = {}
@@ -77,9 +77,9 @@ class ClusterStartStep:
         if not ready or len(self._starts) >= MAX_STARTS:
             return
         pending = [attempt for attempt in self._tracker if attempt.report.phase in QUEUED_PHASES or not attempt.started]
-        waiting = Counter(attempt.order.key.id.number for attempt in pending)
-        eligible = {attempt.order.key.id.number for attempt in pending if not attempt.frozen}
-        unconfirmed = {attempt.order.key.id.number for attempt in pending if not attempt.started}
+        waiting = Counter(attempt.key.id.number for attempt in pending)
+        eligible = {attempt.key.id.number for attempt in pending if not attempt.frozen}
+        unconfirmed = {attempt.key.id.number for attempt in pending if not attempt.started}
         share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // len(eligible | {submission.number for submission in ready})))
         licences, chosen, total = self._place_step.licences(), list[ReadyJobs](), 0
         for submission in sorted(ready, key=lambda submission: (-submission.priority, submission.number)):
@@ -109,27 +109,27 @@ class ClusterStartStep:
         )
 
     def place(self, limit: int) -> None:
-        """Commit the whole plan, because `limit` would split arrays, and send all orders that can be sent."""
+        """Commit the whole plan, because `limit` would split arrays, and send all requests that can be sent."""
         now = time.time()
         if self._planned:
             self._poll_step.record_handover()
-        for order in self._queue.place(self._planned, now, self._engine.name):
-            self._unsent[self._tracker.add(order, self._users[order.key.id.number], loop_time(), now)] = None
+        for request in self._queue.place(self._planned, now, self._engine.name):
+            self._unsent[self._tracker.add(request, self._users[request.key.id.number], loop_time(), now)] = None
         arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)
         for attempt in tuple(self._unsent):
             if attempt.started or attempt.ended or attempt.cancel_sent_at is not None:
                 del self._unsent[attempt]
             elif self._planned or not self._context.inbox.reports:  # further reports may add to a resent array
-                arrays[attempt.order.key.id.number].append(attempt)
+                arrays[attempt.key.id.number].append(attempt)
         for attempts in arrays.values():
-            if len(self._starts) < MAX_STARTS and not self._find_obstacle(attempts[0].order.spec.where):
+            if len(self._starts) < MAX_STARTS and not self._find_obstacle(attempts[0].request.spec.where):
                 self._send_array(attempts[:MAX_ARRAY])
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
-        """Send orders again under the same keys: a submission that timed out may still arrive."""
+        """Send requests again under the same keys: a submission that timed out may still arrive."""
         self._queue.set_start_progress(
             {
-                attempt.order.key: self._find_obstacle(attempt.order.spec.where) or attempt.start_error
+                attempt.key: self._find_obstacle(attempt.request.spec.where) or attempt.start_error
                 for attempt in attempts
             }
         )
@@ -139,15 +139,15 @@ class ClusterStartStep:
         """Pause the submission of a refused attempt. Otherwise all of its elements would be refused in turn."""
         size = len(attempt.batch) // 2
         until = loop_time() + (REFUSAL_DELAY if size else FULL_DELAY)
-        self._throttles[attempt.order.key.id.number] = _ArrayThrottle(max(1, size), until, reason)
+        self._throttles[attempt.key.id.number] = _ArrayThrottle(max(1, size), until, reason)
 
     def _send_array(self, attempts: Sequence[TrackedAttempt]) -> None:
         constraints = self._current_constraints()
-        allowed, excluded = constraints.allowed(attempts[0].order.spec.where), tuple(constraints.excluded)
+        allowed, excluded = constraints.allowed(attempts[0].request.spec.where), tuple(constraints.excluded)
         for attempt in attempts:
-            attempt.order = replace(attempt.order, allowed=allowed, excluded=excluded)
+            attempt.request = replace(attempt.request, allowed=allowed, excluded=excluded)
             del self._unsent[attempt]
-        task = self._orders.send(attempts)
+        task = self._sender.send(attempts)
         self._starts.add(task)
         task.add_done_callback(self._starts.discard)
 
