@@ -75,9 +75,9 @@ class CondorPool:
                 process.kill()
 
 
-async def wait_for_reason(engine, order, text):
+async def wait_for_reason(engine, request, text):
     async def find():
-        return (report := await engine.poll(order.key)) and text in report.why and report
+        return (report := await engine.poll(request.key)) and text in report.why and report
 
     return await async_until(find, text, PATIENCE)
 
@@ -120,37 +120,39 @@ def test_no_secret_is_stored_or_shown_and_the_kernel_is_not_tuned(pool):
 class TestHtcondor(ClusterContract):
     async def test_waiting_jobs_and_exceeded_limits_have_reasons(self, bench, engine):
         now = time.localtime().tm_hour
-        orders = {
-            "too few CPUs on 3 nodes": bench.order("true", needs=Needs(cpus=SLOTS + 1)),
-            "too little memory": bench.order("true", needs=Needs(memory=1 << 48)),
-            "too little disk": bench.order("true", needs=Needs(disk=1 << 52)),
-            "too few GPUs": bench.order("true", needs=Needs(gpus=1, gpu_memory=1 << 30)),
-            "no Docker": bench.order("true", sandbox=Sandbox(image="localhost/none")),
-            "no container": bench.order("true", sandbox=Sandbox(image="localhost/none", network=True)),
-            "requirements not met": bench.order("true", engine_options={"requirements": 'OpSysName == "none"'}),
-            "no selected node": replace(bench.order("true"), allowed=("node9",)),
-            "allowed hours": bench.order("true", idle=Idle(0, 1, Hours((now + 2) % 24 * 60, (now + 3) % 24 * 60))),
+        requests = {
+            "too few CPUs on 3 nodes": bench.build_request("true", needs=Needs(cpus=SLOTS + 1)),
+            "too little memory": bench.build_request("true", needs=Needs(memory=1 << 48)),
+            "too little disk": bench.build_request("true", needs=Needs(disk=1 << 52)),
+            "too few GPUs": bench.build_request("true", needs=Needs(gpus=1, gpu_memory=1 << 30)),
+            "no Docker": bench.build_request("true", sandbox=Sandbox(image="localhost/none")),
+            "no container": bench.build_request("true", sandbox=Sandbox(image="localhost/none", network=True)),
+            "requirements not met": bench.build_request("true", engine_options={"requirements": 'OpSysName == "none"'}),
+            "no selected node": replace(bench.build_request("true"), allowed=("node9",)),
+            "allowed hours": bench.build_request(
+                "true", idle=Idle(0, 1, Hours((now + 2) % 24 * 60, (now + 3) % 24 * 60))
+            ),
         }
         greedy = "python3 -c 'import time; a = b\"x\" * 160_000_000; time.sleep(600)'"
-        limited = bench.order(greedy, needs=Needs(memory=100 << 20))
-        await engine.engine.start([limited, *orders.values()])
-        for reason, order in orders.items():
-            assert (await wait_for_reason(engine, order, reason)).phase is Phase.WAITING
+        limited = bench.build_request(greedy, needs=Needs(memory=100 << 20))
+        await engine.engine.start([limited, *requests.values()])
+        for reason, request in requests.items():
+            assert (await wait_for_reason(engine, request, reason)).phase is Phase.WAITING
         assert (await engine.until(limited.key, Phase.ENDED)).cause is Cause.MEMORY
 
     async def test_condor_submit_checks_the_options(self, bench, engine):
-        await engine.engine.validate(bench.order("true", engine_options={"+Project": '"a"', "rank": "Memory"}))
+        await engine.engine.validate(bench.build_request("true", engine_options={"+Project": '"a"', "rank": "Memory"}))
         for name, value in (("request_cpus", "1 +"), ("rnak", "1"), ("requirements", "true) || (true")):
             with pytest.raises(UsageError, match=r"Parse error|unused"):
-                await engine.engine.validate(bench.order("true", engine_options={name: value}))
+                await engine.engine.validate(bench.build_request("true", engine_options={name: value}))
 
     async def test_unchanged_inputs_return_only_as_outputs(self, bench, engine, tmp_path):
         (tmp_path / "in").write_text("x")
         inputs = tuple(Input(str(tmp_path / "in"), name) for name in "abc")
-        order = bench.order("echo >>b; chmod 0 b", inputs=inputs, outputs=("a",))
-        await engine.engine.start([order])
-        await engine.until(order.key, Phase.ENDED)
-        assert sorted(await engine.engine.fetch("", order.key, ["*"], tmp_path / "out", tmp_path / "log", 9)) == [
+        request = bench.build_request("echo >>b; chmod 0 b", inputs=inputs, outputs=("a",))
+        await engine.engine.start([request])
+        await engine.until(request.key, Phase.ENDED)
+        assert sorted(await engine.engine.fetch("", request.key, ["*"], tmp_path / "out", tmp_path / "log", 9)) == [
             "a",
             "b",
         ]
@@ -158,44 +160,44 @@ class TestHtcondor(ClusterContract):
     async def test_another_login_takes_over_only_without_attempts(self, pool, bench, engine, tmp_path):
         await engine.engine.poll("", [])
         (tmp_path / "grid.yaml").write_text("lab: {vars: {gridtui_job_user: grid}}")
-        fleet, order = Fleet.open([pool.lab.inventory, tmp_path / "grid.yaml"]), bench.order("id -un")
+        fleet, request = Fleet.open([pool.lab.inventory, tmp_path / "grid.yaml"]), bench.build_request("id -un")
         async with watched(replace(bench, make=lambda: HtcondorEngine(fleet, QUEUE))) as other:
-            assert not await other.poll(order.key) and not await other.engine.start([order])
+            assert not await other.poll(request.key) and not await other.engine.start([request])
             assert "belong to gridtui-condor@node1" in other.engine.last_error("")
             await other.engine.poll("", [])
-            await other.engine.start([order])
-            assert await other.log(await other.until(order.key, Phase.ENDED)) == b"grid\n"
+            await other.engine.start([request])
+            assert await other.log(await other.until(request.key, Phase.ENDED)) == b"grid\n"
         await fleet.close()
 
     async def test_a_stalled_submission_is_not_repeated(self, pool, bench, engine):
-        order = bench.order(f"echo ran >>{SCRATCH}/stalled")
+        request = bench.build_request(f"echo ran >>{SCRATCH}/stalled")
         gate = f'[ $1 != -terse ] || until [ -e {SCRATCH}/resume ]; do echo >{SCRATCH}/waits; sleep 0.1; done; exec /usr/bin/condor_submit "$@"'
         pool.run(f"cd /usr/local/bin && echo '#!/bin/sh\n{gate}' >condor_submit && chmod 755 condor_submit", "node1")
         async with watched(bench) as first:
-            abandoned = asyncio.create_task(first.engine.start([order]))
+            abandoned = asyncio.create_task(first.engine.start([request]))
             await asyncio.to_thread(pool.until, f"cat {SCRATCH}/waits", "node1")
             abandoned.cancel()
             await asyncio.wait([abandoned])
-        again = asyncio.create_task(engine.engine.start([order]))
+        again = asyncio.create_task(engine.engine.start([request]))
         await asyncio.to_thread(pool.until, "pgrep -x flock", "node1")
         pool.run(f"rm /usr/local/bin/condor_submit; touch {SCRATCH}/resume", "node1")
         await again
-        await engine.until(order.key, Phase.ENDED)
+        await engine.until(request.key, Phase.ENDED)
         assert pool.run(f"cat {SCRATCH}/stalled") == "ran\n"
 
     async def test_jobs_yield_to_the_owner_by_their_own_policy(self, pool, bench, engine):
         policies = Idle(12, 1, evict=3600), Idle(12, 1, evict=0, grace=1), Idle(12, 1, freeze=3600), None
-        orders = frozen, evicted, tolerated, normal = [
-            replace(bench.order(LONG, idle=idle), allowed=("node3",)) for idle in policies
+        requests = frozen, evicted, tolerated, normal = [
+            replace(bench.build_request(LONG, idle=idle), allowed=("node3",)) for idle in policies
         ]
-        await engine.engine.start(orders)
-        for order in orders:
-            await engine.read(order.key, 6)
+        await engine.engine.start(requests)
+        for request in requests:
+            await engine.read(request.key, 6)
         pool.run("systemd-run --unit typing sh -c 'while touch /dev/tty63; do sleep 1; done'", "node3")
         try:
             await engine.until(frozen.key, Phase.FROZEN)
             await wait_for_reason(engine, evicted, "Idle after eviction on node3: a user is active")
-            assert [(await engine.poll(order.key)).phase for order in (tolerated, normal)] == [Phase.RUNNING] * 2
+            assert [(await engine.poll(request.key)).phase for request in (tolerated, normal)] == [Phase.RUNNING] * 2
             await engine.engine.drain("node3", True, "gridtui")
         finally:
             pool.run("systemctl stop typing", "node3")

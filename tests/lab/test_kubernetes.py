@@ -66,15 +66,18 @@ def kubectl(lab, *arguments):
 def test_podman_runs_the_pod(lab, node, tmp_path):
     (tmp_path / "in").write_text("input\n")
     spec = Spec('cat in; echo "$GRIDTUI_ITEM" | tee out; exit 3', inputs=(Input(str(tmp_path / "in"), "in"),))
-    order = StartRequest(AttemptKey(QUEUE, JobId(1, 5), 1), spec, HOSTILE)
+    request = StartRequest(AttemptKey(QUEUE, JobId(1, 5), 1), spec, HOSTILE)
     pack_inputs(spec, inputs := io.BytesIO())
-    files = {"wrapper": build_wrapper([order]), "inputs.tar": inputs.getvalue()}
-    pod = manifests.build_pod(order, JobSettings(kubernetes=BUSYBOX), "batch")
+    files = {"wrapper": build_wrapper([request]), "inputs.tar": inputs.getvalue()}
+    pod = manifests.build_pod(request, JobSettings(kubernetes=BUSYBOX), "batch")
     # The Job controller and the kubelet would set these.
     pod["spec"]["containers"][0]["env"] = [
         {"name": name, "value": "0"} for name in ("JOB_COMPLETION_INDEX", "GRIDTUI_NODE")
     ]
-    objects = [manifests.build_dependants(order, "batch", files)["configmaps"], manifests.build_job([order], "g", pod)]
+    objects = [
+        manifests.build_dependants(request, "batch", files)["configmaps"],
+        manifests.build_job([request], "g", pod),
+    ]
     (tmp_path / "job.yaml").write_text("\n---\n".join(map(json.dumps, objects)))
     docker("cp", str(tmp_path / "job.yaml"), f"{node.container}:/root/")
 
@@ -97,8 +100,8 @@ class TestLabCluster(RealKubernetesContract):
     async def test_missing_gpus_and_mounts_are_explained(self, bench, engine, api):
         gpus = {"nvidia.com/gpu": "1"}
         await api.call("PATCH", "/nodes/node1/status", {"status": {"capacity": gpus, "allocatable": gpus}})
-        greedy = bench.order("true", needs=Needs(0.1, gpus=2))
-        stuck = bench.order("true", sandbox=Sandbox(mounts=(Mount("/missing"),)))
+        greedy = bench.build_request("true", needs=Needs(0.1, gpus=2))
+        stuck = bench.build_request("true", sandbox=Sandbox(mounts=(Mount("/missing"),)))
         await engine.engine.start([greedy, stuck])
         await await_reason(engine, greedy, "Insufficient nvidia.com/gpu")
         await await_reason(engine, stuck, "/missing is not a directory")

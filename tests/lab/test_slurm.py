@@ -187,11 +187,11 @@ def test_200_jobs_run_exactly_once(site: SlurmSite) -> None:
     assert site.cli("job", "logs", "1.100") == "100\n"
 
 
-def build_large_orders(bench: Bench, tmp_path: Path, *nodes: str) -> tuple[list[StartRequest], str]:
+def build_large_requests(bench: Bench, tmp_path: Path, *nodes: str) -> tuple[list[StartRequest], str]:
     """Return one element per node with an input that is too large for the batch script, and their expected output."""
     (tmp_path / "in").write_bytes(data := os.urandom(1 << 20))
-    orders = bench.array("sha256sum in | tee out", range(len(nodes)), inputs=(Input(str(tmp_path / "in"), "in"),))
-    return [replace(order, allowed=nodes) for order in orders], f"{hashlib.sha256(data).hexdigest()}  in\n"
+    requests = bench.array("sha256sum in | tee out", range(len(nodes)), inputs=(Input(str(tmp_path / "in"), "in"),))
+    return [replace(request, allowed=nodes) for request in requests], f"{hashlib.sha256(data).hexdigest()}  in\n"
 
 
 @pytest.mark.parametrize(("only", "is_shared", "copies"), [("", False, 3), ("", True, 1), ("node1", True, 1)])
@@ -203,26 +203,26 @@ async def test_large_inputs_travel_once_per_file_system(
         site.open_bench(only, directory=str(site.shared) if is_shared else "") as bench,
         watched(bench) as watcher,
     ):
-        orders, expected = build_large_orders(bench, tmp_path, "node2", "node3")
-        number, engine = orders[0].key.id.number, watcher.engine
-        await engine.start(orders)
+        requests, expected = build_large_requests(bench, tmp_path, "node2", "node3")
+        number, engine = requests[0].key.id.number, watcher.engine
+        await engine.start(requests)
         assert len(set(site.run(f"stat -c %d:%i '{root}'/inputs.{number}/*.tar").split())) == copies
         assert set(site.run(f"stat -c %U:%a '{root}'").split()) == {"grid:700"}
-        for order in orders:
-            report = await watcher.until(order.key, Phase.ENDED)
+        for request in requests:
+            report = await watcher.until(request.key, Phase.ENDED)
             async with watched(bench) as reader:
-                assert await reader.engine.read(report.node, order.key, 64, 100) == b"  in\n"
-            assert await engine.fetch(report.node, order.key, ["out"], tmp_path, tmp_path / "log", 1000) == ("out",)
+                assert await reader.engine.read(report.node, request.key, 64, 100) == b"  in\n"
+            assert await engine.fetch(report.node, request.key, ["out"], tmp_path, tmp_path / "log", 1000) == ("out",)
             assert (tmp_path / "out").read_text() == (tmp_path / "log").read_text() == expected
-        await engine.remove("", [order.key for order in orders])
+        await engine.remove("", [request.key for request in requests])
         assert site.run(f"ls -d '{root}'/inputs.{number} '{root}'/{QUEUE}.{number}.*") == ""
 
 
 async def test_a_job_does_not_run_where_its_results_are_out_of_reach(site: SlurmSite) -> None:
     async with site.open_bench("node1") as bench, watched(bench) as watcher:
-        order = replace(bench.order("touch /var/tmp/unreachable"), allowed=("node3",))
-        await watcher.engine.start([order])
-        report = await watcher.until(order.key, Phase.ENDED)
+        request = replace(bench.build_request("touch /var/tmp/unreachable"), allowed=("node3",))
+        await watcher.engine.start([request])
+        report = await watcher.until(request.key, Phase.ENDED)
     assert report.cause is Cause.INVALID and "jobs.slurm.directory" in report.why
     assert site.run("ls /var/tmp/unreachable") == ""
 
@@ -237,41 +237,41 @@ async def test_local_submission_as_root(site: SlurmSite, tmp_path: Path, monkeyp
     for name, value in (variables | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}).items():
         monkeypatch.setenv(name, value)
     async with site.open_bench("node1", directory=f"{site.shared}/root") as bench, watched(bench) as watcher:
-        order = bench.order(
+        request = bench.build_request(
             "env | grep secret; srun sh -c 'echo $(id -u) $OWN $SLURM_MEM_PER_NODE $SLURM_JOB_ID'",
             env={"OWN": "value"},
             needs=Needs(cpus=2, memory=100 << 20),
             engine_options={"ntasks": "2"},
         )
-        await watcher.engine.start([replace(order, allowed=("node2",))])
-        report = await watcher.until(order.key, Phase.ENDED)
+        await watcher.engine.start([replace(request, allowed=("node2",))])
+        report = await watcher.until(request.key, Phase.ENDED)
     assert report.tail.decode() == f"0 value 100 {report.engine_id}\n" * 2
 
 
 async def test_impossible_requests_are_rejected(bench: Bench) -> None:
     async with watched(bench) as watcher:
-        for order, message in [
-            (bench.order("true", needs=Needs(cpus=4000)), "cpus-per-task=4000|More processors"),
-            (bench.order("true", needs=Needs(gpus=1)), "gres"),
-            (bench.order("true", engine_options={"partition": "none"}), "partition"),
-            (bench.order("true", engine_options={"colour": "red"}), "unrecognized option"),
-            (replace(bench.order("true"), allowed=("laptop",)), "none of the selected nodes"),
+        for request, message in [
+            (bench.build_request("true", needs=Needs(cpus=4000)), "cpus-per-task=4000|More processors"),
+            (bench.build_request("true", needs=Needs(gpus=1)), "gres"),
+            (bench.build_request("true", engine_options={"partition": "none"}), "partition"),
+            (bench.build_request("true", engine_options={"colour": "red"}), "unrecognized option"),
+            (replace(bench.build_request("true"), allowed=("laptop",)), "none of the selected nodes"),
         ]:
             with pytest.raises(UsageError, match=message):
-                await cast(SlurmEngine, watcher.engine).validate(order)
+                await cast(SlurmEngine, watcher.engine).validate(request)
 
 
 async def test_a_submission_that_timed_out_and_arrives_late_does_not_run(site: SlurmSite, bench: Bench) -> None:
     script = """case $* in *--test-only*) exit ;; esac
 cat >/tmp/script; echo "$*" >/tmp/options; echo 'sbatch: error: Socket timed out on send/recv operation' >&2; exit 1"""
-    order = bench.order("echo ran >>/var/tmp/late", name="late")
+    request = bench.build_request("echo ran >>/var/tmp/late", name="late")
     async with watched(bench) as watcher:
         with site.intercept("sbatch", script):
-            assert not await watcher.engine.start([order])
-        await watcher.until(order.key, Phase.UNKNOWN)
+            assert not await watcher.engine.start([request])
+        await watcher.until(request.key, Phase.UNKNOWN)
         site.run("su grid -c 'sbatch $(cat /tmp/options) /tmp/script'", "node1")
-        await watcher.engine.start([order])
-        await watcher.until(order.key, Phase.ENDED)
+        await watcher.engine.start([request])
+        await watcher.until(request.key, Phase.ENDED)
     assert site.run("cat /var/tmp/late") == "ran\n"
     assert site.run("squeue -ht all -o '%t %j' | grep ' late' | cut -c-2 | sort", "node1").split() == ["CA", "CD"]
 
@@ -279,61 +279,63 @@ cat >/tmp/script; echo "$*" >/tmp/options; echo 'sbatch: error: Socket timed out
 async def test_an_array_is_split_at_the_submit_limit(site: SlurmSite, bench: Bench) -> None:
     script = """case $* in *--test-only* | *'--array=1-2') exec /usr/bin/sbatch "$@" ;; esac
 echo 'sbatch: error: AssocMaxSubmitJobLimit' >&2; exit 1"""
-    orders = bench.array("true", range(1, 6))
+    requests = bench.array("true", range(1, 6))
     async with watched(bench) as watcher:
         with site.intercept("sbatch", script):
-            watcher.add(await watcher.engine.start(orders))
-        causes = [(await watcher.until(order.key, Phase.ENDED)).cause for order in orders]
+            watcher.add(await watcher.engine.start(requests))
+        causes = [(await watcher.until(request.key, Phase.ENDED)).cause for request in requests]
     assert causes == [Cause.EXIT] * 2 + [Cause.REFUSED] * 3
 
 
 async def test_a_result_survives_when_its_job_id_is_reused(site: SlurmSite, bench: Bench) -> None:
     """The job runs while no engine watches, and Slurm then lists another job under its id."""
-    order = replace(bench.order("echo done; exit 4", engine_options={"begin": "now+1hour"}), allowed=("node3",))
+    request = replace(
+        bench.build_request("echo done; exit 4", engine_options={"begin": "now+1hour"}), allowed=("node3",)
+    )
     async with watched(bench) as watcher:
-        [waiting] = await watcher.engine.start([order])
+        [waiting] = await watcher.engine.start([request])
     site.run(f"scontrol update job={waiting.engine_id} starttime=now name=other", "node1")
     until(lambda: not site.run("squeue -hn other", "node1"), timeout=240)
     async with watched(bench) as watcher:
-        report = await watcher.until(order.key, Phase.ENDED)
+        report = await watcher.until(request.key, Phase.ENDED)
     assert (report.node, report.exit, report.tail) == ("node3", 4, b"done\n")
 
 
 async def test_jobs_of_another_cluster_are_not_lost(site: SlurmSite, bench: Bench) -> None:
-    order = bench.order("true")
+    request = bench.build_request("true")
     async with watched(bench) as watcher:
-        await watcher.engine.start([order])
+        await watcher.engine.start([request])
     with site.intercept("scontrol", '/usr/bin/scontrol "$@" | sed s/node1/other/'):
         async with watched(bench) as watcher:
-            assert await watcher.poll(order.key) is None
+            assert await watcher.poll(request.key) is None
             assert "another cluster" in cast(SlurmEngine, watcher.engine).last_error("")
-            await watcher.engine.remove("", [order.key])
-            await watcher.until(order.key, Phase.UNKNOWN)
+            await watcher.engine.remove("", [request.key])
+            await watcher.until(request.key, Phase.UNKNOWN)
 
 
 async def test_scancel_by_hand_cancels(site: SlurmSite, bench: Bench) -> None:
-    running, waiting, _ = orders = bench.array(LONG, (1, 2, 3), engine_options={"exclusive": "", "nodelist": "node2"})
+    running, waiting, _ = requests = bench.array(LONG, (1, 2, 3), engine_options={"exclusive": "", "nodelist": "node2"})
     async with watched(bench) as watcher:
-        await watcher.engine.start(orders)
+        await watcher.engine.start(requests)
         await cast(Any, watcher).read(running.key, 6)
-        for order, phase in ((waiting, Phase.WAITING), (running, Phase.RUNNING)):
-            site.run(f"scancel {(await watcher.until(order.key, phase)).engine_id}", "node1")
-            assert (await watcher.until(order.key, Phase.ENDED, Phase.LOST)).cause is Cause.CANCELLED
+        for request, phase in ((waiting, Phase.WAITING), (running, Phase.RUNNING)):
+            site.run(f"scancel {(await watcher.until(request.key, phase)).engine_id}", "node1")
+            assert (await watcher.until(request.key, Phase.ENDED, Phase.LOST)).cause is Cause.CANCELLED
 
 
 async def test_results_on_a_dead_node_are_lost(
     site: SlurmSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with site.open_bench(lost_after=1) as bench, watched(bench) as watcher:
-        order = replace(bench.order("true"), allowed=("node3",))
-        await watcher.engine.start([order])
-        await watcher.until(order.key, Phase.ENDED)
+        request = replace(bench.build_request("true"), allowed=("node3",))
+        await watcher.engine.start([request])
+        await watcher.until(request.key, Phase.ENDED)
         site.run("systemctl stop ssh; pkill sshd || :", "node3")
         monkeypatch.setattr(files, "CONNECT_TIMEOUT", 2)
         try:
             with pytest.raises(SshError):
-                await watcher.engine.fetch("node3", order.key, (), tmp_path, tmp_path / "log", 100)
+                await watcher.engine.fetch("node3", request.key, (), tmp_path, tmp_path / "log", 100)
             async with watched(bench) as restarted:
-                await asyncio.gather(watcher.until(order.key, Phase.LOST), restarted.until(order.key, Phase.LOST))
+                await asyncio.gather(watcher.until(request.key, Phase.LOST), restarted.until(request.key, Phase.LOST))
         finally:
             site.run("systemctl start ssh", "node3")

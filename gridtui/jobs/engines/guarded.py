@@ -47,9 +47,9 @@ class GuardedEngine:
             return await self._engine.inputs(spec)
         return {}
 
-    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        with self._translate_errors("start", *{order.node for order in orders}):
-            return await self._engine.start(orders)
+    async def start(self, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+        with self._translate_errors("start", *{request.node for request in requests}):
+            return await self._engine.start(requests)
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         with self._translate_errors("poll", node):
@@ -74,8 +74,8 @@ class GuardedEngine:
     @property
     def progress(self) -> Mapping[AttemptKey, str]:
         """Progress messages of starting attempts."""
-        found: Mapping[AttemptKey, str] = getattr(self._engine, "progress", {})
-        return dict(found)
+        messages: Mapping[AttemptKey, str] = getattr(self._engine, "progress", {})
+        return dict(messages)
 
     def last_error(self, node: str) -> str:
         """Return why a reachable node cannot start jobs, or "" if unknown."""
@@ -101,12 +101,12 @@ class GuardedEngine:
         """Return the node by which to group keys for one call."""
         return "" if self.ignores_nodes else node
 
-    async def validate(self, order: StartRequest) -> UsageError | None:
+    async def validate(self, request: StartRequest) -> UsageError | None:
         """Return why the job can never run, if the engine knows."""
         if (validate := getattr(self._engine, "validate", None)) is not None:
             with self._translate_errors("validate"):
                 try:
-                    await validate(order)
+                    await validate(request)
                 except UsageError as error:
                     return error
         return None

@@ -202,8 +202,8 @@ class NodeNames:
             texts = [text.lower() for text in (name, *scheduler[name])]
             # Two names in different domains are different machines.
             short = [_shorten(text) if "." in text else f"{text}." for text in texts]
-            found = next((index[text] for text in (*texts, *short) if text in index), set())
-            if len(found) == 1 and (ours := min(found)) not in scheduler:
+            matches = next((index[text] for text in (*texts, *short) if text in index), set())
+            if len(matches) == 1 and (ours := min(matches)) not in scheduler:
                 claims[ours].append(name)
         self._theirs = {ours: names[0] for ours, names in claims.items() if len(names) == 1}
         self._ours = {theirs: ours for ours, theirs in self._theirs.items()}

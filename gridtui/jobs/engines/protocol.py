@@ -10,7 +10,7 @@ The value types are in `gridtui.jobs.model`. Every engine must pass `tests/jobs/
 
 - Start a key only once. Any call may be repeated, concurrently or after a crash of either side. With an external scheduler, put the key
   in the job's name and look it up before submitting.
-- No response means no report, not an exception. `UNKNOWN` means that the attempt does not exist: gridtui then sends an unconfirmed order
+- No response means no report, not an exception. `UNKNOWN` means that the attempt does not exist: gridtui then sends an unconfirmed request
   again, and considers a confirmed attempt lost. If `start` raised EngineError, an attempt that gridtui placed counts as refused.
 - Store an ended attempt's report, log and outputs until `remove`.
 - `capabilities` returns tested capabilities. gridtui places no jobs on a node without them.

@@ -43,8 +43,8 @@ class _RankEngine(Protocol):
     def find_login(self, name: str) -> Node: ...
     def open_runner(self, name: str) -> contextlib.AbstractAsyncContextManager[RunnerClient]: ...
     async def connect(self, node: Node) -> Connection: ...
-    async def prepare(self, order: StartRequest) -> tuple[str, str]: ...
-    async def launch(self, order: StartRequest, launcher: str, inputs: str) -> AttemptReport: ...
+    async def prepare(self, request: StartRequest) -> tuple[str, str]: ...
+    async def launch(self, request: StartRequest, launcher: str, inputs: str) -> AttemptReport: ...
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes: ...
 
 
@@ -54,8 +54,8 @@ class _StartAbortedError(Exception):
 
 
 class RankStarter:
-    def __init__(self, engine: _RankEngine, order: StartRequest) -> None:
-        self._engine, self._ranks = engine, order.split_ranks()
+    def __init__(self, engine: _RankEngine, request: StartRequest) -> None:
+        self._engine, self._ranks = engine, request.split_ranks()
         self._nodes = [engine.find_login(rank.node) for rank in self._ranks]
 
     async def start(self) -> list[AttemptReport]:
@@ -70,8 +70,8 @@ class RankStarter:
 
     async def _start(self) -> None:
         ranks, engine = self._ranks, self._engine
-        found = await self._for_all(self._read_interfaces(at) for at in range(len(ranks)))
-        addresses = choose_addresses(self._nodes, found)
+        interfaces = await self._for_all(self._read_interfaces(at) for at in range(len(ranks)))
+        addresses = choose_addresses(self._nodes, interfaces)
         port = await self._guard(ranks[0], self._find_port())
         await self._for_all(self._test_network(at, addresses, port) for at in range(len(ranks)))
         scripts = await self._for_all(engine.prepare(rank) for rank in ranks)
@@ -82,7 +82,7 @@ class RankStarter:
         variables = [_build_variables(rank, addresses, port) for rank in ranks]
         if ranks[0].spec.mpi:
             await self._guard(ranks[0], self._release(ranks[0], variables[0]))
-            daemons = await self._guard(ranks[0], self._read_daemons([own.ip for own in addresses[1:]]))
+            daemons = await self._guard(ranks[0], self._read_daemons([address.ip for address in addresses[1:]]))
             for at, command in enumerate(daemons, 1):
                 variables[at] += f"export {quote(f'GRIDTUI_DAEMON={command}')}\n"
         await self._for_all(self._release(rank, text) for rank, text in zip(ranks, variables, strict=True))
@@ -105,9 +105,9 @@ class RankStarter:
             raise _refuse(rank, str(error), cause) from error
 
     async def _read_interfaces(self, at: int) -> Sequence[Interface]:
-        if not (found := split_interfaces(await read_interfaces(await self._engine.connect(self._nodes[at])))):
+        if not (interfaces := split_interfaces(await read_interfaces(await self._engine.connect(self._nodes[at])))):
             raise _refuse(self._ranks[at], "cannot find its network address; fix: install iproute2")
-        return found
+        return interfaces
 
     async def _find_port(self) -> int:
         connection = await self._engine.connect(self._nodes[0])
@@ -177,10 +177,10 @@ def _refuse(rank: StartRequest, reason: str, cause: Cause = Cause.REFUSED) -> _S
 
 def _build_variables(rank: StartRequest, addresses: Sequence[Interface], port: int) -> str:
     """Return what runner/ranks.sh needs."""
-    names, networks = {own.name for own in addresses}, {str(own.address.network) for own in addresses}
+    names, networks = {address.name for address in addresses}, {str(address.address.network) for address in addresses}
     values = {
         "GRIDTUI_RANK": rank.key.rank,
-        "GRIDTUI_HOSTS": " ".join(own.ip for own in addresses),
+        "GRIDTUI_HOSTS": " ".join(address.ip for address in addresses),
         "GRIDTUI_INTERFACE": addresses[rank.key.rank].name,
         "GRIDTUI_NETWORK": min(names) if len(names) == 1 else min(networks) if len(networks) == 1 else "",
         "MASTER_PORT": port,

@@ -117,23 +117,23 @@ class SshEngine:
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         return [report for reports in await asyncio.gather(*map(self._start, orders)) for report in reports]
 
-    async def _start(self, order: StartRequest) -> Sequence[AttemptReport]:
-        if order.spec.has_ranks:
-            return await RankStarter(self, order).start()
-        self._node(order.node)  # raises if it has left the inventory
+    async def _start(self, request: StartRequest) -> Sequence[AttemptReport]:
+        if request.spec.has_ranks:
+            return await RankStarter(self, request).start()
+        self._node(request.node)  # raises if it has left the inventory
         try:
-            return [await self.launch(order, *await self.prepare(order))]
+            return [await self.launch(request, *await self.prepare(request))]
         except SshError:
             return ()
         except StagingError as error:
             # If the input is missing on the controller, another node would not help.
             cause = Cause.EXIT if isinstance(error, InputError) else Cause.REFUSED
-            return [AttemptReport(order.key, Phase.ENDED, order.node, cause=cause, why=clean(str(error)))]
+            return [AttemptReport(request.key, Phase.ENDED, request.node, cause=cause, why=clean(str(error)))]
 
-    async def prepare(self, order: StartRequest) -> tuple[str, str]:
+    async def prepare(self, request: StartRequest) -> tuple[str, str]:
         """Send an attempt's files, and return the scripts for `launch`. Raises SshError or StagingError."""
-        self.assign_login(order)
-        return await self.send_files(order)
+        self.assign_login(request)
+        return await self.send_files(request)
 
     def assign_login(self, request: StartRequest) -> None:
         self._last_logins[request.key] = node = self._choose_login(request)
@@ -148,24 +148,24 @@ class SshEngine:
     async def has_current_login(self, name: str, key: AttemptKey) -> bool:
         return login_key(await self._find_login(self._node(name), key)) == login_key(self.find_login(name))
 
-    async def send_files(self, order: StartRequest) -> tuple[str, str]:
+    async def send_files(self, request: StartRequest) -> tuple[str, str]:
         """Like `prepare`, for an attempt that may still wait on another node."""
-        staged = await self._stage_or_explain(self._choose_login(order), order)
-        if staged.mounts and order.level:
-            box = replace(order.spec.sandbox, mounts=(*order.spec.sandbox.mounts, *staged.mounts))
-            order = replace(order, spec=replace(order.spec, sandbox=box))
-        text, launcher = staged.script, sandbox.build_launcher(order, order.level)
-        if order.spec.secrets or order.spec.secret_files:  # a dispatcher may repeat the start of another
+        staged = await self._stage_or_explain(self._choose_login(request), request)
+        if staged.mounts and request.level:
+            box = replace(request.spec.sandbox, mounts=(*request.spec.sandbox.mounts, *staged.mounts))
+            request = replace(request, spec=replace(request.spec, sandbox=box))
+        text, launcher = staged.script, sandbox.build_launcher(request, request.level)
+        if request.spec.secrets or request.spec.secret_files:  # a dispatcher may repeat the start of another
             text = f'[ "${{text_secrets-}}" ] || {{ echo "its secret was lost" >&2; exit 1; }}\n{text}'
-        if order.spec.checkpoints and not order.key.rank:
-            launcher += f"checkpoints={quote(format_globs(order.spec.checkpoints))}\n"
+        if request.spec.checkpoints and not request.key.rank:
+            launcher += f"checkpoints={quote(format_globs(request.spec.checkpoints))}\n"
         return launcher, text
 
-    async def launch(self, order: StartRequest, launcher: str, inputs: str) -> AttemptReport:
-        node = self._last_logins.get(order.key) or self.find_login(order.node)
+    async def launch(self, request: StartRequest, launcher: str, inputs: str) -> AttemptReport:
+        node = self._last_logins.get(request.key) or self.find_login(request.node)
         async with self._channel(node).runner() as runner:
-            secrets = self.secrets.values.get(order.key.id.number)
-            return await runner.start(order, launcher, inputs, configured_slots(node), self.find_entry(order), secrets)
+            entry, secrets = self.find_entry(request), self.secrets.values.get(request.key.id.number)
+            return await runner.start(request, launcher, inputs, configured_slots(node), entry, secrets)
 
     async def store(self, request: StartRequest, launcher: str, inputs: str) -> list[AttemptReport]:
         """Like `launch`, but the attempt waits in the node's backlog."""
@@ -219,39 +219,39 @@ class SshEngine:
     async def connect(self, node: Node) -> Connection:
         return await connect(await self._open_pool(), node)
 
-    async def _stage_or_explain(self, node: Node, order: StartRequest) -> StagedProject:
+    async def _stage_or_explain(self, node: Node, request: StartRequest) -> StagedProject:
         """A failed transfer is repeated, and its error is shown meanwhile. If the node is reachable, that ends after a few tries."""
         try:
             try:
-                staged = await self._stage_files(node, order)
+                staged = await self._stage_files(node, request)
             finally:
-                self.progress.pop(order.key, None)
+                self.progress.pop(request.key, None)
         except SshError as error:
-            reason = self.progress[order.key] = f"cannot send the input: {clean(str(error), 500)}"
+            reason = self.progress[request.key] = f"cannot send the input: {clean(str(error), 500)}"
             is_reachable = self.capabilities(node.name) is not None and not self.last_error(node.name)
-            self._failed_transfers[order.key] += is_reachable
-            if is_reachable and (not error.retry or self._failed_transfers[order.key] >= TRANSFER_TRIES):
-                del self._failed_transfers[order.key], self.progress[order.key]
+            self._failed_transfers[request.key] += is_reachable
+            if is_reachable and (not error.retry or self._failed_transfers[request.key] >= TRANSFER_TRIES):
+                del self._failed_transfers[request.key], self.progress[request.key]
                 raise StagingError(reason) from error
             raise
-        self._failed_transfers.pop(order.key, None)
+        self._failed_transfers.pop(request.key, None)
         return staged
 
-    async def _stage_files(self, node: Node, order: StartRequest) -> StagedProject:
+    async def _stage_files(self, node: Node, request: StartRequest) -> StagedProject:
         """Send inputs and checkpoint, and return the script that puts them in place. Staging logs in separately from the channel."""
-        spec, staged, on_progress = order.spec, StagedProject(), partial(self.progress.__setitem__, order.key)
-        is_in_place = await self._runs_in_place(node, order)
+        spec, staged, on_progress = request.spec, StagedProject(), partial(self.progress.__setitem__, request.key)
+        is_in_place = await self._runs_in_place(node, request)
         has_workspace = bool(spec._root) and not is_in_place
         if spec.project:
             async with self._channel(node).runner():  # installs it
                 pass
         if has_workspace:
-            place = self._workspace_users[order.key] = node.name, spec._root
-            is_alone = order.key.id.index is None and self.find_entry(order) is None
+            place = self._workspace_users[request.key] = node.name, spec._root
+            is_alone = request.key.id.index is None and self.find_entry(request) is None
             is_alone = is_alone and countOf(self._workspace_users.values(), place) == 1
-            staged = await self.workspaces.send(node, order, is_alone, on_progress)
-        elif spec.project and not order.level:
-            staged = await self.workspaces.send_tools(node, order, on_progress)
+            staged = await self.workspaces.send(node, request, is_alone, on_progress)
+        elif spec.project and not request.level:
+            staged = await self.workspaces.send_tools(node, request, on_progress)
         text = staged.script
         if is_in_place:
             return StagedProject(f"{text}printf %s {quote(spec.project)} >folder")
@@ -261,10 +261,11 @@ class SshEngine:
 
         if not has_workspace:
             text += (await send(spec.inputs, spec.snapshot)).text if spec.inputs else ""
-            if spec.project or spec.checkpoints or order.key.rank:
-                text = f"({text or ':'}\n) || exit\n" + "list_work >sent\n" * bool(spec.project and not order.key.rank)
+            if spec.project or spec.checkpoints or request.key.rank:
+                text = f"({text or ':'}\n) || exit\n"
+                text += "list_work >sent\n" if spec.project and not request.key.rank else ""
         if spec.checkpoints:
-            store = _open_checkpoints(order.key)
+            store = _open_checkpoints(request.key)
             try:
                 files, dating = await asyncio.to_thread(store.prepare_restore)
             except OSError as error:
@@ -275,25 +276,25 @@ class SshEngine:
                 await asyncio.to_thread(store.record_restored, manifest.entries)
                 restore = f"({manifest.text}\n) || exit\n{dating}"
             text += f"restore_checkpoint || {{\n{restore}:\n}}\n"
-        if order.key.rank:  # only rank 0 returns the checkpoint
+        if request.key.rank:  # only rank 0 returns the checkpoint
             text += "accept_workspace || exit\n" * bool(spec.checkpoints) if has_workspace else "list_work >sent\n"
-        if spec.project and not has_workspace and order.level is SandboxLevel.PLAIN:
+        if spec.project and not has_workspace and request.level is SandboxLevel.PLAIN:
             text += f"nest_work {quote(spec.project)} || exit\n"  # a sandbox does not let a job write to `..`
         return replace(staged, script=text and f"{text}:\n")
 
-    async def _runs_in_place(self, node: Node, order: StartRequest) -> bool:
+    async def _runs_in_place(self, node: Node, request: StartRequest) -> bool:
         """Whether the job needs nothing but its project, and the node can write to that very directory."""
-        spec = order.spec
+        spec = request.spec
         has_other_files = (
             spec.into or spec.checkpoints or any(job_input.name != PROJECT_INPUT for job_input in spec.inputs)
         )
         has_other_files = has_other_files or not all(os.path.dirname(path).startswith(spec._root) for path in spec.data)
-        if not spec.project or order.level is not SandboxLevel.PLAIN or has_other_files:
+        if not spec.project or request.level is not SandboxLevel.PLAIN or has_other_files:
             return False
         async with self._shared_locks[node.name]:
-            if self._shared.get(node.name, (0, False))[0] != order.key.id.number:
-                found = await sees_directory(await self._open_pool(), node, spec.project)
-                self._shared[node.name] = order.key.id.number, found
+            if self._shared.get(node.name, (0, False))[0] != request.key.id.number:
+                is_visible = await sees_directory(await self._open_pool(), node, spec.project)
+                self._shared[node.name] = request.key.id.number, is_visible
             return self._shared[node.name][1]
 
     async def record_resumed(self, key: AttemptKey) -> None:

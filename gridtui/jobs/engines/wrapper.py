@@ -1,6 +1,6 @@
 """Build the script that runs attempts under a scheduler, and parse its reports.
 
-Run it as `sh SCRIPT POSITION NODE` in the attempt's directory; POSITION counts the orders from 0. It unpacks `inputs.tar`, if present, into
+Run it as `sh SCRIPT POSITION NODE` in the attempt's directory; POSITION counts the requests from 0. It unpacks `inputs.tar`, if present, into
 `work/` and runs the job there. It prints the job's output within `output_limit`, enforces `wall`, forwards SIGTERM, writes the file `report`
 atomically and exits with the job's status. After SIGTERM the cause is CANCELLED: only the scheduler knows why it was sent. After SIGKILL
 there is no report. The job has its own session, so the scheduler must track descendants.
@@ -21,10 +21,10 @@ from ..runner.command import build_scripts, build_variables
 _NODE_VARIABLES = ("GRIDTUI_NODE", "SLURM_JOB_NODELIST", "SLURM_NODELIST")
 
 
-def build_wrapper(orders: Sequence[StartRequest], *, under_slurm: bool = False) -> bytes:
-    """Return one script for orders with the same specification. `under_slurm` keeps Slurm's variables, except the array index."""
-    spec = orders[0].spec
-    scripts = build_scripts(replace(orders[0], engine="slurm") if under_slurm else orders[0], variables=False)
+def build_wrapper(requests: Sequence[StartRequest], *, under_slurm: bool = False) -> bytes:
+    """Return one script for requests with the same specification. `under_slurm` keeps Slurm's variables, except the array index."""
+    spec = requests[0].spec
+    scripts = build_scripts(replace(requests[0], engine="slurm") if under_slurm else requests[0], variables=False)
     command, script = (quote(text.decode("utf-8", "surrogateescape")) for text in (scripts.command, scripts.script))
     dated = '"$MARK_START"' if spec.inputs else "''"
     lines = [
@@ -34,7 +34,7 @@ def build_wrapper(orders: Sequence[StartRequest], *, under_slurm: bool = False) 
         f"gt_project={quote(spec.project)} gt_tar={'-xopf' if spec.project else '-xopmf'}",
         f"gt_write_job() {{ printf '%s\\n%s' {dated} {command} >cmd && printf %s {script} >script; }}",
         "gt_export() { case $1 in",
-        *(f"{position}) export {_quote_variables(order, under_slurm)} ;;" for position, order in enumerate(orders)),
+        *(f"{at}) export {_quote_variables(request, under_slurm)} ;;" for at, request in enumerate(requests)),
         '*) echo "invalid position $1"; return 1 ;; esac; }',
         _read_body(),
     ]
@@ -42,12 +42,12 @@ def build_wrapper(orders: Sequence[StartRequest], *, under_slurm: bool = False) 
     return "\n".join(lines).replace("\r\n", "\r''\n").encode("utf-8", "surrogateescape")
 
 
-def _quote_variables(order: StartRequest, under_slurm: bool) -> str:
-    pairs = dict(pair.split("=", 1) for pair in build_variables(order))
+def _quote_variables(request: StartRequest, under_slurm: bool) -> str:
+    pairs = dict(pair.split("=", 1) for pair in build_variables(request))
     if under_slurm:
         pairs = {name: value for name, value in pairs.items() if not name.startswith("SLURM_")}
-        if order.key.id.index is not None:
-            pairs["SLURM_ARRAY_TASK_ID"] = str(order.key.id.index)
+        if request.key.id.index is not None:
+            pairs["SLURM_ARRAY_TASK_ID"] = str(request.key.id.index)
     return " ".join(
         f'"{name}=$2"' if name in _NODE_VARIABLES else quote(f"{name}={value}") for name, value in pairs.items()
     )

@@ -228,12 +228,12 @@ async def test_reports_from_the_wrong_node_are_ignored(queue: Queue, world: Worl
         )
         [held] = world.machines["n1"].spool.values()
         for phase in (Phase.LOST, Phase.FROZEN, Phase.ENDED):
-            world.broadcast(AttemptReport(held.order.key, phase, "n2", exit=0, cause=Cause.EXIT))
+            world.broadcast(AttemptReport(held.request.key, phase, "n2", exit=0, cause=Cause.EXIT))
         again = queue.submit(Spec("true", where="n2"))
         await async_until(lambda: state(queue, again) is JobState.SUCCEEDED)
         job = queue.job(JobId(number))
         assert (job.state, job.node, job.attempt) == ("running", "n1", 1)
-        assert list(world.machines["n1"].spool) == [held.order.key], "the attempt is not removed either"
+        assert list(world.machines["n1"].spool) == [held.request.key], "the attempt is not removed either"
 
 
 async def test_a_flood_of_reports_uses_no_memory(queue: Queue, world: World, grid: FakeFleet) -> None:
@@ -252,17 +252,17 @@ async def test_a_flood_of_reports_uses_no_memory(queue: Queue, world: World, gri
         await async_until(lambda: state(queue, number) is JobState.FAILED)
 
 
-async def test_a_poll_that_predates_a_resent_order_is_ignored(
+async def test_a_poll_that_predates_a_resent_start_is_ignored(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replies overtake each other: the attempt was unknown when polled, but exists now."""
     asked, gate = asyncio.Event(), asyncio.Event()
     real_start, real_poll, starts, held = MemoryEngine.start, MemoryEngine.poll, 0, False
 
-    async def start(self: MemoryEngine, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+    async def start(self: MemoryEngine, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         nonlocal starts
         starts += 1
-        return [] if starts == 1 else await real_start(self, orders)
+        return [] if starts == 1 else await real_start(self, requests)
 
     async def poll(self: MemoryEngine, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         nonlocal held
@@ -412,11 +412,11 @@ async def test_a_job_moves_to_another_node_if_start_raises(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def start(
-        self: MemoryEngine, orders: Sequence[StartRequest], real: Any = MemoryEngine.start
+        self: MemoryEngine, requests: Sequence[StartRequest], real: Any = MemoryEngine.start
     ) -> Sequence[AttemptReport]:
-        if orders[0].node == "n1":
-            raise KeyError(orders[0].key)
-        found: Sequence[AttemptReport] = await real(self, orders)
+        if requests[0].node == "n1":
+            raise KeyError(requests[0].key)
+        found: Sequence[AttemptReport] = await real(self, requests)
         return found
 
     monkeypatch.setattr(MemoryEngine, "start", start)
@@ -519,10 +519,10 @@ async def test_a_job_whose_outputs_can_never_be_written_here_can_be_cancelled(
 async def test_an_attempt_that_never_started_is_not_fetched(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def start(self: MemoryEngine, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+    async def start(self: MemoryEngine, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         return [
             AttemptReport(one.key, Phase.ENDED, one.node, cause=Cause.EXIT, why="input /x: no such file")
-            for one in orders
+            for one in requests
         ]
 
     monkeypatch.setattr(MemoryEngine, "start", start)
@@ -807,7 +807,7 @@ async def test_one_attempt_is_published_whatever_nodes_and_dispatchers_do(
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
             await engine.close()
-    pids = {str(held.order.key): str(held.process.pid) for held in world.held if held.process}
+    pids = {str(held.request.key): str(held.process.pid) for held in world.held if held.process}
     for job in queue.jobs(numbers=[number]):
         assert job.state is JobState.SUCCEEDED
         fetched = {one.key.attempt: one for one in queue.attempts(job.id) if one.fetched}

@@ -60,8 +60,8 @@ class Bench:
 
     def put(self) -> None:
         key = AttemptKey("c0ffee00", JobId(len(self.tracker) + 1), 1)
-        order = StartRequest(key, Spec("true", needs=Needs(cpus=1, memory=1 << 20)), node="n1")
-        self.tracker.add(order, "ann", 0.0, NOW - 10)
+        request = StartRequest(key, Spec("true", needs=Needs(cpus=1, memory=1 << 20)), node="n1")
+        self.tracker.add(request, "ann", 0.0, NOW - 10)
 
     def sampled(self) -> None:
         sample = self.grid.statuses["n1"].sample

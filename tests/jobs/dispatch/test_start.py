@@ -35,9 +35,9 @@ async def test_a_job_gets_inputs_created_by_its_dependency(
         assert not queue.spec(second).snapshot
         (tmp_path / "go").touch()
         await async_until(lambda: ended(queue))
-    orders = [held.order for held in world.held if held.order.key.id.number == second]
-    assert len(orders) == 20
-    (snapshot,) = {order.spec.snapshot for order in orders}
+    requests = [held.request for held in world.held if held.request.key.id.number == second]
+    assert len(requests) == 20
+    (snapshot,) = {request.spec.snapshot for request in requests}
     assert snapshot == queue.spec(second).snapshot
     assert [one.digest for one in snapshots.list_files(snapshot) or ()] == [hashlib.sha256(b"one\n").hexdigest()]
 
@@ -60,7 +60,7 @@ async def test_a_missing_input_fails_the_jobs(queue: Queue, world: World, grid: 
         (JobState.FAILED, f"input {tmp_path}/in: no such file or directory")
     }
     assert state(queue, after) is JobState.SUCCEEDED
-    assert not any(one.order.key.id.number == number for one in world.held), "no order was sent"
+    assert not any(one.request.key.id.number == number for one in world.held), "no request was sent"
 
 
 async def test_inputs_that_cannot_be_copied_for_a_while(

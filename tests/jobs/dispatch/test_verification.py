@@ -113,12 +113,12 @@ def run_job(queue, results):
         assert [dict(submission.voters) for submission in queue.ready_jobs(1.0)] == [
             {None: set(results[: 3 * (count - 1) : 3])} if count > 1 else {}
         ]
-        (order,) = queue.place([Placement(id, word[0], SandboxLevel.PLAIN)], 1.0, "ssh")
-        queue.apply_reports([AttemptReport(order.key, Phase.ENDED, word[0], 0, Cause.EXIT)], 1.0, "ssh")
+        (request,) = queue.place([Placement(id, word[0], SandboxLevel.PLAIN)], 1.0, "ssh")
+        queue.apply_reports([AttemptReport(request.key, Phase.ENDED, word[0], 0, Cause.EXIT)], 1.0, "ssh")
         verification = count_votes(
-            Verification(), queue.votes(order.key, "")[0], Vote(count, word[0], word[0], word[1]), True
+            Verification(), queue.votes(request.key, "")[0], Vote(count, word[0], word[0], word[1]), True
         )
-        queue.publish([(order.key, "", True, "")], 1.0, verifications={order.key: verification})
+        queue.publish([(request.key, "", True, "")], 1.0, verifications={request.key: verification})
     assert queue.attempts(id)[-1].verdict is ResultVerdict.CONFIRMED
 
 

@@ -69,7 +69,7 @@ class Bench:
     """Reports contain short logs."""
     patience: float = 30.0
 
-    def order(self, command: str, **values: Any) -> StartRequest:
+    def build_request(self, command: str, **values: Any) -> StartRequest:
         """The next job's first attempt."""
         number = next(iter(self.numbers))
         return StartRequest(
@@ -77,7 +77,7 @@ class Bench:
         )
 
     def array(self, command: str, indices: Iterable[int], **values: Any) -> list[StartRequest]:
-        first = self.order(command, **values)
+        first = self.build_request(command, **values)
         return [
             replace(first, key=AttemptKey(QUEUE, JobId(first.key.id.number, index), 1), item=f"{index} {HOSTILE}")
             for index in indices
@@ -168,113 +168,113 @@ class EngineContract:
             yield watcher
 
     async def test_a_job_runs_once_and_its_end_is_reported(self, bench: Bench, engine: Watcher) -> None:
-        order = bench.order("echo out; echo err >&2; exit 3")
-        engine.add(await engine.engine.start([order]))
-        done = await engine.until(order.key, Phase.ENDED)
+        request = bench.build_request("echo out; echo err >&2; exit 3")
+        engine.add(await engine.engine.start([request]))
+        done = await engine.until(request.key, Phase.ENDED)
         assert (done.exit, done.cause) == (3, Cause.EXIT) and done.node and bench.node in ("", done.node), done
         assert done.level is bench.level
         assert await engine.log(done) == b"out\nerr\n"
-        again = await engine.poll(order.key)
+        again = await engine.poll(request.key)
         assert again is not None and (again.phase, again.exit) == (Phase.ENDED, 3), (
             "an ended attempt stays until forget"
         )
 
     async def test_changes_arrive_without_polling(self, bench: Bench, engine: Watcher) -> None:
-        order = bench.order("true")
-        await engine.engine.start([order])
+        request = bench.build_request("true")
+        await engine.engine.start([request])
         async with asyncio.timeout(bench.patience):
             while not any(  # noqa: ASYNC110 - must not call poll
-                report.phase is Phase.ENDED for report in engine.reported.get(order.key, ())
+                report.phase is Phase.ENDED for report in engine.reported.get(request.key, ())
             ):
                 await asyncio.sleep(0.02)
 
     async def test_a_key_is_started_once(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
         effects = bench.path(tmp_path)
-        order = bench.order(f"echo ran >> {effects}; echo begun; exec sleep 600")
-        await asyncio.gather(*(engine.engine.start([order]) for _ in range(4)))
-        await engine.read(order.key, 6)
-        await engine.engine.terminate(bench.node, [order.key], grace=1)
-        await engine.until(order.key, Phase.ENDED)
-        [report] = await engine.engine.start([order])
+        request = bench.build_request(f"echo ran >> {effects}; echo begun; exec sleep 600")
+        await asyncio.gather(*(engine.engine.start([request]) for _ in range(4)))
+        await engine.read(request.key, 6)
+        await engine.engine.terminate(bench.node, [request.key], grace=1)
+        await engine.until(request.key, Phase.ENDED)
+        [report] = await engine.engine.start([request])
         assert report.phase is Phase.ENDED
         async with watched(bench) as second:
-            [report] = await second.engine.start([order])
+            [report] = await second.engine.start([request])
             assert report.phase is Phase.ENDED
         assert bench.run is None or bench.run(f"cat {effects}") == "ran\n"
 
-    async def test_many_orders_at_once(self, bench: Bench, engine: Watcher) -> None:
-        orders = [bench.order(f"echo {number}") for number in range(20 if bench.node else 4)]
-        await engine.engine.start(orders)
-        for number, order in enumerate(orders):
-            report = await engine.until(order.key, Phase.ENDED)
+    async def test_many_requests_at_once(self, bench: Bench, engine: Watcher) -> None:
+        requests = [bench.build_request(f"echo {number}") for number in range(20 if bench.node else 4)]
+        await engine.engine.start(requests)
+        for number, request in enumerate(requests):
+            report = await engine.until(request.key, Phase.ENDED)
             assert (report.exit, await engine.log(report)) == (0, b"%d\n" % number)
-        await engine.engine.remove(bench.node, [order.key for order in orders])
+        await engine.engine.remove(bench.node, [request.key for request in requests])
 
     async def test_a_missing_attempt_is_unknown(self, bench: Bench, engine: Watcher) -> None:
-        order = bench.order("true")
-        report = await engine.poll(order.key)
-        assert report is not None and (report.key, report.phase) == (order.key, Phase.UNKNOWN)
+        request = bench.build_request("true")
+        report = await engine.poll(request.key)
+        assert report is not None and (report.key, report.phase) == (request.key, Phase.UNKNOWN)
         assert not bench.node or engine.engine.capabilities(bench.node) is not None
-        await engine.engine.terminate(bench.node, [order.key], grace=1)
-        await engine.engine.remove(bench.node, [order.key])
+        await engine.engine.terminate(bench.node, [request.key], grace=1)
+        await engine.engine.remove(bench.node, [request.key])
         with contextlib.suppress(EngineError):
-            assert await engine.engine.read(bench.node, order.key, 0, 10) == b""
+            assert await engine.engine.read(bench.node, request.key, 0, 10) == b""
 
     async def test_a_restarted_controller_finds_running_attempts(self, bench: Bench) -> None:
         async with watched(bench) as first:
-            order = bench.order(LONG)
-            await first.engine.start([order])
-            await first.until(order.key, Phase.RUNNING)
+            request = bench.build_request(LONG)
+            await first.engine.start([request])
+            await first.until(request.key, Phase.RUNNING)
         async with watched(bench) as second:
             found = {report.key: report for report in await second.engine.poll(bench.node, [])}
-            assert found[order.key].phase is Phase.RUNNING, "without being asked for it"
-            assert await second.read(order.key, 6) == b"begun\n"
-            await second.engine.terminate(bench.node, [order.key], grace=1)
-            report = await second.until(order.key, Phase.ENDED)
+            assert found[request.key].phase is Phase.RUNNING, "without being asked for it"
+            assert await second.read(request.key, 6) == b"begun\n"
+            await second.engine.terminate(bench.node, [request.key], grace=1)
+            report = await second.until(request.key, Phase.ENDED)
             assert_cancelled(bench, report, 143)
 
     async def test_sigkill_follows_the_grace_period(self, bench: Bench, engine: Watcher) -> None:
-        order = bench.order("trap '' TERM; echo begun; while :; do sleep 1; done")
-        await engine.engine.start([order])
-        await engine.read(order.key, 6)
-        await engine.engine.terminate(bench.node, [order.key], grace=0.5)
-        report = await engine.until(order.key, Phase.ENDED)
+        request = bench.build_request("trap '' TERM; echo begun; while :; do sleep 1; done")
+        await engine.engine.start([request])
+        await engine.read(request.key, 6)
+        await engine.engine.terminate(bench.node, [request.key], grace=0.5)
+        report = await engine.until(request.key, Phase.ENDED)
         assert_cancelled(bench, report, 137)
 
     async def test_freeze_and_resume(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
         if not getattr(engine.engine, "can_hold", True):
             with pytest.raises(EngineError):
-                await engine.engine.freeze(bench.node, [bench.order("true").key], True)
+                await engine.engine.freeze(bench.node, [bench.build_request("true").key], True)
             return
         go = bench.path(tmp_path)
-        order = bench.order(f"echo begun; until [ -e {go} ]; do sleep 0.05; done; echo done")
-        await engine.engine.start([order])
-        await engine.read(order.key, 6)
-        await engine.engine.freeze(bench.node, [order.key], True)
-        await engine.until(order.key, Phase.FROZEN)
+        request = bench.build_request(f"echo begun; until [ -e {go} ]; do sleep 0.05; done; echo done")
+        await engine.engine.start([request])
+        await engine.read(request.key, 6)
+        await engine.engine.freeze(bench.node, [request.key], True)
+        await engine.until(request.key, Phase.FROZEN)
         bench.run(f"touch {go}")
         await asyncio.sleep(0.5)
-        assert await engine.read(order.key, 0) == b"begun\n"
+        assert await engine.read(request.key, 0) == b"begun\n"
         engine.reported.clear()
-        await engine.engine.freeze(bench.node, [order.key], False)
-        report = await engine.until(order.key, Phase.ENDED)
+        await engine.engine.freeze(bench.node, [request.key], False)
+        report = await engine.until(request.key, Phase.ENDED)
         assert (report.exit, await engine.log(report)) == (0, b"begun\ndone\n")
 
     async def test_inputs_and_outputs_are_transferred(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
         (tmp_path / "in").write_bytes(b"2 3\n")
-        order = bench.order(
+        request = bench.build_request(
             'read a b < "data/my file"; mkdir out; echo $((a + b)) > "out/sum of $GREETING"; echo no > left; echo "\033[2Jlog"; exit 5',
             inputs=(Input(str(tmp_path / "in"), "data/my file"),),
             env={"GREETING": "it's $HOME"},
             outputs=("out/*",),
         )
-        engine.add(await engine.engine.start([order]))
-        report = await engine.until(order.key, Phase.ENDED)
+        engine.add(await engine.engine.start([request]))
+        report = await engine.until(request.key, Phase.ENDED)
         assert report.exit == 5, report
         log, into = tmp_path / "kept" / "log", tmp_path / "into"
         log.parent.mkdir()
         names = await engine.engine.fetch(
-            report.node, order.key, order.spec.outputs, into, log, order.spec.output_limit
+            report.node, request.key, request.spec.outputs, into, log, request.spec.output_limit
         )
         assert list(names) == ["out/sum of it's $HOME"]
         assert (into / names[0]).read_text() == "5\n"
@@ -289,40 +289,40 @@ class EngineContract:
         keeping = cast(FileStoringEngine, engine.engine)
         (tmp_path / "in").write_text("2\n")
         inputs = (Input(str(tmp_path / "in"), "in"),)
-        order = bench.order("echo said; mkdir out; cat in in > out/a", inputs=inputs)
-        nothing = bench.order("cat in", inputs=inputs)
-        engine.add(await engine.engine.start([order, nothing]))
-        node = (await engine.until(order.key, Phase.ENDED)).node
-        assert (await engine.until(order.key, Phase.ENDED)).files == 1
+        request = bench.build_request("echo said; mkdir out; cat in in > out/a", inputs=inputs)
+        nothing = bench.build_request("cat in", inputs=inputs)
+        engine.add(await engine.engine.start([request, nothing]))
+        node = (await engine.until(request.key, Phase.ENDED)).node
+        assert (await engine.until(request.key, Phase.ENDED)).files == 1
         assert (await engine.until(nothing.key, Phase.ENDED)).files == 0
         log, into = tmp_path / "log", tmp_path / "into"
-        await engine.engine.fetch(node, order.key, (), into, log, 1000)
+        await engine.engine.fetch(node, request.key, (), into, log, 1000)
         for _ in range(2):
-            left = await keeping.files(node, order.key)
+            left = await keeping.files(node, request.key)
             assert (left.names, left.files, left.bytes) == (("out/a",), 1, 4)
-            await keeping.keep(node, [order.key])
-            report = await engine.poll(order.key)
+            await keeping.keep(node, [request.key])
+            report = await engine.poll(request.key)
             assert report is not None and report.phase is Phase.UNKNOWN
-        assert list(await engine.engine.fetch(node, order.key, ("out/*",), into, log, 1000)) == ["out/a"]
+        assert list(await engine.engine.fetch(node, request.key, ("out/*",), into, log, 1000)) == ["out/a"]
         assert (into / "out" / "a").read_text() == "2\n2\n" and log.read_text() == "said\n"
-        await engine.engine.remove(bench.node, [order.key, nothing.key])
-        assert (await keeping.files(node, order.key)).files == 0
+        await engine.engine.remove(bench.node, [request.key, nothing.key])
+        assert (await keeping.files(node, request.key)).files == 0
         with pytest.raises(EngineError):
-            await engine.engine.fetch(node, order.key, ("out/*",), into, log, 1000)
+            await engine.engine.fetch(node, request.key, ("out/*",), into, log, 1000)
 
     async def test_forget_removes_attempts(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
         beats = bench.path(tmp_path)
         ended, runs = (
-            bench.order("true"),
-            bench.order(f"trap '' TERM; echo begun; while sleep 0.1; do echo >> {beats}; done"),
+            bench.build_request("true"),
+            bench.build_request(f"trap '' TERM; echo begun; while sleep 0.1; do echo >> {beats}; done"),
         )
         await engine.engine.start([ended, runs])
         await engine.until(ended.key, Phase.ENDED)
         await engine.read(runs.key, 6)
         await engine.engine.remove(bench.node, [ended.key, runs.key])
         engine.reported.clear()
-        for order in (ended, runs):
-            await engine.until(order.key, Phase.UNKNOWN)
+        for request in (ended, runs):
+            await engine.until(request.key, Phase.UNKNOWN)
         async with asyncio.timeout(bench.patience):
             while bench.run:
                 bench.run(f"rm -f {beats}")
@@ -331,7 +331,7 @@ class EngineContract:
                     break
 
     async def test_an_unreachable_node_gives_no_report(self, bench: Bench, engine: Watcher) -> None:
-        before, during = bench.order(LONG), bench.order("true")
+        before, during = bench.build_request(LONG), bench.build_request("true")
         await engine.engine.start([before])
         await engine.until(before.key, Phase.RUNNING)
         bench.away(True)
@@ -361,18 +361,18 @@ class ClusterContract(EngineContract):
         effects = bench.path(tmp_path)
         (tmp_path / "in").write_text("input\n")
         command = f'echo $GRIDTUI_INDEX >> {effects}; cat in; printf %s "$GRIDTUI_ITEM $GRIDTUI_NODE"; [ $GRIDTUI_INDEX != 7 ]'
-        orders = bench.array(command, (0, 7, 8, 999_999), name=HOSTILE, inputs=(Input(str(tmp_path / "in"), "in"),))
-        await engine.engine.start(orders[:3])
+        requests = bench.array(command, (0, 7, 8, 999_999), name=HOSTILE, inputs=(Input(str(tmp_path / "in"), "in"),))
+        await engine.engine.start(requests[:3])
         async with watched(bench) as second:
-            await second.engine.start(orders[1:])
+            await second.engine.start(requests[1:])
             ids = set()
-            for order in orders:
-                report = await second.until(order.key, Phase.ENDED)
-                assert (report.cause, report.exit) == (Cause.EXIT, int(order.key.id.index == 7))
-                assert await second.log(report) == f"input\n{order.item} {report.node}".encode()
+            for request in requests:
+                report = await second.until(request.key, Phase.ENDED)
+                assert (report.cause, report.exit) == (Cause.EXIT, int(request.key.id.index == 7))
+                assert await second.log(report) == f"input\n{request.item} {report.node}".encode()
                 ids.add(report.engine_id)
-            assert len(ids) == len(orders)
-            await second.engine.remove("", [order.key for order in orders])
+            assert len(ids) == len(requests)
+            await second.engine.remove("", [request.key for request in requests])
         assert bench.run is None or sorted(bench.run(f"cat {effects}").split()) == ["0", "7", "8", "999999"]
 
     async def test_one_element_can_be_cancelled(self, bench, engine):
@@ -388,7 +388,7 @@ class ClusterContract(EngineContract):
 
     async def test_a_job_waits_with_a_reason_for_its_drained_node(self, bench, engine):
         name = [one.name for one in await engine.engine.list_nodes() if one.cpus and not one.closed][-1]
-        waits, cancelled = (replace(bench.order("true"), allowed=(name,)) for _ in range(2))
+        waits, cancelled = (replace(bench.build_request("true"), allowed=(name,)) for _ in range(2))
         await engine.engine.drain(name, True, HOSTILE)
         try:
             async with asyncio.timeout(bench.patience):
@@ -410,15 +410,15 @@ class ClusterContract(EngineContract):
         await engine.engine.remove("", [waits.key, cancelled.key])
 
     async def test_an_impossible_job_is_rejected(self, bench, engine):
-        order = bench.order("true", engine_options={"no such\noption": "1"})
+        request = bench.build_request("true", engine_options={"no such\noption": "1"})
         with pytest.raises(UsageError):
-            await engine.engine.validate(order)
-        [report] = await engine.engine.start([order])
+            await engine.engine.validate(request)
+        [report] = await engine.engine.start([request])
         assert (report.phase, report.cause) == (Phase.ENDED, Cause.INVALID) and report.why
 
     async def test_the_time_limit_is_enforced(self, bench, engine):
-        order = bench.order(LONG, needs=replace(bench.defaults.get("needs", Needs()), wall=2))
-        await engine.engine.start([order])
-        report = await engine.until(order.key, Phase.ENDED)
+        request = bench.build_request(LONG, needs=replace(bench.defaults.get("needs", Needs()), wall=2))
+        await engine.engine.start([request])
+        report = await engine.until(request.key, Phase.ENDED)
         assert (report.cause, await engine.log(report)) == (Cause.WALL, b"begun\n")
-        await engine.engine.remove("", [order.key])
+        await engine.engine.remove("", [request.key])

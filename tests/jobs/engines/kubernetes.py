@@ -33,9 +33,9 @@ def make_bench(settings, away, **values):
     )
 
 
-async def await_reason(engine, order, text):
+async def await_reason(engine, request, text):
     async def probe():
-        report = await engine.poll(order.key)
+        report = await engine.poll(request.key)
         assert report.phase is Phase.WAITING, report
         return text in report.why
 
@@ -78,18 +78,18 @@ class KubernetesContract(ClusterContract):
 
     async def test_large_files_are_transferred_by_the_next_dispatcher(self, bench, api, tmp_path):
         (tmp_path / "in").write_bytes(data := os.urandom(self.transfer_size))
-        order = bench.order(
+        request = bench.build_request(
             "head -c 2000000 in; mv in out",
             inputs=(Input(str(tmp_path / "in"), "in"),),
             outputs=("out",),
             needs=Needs(),
         )
         async with watched(bench) as first:
-            await first.engine.start([order])
+            await first.engine.start([request])
         async with watched(bench) as second:
-            assert (await second.until(order.key, Phase.ENDED)).exit == 0
-            await second.engine.fetch("", order.key, ("out",), tmp_path, tmp_path / "log", 16 << 20)
-            await second.engine.remove("", [order.key])
+            assert (await second.until(request.key, Phase.ENDED)).exit == 0
+            await second.engine.fetch("", request.key, ("out",), tmp_path, tmp_path / "log", 16 << 20)
+            await second.engine.remove("", [request.key])
         assert [(tmp_path / "out").read_bytes() == data, (tmp_path / "log").read_bytes() == data[:2000000]] == [
             True
         ] * 2
@@ -97,11 +97,11 @@ class KubernetesContract(ClusterContract):
         assert not os.listdir(ensure_state_dir() / "kubernetes" / QUEUE)
 
     async def test_a_job_without_files_frees_its_node_and_survives_its_pod(self, bench, engine, api, settings):
-        order = bench.order(r"printf 'a\r\n\377\0b'")
-        await engine.engine.start([order])
-        report = await engine.until(order.key, Phase.ENDED)
+        request = bench.build_request(r"printf 'a\r\n\377\0b'")
+        await engine.engine.start([request])
+        report = await engine.until(request.key, Phase.ENDED)
         reader = make_engine(settings, "")
-        assert await reader.read("", order.key, 1, 100) == b"\r\n\377\0b"
+        assert await reader.read("", request.key, 1, 100) == b"\r\n\377\0b"
         await reader.close()
 
         async def is_complete():
@@ -110,13 +110,13 @@ class KubernetesContract(ClusterContract):
         await async_until(is_complete, timeout=300)
         await api.call("DELETE", f"pods/{report.engine_id}")
         async with watched(bench) as second:
-            report = await second.poll(order.key)
+            report = await second.poll(request.key)
         assert (report.phase, report.exit) == (Phase.ENDED, 0) and "deleted before its log" in report.why
 
     async def test_removed_pods_are_reported_and_not_replaced(self, bench, engine, api):
-        evicted, deleted = orders = bench.array(LONG, (1, 2))
-        await engine.engine.start(orders)
-        first, second = [(await engine.until(order.key, Phase.RUNNING)).engine_id for order in orders]
+        evicted, deleted = requests = bench.array(LONG, (1, 2))
+        await engine.engine.start(requests)
+        first, second = [(await engine.until(request.key, Phase.RUNNING)).engine_id for request in requests]
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": first}}
         await api.call("POST", f"pods/{first}/eviction", eviction)
         await api.call("DELETE", f"pods/{second}")
@@ -124,8 +124,8 @@ class KubernetesContract(ClusterContract):
         assert (await engine.until(deleted.key, Phase.ENDED, Phase.LOST)).why == "the pod was deleted"
         await await_no_leftovers(api, ("pods",))
         async with watched(bench) as later:
-            for order in orders:
-                await later.until(order.key, Phase.LOST)
+            for request in requests:
+                await later.until(request.key, Phase.LOST)
         [job], _ = await api.list_all("jobs")
         await api.call("DELETE", f"jobs/{job['metadata']['name']}", {"propagationPolicy": "Background"})
         await await_no_leftovers(api)
@@ -143,10 +143,10 @@ class KubernetesContract(ClusterContract):
 
         await api.call("POST", "resourcequotas", {"metadata": {"name": "none"}, "spec": {"hard": {"pods": "0"}}})
         await async_until(is_enforced, timeout=300)
-        cancelled, other = orders = bench.array("exit 7", (1, 2))
+        cancelled, other = requests = bench.array("exit 7", (1, 2))
         async with watched(bench) as first:
             await first.engine.validate(other)
-            await first.engine.start(orders)
+            await first.engine.start(requests)
             await await_reason(first, other, "FailedCreate: exceeded quota: none")
             await first.engine.terminate("", [cancelled.key], grace=1)
             assert (await first.until(cancelled.key, Phase.ENDED)).cause is Cause.CANCELLED
@@ -154,17 +154,17 @@ class KubernetesContract(ClusterContract):
         assert await async_until(get_exits, timeout=300) == [7, 143]
 
     async def test_concurrent_dispatchers_submit_each_key_once(self, bench, engine, api):
-        orders = bench.array("true", range(6), engine_options={"node-selector": "no=such"})
+        requests = bench.array("true", range(6), engine_options={"node-selector": "no=such"})
         async with watched(bench) as second:
-            await asyncio.gather(engine.engine.start(orders[:4]), second.engine.start(orders[2:]))
+            await asyncio.gather(engine.engine.start(requests[:4]), second.engine.start(requests[2:]))
         keys = [
             key
             for job in (await api.list_all("jobs"))[0]
             for key in job["metadata"]["annotations"]["gridtui/keys"].split()
         ]
-        assert sorted(keys) == [str(order.key) for order in orders]
-        await await_reason(engine, orders[-1], "Unschedulable: 0/")
-        await engine.engine.remove("", [order.key for order in orders])
+        assert sorted(keys) == [str(request.key) for request in requests]
+        await await_reason(engine, requests[-1], "Unschedulable: 0/")
+        await engine.engine.remove("", [request.key for request in requests])
         await await_no_leftovers(api)
 
 
@@ -186,19 +186,19 @@ class RealKubernetesContract(KubernetesContract):
 
     async def test_the_memory_limit_is_enforced(self, bench, engine):
         # With cgroup v1, containerd can miss the event if the container ends at the same moment.
-        order = bench.order(
+        request = bench.build_request(
             "dd if=/dev/zero of=/dev/null bs=200M count=1 || { sleep 3; exit 137; }", needs=Needs(0.5, 40 << 20)
         )
-        await engine.engine.start([order])
-        report = await engine.until(order.key, Phase.ENDED)
+        await engine.engine.start([request])
+        report = await engine.until(request.key, Phase.ENDED)
         assert (report.cause, report.exit) == (Cause.MEMORY, 137)
 
     async def test_admission_accepts_the_default_pod_and_rejects_others(self, bench, engine, api, settings):
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         await api.call("PATCH", f"/namespaces/{settings.namespace}", {"metadata": {"labels": labels}})
-        order = bench.order("id -u; test ! -e /var/run/secrets/kubernetes.io")
-        await engine.engine.start([order])
-        report = await engine.until(order.key, Phase.ENDED)
+        request = bench.build_request("id -u; test ! -e /var/run/secrets/kubernetes.io")
+        await engine.engine.start([request])
+        report = await engine.until(request.key, Phase.ENDED)
         assert (report.exit, await engine.log(report)) == (0, b"65534\n")
         for name, value, text in (
             ("user", "0", "violates PodSecurity"),
@@ -207,6 +207,6 @@ class RealKubernetesContract(KubernetesContract):
             ("toleration", "a:Never", "Unsupported value"),
         ):
             with pytest.raises(UsageError, match=text):
-                await engine.engine.validate(bench.order("true", engine_options={name: value}))
-        await engine.engine.start([root := bench.order("true", engine_options={"user": "0"})])
+                await engine.engine.validate(bench.build_request("true", engine_options={name: value}))
+        await engine.engine.start([root := bench.build_request("true", engine_options={"user": "0"})])
         await await_reason(engine, root, "violates PodSecurity")

@@ -36,7 +36,7 @@ from gridtui.jobs.model import (
 class SpooledAttempt:
     """An attempt on a node."""
 
-    order: StartRequest
+    request: StartRequest
     folder: Path
     process: asyncio.subprocess.Process | None = None
     phase: Phase = Phase.RUNNING
@@ -82,7 +82,7 @@ class World:
         self.ran: Counter[JobId] = Counter()
         """Processes started for each job."""
         self.starts: Counter[AttemptKey] = Counter()
-        """Orders that arrived for each attempt."""
+        """Start requests that arrived for each attempt."""
         self.engines: set[MemoryEngine] = set()
         self.held: list[SpooledAttempt] = []
         """All attempts there ever were."""
@@ -92,27 +92,31 @@ class World:
     def lost(self) -> bool:
         return self.rng.random() < self.loss
 
-    async def start(self, machine: Machine, order: StartRequest) -> AttemptReport:
-        self.starts[order.key] += 1
-        if order.key in machine.spool:
-            return self.report(machine, machine.spool[order.key])
-        held = machine.spool[order.key] = SpooledAttempt(order, machine.folder / str(order.key))
+    async def start(self, machine: Machine, request: StartRequest) -> AttemptReport:
+        self.starts[request.key] += 1
+        if request.key in machine.spool:
+            return self.report(machine, machine.spool[request.key])
+        held = machine.spool[request.key] = SpooledAttempt(request, machine.folder / str(request.key))
         self.held.append(held)
         (held.folder / "work").mkdir(parents=True)
-        for item in order.spec.inputs:
+        for item in request.spec.inputs:
             target = held.folder / "work" / item.name
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(item.path, target)
             held.inputs[target] = target.stat().st_mtime_ns
         (held.folder / "output").touch()
-        self.ran[order.key.id] += 1
-        env = os.environ | dict(order.spec.env) | {"GRIDTUI_ITEM": order.item, "GRIDTUI_INDEX": str(order.key.id.index)}
+        self.ran[request.key.id] += 1
+        env = (
+            os.environ
+            | dict(request.spec.env)
+            | {"GRIDTUI_ITEM": request.item, "GRIDTUI_INDEX": str(request.key.id.index)}
+        )
         env["GRIDTUI_NODE"] = machine.name
         with (held.folder / "output").open("ab") as output:
             held.process = await asyncio.create_subprocess_exec(
                 "sh",
                 "-c",
-                order.spec.command,
+                request.spec.command,
                 cwd=held.folder / "work",
                 env=env,
                 stdin=asyncio.subprocess.DEVNULL,
@@ -142,10 +146,10 @@ class World:
 
     def report(self, machine: Machine, held: SpooledAttempt) -> AttemptReport:
         if held.phase is not Phase.ENDED:
-            return AttemptReport(held.order.key, held.phase, machine.name, level=SandboxLevel.PLAIN)
+            return AttemptReport(held.request.key, held.phase, machine.name, level=SandboxLevel.PLAIN)
         output = held.output
         return AttemptReport(
-            held.order.key,
+            held.request.key,
             held.phase,
             machine.name,
             exit=held.exit,
@@ -198,16 +202,16 @@ class MemoryEngine:
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {item.path: 1 for item in spec.inputs}
 
-    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        found = []
-        for order in orders:
+    async def start(self, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+        reports = []
+        for request in requests:
             await asyncio.sleep(0)
             with contextlib.suppress(ConnectError):
-                # An order that has arrived runs even if the sender is cancelled.
-                report = await asyncio.shield(self.world.start(self._machine(order.node), order))
-                self._machine(order.node)  # the answer may be lost, too
-                found.append(report)
-        return found
+                # A request that has arrived runs even if the sender is cancelled.
+                report = await asyncio.shield(self.world.start(self._machine(request.node), request))
+                self._machine(request.node)  # the answer may be lost, too
+                reports.append(report)
+        return reports
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         await asyncio.sleep(0)
@@ -216,8 +220,8 @@ class MemoryEngine:
         except ConnectError:
             return []
         self._answered.add(node)
-        found = [self.world.report(machine, held) for held in machine.spool.values()]
-        return found + [AttemptReport(key, Phase.UNKNOWN, node) for key in keys if key not in machine.spool]
+        reports = [self.world.report(machine, held) for held in machine.spool.values()]
+        return reports + [AttemptReport(key, Phase.UNKNOWN, node) for key in keys if key not in machine.spool]
 
     def capabilities(self, node: str) -> NodeCapabilities | None:
         if node not in self._answered:
@@ -240,8 +244,8 @@ class MemoryEngine:
 
     def _held(self, node: str, keys: Sequence[AttemptKey]) -> list[SpooledAttempt]:
         machine = self._machine(node)
-        found = [machine.spool[key] for key in keys if key in machine.spool]
-        return [held for held in found if held.phase in (Phase.RUNNING, Phase.FROZEN)]
+        attempts = [machine.spool[key] for key in keys if key in machine.spool]
+        return [held for held in attempts if held.phase in (Phase.RUNNING, Phase.FROZEN)]
 
     async def freeze(self, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
         with contextlib.suppress(ConnectError):

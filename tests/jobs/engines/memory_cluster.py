@@ -14,7 +14,7 @@ from .memory import MemoryEngine, World
 
 @dataclass
 class ClusterJob:
-    order: StartRequest
+    request: StartRequest
     id: str
     node: str = ""
     held: str = ""
@@ -41,8 +41,8 @@ class MemoryCluster:
         while self._open:
             await asyncio.sleep(0.02)
             for key, job in list(self.jobs.items()):
-                order = job.order
-                if job.node and order.spec.needs.wall and time.monotonic() - job.started > order.spec.needs.wall:
+                request = job.request
+                if job.node and request.spec.needs.wall and time.monotonic() - job.started > request.spec.needs.wall:
                     job.cause = Cause.WALL
                     await self.nodes.terminate(job.node, [key], grace=0)
                 if (
@@ -50,12 +50,12 @@ class MemoryCluster:
                     or job.node
                     or job.held
                     or job.cause
-                    or order.spec.engine_options.get("partition") == "full"
+                    or request.spec.engine_options.get("partition") == "full"
                 ):
                     continue
-                for name in order.allowed or self.closed:
-                    if self.closed.get(name) == "" and name not in order.excluded:
-                        await self.world.start(self.world.machines[name], order)
+                for name in request.allowed or self.closed:
+                    if self.closed.get(name) == "" and name not in request.excluded:
+                        await self.world.start(self.world.machines[name], request)
                         job.node, job.started = name, time.monotonic()
                         break
 
@@ -110,20 +110,20 @@ class MemoryClusterEngine:
     async def inputs(self, spec):
         return {}
 
-    async def validate(self, order):
-        self._connect().validated.append(order)
-        if order.spec.engine_options.keys() - {"partition"}:
+    async def validate(self, request):
+        self._connect().validated.append(request)
+        if request.spec.engine_options.keys() - {"partition"}:
             raise UsageError("unknown option")
 
-    async def start(self, orders):
+    async def start(self, requests):
         cluster, reports = self.cluster, []
-        cluster.starts.append(orders)
-        for at, order in enumerate(() if cluster.down else orders):
-            if order.spec.engine_options.keys() - {"partition"}:
-                reports.append(AttemptReport(order.key, Phase.ENDED, cause=Cause.INVALID, why="unknown option"))
+        cluster.starts.append(requests)
+        for at, request in enumerate(() if cluster.down else requests):
+            if request.spec.engine_options.keys() - {"partition"}:
+                reports.append(AttemptReport(request.key, Phase.ENDED, cause=Cause.INVALID, why="unknown option"))
             else:
-                cluster.jobs.setdefault(order.key, ClusterJob(order, f"{len(cluster.starts)}_{at}"))
-                reports.append(cluster.report(order.key))
+                cluster.jobs.setdefault(request.key, ClusterJob(request, f"{len(cluster.starts)}_{at}"))
+                reports.append(cluster.report(request.key))
         return reports
 
     async def poll(self, node, keys):

@@ -172,8 +172,8 @@ async def test_failing_jobs_quarantine_no_node_of_a_scheduler(site):
 async def test_a_start_that_timed_out_is_repeated_with_its_keys(site, monkeypatch):
     sent = []
 
-    async def time_out(self, orders):
-        sent.append(orders)
+    async def time_out(self, requests):
+        sent.append(requests)
         raise EngineError("timed out")
 
     monkeypatch.setattr(MemoryClusterEngine, "start", time_out)
@@ -183,7 +183,7 @@ async def test_a_start_that_timed_out_is_repeated_with_its_keys(site, monkeypatc
         async with site.dispatching():
             await async_until(lambda calls=calls: len(sent) >= calls)
             await site.until(JobId(1, 0), "starting", "timed out")
-    assert all(orders == sent[0] for orders in sent) and len(sent[0]) == 200
+    assert all(requests == sent[0] for requests in sent) and len(sent[0]) == 200
 
 
 async def test_a_requeue_is_recorded(site):
@@ -217,8 +217,8 @@ async def test_a_requeue_is_recorded(site):
 async def test_a_late_reply_is_no_requeue(site, monkeypatch):
     start = MemoryClusterEngine.start
 
-    async def reply_late(self, orders):
-        reports = await start(self, orders)
+    async def reply_late(self, requests):
+        reports = await start(self, requests)
         await site.until(id, "running")
         return reports
 
@@ -249,7 +249,7 @@ async def test_a_selection_waits_for_samples_and_for_a_match(site, monkeypatch):
         site.fleet.unsampled = set()
         await site.until(some, "succeeded")
         await site.until(none, "queued", "no node of batch matches `load>1`")
-    assert [order.allowed for [order] in site.cluster.starts] == [("c1", "c2")]
+    assert [request.allowed for [request] in site.cluster.starts] == [("c1", "c2")]
 
 
 async def test_closed_nodes_are_excluded_even_if_the_engine_refuses_the_drain(site):
@@ -261,7 +261,7 @@ async def test_closed_nodes_are_excluded_even_if_the_engine_refuses_the_drain(si
         await site.until(id, "queued", "all 2 nodes are excluded; c1 is in maintenance")
         site.jobs.undrain("c2")
         await site.until(id, "succeeded")
-    assert [(order.allowed, order.excluded) for [order] in site.cluster.starts] == [((), ("c1",))]
+    assert [(request.allowed, request.excluded) for [request] in site.cluster.starts] == [((), ("c1",))]
     assert site.warnings == ["c2: cannot forward the drain: permission denied"]
 
 
@@ -286,11 +286,11 @@ async def test_arrays_stay_arrays_and_starve_nothing(site, monkeypatch):
 async def test_arrays_shrink_to_the_limit_of_the_site(site, monkeypatch):
     start, sizes = MemoryClusterEngine.start, []
 
-    async def limit(self, orders):
-        sizes.append(len(orders))
-        if len(orders) + len(site.cluster.jobs) > 5:
-            return [AttemptReport(one.key, Phase.ENDED, cause=Cause.REFUSED, why="too many jobs") for one in orders]
-        return await start(self, orders)
+    async def limit(self, requests):
+        sizes.append(len(requests))
+        if len(requests) + len(site.cluster.jobs) > 5:
+            return [AttemptReport(one.key, Phase.ENDED, cause=Cause.REFUSED, why="too many jobs") for one in requests]
+        return await start(self, requests)
 
     monkeypatch.setattr(MemoryClusterEngine, "start", limit)
     for name, value in {"MAX_ARRAY": 16, "REFUSAL_DELAY": 0, "FULL_DELAY": 600}.items():

@@ -26,8 +26,8 @@ def shell(request):
 
 
 def start(shell, folder, spec):
-    orders = [StartRequest(AttemptKey(KEY.queue, JobId(1, 3), 1), spec), StartRequest(KEY, spec, ODD)]
-    script = wrapper.build_wrapper(orders)
+    requests = [StartRequest(AttemptKey(KEY.queue, JobId(1, 3), 1), spec), StartRequest(KEY, spec, ODD)]
+    script = wrapper.build_wrapper(requests)
     assert b"\r\n" not in script
     (folder / "wrapper").write_bytes(script)
     return subprocess.Popen(

@@ -122,8 +122,8 @@ def test_rejected(values):
 
 
 def test_the_job_sees_the_inventory_name_and_its_files_are_packed(tmp_path):
-    order = StartRequest(KEY, Spec("echo $GRIDTUI_NODE | tee out; exit 3"))
-    archive = pack_batch("b", [order], JobSettings(), {"a.example": "it's"})
+    request = StartRequest(KEY, Spec("echo $GRIDTUI_NODE | tee out; exit 3"))
+    archive = pack_batch("b", [request], JobSettings(), {"a.example": "it's"})
     subprocess.run(["tar", "-xf", "-"], input=archive, cwd=tmp_path, check=True)
     assert subprocess.run(["sh", "run.sh", "0", "a.example"], cwd=tmp_path, capture_output=True).returncode == 3
     assert (tmp_path / "log").read_text() == "it's\n"

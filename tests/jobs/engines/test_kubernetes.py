@@ -69,55 +69,55 @@ class TestFakeCluster(KubernetesContract):
 
     async def test_throttling_and_expired_versions_lose_nothing(self, bench, engine, fake):
         fake.faults += [("POST .*/jobs$", 429), ("continue=", 410)]
-        orders = bench.array("true", range(5), engine_options={"node-selector": "no=such"})
-        assert [report.phase for report in await engine.engine.start(orders)] == [Phase.WAITING] * 5
+        requests = bench.array("true", range(5), engine_options={"node-selector": "no=such"})
+        assert [report.phase for report in await engine.engine.start(requests)] == [Phase.WAITING] * 5
         await async_until(lambda: "watch=" in fake.requests[-1])
         assert not fake.faults
         fake.requests.clear()
-        await engine.poll(orders[0].key)
+        await engine.poll(requests[0].key)
         assert len(fake.requests) == 1
         fake.save("pods", next(iter(fake.objects["pods"].values())), "DELETED")
         fake.compacted = len(fake.history)
-        await async_until(lambda: any(one.phase is Phase.LOST for one in engine.reported.get(orders[0].key, ())))
+        await async_until(lambda: any(one.phase is Phase.LOST for one in engine.reported.get(requests[0].key, ())))
 
-    async def test_a_delayed_request_collides_with_the_resent_orders(self, bench, engine, fake):
-        orders = bench.array("true", range(3), engine_options={"node-selector": "no=such"})
+    async def test_a_delayed_request_collides_with_the_resent_starts(self, bench, engine, fake):
+        requests = bench.array("true", range(3), engine_options={"node-selector": "no=such"})
         async with watched(bench) as second:
-            fake.faults.append(("POST .*/jobs$", lambda: second.engine.start(orders[1:])))
-            assert len(await engine.engine.start(orders[:2])) == 2
+            fake.faults.append(("POST .*/jobs$", lambda: second.engine.start(requests[1:])))
+            assert len(await engine.engine.start(requests[:2])) == 2
         assert [job["spec"]["completions"] for job in fake.objects["jobs"].values()] == [2, 1]
 
     @pytest.mark.parametrize("step", ["POST .*/jobs$", "PATCH .*/configmaps", "DELETE .*/configmaps", "DELETE .*/jobs"])
     async def test_interrupted_changes_leave_nothing(self, bench, engine, fake, api, step):
         fake.faults.append((step, 503))
-        order = bench.order("true", engine_options={"node-selector": "no=such"})
+        request = bench.build_request("true", engine_options={"node-selector": "no=such"})
         for _ in range(2):
-            assert all(report.phase is Phase.WAITING for report in await engine.engine.start([order]))
+            assert all(report.phase is Phase.WAITING for report in await engine.engine.start([request]))
         assert len(fake.objects["jobs"]) == 1
-        await engine.engine.remove("", [order.key])
-        assert (await engine.poll(order.key)).phase is Phase.UNKNOWN and not fake.faults
+        await engine.engine.remove("", [request.key])
+        assert (await engine.poll(request.key)).phase is Phase.UNKNOWN and not fake.faults
         await await_no_leftovers(api)
 
     async def test_cancelling_an_array_needs_few_requests(self, bench, engine, fake, api):
-        orders = bench.array("true", range(20), engine_options={"node-selector": "no=such"})
-        await engine.engine.start(orders)
+        requests = bench.array("true", range(20), engine_options={"node-selector": "no=such"})
+        await engine.engine.start(requests)
         fake.requests.clear()
-        await engine.engine.terminate("", [order.key for order in orders], grace=1)
-        await engine.engine.remove("", [order.key for order in orders])
+        await engine.engine.terminate("", [request.key for request in requests], grace=1)
+        await engine.engine.remove("", [request.key for request in requests])
         changes = [one for one in fake.requests if not one.startswith("GET")]
         assert len(changes) == 6 and not any("/pods" in one for one in changes), "deleting 1,000 pods takes a minute"
         await await_no_leftovers(api)
 
     async def test_a_batch_is_split_to_fit(self, bench, engine, fake):
-        orders = bench.array("true", range(3), engine_options={"node-selector": "no=such"})
+        requests = bench.array("true", range(3), engine_options={"node-selector": "no=such"})
         sizes = (600_000, 600_000, 1_000_000)
         reports = await engine.engine.start(
-            [replace(one, item="x" * size) for one, size in zip(orders, sizes, strict=True)]
+            [replace(one, item="x" * size) for one, size in zip(requests, sizes, strict=True)]
         )
         assert {one.key.id.index: one.cause for one in reports} == {0: None, 1: None, 2: Cause.INVALID}
 
     async def test_renewed_credentials_are_used(self, bench, engine, fake):
-        key = bench.order("true").key
+        key = bench.build_request("true").key
         fake.token = "second"
         assert await engine.poll(key) is None and "rejected the credentials" in engine.engine.last_error("")
         reply = json.dumps({"status": {"token": "second"}})
@@ -127,19 +127,19 @@ class TestFakeCluster(KubernetesContract):
         assert await engine.poll(key) and not engine.engine.last_error("")
 
     async def test_another_context_does_not_lose_jobs(self, bench, engine, fake):
-        await engine.engine.start([order := bench.order(LONG)])
+        await engine.engine.start([request := bench.build_request(LONG)])
         fake.write_kubeconfig({"token": fake.token}, context="other")
         async with watched(bench) as second:
-            assert await second.poll(order.key) is None and "context fake" in second.engine.last_error("")
-            await engine.engine.remove("", [order.key])
-            assert await second.poll(order.key)
+            assert await second.poll(request.key) is None and "context fake" in second.engine.last_error("")
+            await engine.engine.remove("", [request.key])
+            assert await second.poll(request.key)
 
     async def test_rights_in_the_namespace_are_enough(self, bench, engine, fake):
         fake.forbidden = {"nodes", "events", "networkpolicies"}
         with pytest.raises(UsageError, match=r"create networkpolicies.*use --network"):
-            await engine.engine.validate(bench.order(LONG))
-        await engine.engine.start([order := bench.order(LONG, sandbox=Sandbox(network=True))])
-        await engine.until(order.key, Phase.RUNNING)
+            await engine.engine.validate(bench.build_request(LONG))
+        await engine.engine.start([request := bench.build_request(LONG, sandbox=Sandbox(network=True))])
+        await engine.until(request.key, Phase.RUNNING)
         assert [(one.name, one.cpus) for one in await engine.engine.list_nodes()] == [("node1", None)]
         with pytest.raises(EngineError, match="forbidden"):
             await engine.engine.drain("node1", True, "")
@@ -147,7 +147,7 @@ class TestFakeCluster(KubernetesContract):
     async def test_unusable_configurations_are_explained(self, bench, fake, monkeypatch):
         async def get_trouble():
             async with watched(bench) as one:
-                assert not await one.engine.start([bench.order("true")])
+                assert not await one.engine.start([bench.build_request("true")])
                 return one.engine.last_error("")
 
         for cluster, text in (

@@ -30,9 +30,9 @@ KEY, BATCH = AttemptKey("c0ffee00", JobId(1), 1), "0123456789abcdef"
 
 
 def build_job(**values):
-    order = StartRequest(KEY, Spec("true", **values), allowed=("a", "b"), excluded=("b",))
+    request = StartRequest(KEY, Spec("true", **values), allowed=("a", "b"), excluded=("b",))
     settings = JobSettings(kubernetes=KubernetesSettings(options={"priority-class": "low", "runtime-class": "kata"}))
-    return manifests.build_job([order], "gridtui-c0ffee00-1-1", manifests.build_pod(order, settings, BATCH))
+    return manifests.build_job([request], "gridtui-c0ffee00-1-1", manifests.build_pod(request, settings, BATCH))
 
 
 @pytest.mark.parametrize("version", ["1.29", "1.34"])

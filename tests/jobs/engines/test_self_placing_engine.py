@@ -37,18 +37,18 @@ class Elsewhere(MemoryEngine):
         self.waiting = waiting
         self.most = 0
 
-    async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        for order in orders:
-            assert order.node == ""
-            self.waiting[order.key] = order
+    async def start(self, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+        for request in requests:
+            assert request.node == ""
+            self.waiting[request.key] = request
         self.most = max(self.most, len(self.waiting))
-        return [AttemptReport(order.key, Phase.WAITING) for order in orders]
+        return [AttemptReport(request.key, Phase.WAITING) for request in requests]
 
     async def admit(self, count: int) -> None:
         """Start `count` waiting jobs."""
         for at, key in enumerate(list(self.waiting)[:count]):
-            order = replace(self.waiting.pop(key), node=HOSTS[at % 2])
-            self.world.broadcast(await self.world.start(self.world.machines[order.node], order))
+            request = replace(self.waiting.pop(key), node=HOSTS[at % 2])
+            self.world.broadcast(await self.world.start(self.world.machines[request.node], request))
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         if node:

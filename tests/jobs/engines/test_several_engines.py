@@ -224,7 +224,7 @@ async def test_a_broken_engine_stops_only_its_own_jobs(site, monkeypatch):
 
 async def test_validation_is_shared_and_bounded(site, monkeypatch):
     await site.jobs.submit_all([Submission(Spec(f"echo {at}", where=f"c{1 + at % 2}")) for at in range(2000)])
-    assert [order.allowed for order in site.cluster.validated] == [("c1",), ("c2",)]
+    assert [request.allowed for request in site.cluster.validated] == [("c1",), ("c2",)]
     site.cluster.down = True
     await site.submit()
     assert not await site.jobs.engine_nodes()

@@ -74,8 +74,8 @@ def test_unsupported_requests_are_rejected(values: dict[str, Any]) -> None:
     [([None], 9, ""), ([5], 0, ""), ([7, 1, 2, 3], 8, "1-3,7"), ([1, 8], 8, "0-1"), ([3, 3], 8, "0-1"), ([0], 8, "0")],
 )
 def test_array_indices(own: list[int | None], limit: int, expected: str) -> None:
-    orders = [StartRequest(replace(KEY, id=JobId(1, index)), Spec("true")) for index in own]
-    assert format_ranges(one for one in choose_indices(orders, limit) if one is not None) == expected
+    requests = [StartRequest(replace(KEY, id=JobId(1, index)), Spec("true")) for index in own]
+    assert format_ranges(one for one in choose_indices(requests, limit) if one is not None) == expected
 
 
 def test_queue() -> None:

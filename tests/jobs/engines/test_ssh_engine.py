@@ -60,8 +60,8 @@ async def test_an_input_that_cannot_be_sent_says_why(monkeypatch, kind, tries):
     engine = ssh.SshEngine(SimpleNamespace(nodes={"n": Node("n", "n")}, settings=Settings()))
     monkeypatch.setattr(ssh.Stage, "send_inputs", fail)
     monkeypatch.setattr(engine, "capabilities", lambda node: "known")
-    order = StartRequest(KEY, Spec("true", inputs=(Input("/a", "a"),)), node="n")
+    request = StartRequest(KEY, Spec("true", inputs=(Input("/a", "a"),)), node="n")
     for _ in range(tries - 1):
-        assert not await engine.start([order]) and engine.progress == {KEY: "cannot send the input: no key"}
-    assert [report.why for report in await engine.start([order])] == ["cannot send the input: no key"]
+        assert not await engine.start([request]) and engine.progress == {KEY: "cannot send the input: no key"}
+    assert [report.why for report in await engine.start([request])] == ["cannot send the input: no key"]
     await engine.close()

@@ -94,8 +94,8 @@ class HtcondorEngine:
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         groups: dict[object, dict[AttemptKey, StartRequest]] = defaultdict(dict)
-        for order in orders:
-            groups[order.key.id.number, order.allowed, order.excluded][order.key] = order
+        for request in orders:
+            groups[request.key.id.number, request.allowed, request.excluded][request.key] = request
         reports: dict[AttemptKey, AttemptReport] = {}
         try:
             await self._pin_login(replace=False)
@@ -108,20 +108,20 @@ class HtcondorEngine:
         except (SshError, EngineError) as error:
             self._last_error = str(error)
             return ()
-        return [reports[order.key] for order in orders if order.key in reports]
+        return [reports[request.key] for request in orders if request.key in reports]
 
-    async def _submit(self, orders: Sequence[StartRequest]) -> tuple[Cause, str] | None:
+    async def _submit(self, requests: Sequence[StartRequest]) -> tuple[Cause, str] | None:
         """Submit one cluster, or return why that is not possible."""
         batch, settings = _name_batch(), self._nodes.settings.jobs
         await self._update_names()
         try:
-            files = await asyncio.to_thread(pack_batch, batch, orders, settings, dict(self._names))
-            if orders[0].spec.inputs:
+            files = await asyncio.to_thread(pack_batch, batch, requests, settings, dict(self._names))
+            if requests[0].spec.inputs:
                 with tempfile.TemporaryFile() as stream:
-                    await asyncio.to_thread(archives.pack_inputs, orders[0].spec, stream)
-                    request = _build_request(self._queue, "upload", batch, str(stream.tell()))
+                    await asyncio.to_thread(archives.pack_inputs, requests[0].spec, stream)
+                    upload = _build_request(self._queue, "upload", batch, str(stream.tell()))
                     stream.seek(0)
-                    await self._login.transfer(*request, source=stream)
+                    await self._login.transfer(*upload, source=stream)
             await self._ask("submit", batch, input=files, timeout=450)
         except InputError as error:
             return Cause.EXIT, str(error)
@@ -200,14 +200,14 @@ class HtcondorEngine:
             self._explained_at = time.monotonic()
             due = [*(ids.keys() - known.keys()), *known][:MAX_EXPLAINED]
             try:
-                found = status.parse_obstacles(
+                obstacles = status.parse_obstacles(
                     await self._ask("explain", status.OBSTACLE, *(ids[due_key] for due_key in due))
                 )
             except EngineError as error:
-                found = dict.fromkeys(due, str(error))
+                obstacles = dict.fromkeys(due, str(error))
             for cluster in due:
                 known.pop(cluster, None)
-                known[cluster] = found.get(cluster, "")
+                known[cluster] = obstacles.get(cluster, "")
         return {
             report.key: replace(report, why=f"{report.why}: {text}")
             for report in idle

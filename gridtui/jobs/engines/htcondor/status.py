@@ -158,9 +158,9 @@ def parse_obstacles(text: bytes) -> dict[str, str]:
         id, _, reason = line.partition(" ")
         counts[id.partition(".")[0]].update([clean(reason, 150)] if reason.strip() else [])
     return {
-        cluster: ", ".join(f"{reason} on {count} node{'s' * (count > 1)}" for reason, count in found.most_common(3))
+        cluster: ", ".join(f"{reason} on {count} node{'s' * (count > 1)}" for reason, count in reasons.most_common(3))
         or "no selected node is in the pool"
-        for cluster, found in counts.items()
+        for cluster, reasons in counts.items()
     }
 
 

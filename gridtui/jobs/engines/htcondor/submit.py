@@ -1,4 +1,4 @@
-"""Translate orders into a submit description (condor_submit(1)) and the scripts that it runs."""
+"""Translate start requests into a submit description (condor_submit(1)) and the scripts that it runs."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ def read_script(name: str) -> str:
     return Path(__file__).with_name(name).read_text("utf-8")
 
 
-def pack_batch(batch: str, orders: Sequence[StartRequest], settings: JobSettings, names: Mapping[str, str]) -> bytes:
+def pack_batch(batch: str, requests: Sequence[StartRequest], settings: JobSettings, names: Mapping[str, str]) -> bytes:
     """Return the directory `batch` as a tar file. `names` has the inventory's name of each machine. Raises UsageError."""
-    commands = build_commands(orders[0], settings, names)
+    commands = build_commands(requests[0], settings, names)
     lines = [f"{name} = {value}" for name, value in commands.items()]
     files = {
-        "keys": "".join(f"{position} {order.key}\n" for position, order in enumerate(orders)).encode(),
-        "job.sh": build_wrapper(orders),
-        "run.sh": _build_starter(orders[0], names).encode("utf-8", "surrogateescape"),
+        "keys": "".join(f"{position} {request.key}\n" for position, request in enumerate(requests)).encode(),
+        "job.sh": build_wrapper(requests),
+        "run.sh": _build_starter(requests[0], names).encode("utf-8", "surrogateescape"),
         "submit": "\n".join([*lines, f"queue gridtui_position, gridtui_key from {batch}/items\n"]).encode(),
     }
     stream = io.BytesIO()
@@ -54,8 +54,8 @@ def pack_batch(batch: str, orders: Sequence[StartRequest], settings: JobSettings
     return stream.getvalue()
 
 
-def _build_starter(order: StartRequest, names: Mapping[str, str]) -> str:
-    spec = order.spec
+def _build_starter(request: StartRequest, names: Mapping[str, str]) -> str:
+    spec = request.spec
     cases = "".join(f"{quote(theirs)}) set -- {quote(ours)} ;; " for theirs, ours in names.items() if theirs != ours)
     outputs = f"gt_pack {quote(*build_find_arguments(parse_patterns(spec.outputs))[:-1])}" if spec.outputs else ":"
     return (
@@ -65,9 +65,9 @@ def _build_starter(order: StartRequest, names: Mapping[str, str]) -> str:
     )
 
 
-def build_commands(order: StartRequest, settings: JobSettings, names: Mapping[str, str]) -> dict[str, object]:
+def build_commands(request: StartRequest, settings: JobSettings, names: Mapping[str, str]) -> dict[str, object]:
     """Return the submit commands. Raises UsageError."""
-    spec, needs = order.spec, order.spec.needs
+    key, spec, needs = request.key, request.spec, request.spec.needs
     options = _check_options(settings.htcondor.options) | _check_options(spec.engine_options)
     extra = options.pop("requirements", "true")
     requirements = [
@@ -89,15 +89,15 @@ def build_commands(order: StartRequest, settings: JobSettings, names: Mapping[st
         "when_to_transfer_output": "ON_EXIT",
         "transfer_input_files": "run.sh, job.sh" + (", inputs.tar" if spec.inputs else ""),
         "transfer_output_files": "log, work.tar, result",
-        "batch_name": re.sub(r"[^\w.-]+", "_", f"{spec.name[:60] or 'gridtui'}-{order.key.id.number}", flags=re.ASCII),
+        "batch_name": re.sub(r"[^\w.-]+", "_", f"{spec.name[:60] or 'gridtui'}-{key.id.number}", flags=re.ASCII),
         "priority": spec.priority,
         "want_graceful_removal": True,
         "job_max_vacate_time": _round_seconds(spec.idle.grace if spec.idle else settings.grace),
         "request_cpus": max(1, math.ceil(needs.cpus)),
-        "my.GridtuiQueue": f'"{order.key.queue}"',
+        "my.GridtuiQueue": f'"{key.queue}"',
         "my.GridtuiKey": '"$(gridtui_key)"',
         "my.GridtuiMemory": needs.memory,
-        "my.GridtuiExcluded": _list_machines(order.excluded, names),
+        "my.GridtuiExcluded": _list_machines(request.excluded, names),
         # Parsed by itself, so that unbalanced parentheses cannot disable the other requirements.
         "my.GridtuiRequirements": extra,
     }
@@ -114,8 +114,8 @@ def build_commands(order: StartRequest, settings: JobSettings, names: Mapping[st
             commands["require_gpus"] = f"{least} && ({options.pop('require_gpus', 'true')})"
     if spec.pack:
         commands["rank"] = "-TARGET.Cpus"
-    if order.allowed:
-        commands["my.GridtuiAllowed"] = _list_machines(order.allowed, names)
+    if request.allowed:
+        commands["my.GridtuiAllowed"] = _list_machines(request.allowed, names)
         requirements.append("stringListIMember(TARGET.Machine, MY.GridtuiAllowed)")
     if spec.idle:
         commands |= _translate_idle(spec.idle)
@@ -165,7 +165,7 @@ def _translate_sandbox(sandbox: Sandbox) -> dict[str, object]:
 
 def _translate_idle(idle: Idle) -> dict[str, object]:
     """Return the attributes that the playbook's policy reads."""
-    found: dict[str, object] = {
+    attributes: dict[str, object] = {
         "my.GridtuiIdleAfter": _round_seconds(idle.after),
         "my.GridtuiIdleLoad": min(idle.load, 1.0),
         "my.GridtuiIdleBattery": idle.battery,
@@ -174,8 +174,8 @@ def _translate_idle(idle: Idle) -> dict[str, object]:
     }
     if idle.hours and (length := (idle.hours.end - idle.hours.begin) % 1440):
         begin = (idle.hours.begin - time.localtime().tm_gmtoff // 60) % 1440
-        found["my.GridtuiIdleHours"] = f"(time() / 60 - {begin}) % 1440 < {length}"
-    return found
+        attributes["my.GridtuiIdleHours"] = f"(time() / 60 - {begin}) % 1440 < {length}"
+    return attributes
 
 
 def _round_seconds(seconds: float) -> int:

@@ -2,7 +2,7 @@
 
 engine      the protocol
 api         kubeconfig, requests, watches and exec; the only module that needs lightkube
-manifests   orders to API objects; `pod.sh` runs in the pods
+manifests   start requests to API objects; `pod.sh` runs in the pods
 batches     create, mark and delete the queue's Jobs
 cluster     the queue's pods and the cluster's nodes
 reports     API objects to reports and nodes

@@ -34,20 +34,20 @@ PERMISSIONS = {
 """Required in the namespace; network policies only for jobs without a network."""
 
 
-def _build_script(orders: Sequence[StartRequest]) -> tuple[Sequence[StartRequest], bytes]:
-    """Return as many of the first orders as fit into a ConfigMap, and their script."""
-    while len(script := build_wrapper(orders)) > MAX_CONFIG:
-        if len(orders) == 1:
+def _build_script(requests: Sequence[StartRequest]) -> tuple[Sequence[StartRequest], bytes]:
+    """Return as many of the first requests as fit into a ConfigMap, and their script."""
+    while len(script := build_wrapper(requests)) > MAX_CONFIG:
+        if len(requests) == 1:
             raise UsageError("script and variables exceed 900 kB, the limit on Kubernetes", hint="use --input")
-        orders = orders[: len(orders) // 2]
-    return orders, script
+        requests = requests[: len(requests) // 2]
+    return requests, script
 
 
-async def check_order(api: ApiClient, settings: JobSettings, order: StartRequest) -> None:
+async def check_request(api: ApiClient, settings: JobSettings, request: StartRequest) -> None:
     """Check permissions, and let the server try the Job and its pod. Raises UsageError or ApiRefusal."""
     batch = secrets.token_hex(8)
-    pod = manifests.build_pod(order, settings, batch)
-    _build_script([order])
+    pod = manifests.build_pod(request, settings, batch)
+    _build_script([request])
     namespace = (await api.connect()).namespace
 
     async def review(path: str, verb: str) -> str:
@@ -58,14 +58,14 @@ async def check_order(api: ApiClient, settings: JobSettings, order: StartRequest
         return "" if reply["status"]["allowed"] else f"{verb} {path}"
 
     no_pods = await review("pods", "create")
-    paths = [path for path in PERMISSIONS if path != "networkpolicies" or not order.spec.sandbox.network]
+    paths = [path for path in PERMISSIONS if path != "networkpolicies" or not request.spec.sandbox.network]
     reviews = await asyncio.gather(*(review(path, verb) for path in paths for verb in PERMISSIONS[path]))
     if missing := list(filter(None, reviews)):
         raise UsageError(
             f"missing permissions in Kubernetes namespace {namespace}: {', '.join(missing)}",
             hint="use --network" if "networkpolicies" in missing[0] else "ask for the role `edit`",
         )
-    await _try_job(api, manifests.build_job([order], f"gridtui-{batch}", pod))
+    await _try_job(api, manifests.build_job([request], f"gridtui-{batch}", pod))
     if not no_pods:  # most admission rules apply to pods only
         pod["metadata"]["name"] = f"gridtui-{batch}"
         await api.call("POST", "pods", {"apiVersion": "v1", "kind": "Pod", **pod}, dryRun="All")
@@ -127,8 +127,8 @@ class BatchStore:
     def find(self, keys: Collection[AttemptKey]) -> list[tuple[JobBatch, list[int]]]:
         """Return the positions of the known keys in each batch."""
         wanted = set(keys)
-        found = [(batch, [at for at, key in batch.keys.items() if key in wanted]) for batch in self.batches.values()]
-        return [pair for pair in found if pair[1]]
+        pairs = [(batch, [at for at, key in batch.keys.items() if key in wanted]) for batch in self.batches.values()]
+        return [(batch, positions) for batch, positions in pairs if positions]
 
     async def locate(self, keys: Collection[AttemptKey]) -> list[tuple[JobBatch, list[int]]]:
         """As `find`, but ask the server about unknown keys."""
@@ -136,16 +136,16 @@ class BatchStore:
             await self.refresh()
         return self.find(keys)
 
-    def find_new(self, orders: Sequence[StartRequest]) -> list[StartRequest]:
+    def find_new(self, requests: Sequence[StartRequest]) -> list[StartRequest]:
         known = {key for batch in self.batches.values() for key in batch.keys.values()}
-        return [order for order in orders if order.key not in known]
+        return [request for request in requests if request.key not in known]
 
-    async def submit(self, orders: Sequence[StartRequest], template: StartRequest) -> None:
-        """Create Jobs for those orders of one submission that have none. `template` has the nodes."""
+    async def submit(self, requests: Sequence[StartRequest], template: StartRequest) -> None:
+        """Create Jobs for those requests of one submission that have none. `template` has the nodes."""
         number, conflicts = template.key.id.number, 0
         async with self._submissions[number]:
             await self.refresh(number)
-            while conflicts < MAX_TRIES and (new := self.find_new(orders)):
+            while conflicts < MAX_TRIES and (new := self.find_new(requests)):
                 sequence = 1 + max((batch.sequence for batch in self._find_submission(number).values()), default=0)
                 try:
                     await self._create(new, template, f"gridtui-{self._queue}-{number}-{sequence}")
@@ -155,11 +155,11 @@ class BatchStore:
                     conflicts += 1
                     await self.refresh(number)
 
-    async def _create(self, orders: Sequence[StartRequest], template: StartRequest, name: str) -> None:
+    async def _create(self, requests: Sequence[StartRequest], template: StartRequest, name: str) -> None:
         batch, number = secrets.token_hex(8), template.key.id.number
         pod = manifests.build_pod(template, self._settings, batch)
-        orders, script = await asyncio.to_thread(_build_script, orders)
-        await _try_job(self._api, manifests.build_job(orders, name, pod))
+        requests, script = await asyncio.to_thread(_build_script, requests)
+        await _try_job(self._api, manifests.build_job(requests, name, pod))
         files = {"wrapper": script}
         if template.spec.inputs:
             max_bytes = MAX_CONFIG - len(script)
@@ -173,7 +173,7 @@ class BatchStore:
                 await self._api.call("POST", resource, body)
             async with self._lock:
                 await self._pin_target(record=True)
-                self._store(job := await self._api.call("POST", "jobs", manifests.build_job(orders, name, pod)))
+                self._store(job := await self._api.call("POST", "jobs", manifests.build_job(requests, name, pod)))
         except ApiRefusal:
             await self._delete_dependants(number, batch)
             raise

@@ -119,19 +119,19 @@ class ClusterNodes:
         engine_nodes = await asyncio.to_thread(build_nodes, nodes, pods)
         return [replace(node, name=self.names.to_inventory(node.name)) for node in engine_nodes]
 
-    async def translate(self, order: StartRequest) -> StartRequest:
-        """Replace the order's inventory names with host name labels. Raises UsageError."""
+    async def translate(self, request: StartRequest) -> StartRequest:
+        """Replace the request's inventory names with host name labels. Raises UsageError."""
 
         def convert(names: Sequence[str]) -> tuple[str, ...]:
             if self._hostnames:
                 return tuple(filter(None, (self._hostnames.get(self.names.to_scheduler(name)) for name in names)))
             return tuple(name for name in names if re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?", name))
 
-        if order.allowed or order.excluded:
-            await (self.refresh() if convert(order.allowed) or not order.allowed else self._load())
-        if order.allowed and not convert(order.allowed):
+        if request.allowed or request.excluded:
+            await (self.refresh() if convert(request.allowed) or not request.allowed else self._load())
+        if request.allowed and not convert(request.allowed):
             raise UsageError("no selected node belongs to the Kubernetes cluster", hint="see `gridtui job nodes`")
-        return replace(order, allowed=convert(order.allowed), excluded=convert(order.excluded))
+        return replace(request, allowed=convert(request.allowed), excluded=convert(request.excluded))
 
     async def cordon(self, node: str, closed: bool, reason: str) -> None:
         await self.refresh()

@@ -27,7 +27,7 @@ from ...model import (
 )
 from ..protocol import NodeCapabilities, NodeSource
 from .api import ApiClient, ApiRefusal, KubeconfigError, tolerate
-from .batches import BatchStore, check_order
+from .batches import BatchStore, check_request
 from .cluster import ClusterNodes, PodWatch
 from .manifests import SCRIPT
 from .reports import CANCELLED, FORGOTTEN, JobBatch, PodState, build_report, describe
@@ -97,7 +97,7 @@ class KubernetesEngine:
 
     async def validate(self, order: StartRequest) -> None:
         try:
-            await check_order(self._api, self._settings.jobs, await self._nodes.translate(order))
+            await check_request(self._api, self._settings.jobs, await self._nodes.translate(order))
         except (ApiRefusal, KubeconfigError) as error:
             if not _is_temporary(error):
                 raise UsageError(error.message, hint=error.hint) from None
@@ -111,29 +111,29 @@ class KubernetesEngine:
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         groups: dict[object, list[StartRequest]] = defaultdict(list)
-        for order in orders:
-            groups[order.key.id.number, order.allowed, order.excluded].append(order)
+        for request in orders:
+            groups[request.key.id.number, request.allowed, request.excluded].append(request)
         reports: list[AttemptReport] = []
         with self._record_error():
             await self._store.refresh()  # an attempt is rejected only if it is known not to exist
             for group in groups.values():
                 reports += await self._submit(group)
             await self._nodes.refresh()
-            batches = self._store.find([order.key for order in orders])
+            batches = self._store.find([request.key for request in orders])
             await self._watch.synchronize(list(self._store.batches.values()))
             reports += [self._report(batch, at) for batch, positions in batches for at in positions]
             self._start_pod_tasks(*self._watch.pods.values())
         return reports
 
-    async def _submit(self, orders: Sequence[StartRequest]) -> list[AttemptReport]:
+    async def _submit(self, requests: Sequence[StartRequest]) -> list[AttemptReport]:
         """Return the rejections."""
         try:
-            await self._store.submit(orders, await self._nodes.translate(orders[0]))
+            await self._store.submit(requests, await self._nodes.translate(requests[0]))
         except (UsageError, ApiRefusal, InputError, OutputError) as error:
             cause = Cause.REFUSED if _is_temporary(error) else Cause.INVALID
             return [
-                AttemptReport(order.key, Phase.ENDED, cause=cause, why=clean(str(error), 500), no_output=True)
-                for order in self._store.find_new(orders)
+                AttemptReport(request.key, Phase.ENDED, cause=cause, why=clean(str(error), 500), no_output=True)
+                for request in self._store.find_new(requests)
             ]
         return []
 

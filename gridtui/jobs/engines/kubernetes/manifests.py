@@ -1,4 +1,4 @@
-"""Translate orders into a Job, its ConfigMap and its NetworkPolicy.
+"""Translate start requests into a Job, its ConfigMap and its NetworkPolicy.
 
 The job's text and variables are only in the ConfigMap, so Kubernetes never expands a `$(NAME)` in them.
 """
@@ -102,34 +102,34 @@ def _build_volumes(spec: Spec, options: Options, batch: str) -> tuple[list[Json]
     return list(volumes.values()), mounts
 
 
-def _build_affinity(order: StartRequest) -> Json:
+def _build_affinity(request: StartRequest) -> Json:
     affinity: Json = {}
     if rules := [
         {"key": HOSTNAME, "operator": operator, "values": list(names)}
-        for operator, names in (("In", order.allowed), ("NotIn", order.excluded))
+        for operator, names in (("In", request.allowed), ("NotIn", request.excluded))
         if names
     ]:
         affinity["nodeAffinity"] = {
             "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": rules}]}
         }
-    if order.spec.pack:
-        term = {"topologyKey": HOSTNAME, "labelSelector": {"matchLabels": {QUEUE: order.key.queue}}}
+    if request.spec.pack:
+        term = {"topologyKey": HOSTNAME, "labelSelector": {"matchLabels": {QUEUE: request.key.queue}}}
         affinity["podAffinity"] = {
             "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]
         }
     return affinity
 
 
-def _build_labels(order: StartRequest, batch: str) -> Json:
-    return {QUEUE: order.key.queue, NUMBER: str(order.key.id.number), BATCH: batch}
+def _build_labels(request: StartRequest, batch: str) -> Json:
+    return {QUEUE: request.key.queue, NUMBER: str(request.key.id.number), BATCH: batch}
 
 
-def build_pod(order: StartRequest, settings: JobSettings, batch: str, *, uploads: bool = False) -> Json:
+def build_pod(request: StartRequest, settings: JobSettings, batch: str, *, uploads: bool = False) -> Json:
     """Return a template that meets the `restricted` pod security standard, unless the job asks for more. Raises UsageError.
 
-    The order's nodes are host name labels. With `uploads`, the pod first waits for its inputs.
+    The request's nodes are host name labels. With `uploads`, the pod first waits for its inputs.
     """
-    spec, own = order.spec, settings.kubernetes
+    spec, own = request.spec, settings.kubernetes
     _reject_unsupported(spec)
     options = _parse_options({**own.options, **spec.engine_options})
     volumes, mounts = _build_volumes(spec, options, batch)
@@ -171,7 +171,7 @@ def build_pod(order: StartRequest, settings: JobSettings, batch: str, *, uploads
         "initContainers": [receiver] if uploads else [],
         "containers": [job, helper | {"name": "files", "command": [*SCRIPT, "serve_files"]}],
         "volumes": volumes,
-        "affinity": _build_affinity(order),
+        "affinity": _build_affinity(request),
         "nodeSelector": {label: value for label, value in options["node-selector"]},  # noqa: C416 - for the type
         "imagePullSecrets": [{"name": name} for (name,) in options["pull-secret"]],
         "tolerations": [
@@ -181,20 +181,21 @@ def build_pod(order: StartRequest, settings: JobSettings, batch: str, *, uploads
         **{field: value for name, field in _POD_FIELDS.items() for (value,) in options[name]},
     }
     annotations = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "false", "karpenter.sh/do-not-disrupt": "true"}
-    return {"metadata": {"labels": _build_labels(order, batch), "annotations": annotations}, "spec": pod}
+    return {"metadata": {"labels": _build_labels(request, batch), "annotations": annotations}, "spec": pod}
 
 
-def build_job(orders: Sequence[StartRequest], name: str, pod: Json) -> Json:
-    """Return a Job that runs each order at most once, whatever happens to the others."""
-    annotations = {KEYS: " ".join(str(order.key) for order in orders), "gridtui/name": clean(orders[0].spec.name, 200)}
+def build_job(requests: Sequence[StartRequest], name: str, pod: Json) -> Json:
+    """Return a Job that runs each attempt at most once, whatever happens to the others."""
+    keys = " ".join(str(request.key) for request in requests)
+    annotations = {KEYS: keys, "gridtui/name": clean(requests[0].spec.name, 200)}
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",
         "metadata": {"name": name, "labels": pod["metadata"]["labels"], "annotations": annotations},
         "spec": {
             "completionMode": "Indexed",
-            "completions": len(orders),
-            "parallelism": len(orders),
+            "completions": len(requests),
+            "parallelism": len(requests),
             "backoffLimitPerIndex": 0,
             "podReplacementPolicy": "Failed",
             "template": pod,
@@ -202,19 +203,19 @@ def build_job(orders: Sequence[StartRequest], name: str, pod: Json) -> Json:
     }
 
 
-def build_dependants(order: StartRequest, batch: str, files: Mapping[str, bytes]) -> dict[str, Json]:
+def build_dependants(request: StartRequest, batch: str, files: Mapping[str, bytes]) -> dict[str, Json]:
     """Return the objects that must exist before the Job, by resource."""
-    metadata = {"name": f"gridtui-{batch}", "labels": _build_labels(order, batch)}
+    metadata = {"name": f"gridtui-{batch}", "labels": _build_labels(request, batch)}
     files = {"pod.sh": Path(__file__).with_name("pod.sh").read_bytes(), **files}
     data = {name: base64.b64encode(content).decode() for name, content in files.items()}
-    found: dict[str, Json] = {
+    objects: dict[str, Json] = {
         "configmaps": {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "binaryData": data}
     }
-    if not order.spec.sandbox.network:
-        found["networkpolicies"] = {
+    if not request.spec.sandbox.network:
+        objects["networkpolicies"] = {
             "apiVersion": "networking.k8s.io/v1",
             "kind": "NetworkPolicy",
             "metadata": metadata,
             "spec": {"podSelector": {"matchLabels": {BATCH: batch}}, "policyTypes": ["Ingress", "Egress"]},
         }
-    return found
+    return objects

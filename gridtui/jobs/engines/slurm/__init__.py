@@ -1,7 +1,7 @@
 """Run attempts with Slurm, from this machine or through a login node.
 
 engine      the protocol's methods
-submitter   orders become held arrays, with `options` for sbatch and `inputs`
+submitter   requests become held arrays, with `options` for sbatch and `inputs`
 tracker     releases recorded arrays, and turns squeue's rows and the jobs' files into reports
 journal     which Slurm job belongs to which attempt
 files       attempt directories, on a shared file system or on compute nodes

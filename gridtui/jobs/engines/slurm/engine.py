@@ -68,8 +68,8 @@ class SlurmEngine:
 
     async def start(self, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         groups: dict[object, list[StartRequest]] = defaultdict(list)
-        for order in orders:
-            groups[order.key.id.number, order.allowed, order.excluded].append(order)
+        for request in orders:
+            groups[request.key.id.number, request.allowed, request.excluded].append(request)
         rejected: list[AttemptReport] = []
         try:
             for group in groups.values():
@@ -80,13 +80,13 @@ class SlurmEngine:
         self._submit_error = ""
         is_sparing = self._commands.poll_interval and not self._tracker.last_error
         if (
-            not (is_sparing and await self._tracker.release([order.key for order in orders]))
+            not (is_sparing and await self._tracker.release([request.key for request in orders]))
             and not await self._refresh()
         ):
             return rejected
-        await self._tracker.wait_for_results(order.key for order in orders)
+        await self._tracker.wait_for_results(request.key for request in orders)
         reports = self._tracker.build_reports()
-        return rejected + [reports[order.key] for order in orders if order.key in reports]
+        return rejected + [reports[request.key] for request in orders if request.key in reports]
 
     async def _refresh(self) -> bool:
         """Ask Slurm now, and again soon."""

@@ -48,24 +48,24 @@ class InputUploader:
         """Snapshots that need no packing to know their size."""
 
     async def deliver(
-        self, order: StartRequest, root: str, login: str, nodes: Sequence[str]
+        self, request: StartRequest, root: str, login: str, nodes: Sequence[str]
     ) -> tuple[str, set[str] | None]:
         """Return a command that creates `inputs.tar`, and those of `nodes` on which it works; None for all nodes.
 
         Raises InputError, StagingError, SshError.
         """
-        if not order.spec.inputs:
+        if not request.spec.inputs:
             return ":", None
-        name = f"{order.spec.snapshot or secrets.token_hex(8)}.tar"
-        folder = f"{root}/inputs.{order.key.id.number}"
+        name = f"{request.spec.snapshot or secrets.token_hex(8)}.tar"
+        folder = f"{root}/inputs.{request.key.id.number}"
         try:
             with tempfile.TemporaryFile(dir=ensure_state_dir()) as archive:
                 if name not in self._large:
-                    await asyncio.to_thread(archives.pack_inputs, order.spec, archive)
+                    await asyncio.to_thread(archives.pack_inputs, request.spec, archive)
                     if archive.tell() <= MAX_EMBEDDED:
                         return await asyncio.to_thread(_embed, archive), None
                     self._large.add(name)
-                await self._journal.add_uploads(order.key, (login, *nodes), folder)
+                await self._journal.add_uploads(request.key, (login, *nodes), folder)
                 own = await self._files.run(login, PREPARE_ROOT + _IDENTIFY, root, folder, login, name)
                 answers = {login: own} | await self._ask([node for node in nodes if node != login], root, folder, name)
                 systems: dict[bytes, list[str]] = defaultdict(list)
@@ -75,7 +75,7 @@ class InputUploader:
                 for hosts in systems.values():
                     try:
                         if answers[hosts[0]].endswith(b"\nmissing\n"):
-                            await self._upload(order, archive, hosts[0], f"{folder}/{name}")
+                            await self._upload(request, archive, hosts[0], f"{folder}/{name}")
                         supplied.update(hosts)
                     except (SshError, EngineError):
                         if login in hosts:
@@ -104,9 +104,9 @@ class InputUploader:
             await asyncio.gather(*pending, return_exceptions=True)
         return answers
 
-    async def _upload(self, order: StartRequest, archive: IO[bytes], host: str, path: str) -> None:
+    async def _upload(self, request: StartRequest, archive: IO[bytes], host: str, path: str) -> None:
         if not archive.seek(0, os.SEEK_END):
-            await asyncio.to_thread(archives.pack_inputs, order.spec, archive)
+            await asyncio.to_thread(archives.pack_inputs, request.spec, archive)
         size = archive.tell()
         archive.seek(0)
         await self._login.transfer(_RECEIVE, path, str(size), source=archive, node=await self._files.connect(host))

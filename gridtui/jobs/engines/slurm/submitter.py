@@ -1,4 +1,4 @@
-"""Submit orders as held arrays. The tracker releases them; `journal.py` explains why."""
+"""Submit start requests as held arrays. The tracker releases them; `journal.py` explains why."""
 
 from __future__ import annotations
 
@@ -53,16 +53,16 @@ class ArraySubmitter:
         self._settings, self._commands, self._journal = settings, commands, journal
         self._files, self._uploader = files, uploader
 
-    async def validate(self, order: StartRequest) -> tuple[SlurmCluster, dict[str, str], set[str]]:
+    async def validate(self, request: StartRequest) -> tuple[SlurmCluster, dict[str, str], set[str]]:
         """Return the cluster, the options and the allowed nodes. Raises UsageError or SlurmBusyError."""
-        options = build_options(order.spec, self._settings)
+        options = build_options(request.spec, self._settings)
         cluster = await self._commands.describe(max_age=self._commands.poll_interval or 2)
         if cluster.partition:
             options.setdefault("partition", cluster.partition)
         allowed = cluster.nodes.keys() & (
-            map(cluster.names.to_scheduler, order.allowed) if order.allowed else cluster.nodes
+            map(cluster.names.to_scheduler, request.allowed) if request.allowed else cluster.nodes
         )
-        if order.allowed and not allowed:
+        if request.allowed and not allowed:
             problem = "has none of the selected nodes" if cluster.nodes else "does not show its nodes"
             raise UsageError(f"Slurm {problem}", hint="change --where, or use --engine ssh")
         try:
@@ -78,30 +78,30 @@ class ArraySubmitter:
             cluster = await self._commands.describe(max_age=0)
             nodes = [cluster.nodes[name] for name in allowed & cluster.nodes.keys()]
             if "configuration" in error.message and not any(
-                node.summary.closed and could_fit(node, order.spec, options) for node in nodes
+                node.summary.closed and could_fit(node, request.spec, options) for node in nodes
             ):
                 wanted = " ".join(format_options({name: value for name, value in options.items() if value}))
                 raise UsageError(error.message, hint=f"compare {wanted} with: sinfo -Nl") from None
         return cluster, options, allowed & cluster.nodes.keys()
 
-    async def submit(self, orders: Sequence[StartRequest]) -> list[AttemptReport]:
-        """Submit the new orders of one submission, and return the rejections."""
-        async with self._uploader.locks[orders[0].key.id.number]:
-            by_key = {order.key: order for order in orders}
+    async def submit(self, requests: Sequence[StartRequest]) -> list[AttemptReport]:
+        """Submit the new requests of one submission, and return the rejections."""
+        async with self._uploader.locks[requests[0].key.id.number]:
+            by_key = {request.key: request for request in requests}
             left = [by_key[key] for key in await self._journal.abandon(list(by_key))]
             try:
                 if left:
                     await self._submit_all(left)
             except (UsageError, StagingError, SlurmBusyError) as error:
                 cause = Cause.INVALID if isinstance(error, UsageError | InputError) else Cause.REFUSED
-                keys = await self._journal.abandon([order.key for order in left])
+                keys = await self._journal.abandon([request.key for request in left])
                 return [
                     AttemptReport(key, Phase.ENDED, cause=cause, why=clean(str(error)), no_output=True) for key in keys
                 ]
             return []
 
     async def _submit_all(self, left: list[StartRequest]) -> None:
-        """Removes orders from `left` as Slurm accepts them."""
+        """Removes requests from `left` as Slurm accepts them."""
         first = left[0]
         cluster, options, allowed = await self.validate(first)  # Slurm does not check held jobs
         usable = {name for name in allowed if could_fit(cluster.nodes[name], first.spec, options)} or set(allowed)
@@ -123,14 +123,14 @@ class ArraySubmitter:
             if cluster.nodes and not usable & allowed:
                 raise SlurmBusyError("cannot deliver the inputs to a suitable node")
         size = max(1, cluster.max_array)
-        while orders := left[:size]:
-            indices = choose_indices(orders, cluster.max_array)
-            script = await asyncio.to_thread(build_script, orders, indices, root, inputs, names)
-            if len(script) > MAX_SCRIPT and orders[1:]:
-                size = len(orders) // 2
+        while requests := left[:size]:
+            indices = choose_indices(requests, cluster.max_array)
+            script = await asyncio.to_thread(build_script, requests, indices, root, inputs, names)
+            if len(script) > MAX_SCRIPT and requests[1:]:
+                size = len(requests) // 2
                 continue
             array = SlurmArray(_make_name(first), cluster.name, cluster.login, cluster.user, root)
-            keys = [order.key for order in orders]
+            keys = [request.key for request in requests]
             own = {"hold": "", "job-name": array.name}
             if ranges := format_ranges(index for index in indices if index is not None):
                 own["array"] = ranges
@@ -139,7 +139,7 @@ class ArraySubmitter:
                 id = await self._commands.submit(format_options(options | own), cluster.nodes.keys() - allowed, script)
             except SlurmBusyError:
                 if await self._journal.abandon(keys):
-                    if not (size := len(orders) // 2):
+                    if not (size := len(requests) // 2):
                         raise
                     continue
             else:
@@ -159,42 +159,42 @@ class ArraySubmitter:
         return names[: max(count, MIN_UPLOADS)] if options.keys().isdisjoint(_NODE_OPTIONS) else names
 
 
-def choose_indices(orders: Sequence[StartRequest], limit: int) -> Sequence[int | None]:
+def choose_indices(requests: Sequence[StartRequest], limit: int) -> Sequence[int | None]:
     """Return Slurm's array indices: the jobs' own if possible, so that squeue shows them."""
-    own = [order.key.id.index for order in orders]
+    own = [request.key.id.index for request in requests]
     if not limit or own == [None]:
         return [None]
     return own if len({index for index in own if index is not None and index < limit}) == len(own) else range(len(own))
 
 
 def build_script(
-    orders: Sequence[StartRequest], indices: Sequence[int | None], root: str, inputs: str, reachable: Mapping[str, str]
+    requests: Sequence[StartRequest], indices: Sequence[int | None], root: str, inputs: str, names: Mapping[str, str]
 ) -> bytes:
-    """Return the batch script without its header. `reachable` maps Slurm's node names to those of the inventory."""
+    """Return the batch script without its header. `names` maps Slurm's names of reachable nodes to those of the inventory."""
     lines = [
         f"gt_root={quote(root)} gt_reachable=1",
         f"gt_write_inputs() {{ {inputs}; }}",
         "case ${SLURM_ARRAY_TASK_ID:-0} in",
-        *(f"{index or 0}) gt_position={at} gt_key={orders[at].key} ;;" for at, index in enumerate(indices)),
+        *(f"{index or 0}) gt_position={at} gt_key={requests[at].key} ;;" for at, index in enumerate(indices)),
         "esac",
         "case $SLURMD_NODENAME in",
-        *(f"({theirs}) gt_node={quote(ours)} ;;" for theirs, ours in reachable.items()),
+        *(f"({theirs}) gt_node={quote(ours)} ;;" for theirs, ours in names.items()),
         "*) gt_node=$SLURMD_NODENAME gt_reachable= ;; esac",
-        f"export SLURM_JOB_NAME={quote(clean(orders[0].spec.name) or 'gridtui')}",
-        *_name_array(orders),
+        f"export SLURM_JOB_NAME={quote(clean(requests[0].spec.name) or 'gridtui')}",
+        *_name_array(requests),
         Path(__file__).with_name("batch.sh").read_text("utf-8"),
     ]
-    return "\n".join(lines).encode() + build_wrapper(orders, under_slurm=True)
+    return "\n".join(lines).encode() + build_wrapper(requests, under_slurm=True)
 
 
-def _name_array(orders: Sequence[StartRequest]) -> list[str]:
+def _name_array(requests: Sequence[StartRequest]) -> list[str]:
     """All elements must see one id. Slurm's serves only if they are in one of its arrays."""
-    first = orders[0]
-    is_whole = first.spec.env.get("SLURM_ARRAY_TASK_COUNT") == str(len(orders)) and not first.spec.retries
+    first = requests[0]
+    is_whole = first.spec.env.get("SLURM_ARRAY_TASK_COUNT") == str(len(requests)) and not first.spec.retries
     return [] if is_whole or first.key.id.index is None else [f"export SLURM_ARRAY_JOB_ID={first.key.id.number}"]
 
 
-def _make_name(order: StartRequest) -> str:
+def _make_name(request: StartRequest) -> str:
     """The user's name comes first, because squeue shows eight characters."""
-    name = re.sub(r"[^\w-]+", "_", order.spec.name, flags=re.ASCII)[:30] or "job"
-    return f"{name}.{order.key.id.number}.gridtui-{order.key.queue}-{secrets.token_hex(5)}"
+    name = re.sub(r"[^\w-]+", "_", request.spec.name, flags=re.ASCII)[:30] or "job"
+    return f"{name}.{request.key.id.number}.gridtui-{request.key.queue}-{secrets.token_hex(5)}"

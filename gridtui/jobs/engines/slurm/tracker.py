@@ -116,7 +116,7 @@ class TaskTracker:
         self.jobs = jobs
         self.tasks = {task.key: replace(task, node=moved[task.key]) if task.key in moved else task for task in tasks}
         self.results = {key: report for key, report in self.results.items() if key in self.tasks}
-        self._missing = {key: found for key, found in self._missing.items() if key in self.tasks}
+        self._missing = {key: absence for key, absence in self._missing.items() if key in self.tasks}
         await self._kill_overdue()
         ended = [task for key, task in self.tasks.items() if key not in jobs or not jobs[key].active]
         for group in _group_tasks(task for task in ended if task.state == "open" and task.key not in self.results):
