@@ -55,12 +55,12 @@ def main() -> None:
         levels = f"{place.spool}/../levels"
         offered = sandbox.parse_capabilities(place.sh(f"cat {levels}")).levels
         for level in sorted(offered):
-            order = StartRequest(
+            request = StartRequest(
                 AttemptKey("0abcdef0", JobId(1), 1), Spec("true", sandbox=Sandbox(image=IMAGE)), level=level
             )
             folder = f"{place.home}/.local/state/gridtui/jobs/cost"
             keeper = KEEPER.replace("ROUNDS", str(ROUNDS)).replace("LEVELS", levels)
-            place.put(folder, {"launcher": sandbox.build_launcher(order, level).encode(), "keeper": keeper.encode()})
+            place.put(folder, {"launcher": sandbox.build_launcher(request, level).encode(), "keeper": keeper.encode()})
             *walls, cpu = map(int, place.login(f"sh {folder}/keeper {folder}").split())
             wall = statistics.median(walls) / 1000
             sys.stdout.write(

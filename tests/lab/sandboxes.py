@@ -116,25 +116,25 @@ class Place:
     ) -> JobResult:
         """Run attacks.py, or `command`, as a job. The keeper runs the script `driver` meanwhile."""
         self._count += 1
-        order = StartRequest(
+        request = StartRequest(
             AttemptKey("0abcdef0", JobId(self._count), 1),
             Spec("true", needs=needs, sandbox=box),
             level=level,
             gpus=gpus,
         )
-        job = f"{self.spool}/{order.key}"
+        job = f"{self.spool}/{request.key}"
         words = f"'{json.dumps(facts)}'" if facts else f"lab-{self._count}"
         text = command or f'exec python3 "$HOMEWORK/attacks.py" {what} {words}'
         files = {
             "work/attacks.py": ATTACKS,
             "cmd": f"HOMEWORK={job}/work\n{text}\n".encode(),
-            "launcher": sandbox.build_launcher(order, level).encode(),
+            "launcher": sandbox.build_launcher(request, level).encode(),
             "driver": driver.encode(),
             "keeper": KEEPER.encode(),
             "report": b"",
         }
         self.put(job, files)
-        output, _, out = self.login(f"sh {job}/keeper {job} gridtui-{order.key}").partition("out\n")
+        output, _, out = self.login(f"sh {job}/keeper {job} gridtui-{request.key}").partition("out\n")
         fields = {name: rest for name, _, rest in (line.partition(" ") for line in output.splitlines())}
         flags = fields["said"].split()
         self.last = job

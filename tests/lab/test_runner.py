@@ -39,7 +39,7 @@ SHELLS = {"root": "/bin/sh", "grid": "busybox sh"}
 numbers = itertools.count(1)
 
 
-def order(command: str, **values: object) -> StartRequest:
+def build_request(command: str, **values: object) -> StartRequest:
     spec = Spec(command, needs=Needs(cpus=0), **values)  # type: ignore[arg-type]
     return StartRequest(AttemptKey(QUEUE, JobId(next(numbers)), 1), spec, node=NODE)
 
@@ -96,7 +96,7 @@ def clean(lab: Lab) -> None:
 @pytest.mark.parametrize("user", ["root", "grid"])
 async def test_a_job_outlives_the_session_the_server_and_the_controller(lab: Lab, user: str) -> None:
     mark = "4711.5" if user == "root" else "4712.5"
-    wanted = order(f'echo "I am $(id -un) on $GRIDTUI_NODE"; sleep {mark}; echo "slept: $?"; exit 4')
+    wanted = build_request(f'echo "I am $(id -un) on $GRIDTUI_NODE"; sleep {mark}; echo "slept: $?"; exit 4')
     async with open_runner(lab, user, shell=SHELLS[user]) as runner:
         assert runner.greeting.home == home(user) and "plain\n" in runner.greeting.levels
         assert runner.greeting.free and not runner.greeting.closed and not runner.greeting.session_bound
@@ -129,7 +129,7 @@ async def test_new_files_are_distinguished_from_inputs(lab: Lab, user: str) -> N
         levels = sandbox.parse_capabilities(runner.greeting.levels).levels - {SandboxLevel.CONTAINER}
         for level in sorted(levels):
             for command, names in (("cat in/*", ()), ("echo 3 >>in/b; echo 4 >new", ("in/b", "new"))):
-                wanted = replace(order(command), level=level)
+                wanted = replace(build_request(command), level=level)
                 await runner.start(wanted, sandbox.build_launcher(wanted, level), inputs)
                 report = await ended(runner, wanted.key)
                 _, left = await runner.list_files(wanted.key)
@@ -139,7 +139,11 @@ async def test_new_files_are_distinguished_from_inputs(lab: Lab, user: str) -> N
 
 @pytest.mark.invariant
 async def test_pause_reboot_and_power_cut(lab: Lab) -> None:
-    one, two, three = order("sleep 2; echo on"), order("exec sleep 4713.5"), order("exec sleep 4714.5")
+    one, two, three = (
+        build_request("sleep 2; echo on"),
+        build_request("exec sleep 4713.5"),
+        build_request("exec sleep 4714.5"),
+    )
     async with open_runner(lab, "root") as runner:
         await start(runner, one)
         await asyncio.to_thread(lab.pause, NODE)
@@ -153,11 +157,11 @@ async def test_pause_reboot_and_power_cut(lab: Lab) -> None:
         await start(runner, two)
         levels = sandbox.parse_capabilities(runner.greeting.levels).levels
         others = [
-            replace(order("sleep 60; echo end"), level=level)
+            replace(build_request("sleep 60; echo end"), level=level)
             for level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD)
             if level in levels
         ]
-        polite = order("trap 'exit 0' TERM; sleep 60 & wait")
+        polite = build_request("trap 'exit 0' TERM; sleep 60 & wait")
         for each in (*others, polite):
             await start(runner, each)
         await async_until(lambda: asyncio.to_thread(is_sleeping, lab, "4713.5"), timeout=60)
@@ -186,18 +190,18 @@ async def test_a_full_disk(lab: Lab) -> None:
         f"install -d -o grid -g grid /home/grid/.local /home/grid/.local/state {folder} && mount -t tmpfs -o size=2m,uid=$(id -u grid),mode=700 none {folder}",
     )
     async with open_runner(lab, "grid") as runner:
-        loud = order("head -c 3000000 /dev/zero; echo survived >&2; exit 0")
+        loud = build_request("head -c 3000000 /dev/zero; echo survived >&2; exit 0")
         await start(runner, loud)
         report = await ended(runner, loud.key)
         assert (report.phase, report.cause, report.why) == (Phase.ENDED, Cause.DISK, "no space left for its output")
         assert report.output < 3_000_000 + 100 and await runner.read(loud.key, 0, 10) == bytes(10)
         for _ in range(2):
-            report = await start(runner, order("true"))
+            report = await start(runner, build_request("true"))
             report = report if report.phase is Phase.ENDED else await ended(runner, report.key)
             assert report.cause is Cause.REFUSED and "space" in report.why, report
         await runner.remove([loud.key])
         await async_until(lambda: asyncio.to_thread(lambda: sh(lab, f"ls {folder}/jobs/spool") == ""), timeout=60)
-        filler = order("head -c 3000000 /dev/zero >fill 2>/dev/null; status=$?; rm fill; echo status $status")
+        filler = build_request("head -c 3000000 /dev/zero >fill 2>/dev/null; status=$?; rm fill; echo status $status")
         await start(runner, filler)
         report = await ended(runner, filler.key)
         assert (report.cause, report.exit) == (Cause.EXIT, 0) and report.tail.endswith(b"status 1\n")
@@ -206,7 +210,7 @@ async def test_a_full_disk(lab: Lab) -> None:
 async def test_an_owner_who_comes_back(lab: Lab) -> None:
     """Typing at a terminal freezes the job, leaving resumes it, and opting out evicts it."""
     idle = Idle(after=5, load=1000, battery=True, freeze=0, evict=600, grace=1)
-    wanted = order("while :; do date +%s >beat; sleep 0.2; done", idle=idle)
+    wanted = build_request("while :; do date +%s >beat; sleep 0.2; done", idle=idle)
     async with open_runner(lab, "grid") as runner, asyncio.timeout(150):
         while (first := await start(runner, wanted)).phase is not Phase.RUNNING:
             assert first.why == "a user is active"
@@ -261,7 +265,7 @@ async def test_logind_kills_user_processes(lab: Lab) -> None:
         async with open_runner(lab, "grid", name="node2") as runner:
             assert runner.greeting.session_bound.endswith("(KillUserProcesses); fix: loginctl enable-linger grid")
         sh(lab, "loginctl enable-linger grid; systemctl start user@$(id -u grid)", "node2")
-        wanted = order("sleep 4715.5; exit 3")
+        wanted = build_request("sleep 4715.5; exit 3")
         async with open_runner(lab, "grid", name="node2") as runner:
             assert runner.greeting.session_bound == ""
             await start(runner, wanted)

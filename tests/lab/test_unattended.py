@@ -288,7 +288,7 @@ def test_a_wait_names_a_stopped_dispatcher(laptop):
 
 @pytest.mark.timeout(200)
 @pytest.mark.parametrize(("key", "done"), [("c", "jobs cancelled"), ("h", "jobs held"), ("r", "jobs released")])
-def test_the_dashboard_names_a_node_that_an_order_has_not_reached(lab, laptop, tmp_path, key, done):
+def test_the_dashboard_names_a_node_that_a_request_has_not_reached(lab, laptop, tmp_path, key, done):
     laptop.detach(6 if key == "r" else 12, "sleep 300")
     until(lambda: len(laptop.ask("pgrep -xf 'sleep 300'")) == 6, timeout=60)
     if key == "r":

@@ -27,7 +27,7 @@ class Walk:
         self.laptop, self.call, self.random = laptop, laptop.call, random.Random(seed)
         self.numbers, self.cancelled, self.moving = [], set(), set()
         self.stopped = {}
-        """By submission or node: the attempts that had begun when the order was confirmed."""
+        """By submission or node: the attempts that had begun when the request was confirmed."""
         self.undo = []
 
     def list_attempts(self, pattern, nodes=NODES):

@@ -148,7 +148,7 @@ class RunnerClient:
         for line in reply[:200]:
             name, _, value = line.decode("utf-8", "replace").partition(" ")
             values.setdefault(name, []).append(value)
-        first = {name: found[0] for name, found in values.items()}
+        first = {name: texts[0] for name, texts in values.items()}
         free, known = first.get("free", ""), self.greeting
         policy = wire.parse_policy(first.get("policy", ""))
         return Greeting(
@@ -176,7 +176,7 @@ class RunnerClient:
 
     async def start(
         self,
-        order: StartRequest,
+        request: StartRequest,
         launcher: str,
         inputs: str = "",
         slots: float | None = None,
@@ -189,13 +189,13 @@ class RunnerClient:
         arrives through `reports`), the current state if it was started before, or ENDED with `Cause.REFUSED`. A rank waits for `release`.
         With an `entry` that is stored, the attempt stays WAITING instead of being refused.
         """
-        self._running.add(order.key)  # its end may arrive before the reply
-        args, before = self._encode_start(order, launcher, inputs, slots, entry)
+        self._running.add(request.key)  # its end may arrive before the reply
+        args, before = self._encode_start(request, launcher, inputs, slots, entry)
         if secrets is not None:  # the text lasts for this request
             exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in secrets.items())
             before = _encode_upload("secrets", os.fsencode(f"{exports}:")) + before
-        for report in self._parse_reports(await self._ask(f"start {args}{' gated' * order.spec.has_ranks}", before)):
-            if report.key == order.key:
+        for report in self._parse_reports(await self._ask(f"start {args}{' gated' * request.spec.has_ranks}", before)):
+            if report.key == request.key:
                 return await self._attach_output(report)
         raise self._fail(ShellError(f"{self.node}: invalid reply from the runner"))
 
@@ -219,10 +219,10 @@ class RunnerClient:
         return (await asyncio.gather(self._ask_in_batches("recall", keys), self.poll(keys)))[1]
 
     def _encode_start(
-        self, order: StartRequest, launcher: str, inputs: str, slots: float | None, entry: BacklogEntry | None
+        self, request: StartRequest, launcher: str, inputs: str, slots: float | None, entry: BacklogEntry | None
     ) -> tuple[str, bytes]:
         """Send the scripts, and return the request's arguments and the lines that precede it."""
-        scripts = build_scripts(order)
+        scripts = build_scripts(request)
         names = [
             self._upload_script(text)
             for text in (
@@ -232,11 +232,11 @@ class RunnerClient:
                 inputs.encode("utf-8", "surrogateescape"),
             )
         ]
-        about = f"d {clean(mask_secrets(summarise_command(order.spec)), 300)}\n" if self.greeting.policy else ""
-        about += f"e {wire.encode_entry(order, entry, time.localtime())}\n" if entry else ""
+        about = f"d {clean(mask_secrets(summarise_command(request.spec)), 300)}\n" if self.greeting.policy else ""
+        about += f"e {wire.encode_entry(request, entry, time.localtime())}\n" if entry else ""
         return (
-            f"{order.key} {' '.join(names)} {wire.encode_limits(order, time.localtime())}",
-            b"x " + scripts.extra + f"\nn {wire.encode_needs(order, slots)}\n{about}".encode(),
+            f"{request.key} {' '.join(names)} {wire.encode_limits(request, time.localtime())}",
+            b"x " + scripts.extra + f"\nn {wire.encode_needs(request, slots)}\n{about}".encode(),
         )
 
     async def poll(self, keys: Sequence[AttemptKey] | None = None) -> list[AttemptReport]:

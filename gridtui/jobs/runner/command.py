@@ -41,17 +41,17 @@ class JobScripts:
 
 
 def build_scripts(
-    order: StartRequest, *, variables: bool = True, session: str = "", has_secrets: bool = True
+    request: StartRequest, *, variables: bool = True, session: str = "", has_secrets: bool = True
 ) -> JobScripts:
     """Build the scripts. Exports come first, so that the job's own text cannot affect how they are parsed.
 
     Without `variables`, the caller exports those of `build_variables`. `session` is a command for a terminal that enters the attempt.
     """
-    spec = order.spec
+    spec = request.spec
     if spec._has_terminal and not session:
-        text = build_scripts(order, session=spec.command).script
+        text = build_scripts(request, session=spec.command).script
         return JobScripts(_encode(f"gt_status=129\n{_read_script('shell')}"), text, b"")
-    temporary = '"$GRIDTUI_DIR/tmp"' if order.level is SandboxLevel.PLAIN or session else "/tmp"  # noqa: S108
+    temporary = '"$GRIDTUI_DIR/tmp"' if request.level is SandboxLevel.PLAIN or session else "/tmp"  # noqa: S108
     schedulers = _find_schedulers(spec.command)
     env = {"PYTHONUNBUFFERED": "1", "OMP_NUM_THREADS": str(math.ceil(spec.needs.cpus) or 1)} if spec.project else {}
     if spec.has_ranks:
@@ -61,9 +61,9 @@ def build_scripts(
     if (spec.secrets or spec.secret_files) and has_secrets:
         secrets = _READ_SECRETS.format(directory=temporary.replace("$GRIDTUI_DIR", "${0%/*}"))
         exports += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
-    if spec.project and order.engine in ("", "ssh"):
+    if spec.project and request.engine in ("", "ssh"):
         exports += _ADD_TOOLS.format(directory=temporary)
-    if spec._root and not order.level:
+    if spec._root and not request.level:
         root = os.path.relpath("/", f"/{spec._folder}")
         check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:10_000])
         exports += (
@@ -75,7 +75,7 @@ def build_scripts(
     for mark, folder in (("#SBATCH", "SLURM_SUBMIT_DIR"), ("#PBS", "PBS_O_WORKDIR")):
         if mark in schedulers:  # such scripts usually cd there to find their files
             exports += f'export {folder}="$PWD"\n'
-    if "#SBATCH" in schedulers and order.engine != "slurm":
+    if "#SBATCH" in schedulers and request.engine != "slurm":
         exports += _INSTALL_SRUN.format(directory=directory, script=quote(_read_script("srun")))
     if (spec.project or spec.checkpoints or spec.has_ranks) and not session:
         # The shell then waits for its program, and the sandbox for the shell.
@@ -87,18 +87,18 @@ def build_scripts(
         command = f'exec {_parse_shebang(command)} "{directory}/script"{spec.arguments and " "}{spec.arguments}'
     prologue = ""
     if spec.has_ranks and not session:
-        prologue, command = _wrap_ranks(order, command)
+        prologue, command = _wrap_ranks(request, command)
     if spec.project or session:
-        has_login = session or (order.level is SandboxLevel.PLAIN and order.engine != "kubernetes")
+        has_login = session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
         values = {"setup": exports, "command": command, "terminal": "1" if session else ""}
-        values["folder"] = spec._folder if order.level and not session else ""  # a sandbox starts in the root
+        values["folder"] = spec._folder if request.level and not session else ""  # a sandbox starts in the root
         exports = " ".join(f"gt_{name}={quote(value)}" for name, value in values.items())
         exports, command = f"{exports} gt_shell={'${SHELL:-/bin/sh}' if has_login else ''}\n", _read_script("project")
     exports = secrets + prologue + exports
-    per_element = f"export {quote(*build_variables(order))}" if variables else ""
+    per_element = f"export {quote(*build_variables(request))}" if variables else ""
     if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
-        attempt = f"GRIDTUI_ATTEMPT={order.key.attempt}"  # a backlog replaces it for further attempts
-        others = (pair for pair in build_variables(order) if pair != attempt)
+        attempt = f"GRIDTUI_ATTEMPT={request.key.attempt}"  # a backlog replaces it for further attempts
+        others = (pair for pair in build_variables(request) if pair != attempt)
         exports, per_element = f"export {quote(*others)}\n{exports}", f"export {attempt}"
     return JobScripts(_encode(f"{exports}{command}\n"), _encode(script), _encode(per_element))
 
@@ -108,9 +108,9 @@ def count_processes(spec: Spec) -> int:
     return spec.needs.gpus or (max(1, int(spec.needs.cpus)) if spec.mpi else 1)
 
 
-def _wrap_ranks(order: StartRequest, command: str) -> tuple[str, str]:
+def _wrap_ranks(request: StartRequest, command: str) -> tuple[str, str]:
     """Return what precedes the job's own variables, and the command that replaces the job's."""
-    spec, is_slurm = order.spec, order.engine == "slurm"
+    spec, is_slurm = request.spec, request.engine == "slurm"
     prologue = f'export GRIDTUI_DIR="${{0%/*}}" GRIDTUI_SLOTS={count_processes(spec)}\n'
     launcher = "mpi" if spec.mpi else ""
     if not is_slurm:
@@ -131,14 +131,14 @@ def _read_script(name: str) -> str:
     return Path(__file__).with_name(f"{name}.sh").read_text("utf-8")
 
 
-def build_variables(order: StartRequest) -> list[str]:
+def build_variables(request: StartRequest) -> list[str]:
     """Return `name=value` pairs for this element and attempt."""
-    key, needs = order.key, order.spec.needs
+    key, needs = request.key, request.spec.needs
     pairs: dict[str, object] = {
         "GRIDTUI_JOB": key.id,
         "GRIDTUI_NUMBER": key.id.number,
         "GRIDTUI_ATTEMPT": key.attempt,
-        "GRIDTUI_NODE": order.node,
+        "GRIDTUI_NODE": request.node,
         "GRIDTUI_CPUS": f"{needs.cpus:g}",
         "GRIDTUI_MEMORY": needs.memory,
     }
@@ -151,23 +151,23 @@ def build_variables(order: StartRequest) -> list[str]:
         }
     if key.id.index is not None:
         pairs["GRIDTUI_INDEX"] = key.id.index
-        pairs["GRIDTUI_ITEM"] = order.item
-        pairs.update(arrays.split_grid_item(order.item) if order.spec.grid else ())
-    pairs.update(_build_scheduler_variables(order))
+        pairs["GRIDTUI_ITEM"] = request.item
+        pairs.update(arrays.split_grid_item(request.item) if request.spec.grid else ())
+    pairs.update(_build_scheduler_variables(request))
     return [f"{name}={value}" for name, value in pairs.items()]
 
 
-def _build_scheduler_variables(order: StartRequest) -> dict[str, object]:
+def _build_scheduler_variables(request: StartRequest) -> dict[str, object]:
     """Return Slurm and PBS variables, only for scripts with such headers: programs use them to detect a scheduler."""
-    found: dict[str, object] = {}
-    marks = _find_schedulers(order.spec.command)
+    variables: dict[str, object] = {}
+    marks = _find_schedulers(request.spec.command)
     if not marks:
-        return found
-    number, index, name = order.key.id.number, order.key.id.index, order.spec.name
-    cpus = max(1, int(order.spec.needs.cpus))
+        return variables
+    number, index, name = request.key.id.number, request.key.id.index, request.spec.name
+    cpus = max(1, int(request.spec.needs.cpus))
     if "#SBATCH" in marks:
-        tasks = _count_tasks(order.spec.command)
-        found |= {
+        tasks = _count_tasks(request.spec.command)
+        variables |= {
             # A unique integer per element, as in Slurm, because scripts do arithmetic with it.
             "SLURM_JOB_ID": number if index is None else number * (10**6 if index < 10**6 else 10**9) + index,
             "SLURM_JOB_NAME": name,
@@ -177,22 +177,22 @@ def _build_scheduler_variables(order: StartRequest) -> dict[str, object]:
             "SLURM_LOCALID": 0,
             "SLURM_NODEID": 0,
             "SLURM_JOB_NUM_NODES": 1,
-            "SLURM_JOB_NODELIST": order.node,
+            "SLURM_JOB_NODELIST": request.node,
         }
-        found |= {"SLURM_JOBID": found["SLURM_JOB_ID"], "SLURM_NNODES": 1, "SLURM_NODELIST": order.node}
-        if order.spec.nodes > 1:
-            found |= dict.fromkeys(("SLURM_PROCID", "SLURM_NODEID"), order.key.rank)
-            found |= dict.fromkeys(("SLURM_JOB_NUM_NODES", "SLURM_NNODES"), order.spec.nodes)
+        variables |= {"SLURM_JOBID": variables["SLURM_JOB_ID"], "SLURM_NNODES": 1, "SLURM_NODELIST": request.node}
+        if request.spec.nodes > 1:
+            variables |= dict.fromkeys(("SLURM_PROCID", "SLURM_NODEID"), request.key.rank)
+            variables |= dict.fromkeys(("SLURM_JOB_NUM_NODES", "SLURM_NNODES"), request.spec.nodes)
         if tasks:  # if set, training libraries expect to be started by srun
-            found["SLURM_NTASKS"] = tasks
-        if memory := order.spec.needs.memory:
-            found["SLURM_MEM_PER_NODE"] = memory >> 20
-            if _read_memory_per_cpu(order.spec.command):
-                found["SLURM_MEM_PER_CPU"] = memory // cpus >> 20
+            variables["SLURM_NTASKS"] = tasks
+        if memory := request.spec.needs.memory:
+            variables["SLURM_MEM_PER_NODE"] = memory >> 20
+            if _read_memory_per_cpu(request.spec.command):
+                variables["SLURM_MEM_PER_CPU"] = memory // cpus >> 20
         if index is not None:
-            found |= {"SLURM_ARRAY_JOB_ID": number, "SLURM_ARRAY_TASK_ID": index}
+            variables |= {"SLURM_ARRAY_JOB_ID": number, "SLURM_ARRAY_TASK_ID": index}
     if "#PBS" in marks:
-        found |= {
+        variables |= {
             "PBS_JOBID": number if index is None else f"{number}[{index}]",
             "PBS_JOBNAME": name,
             "PBS_ENVIRONMENT": "PBS_BATCH",
@@ -200,8 +200,8 @@ def _build_scheduler_variables(order: StartRequest) -> dict[str, object]:
             "NCPUS": cpus,
         }
         if index is not None:
-            found |= {"PBS_ARRAY_INDEX": index, "PBS_ARRAYID": index}
-    return found
+            variables |= {"PBS_ARRAY_INDEX": index, "PBS_ARRAYID": index}
+    return variables
 
 
 def _parse_shebang(command: str) -> str:

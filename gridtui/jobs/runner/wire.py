@@ -186,9 +186,9 @@ def _parse_cpu(text: str) -> float | None:
     return None
 
 
-def encode_limits(order: StartRequest, now: time.struct_time) -> str:
+def encode_limits(request: StartRequest, now: time.struct_time) -> str:
     """Encode the limits and idle policy for `start`, in centiseconds, bytes and thousandths."""
-    spec = order.spec
+    spec = request.spec
     wall = "-" if spec.needs.wall is None else str(max(1, _round_finite(spec.needs.wall * 100)))
     grace, idle_policy = 10, "-"
     if idle := spec.idle:
@@ -196,19 +196,19 @@ def encode_limits(order: StartRequest, now: time.struct_time) -> str:
         until = "-" if idle.hours is None else str(_count_seconds_left(idle.hours, now) * 100)
         times = f"{_round_finite(idle.freeze * 100)},{_round_finite(idle.evict * 100)},{until}"
         idle_policy = f"{_round_finite(idle.after)},{_round_finite(idle.load * 1000)},{int(idle.battery)},{times}"
-    return f"{wall} {grace} {spec.output_limit} {spec.needs.disk} {order.level.word} {idle_policy}"
+    return f"{wall} {grace} {spec.output_limit} {spec.needs.disk} {request.level.word} {idle_policy}"
 
 
 def _round_finite(value: float) -> int:
     return round(min(value, 1e12))  # `inf` stands for "never"
 
 
-def encode_needs(order: StartRequest, slots: float | None) -> str:
+def encode_needs(request: StartRequest, slots: float | None) -> str:
     """Encode millicores, bytes, the node's millicores (`-` for all), `shared` for a part of a GPU, and GPU numbers."""
-    requested = order.spec.needs
+    requested = request.spec.needs
     # Round down and up, so that rounding never rejects jobs that exactly fill a node.
     cpus, limit = int(requested.cpus * 1000 + 1e-6), "-" if slots is None else str(math.ceil(slots * 1000))
-    return " ".join(map(str, (cpus, requested.memory, limit, *["shared"] * bool(requested.gpu_share), *order.gpus)))
+    return " ".join(map(str, (cpus, requested.memory, limit, *["shared"] * bool(requested.gpu_share), *request.gpus)))
 
 
 def encode_reservation(resources: Reservation) -> str:
@@ -243,9 +243,9 @@ def encode_entry(request: StartRequest, entry: BacklogEntry, now: time.struct_ti
     return f"{position},{kind},{entry.retries},{key} {encode_hours(request, now)}{' stored' * entry.is_stored}"
 
 
-def encode_hours(order: StartRequest, now: time.struct_time) -> str:
+def encode_hours(request: StartRequest, now: time.struct_time) -> str:
     """Encode an idle job's hours for a backlog: the seconds since they last began by the controller's clock, and their length."""
-    if not (hours := order.spec.idle and order.spec.idle.hours):
+    if not (hours := request.spec.idle and request.spec.idle.hours):
         return "-"
     since = (now.tm_hour * 60 + now.tm_min - hours.begin) % 1440 * 60 + now.tm_sec
     return f"{since},{((hours.end - hours.begin) % 1440 or 1440) * 60}"

@@ -31,27 +31,27 @@ BASE_TASKS, TASKS_PER_CPU = 512, 256
 """Limit on processes and threads: enough for several threads per core, too few for a fork bomb to do harm."""
 
 
-def build_launcher(order: StartRequest, level: SandboxLevel) -> str:
+def build_launcher(request: StartRequest, level: SandboxLevel) -> str:
     """Return the launcher. It is smaller than 27 kB unless there are many mounts."""
-    variables, body = _build_parts(order, level)
+    variables, body = _build_parts(request, level)
     return variables + _read_common() + body
 
 
 def _build_probe() -> bytes:
     spec = Spec("true", needs=Needs(memory=1 << 28), sandbox=Sandbox(image="gridtui-probe"))
-    order = StartRequest(AttemptKey("00000000", JobId(1), 1), spec)
+    request = StartRequest(AttemptKey("00000000", JobId(1), 1), spec)
     functions = [f"level_shared() {{\n{_read_common()}}}\n"]
     for level in SandboxLevel:
-        variables, body = _build_parts(order, level)
+        variables, body = _build_parts(request, level)
         functions.append(f"level_{level.word}() {{\n{variables}level_shared\n{body}}}\n")
     return ("".join(functions) + read_fragment("available.sh") + read_fragment("probe.sh")).encode()
 
 
-def _build_parts(order: StartRequest, level: SandboxLevel) -> tuple[str, str]:
+def _build_parts(request: StartRequest, level: SandboxLevel) -> tuple[str, str]:
     """Return the variable assignments and the level's own functions."""
-    sandbox = order.spec.sandbox
-    variables = compute_limits(order.spec.needs)
-    variables |= {"box_gpus": " ".join(map(str, order.gpus)), "box_network": int(sandbox.network)}
+    sandbox = request.spec.sandbox
+    variables = compute_limits(request.spec.needs)
+    variables |= {"box_gpus": " ".join(map(str, request.gpus)), "box_network": int(sandbox.network)}
     body = read_fragment(f"{level.word}.sh")
     if level is SandboxLevel.BWRAP:
         places = "".join(map(_check_mount_point, sandbox.mounts))
@@ -65,7 +65,7 @@ def _build_parts(order: StartRequest, level: SandboxLevel) -> tuple[str, str]:
         service = read_fragment("service.sh")
         variables["box_stop"] = read_fragment("counts.sh") + read_fragment("stop.sh")
         body = _fill_slots(body, {"mounts": "".join(map(_format_systemd_mount, sandbox.mounts))})
-        if not (sandbox.mounts or sandbox.network or order.gpus):
+        if not (sandbox.mounts or sandbox.network or request.gpus):
             # A service per job costs 0.1 s of CPU, so these jobs share one, the holder. The hash gives each version its own.
             holder, held = read_fragment("holder.sh"), read_fragment("held.sh")
             version = hashlib.sha256((holder + held + service).encode()).hexdigest()[:8]
@@ -78,11 +78,11 @@ def _build_parts(order: StartRequest, level: SandboxLevel) -> tuple[str, str]:
         if mounts:  # SELinux must not relabel the node's own directories
             mounts += 'set -- "$@" --security-opt label=disable\n'
         body = _fill_slots(body, {"mounts": mounts})
-    if order.spec.needs.memory:
+    if request.spec.needs.memory:
         body = read_fragment("memory.sh") + body
     if level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD):
         body = read_fragment("users.sh") + body
-    if order.gpus:
+    if request.gpus:
         body = read_fragment("gpus.sh") + body
     return "".join(f"{name}={quote(str(value))}\n" for name, value in variables.items()), body
 

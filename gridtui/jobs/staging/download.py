@@ -106,17 +106,17 @@ async def _list_outputs(
     # Usually an unreadable directory.
     errors = [reply.error] if reply.error else []
     # Limit the split: a hostile node could send only NULs.
-    found = reply.output.split(b"\0", limits.files + 1)
-    if len(found) > limits.files + 1:
+    listing = reply.output.split(b"\0", limits.files + 1)
+    if len(listing) > limits.files + 1:
         errors.append(f"more than {limits.files} files match: the rest was left on {link.node.name}")
-        del found[limits.files :]
-    names = await asyncio.to_thread(_filter_names, found, patterns, errors)
+        del listing[limits.files :]
+    names = await asyncio.to_thread(_filter_names, listing, patterns, errors)
     return names, tuple(errors)
 
 
-def _filter_names(found: Sequence[bytes], patterns: Sequence[OutputPattern], errors: list[str]) -> list[bytes]:
+def _filter_names(listing: Sequence[bytes], patterns: Sequence[OutputPattern], errors: list[str]) -> list[bytes]:
     names: list[bytes] = []
-    for item in found:
+    for item in listing:
         kind, name = item[:1], item[1:].removeprefix(b"./")  # the item after the last NUL is empty
         parts = name.split(b"/")
         if not name or b".." in parts or b"" in parts or b"." in parts:

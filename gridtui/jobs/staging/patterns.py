@@ -44,12 +44,12 @@ class OutputPattern:
         return False
 
     def _skip_globstars(self, states: set[int]) -> set[int]:
-        found = set(states)
+        reachable = set(states)
         for state in states:
             while state < len(self.parts) and self.parts[state] == "**":
                 state += 1
-                found.add(state)
-        return found
+                reachable.add(state)
+        return reachable
 
 
 def _match_component(part: str, component: str) -> bool:
@@ -77,8 +77,8 @@ def is_single_file(text: str) -> bool:
 
 def find_unmatched(texts: Sequence[str], names: Sequence[str]) -> list[str]:
     """Return the patterns that match no name. Names of empty directories end with a slash."""
-    found = [name.rstrip("/") for name in names]
-    return [text for text in texts if not any(map(_parse(text).matches, found))]
+    paths = [name.rstrip("/") for name in names]
+    return [text for text in texts if not any(map(_parse(text).matches, paths))]
 
 
 def _parse(text: str) -> OutputPattern:

@@ -178,9 +178,9 @@ def _scan_link(path: str, name: str, root: str, describe: FileDescriber) -> Inpu
 
 def describe_with(digest: DigestFunction) -> FileDescriber:
     def describe(path: str, name: str) -> InputFile:
-        found, seen = digest(path)
+        checksum, seen = digest(path)
         return InputFile(
-            name, stat.S_IMODE(seen.st_mode) & 0o777 | 0o400, found, seen.st_size, max(0, seen.st_mtime_ns)
+            name, stat.S_IMODE(seen.st_mode) & 0o777 | 0o400, checksum, seen.st_size, max(0, seen.st_mtime_ns)
         )
 
     return describe

@@ -77,9 +77,9 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
     wanted = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
     commits = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
     try:
-        async with take_snapshots(wanted) as found:
+        async with take_snapshots(wanted) as snapshots:
             yield [
-                replace(submission, spec=replace(submission.spec, snapshot=found[source], **commit))
+                replace(submission, spec=replace(submission.spec, snapshot=snapshots[source], **commit))
                 for submission, source, commit in zip(submissions, wanted, await commits, strict=True)
             ]
     finally:
@@ -118,10 +118,10 @@ async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapp
 
     Raises InputError, or StateError if they cannot be stored. Cancelling stops the reading.
     """
-    found = dict.fromkeys(wanted, "")
-    to_scan = [inputs for inputs in found if inputs]
+    snapshots = dict.fromkeys(wanted, "")
+    to_scan = [inputs for inputs in snapshots if inputs]
     if not to_scan:
-        yield found
+        yield snapshots
         return
     import asyncio
 
@@ -134,10 +134,10 @@ async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapp
             await asyncio.sleep(_LOCK_RETRY)
         digests = DigestCache()
         try:
-            found |= await asyncio.to_thread(_take, root, to_scan, digests)
+            snapshots |= await asyncio.to_thread(_take, root, to_scan, digests)
         finally:
             digests.stop()
-        yield found
+        yield snapshots
 
 
 def load(snapshot: str) -> tuple[Sequence[InputEntry], dict[str, str]]:
@@ -286,9 +286,9 @@ def _take(root: Path, wanted: Iterable[SnapshotSource], digests: DigestCache) ->
             folder = TemporaryDirectory(prefix="new-", dir=root, ignore_cleanup_errors=True)
         with folder as new:
             copies = _SnapshotWriter(root, Path(new), digests)
-            found = {source: copies.take(source) for source in wanted}
+            snapshots = {source: copies.take(source) for source in wanted}
             copies.publish()
-            return found
+            return snapshots
     finally:
         digests.close()
 

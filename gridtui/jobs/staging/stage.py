@@ -180,13 +180,13 @@ class Stage:
 
     def _find_changed(self, files: Mapping[str, str]) -> dict[str, str]:
         """Return the entries of {digest: path} that changed or were deleted."""
-        found = {}
+        changed = {}
         for digest, path in files.items():
             with contextlib.suppress(OSError, InputError):
                 if self._digests(path)[0] == digest:
                     continue
-            found[digest] = path
-        return found
+            changed[digest] = path
+        return changed
 
     async def recover(
         self, sizes: Mapping[str, int], sources: Mapping[str, str], folder: Path, *, is_optional: bool = False

@@ -103,7 +103,7 @@ def _add_history(root: str, directory: Path, commit: str) -> None:
         words[0]: words[1:]
         for words in map(str.split, _list(root, "rev-list", "--parents", f"-{_MAX_COMMITS}", commit))
     }
-    boundary = [name for name, own in parents.items() if not all(parent in parents for parent in own)]
+    boundary = [name for name in parents if not all(parent in parents for parent in parents[name])]
     if (shallow := Path(root, _list(root, "rev-parse", "--git-path", "shallow")[0])).exists():
         boundary += parents.keys() & shallow.read_text("ascii").split()
     if boundary:
@@ -125,8 +125,8 @@ def _add_tree(root: str, directory: Path, commit: str, blobs: Iterable[str], ski
     staged = os.fsdecode(run_git(root, ["diff-index", "--cached", "--raw", "-z", commit]) or b"").split("\0")
     replaced = [about.split()[2] for about, name in zip(staged[::2], staged[1::2], strict=False) if name not in skipped]
     names = "".join(f"{name}\n" for name in {*blobs, *replaced}).encode()
-    found = map(str.split, os.fsdecode(run_git(root, ["cat-file", "--batch-check"], names) or b"").splitlines())
-    sizes = sorted((int(words[2]), words[0]) for words in found if words[1] == "blob")
+    objects = map(str.split, os.fsdecode(run_git(root, ["cat-file", "--batch-check"], names) or b"").splitlines())
+    sizes = sorted((int(words[2]), words[0]) for words in objects if words[1] == "blob")
     totals = accumulate(size for size, _ in sizes)
     small = [name for (_, name), total in zip(sizes, totals, strict=True) if total <= _MAX_CONTENT_BYTES]
     _add_objects(root, directory, [*_list(root, "rev-parse", f"{commit}^{{tree}}"), *trees, *small])

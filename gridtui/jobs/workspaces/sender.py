@@ -116,45 +116,45 @@ class WorkspaceSender:
         self._staged.clear()
 
     async def send(
-        self, node: Node, order: StartRequest, is_alone: bool, on_progress: ProgressCallback
+        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
     ) -> StagedProject:
         """`is_alone` means that the job gets the workspace that is free now. Raises SshError, StagingError or InputError."""
-        spec, place = order.spec, (login_key(node), order.spec._root)
-        submission = order.key.id.number, order.level
+        spec, place = request.spec, (login_key(node), request.spec._root)
+        submission = request.key.id.number, request.level
         async with self._locks[place]:
             last, sent_at, staged = self._staged.get(place, (None, 0.0, StagedProject()))
-            if last == submission and time.monotonic() - sent_at < 60 and order.key.id.index is not None:
+            if last == submission and time.monotonic() - sent_at < 60 and request.key.id.index is not None:
                 return staged
             for attempt in range(scanner.READ_ATTEMPTS, 0, -1):
                 try:
-                    staged = await self._send(node, order, is_alone, on_progress)
+                    staged = await self._send(node, request, is_alone, on_progress)
                     break
                 except InputChangedError as error:
                     if attempt == 1:
                         raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
             if not spec.late_inputs:
                 self._staged[place] = submission, time.monotonic(), staged
-        if not order.key.rank:
+        if not request.key.rank:
             self._note_nodes(spec._root, await asyncio.to_thread(_record_node, spec._root, node.name))
         return staged
 
-    async def send_tools(self, node: Node, order: StartRequest, on_progress: ProgressCallback) -> StagedProject:
+    async def send_tools(self, node: Node, request: StartRequest, on_progress: ProgressCallback) -> StagedProject:
         """Like `send`, for a job that needs no workspace."""
-        if not await asyncio.to_thread(uv.is_wanted, order.spec):
+        if not await asyncio.to_thread(uv.is_wanted, request.spec):
             return StagedProject()
         names, script = await self._send_uv(node, await self._survey(node, "", 0), on_progress)
         return StagedProject(script + f"use_data {quote(*names)}\n" * bool(names))
 
     async def _send(
-        self, node: Node, order: StartRequest, is_alone: bool, on_progress: ProgressCallback
+        self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
     ) -> StagedProject:
-        spec, root = order.spec, locate_root(order.spec, order.level)
+        spec, root = request.spec, locate_root(request.spec, request.level)
         async with contextlib.AsyncExitStack() as stack:
             if not (snapshot := spec.snapshot):
                 source = ProjectSource.of(spec)
                 snapshot = (await stack.enter_async_context(snapshots.take_snapshots([source])))[source]
             notes = await asyncio.to_thread(snapshots.read_notes, snapshot)
-            name = f"{self._queue}.{hash_path(spec._root)}/{f'{order.level.word}-' if order.level else ''}"
+            name = f"{self._queue}.{hash_path(spec._root)}/{f'{request.level.word}-' if request.level else ''}"
             survey, (entries, sources) = await asyncio.gather(
                 self._survey(node, name, notes["generation"]), asyncio.to_thread(snapshots.load, snapshot)
             )
@@ -165,14 +165,14 @@ class WorkspaceSender:
         directory = f"{survey.values['directory'][0]}/data/sets"
         names, script = [*sets.values()], ""
         if not spec.sandbox.image and await asyncio.to_thread(uv.is_wanted, spec):
-            tools, script = await self._send_uv(node, survey, on_progress, bool(order.level))
+            tools, script = await self._send_uv(node, survey, on_progress, bool(request.level))
             names += tools
         links, hard_links = dict[str, str](), ""
         for path, own in sets.items():
             first, *others = _place_data(spec, root, path, entries)
             # A sandbox would take over hard links.
             is_small = (
-                not order.level
+                not request.level
                 and (await asyncio.to_thread(snapshots.read_notes, notes["data"][path]))["count"] <= _MAX_HARD_LINKS
             )
             hard_links += f"link_data {quote(own, first)}\n" * is_small
@@ -318,14 +318,14 @@ def _find_missing(
     entries: Iterable[InputEntry], survey: _Survey, optional: Sequence[str], is_alone: bool
 ) -> tuple[dict[str, int], dict[str, int]]:
     """Return the sizes of the needed and of the optional contents that the node lacks."""
-    found: tuple[dict[str, int], dict[str, int]] = {}, {}
+    missing: tuple[dict[str, int], dict[str, int]] = {}, {}
     prefixes = tuple(f"{name}/" for name in optional)
     for entry in entries:
         if isinstance(entry, InputFile) and entry.digest[:_PREFIX] not in survey.cached:
             is_optional = f"{entry.name}/".startswith(prefixes)
             if not (is_alone or is_optional) or entry.digest[:_PREFIX] not in survey.in_workspace:
-                found[is_optional][entry.digest] = entry.size
-    return found
+                missing[is_optional][entry.digest] = entry.size
+    return missing
 
 
 def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: Mapping[str, bytes]) -> bytes:

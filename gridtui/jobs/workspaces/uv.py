@@ -81,8 +81,9 @@ def read_program(machine: str) -> bytes:
 
 
 def scan_directory(directory: Path) -> tuple[Sequence[InputEntry], dict[str, str]]:
-    found = list(scanner.scan_input(Input(str(directory), "data"), scanner.describe_with(scanner.DigestCache())))
-    return [entry for entry, _ in found], {entry.digest: path for entry, path in found if isinstance(entry, InputFile)}
+    scanned = list(scanner.scan_input(Input(str(directory), "data"), scanner.describe_with(scanner.DigestCache())))
+    paths = {entry.digest: path for entry, path in scanned if isinstance(entry, InputFile)}
+    return [entry for entry, _ in scanned], paths
 
 
 def _download(tag: str, digest: str) -> bytes:

@@ -15,7 +15,7 @@ from gridtui.jobs.runner import VERSION, RunnerClient, build_script
 from gridtui.ssh.local import LocalConnection
 from tests import leftovers
 
-from .orders import LAUNCHER, QUEUE
+from .builders import LAUNCHER, QUEUE
 
 SHELLS = {"dash": "dash", "bash": "bash --posix", "busybox": "busybox sh"}
 
@@ -98,7 +98,7 @@ async def ended(runner: RunnerClient, key: AttemptKey, seconds: float = 30) -> A
     raise AssertionError("closed")
 
 
-async def run(runner: RunnerClient, order: StartRequest, launcher: str = LAUNCHER, inputs: str = "") -> AttemptReport:
+async def run(runner: RunnerClient, request: StartRequest, launcher: str = LAUNCHER, inputs: str = "") -> AttemptReport:
     """Start it and wait for its end."""
-    report = await runner.start(order, launcher, inputs)
-    return await ended(runner, order.key) if report.phase.value == "running" else report
+    report = await runner.start(request, launcher, inputs)
+    return await ended(runner, request.key) if report.phase.value == "running" else report

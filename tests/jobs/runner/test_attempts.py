@@ -15,8 +15,8 @@ from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
 from tests.waiting import async_until
 
+from .builders import LAUNCHER, QUEUE, build_request
 from .conftest import ended, here, lives, run
-from .orders import LAUNCHER, QUEUE, order
 
 
 async def happens(path: Path) -> str:
@@ -26,7 +26,7 @@ async def happens(path: Path) -> str:
 
 
 async def test_a_job_runs_and_its_end_is_reported(runner: RunnerClient, home: Path) -> None:
-    report = await run(runner, order("echo out; echo err >&2; pwd; exit 3"))
+    report = await run(runner, build_request("echo out; echo err >&2; pwd; exit 3"))
     work = f"{home}/spool/{report.key}/work"
     assert (report.phase, report.exit, report.cause, report.why) == (Phase.ENDED, 3, Cause.EXIT, "")
     assert report.tail == f"out\nerr\n{work}\n".encode()
@@ -37,7 +37,7 @@ async def test_a_job_runs_and_its_end_is_reported(runner: RunnerClient, home: Pa
 
 
 async def test_a_second_start_starts_nothing(runner: RunnerClient) -> None:
-    wanted = order("echo once >>../tmp/count; cat ../tmp/count")
+    wanted = build_request("echo once >>../tmp/count; cat ../tmp/count")
     first = await run(runner, wanted)
     assert await runner.start(wanted, LAUNCHER) == first
     assert first.tail == b"once\n"
@@ -48,7 +48,7 @@ async def test_a_second_start_starts_nothing(runner: RunnerClient) -> None:
     ("command", "status"), [("exit 0", 0), ("exit 255", 255), ("kill -9 $$", 137), ("no-such-program", 127)]
 )
 async def test_the_exit_status_is_as_in_a_shell(runner: RunnerClient, command: str, status: int) -> None:
-    report = await run(runner, order(command))
+    report = await run(runner, build_request(command))
     assert (report.exit, report.cause) == (status, Cause.EXIT)
 
 
@@ -63,7 +63,7 @@ async def test_the_environment_is_the_jobs_own(runner: RunnerClient) -> None:
         "key": "*",
     }
     show = "; ".join(f'printf "%s\\0" "${name}"' for name in (*values, "GRIDTUI_JOB", "GRIDTUI_INDEX", "GRIDTUI_ITEM"))
-    wanted = order(show, env=values, index=7, item="-n 'x' $y \\z ")
+    wanted = build_request(show, env=values, index=7, item="-n 'x' $y \\z ")
     report = await run(runner, wanted)
     reported = report.tail.decode().split("\0")
     assert reported == [*values.values(), str(wanted.key.id), "7", "-n 'x' $y \\z ", ""]
@@ -72,50 +72,50 @@ async def test_the_environment_is_the_jobs_own(runner: RunnerClient) -> None:
 @pytest.mark.slow
 async def test_items_of_any_length_and_kind(runner: RunnerClient) -> None:
     for item in ("x" * 5000, "two\nlines", "\t \x01\x7f\x1b[31m", "\udcff\udc80"):
-        report = await run(runner, order('printf %s "$GRIDTUI_ITEM" | cksum', index=1, item=item))
+        report = await run(runner, build_request('printf %s "$GRIDTUI_ITEM" | cksum', index=1, item=item))
         raw = item.encode("utf-8", "surrogateescape")
-        again = await run(runner, order(f"printf %s {shlex.quote(item)} | cksum"))
+        again = await run(runner, build_request(f"printf %s {shlex.quote(item)} | cksum"))
         assert report.tail == again.tail and report.tail.split()[1] == str(len(raw)).encode()
 
 
 async def test_long_commands_and_scripts(runner: RunnerClient) -> None:
     long = "x" * 9000
-    report = await run(runner, order(f"echo {long} | wc -c\n# {long}\necho 'a\\nb'"))
+    report = await run(runner, build_request(f"echo {long} | wc -c\n# {long}\necho 'a\\nb'"))
     assert report.tail.split(b"\n", 1)[0].strip() == b"9001"
-    script = await run(runner, order('#!/usr/bin/env -S awk -f\nBEGIN { print "awk"; exit 4 }'))
+    script = await run(runner, build_request('#!/usr/bin/env -S awk -f\nBEGIN { print "awk"; exit 4 }'))
     assert (script.tail, script.exit) == (b"awk\n", 4)
-    assert (await run(runner, order("#!/bin/sh -e\nfalse\necho on"))).exit == 1
+    assert (await run(runner, build_request("#!/bin/sh -e\nfalse\necho on"))).exit == 1
 
 
 @pytest.mark.slow
 async def test_inputs_are_staged_first_and_may_fail(runner: RunnerClient) -> None:
-    report = await run(runner, order("cat in.txt"), inputs="echo here >work/in.txt")
+    report = await run(runner, build_request("cat in.txt"), inputs="echo here >work/in.txt")
     assert report.tail == b"here\n"
-    report = await run(runner, order("cat in.txt"), inputs="echo first >&2; echo 'nothing there' >&2; exit 66")
+    report = await run(runner, build_request("cat in.txt"), inputs="echo first >&2; echo 'nothing there' >&2; exit 66")
     assert (report.phase, report.cause, report.why, report.exit) == (Phase.ENDED, Cause.REFUSED, "nothing there", None)
 
 
 @pytest.mark.slow
 async def test_a_sandbox_that_breaks_is_the_nodes_fault(runner: RunnerClient) -> None:
     broken = LAUNCHER.replace('echo began >"$job/began"', "echo 'no such wall' >&2; exit 70")
-    report = await run(runner, order(), broken)
+    report = await run(runner, build_request(), broken)
     assert (report.cause, report.why) == (Cause.BROKEN, "no such wall")
     refused = LAUNCHER.replace('echo began >"$job/began"', 'echo "no image" >"$job/refused"; exit 69')
-    report = await run(runner, order(), refused)
+    report = await run(runner, build_request(), refused)
     assert (report.cause, report.why) == (Cause.REFUSED, "no image")
     starved = LAUNCHER.replace("oom() { return 1; }", "oom() { return 0; }")
-    assert (await run(runner, order("exit 137"), starved)).cause is Cause.MEMORY
+    assert (await run(runner, build_request("exit 137"), starved)).cause is Cause.MEMORY
 
 
 async def test_sandbox_usage_is_reported(runner: RunnerClient) -> None:
     measured = LAUNCHER.replace("usage() { :; }", "usage() { echo 'cpu 1.25'; echo 'memory 4096'; }")
-    report = await run(runner, order(), measured)
+    report = await run(runner, build_request(), measured)
     assert (report.cpu, report.memory) == (1.25, 4096)
 
 
 @pytest.mark.slow
 async def test_wall_time(runner: RunnerClient) -> None:
-    report = await run(runner, order("trap 'echo ending; exit 9' TERM; sleep 60 & wait", needs=Needs(wall=0.5)))
+    report = await run(runner, build_request("trap 'echo ending; exit 9' TERM; sleep 60 & wait", needs=Needs(wall=0.5)))
     assert (report.cause, report.exit, report.tail) == (Cause.WALL, 9, b"ending\n")
     assert report.elapsed is not None and report.elapsed >= 0.5
 
@@ -123,7 +123,7 @@ async def test_wall_time(runner: RunnerClient) -> None:
 @pytest.mark.slow
 async def test_the_time_frozen_does_not_count(runner, tmp_path):
     """As with `scontrol suspend`."""
-    request = order(f"echo x >{tmp_path}/began; sleep 60", needs=Needs(wall=3))
+    request = build_request(f"echo x >{tmp_path}/began; sleep 60", needs=Needs(wall=3))
     await runner.start(request, LAUNCHER)
     await happens(tmp_path / "began")
     await runner.freeze([request.key], True)
@@ -136,7 +136,7 @@ async def test_the_time_frozen_does_not_count(runner, tmp_path):
 
 @pytest.mark.slow
 async def test_a_job_that_ignores_sigterm_and_forks_is_killed_whole(runner: RunnerClient, home: Path) -> None:
-    wanted = order(
+    wanted = build_request(
         "trap '' TERM; (while :; do sleep 1; done) & echo $! >child; sleep 1000 & echo $$ >self; while :; do sleep 1; done"
     )
     await runner.start(wanted, LAUNCHER)
@@ -150,13 +150,13 @@ async def test_a_job_that_ignores_sigterm_and_forks_is_killed_whole(runner: Runn
 
 @pytest.mark.slow
 async def test_leftover_processes_are_killed(runner: RunnerClient, home: Path) -> None:
-    report = await run(runner, order("trap '' HUP; sleep 1000 & echo $!"))
+    report = await run(runner, build_request("trap '' HUP; sleep 1000 & echo $!"))
     assert (report.cause, report.exit) == (Cause.EXIT, 0) and not lives(report.tail.decode().strip())
 
 
 @pytest.mark.slow
 async def test_freeze_and_resume(runner: RunnerClient, home: Path) -> None:
-    wanted = order("echo 1 >begun; until [ -e ../tmp/go ]; do sleep 0.1; done; echo done")
+    wanted = build_request("echo 1 >begun; until [ -e ../tmp/go ]; do sleep 0.1; done; echo done")
     await runner.start(wanted, LAUNCHER)
     spool = home / "spool" / str(wanted.key)
     await happens(spool / "work" / "begun")
@@ -174,8 +174,8 @@ async def test_freeze_and_resume(runner: RunnerClient, home: Path) -> None:
 async def test_requests_before_the_start_apply(runner: RunnerClient, home: Path) -> None:
     """Its keeper does not listen yet."""
     wait, stands = "until [ -e tmp/go ]; do sleep 0.1; done", 'freeze() { [ "$pid" ] && : >"$job/stands"; }'
-    ends, freezes = orders = order("exec sleep 1000"), order("exec sleep 1000")
-    for wanted in orders:
+    ends, freezes = requests = build_request("exec sleep 1000"), build_request("exec sleep 1000")
+    for wanted in requests:
         await runner.start(wanted, LAUNCHER.replace("freeze() { signal STOP; }", stands), wait)
         await (runner.terminate([ends.key], 30) if wanted is ends else runner.freeze([freezes.key], True))
         (home / "spool" / str(wanted.key) / "tmp" / "go").touch()
@@ -185,7 +185,7 @@ async def test_requests_before_the_start_apply(runner: RunnerClient, home: Path)
 
 
 async def test_forget_kills_and_removes_a_running_job(runner: RunnerClient, home: Path) -> None:
-    wanted = order("trap '' TERM; mkdir -p a/b; chmod 0 a/b; echo $$ >self; sleep 1000")
+    wanted = build_request("trap '' TERM; mkdir -p a/b; chmod 0 a/b; echo $$ >self; sleep 1000")
     await runner.start(wanted, LAUNCHER)
     pid = await happens(home / "spool" / str(wanted.key) / "work" / "self")
     await runner.remove([wanted.key])
@@ -200,7 +200,7 @@ async def test_forget_during_the_start_leaves_no_process(runner: RunnerClient, h
     began = tmp_path / "began"
     began.touch()
     for _ in range(20):
-        wanted = order(f"echo $$ >>{began}; exec sleep 1000")
+        wanted = build_request(f"echo $$ >>{began}; exec sleep 1000")
         await runner.start(wanted, LAUNCHER)
         await runner.remove([wanted.key])
     await async_until(lambda: not os.listdir(home / "spool"))
@@ -208,7 +208,7 @@ async def test_forget_during_the_start_leaves_no_process(runner: RunnerClient, h
 
 
 async def test_forgotten_attempts_are_unknown(runner: RunnerClient, home: Path) -> None:
-    reports = [await run(runner, order()) for _ in range(3)]
+    reports = [await run(runner, build_request()) for _ in range(3)]
     keys = [report.key for report in reports]
     assert {one.key for one in await runner.poll()} == set(keys)
     await runner.remove(keys[:2])
@@ -221,7 +221,7 @@ async def test_another_channel_takes_over(home: Path, shell: str) -> None:
     """After a disconnect, the next channel finds the running job and receives its end."""
     first = LocalConnection("here", 10)
     runner = await RunnerClient.open(first, "here", queue=QUEUE, shell=shell)
-    wanted = order("until [ -e ../tmp/go ]; do sleep 0.1; done; echo $GRIDTUI_JOB; exit 5")
+    wanted = build_request("until [ -e ../tmp/go ]; do sleep 0.1; done; echo $GRIDTUI_JOB; exit 5")
     await runner.start(wanted, LAUNCHER)
     await first.close()  # kills the channel's whole process group
     await runner.close()
@@ -252,13 +252,13 @@ async def test_a_new_channel_of_a_queue_cuts_off_the_old_one(runner: RunnerClien
 @pytest.mark.slow
 async def test_owner_opt_out(runner: RunnerClient, home: Path, tmp_path: Path) -> None:
     """An opt-out file refuses new jobs and ends those that are there."""
-    wanted = order("echo 1 >begun; exec sleep 1000")
+    wanted = build_request("echo 1 >begun; exec sleep 1000")
     await runner.start(wanted, LAUNCHER)
     await happens(home / "spool" / str(wanted.key) / "work" / "begun")
     folder = tmp_path / ".config" / "gridtui"
     folder.mkdir(parents=True)
     (folder / "no-jobs").write_text("exams until Friday\n")
-    refused = await runner.start(order(), LAUNCHER)
+    refused = await runner.start(build_request(), LAUNCHER)
     assert (refused.phase, refused.cause) == (Phase.ENDED, Cause.REFUSED) and "exams until Friday" in refused.why
     report = await ended(runner, wanted.key)
     assert (report.cause, report.exit) == (Cause.EVICTED, 143) and "exams until Friday" in report.why
@@ -267,12 +267,12 @@ async def test_owner_opt_out(runner: RunnerClient, home: Path, tmp_path: Path) -
     greeting = await runner.beat()
     assert greeting.closed == "" and "exams" in greeting.idle_closed
     idle = Idle(after=0, load=1000, battery=True)
-    assert (await runner.start(order(idle=idle), LAUNCHER)).cause is Cause.REFUSED
-    assert (await run(runner, order())).cause is Cause.EXIT
+    assert (await runner.start(build_request(idle=idle), LAUNCHER)).cause is Cause.REFUSED
+    assert (await run(runner, build_request())).cause is Cause.EXIT
 
 
 async def test_not_enough_disk_space(runner: RunnerClient) -> None:
-    report = await runner.start(order(needs=Needs(disk=1 << 60)), LAUNCHER)
+    report = await runner.start(build_request(needs=Needs(disk=1 << 60)), LAUNCHER)
     assert (report.cause, report.why) == (Cause.REFUSED, "not enough disk space")
 
 
@@ -280,5 +280,5 @@ async def test_not_enough_disk_space(runner: RunnerClient) -> None:
 async def test_elapsed_time(runner: RunnerClient, home: Path) -> None:
     """Durations are based on uptime, so the clock does not matter."""
     before = time.monotonic()
-    report = await run(runner, order("sleep 0.3"))
+    report = await run(runner, build_request("sleep 0.3"))
     assert report.elapsed is not None and 0.2 <= report.elapsed <= time.monotonic() - before + 0.1

@@ -14,8 +14,8 @@ from gridtui.jobs.model import Hours, Idle, Needs, Phase
 from gridtui.jobs.runner import RunnerClient
 from gridtui.jobs.runner.wire import BacklogEntry
 
+from .builders import LAUNCHER, QUEUE, build_request
 from .conftest import ended, here
-from .orders import LAUNCHER, QUEUE, order
 
 pytestmark = pytest.mark.slow
 
@@ -50,23 +50,23 @@ async def test_a_backlog_runs_in_order_within_the_slots_and_pauses_for_a_dispatc
 ):
     log, stop = tmp_path / "log", tmp_path / "stop"
     block = f"until [ -e {stop} ]; do sleep 0.1; done"
-    orders = [
-        order(f"echo {n} >>{log}; {block if n == 2 else 'sleep 0.2'}; echo {n} >>{log}", needs=Needs(cpus=1))
+    requests = [
+        build_request(f"echo {n} >>{log}; {block if n == 2 else 'sleep 0.2'}; echo {n} >>{log}", needs=Needs(cpus=1))
         for n in range(5)
     ]
-    await feed(runner, orders)
+    await feed(runner, requests)
     await wait_for(lambda: log.exists() and "2" in log.read_text())
     later = await RunnerClient.open(connection, "here", queue=QUEUE, shell=shell)
     try:
-        reports = await later.poll([one.key for one in orders])
+        reports = await later.poll([one.key for one in requests])
         assert [report.phase for report in reports] == [Phase.ENDED] * 2 + [Phase.RUNNING] + [Phase.WAITING] * 2
         assert reports[0].age > reports[0].elapsed + 0.15
         stop.touch()
-        await ended(later, orders[2].key)
+        await ended(later, requests[2].key)
         await asyncio.sleep(0.6)
         assert log.read_text().split() == list("001122")
-        assert [report.phase for report in await later.recall([orders[3].key])] == [Phase.UNKNOWN]
-        assert (await later.start(orders[3], LAUNCHER, entry=BacklogEntry(is_stored=True))).phase is Phase.UNKNOWN
+        assert [report.phase for report in await later.recall([requests[3].key])] == [Phase.UNKNOWN]
+        assert (await later.start(requests[3], LAUNCHER, entry=BacklogEntry(is_stored=True))).phase is Phase.UNKNOWN
     finally:
         await later.close()
     await wait_for(lambda: not any((home / "backlog").iterdir()))
@@ -79,7 +79,7 @@ async def test_a_backlog_waits_for_idle_hours_and_for_the_owner(runner, tmp_path
 
     def idle(name, begin):
         hours = Hours((minute + begin) % 1440, (minute + begin + 30) % 1440)
-        return order(f"touch {tmp_path / name}", idle=Idle(after=0, load=99, battery=True, hours=hours))
+        return build_request(f"touch {tmp_path / name}", idle=Idle(after=0, load=99, battery=True, hours=hours))
 
     (opt_out := Path.home() / ".config/gridtui/no-jobs").parent.mkdir(parents=True, exist_ok=True)
     opt_out.touch()
@@ -93,7 +93,7 @@ async def test_a_backlog_waits_for_idle_hours_and_for_the_owner(runner, tmp_path
 
 @pytest.mark.parametrize("item", ["short", "two\nlines"])
 async def test_a_node_uses_the_retries_of_a_job(home, runner, visitor, tmp_path, item):
-    request = order(f"echo $GRIDTUI_ATTEMPT >>{tmp_path}/log; exit 3", index=1, item=item)
+    request = build_request(f"echo $GRIDTUI_ATTEMPT >>{tmp_path}/log; exit 3", index=1, item=item)
     await feed(runner, [request], retries=2)
     await wait_for(lambda: not any((home / "backlog").iterdir()))
     assert read_words(tmp_path / "log") == ["1", "2", "3"]
@@ -104,7 +104,7 @@ async def test_a_node_uses_the_retries_of_a_job(home, runner, visitor, tmp_path,
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])
 async def test_an_evicted_or_lost_job_resumes_from_its_checkpoint(home, runner, visitor, tmp_path, how):
-    request = order(f"cat saved >{tmp_path}/log && exit; echo half >saved; sleep 60")
+    request = build_request(f"cat saved >{tmp_path}/log && exit; echo half >saved; sleep 60")
     request = replace(request, key=replace(request.key, attempt=25))  # earlier evictions are not losses
     await feed(runner, [request], launcher=f"{LAUNCHER}checkpoints=saved\n", inputs="restore_checkpoint || :")
     attempt = home / "spool" / str(request.key)
@@ -119,8 +119,8 @@ async def test_an_evicted_or_lost_job_resumes_from_its_checkpoint(home, runner, 
 
 
 @pytest.mark.parametrize("verb", ["cancel", "hold"])
-async def test_an_order_reaches_the_attempt_that_the_controller_does_not_know(home, runner, visitor, tmp_path, verb):
-    request = order(f"echo x >>{tmp_path}/log; [ $GRIDTUI_ATTEMPT = 1 ] || sleep 60; exit 3")
+async def test_a_request_reaches_the_attempt_that_the_controller_does_not_know(home, runner, visitor, tmp_path, verb):
+    request = build_request(f"echo x >>{tmp_path}/log; [ $GRIDTUI_ATTEMPT = 1 ] || sleep 60; exit 3")
     await feed(runner, [request], retries=5)
     await wait_for(lambda: len(read_words(tmp_path / "log")) == 2)
     if verb == "cancel":
@@ -135,7 +135,7 @@ async def test_an_order_reaches_the_attempt_that_the_controller_does_not_know(ho
 
 
 async def test_an_entry_whose_script_is_damaged_does_not_start(home, runner, visitor):
-    await runner.store(request := order(), LAUNCHER, "", 1, BacklogEntry())
+    await runner.store(request := build_request(), LAUNCHER, "", 1, BacklogEntry())
     next(home.glob("backlog/*/text_*")).write_text("")
     await runner.close()
     await wait_for(lambda: not any((home / "backlog").iterdir()))
@@ -155,7 +155,7 @@ async def test_an_earlier_controller_is_refused(home, connection, shell):
 
 @pytest.mark.parametrize("shares_kernel", [False, True])
 async def test_an_attempt_of_another_node_in_a_shared_home_is_left_alone(runner, home, shares_kernel):
-    key, boot = str(order().key), here(home).name.split("@")[1] if shares_kernel else "b"
+    key, boot = str(build_request().key), here(home).name.split("@")[1] if shares_kernel else "b"
     for path in (home / "spool" / key / "keeper", home / f"run/other@{boot}/live" / key):
         path.parent.mkdir(parents=True)
         path.write_text(f"1 x 0 {boot} plain\n")
@@ -164,7 +164,7 @@ async def test_an_attempt_of_another_node_in_a_shared_home_is_left_alone(runner,
 
 
 async def test_the_files_of_a_released_runner_are_understood(home, connection, shell):
-    finished, waiting = order().key, order().key
+    finished, waiting = build_request().key, build_request().key
     files = {
         f"spool/{finished}/keeper": "7 8 9 earlier-boot plain\n",
         f"spool/{finished}/report": "exit=3 cause=exit level=plain took=5 cpu=- memory=- wrote=0 files=0 why=\n.\n",

@@ -9,8 +9,8 @@ import pytest
 
 from gridtui.jobs.model import Needs
 
+from .builders import build_request, plain_launcher
 from .conftest import ended
-from .orders import order, plain_launcher
 
 pytestmark = pytest.mark.invariant
 MARK = ".gridtui-incomplete"
@@ -24,7 +24,7 @@ class Attempt:
         self.runner, self.home = runner, home
 
     async def start(self, command, overrides="", **values):
-        request = order(command, checkpoints=("out",), **values)
+        request = build_request(command, checkpoints=("out",), **values)
         self.key, self.folder = request.key, self.home / "spool" / str(request.key)
         launcher = f"{plain_launcher(request)}checkpoints=out\n{overrides}\n"
         await self.runner.start(request, launcher, RESTORE)

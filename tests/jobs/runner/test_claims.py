@@ -17,8 +17,8 @@ from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
 from tests.waiting import async_until
 
+from .builders import LAUNCHER, QUEUE, build_request
 from .conftest import ended, run
-from .orders import LAUNCHER, QUEUE, order
 
 OTHER = "ffff0000"
 GB = 1 << 30
@@ -39,7 +39,7 @@ async def other(
 
 
 def asks(queue: str, command: str = "exec sleep 1000", gpus: tuple[int, ...] = (), **needs: Any) -> StartRequest:
-    made = order(command, needs=Needs(**{"cpus": 0, **needs}))
+    made = build_request(command, needs=Needs(**{"cpus": 0, **needs}))
     return StartRequest(AttemptKey(queue, made.key.id, 1), made.spec, node="here", gpus=gpus)
 
 

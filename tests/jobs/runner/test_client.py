@@ -13,7 +13,7 @@ from gridtui.jobs.model import AttemptKey, Cause, JobId, Phase
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh import Completed, Receiver
 
-from .orders import LAUNCHER, QUEUE, order
+from .builders import LAUNCHER, QUEUE, build_request
 
 GREETING = "boot b00t\nhome /home/x/jobs\nfree 1000\nlevel plain"
 
@@ -130,7 +130,7 @@ async def test_the_script_is_installed_once() -> None:
 async def test_only_own_attempts_are_reported_and_only_once() -> None:
     node = Node()
     runner = await opened(node)
-    wanted = order()
+    wanted = build_request()
     await runner.start(wanted, LAUNCHER)
     for _ in range(3):
         node.tell("ffffffff.1.-.1 ended exit=0 cause=exit wrote=0")
@@ -149,7 +149,7 @@ async def test_only_own_attempts_are_reported_and_only_once() -> None:
 async def test_a_flood_of_events_fills_no_memory() -> None:
     node = Node()
     runner = await opened(node)
-    wanted = order()
+    wanted = build_request()
     await runner.start(wanted, LAUNCHER)
     for _ in range(2000):
         node.tell(f"{wanted.key} frozen took=1")
@@ -166,7 +166,7 @@ async def test_a_flood_of_events_fills_no_memory() -> None:
 async def test_an_invalid_reply_to_start(answer: str) -> None:
     runner = await opened(Node(start=answer))
     with pytest.raises(ShellError, match="invalid"):
-        await runner.start(order(), LAUNCHER)
+        await runner.start(build_request(), LAUNCHER)
     assert not runner.is_open
 
 
@@ -207,7 +207,7 @@ async def test_the_reply_to_a_cancelled_request_is_not_noise() -> None:
     lines = f"@{node.nonce} {number} data\n" + ("QUJD" * 18 + "\n") * 3000 + f"@{node.nonce} {number} .\n"
     runner.received(lines.encode())
     assert runner.is_open and not runner._requests
-    assert (await runner.start(wanted := order(), LAUNCHER)).key == wanted.key
+    assert (await runner.start(wanted := build_request(), LAUNCHER)).key == wanted.key
     await runner.close()
 
 
@@ -226,7 +226,7 @@ async def test_a_lost_connection_fails_pending_requests() -> None:
     node = Node(poll="silence", start="silence")
     runner = await opened(node)
     waiting = [asyncio.create_task(runner.poll([AttemptKey(QUEUE, JobId(n), 1)])) for n in range(1, 4)]
-    starting = asyncio.create_task(runner.start(order(), LAUNCHER))
+    starting = asyncio.create_task(runner.start(build_request(), LAUNCHER))
     await asyncio.sleep(0.01)
     node.receiver.closed(ConnectionLost("far: gone"))
     for one in (*waiting, starting):

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from gridtui.jobs.model import Needs
 from gridtui.jobs.runner.command import MAX_EXTRA_BYTES, build_scripts
 
-from .orders import order
+from .builders import build_request
 
 names = st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,8}", fullmatch=True).filter(
     lambda name: (
@@ -28,7 +28,7 @@ values = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"
 @pytest.mark.slow
 @given(st.dictionaries(names, values, max_size=4), values, st.integers(0, 10**9))
 def test_the_environment_arrives_as_it_was_given(env: dict[str, str], item: str, index: int) -> None:
-    wanted = order('printf "%s\\0" "$GRIDTUI_ITEM" "$GRIDTUI_INDEX"; env -0', env=env, item=item, index=index)
+    wanted = build_request('printf "%s\\0" "$GRIDTUI_ITEM" "$GRIDTUI_INDEX"; env -0', env=env, item=item, index=index)
     made = build_scripts(wanted)
     assert b"\n" not in made.extra and len(made.extra) <= MAX_EXTRA_BYTES + 7
     done = subprocess.run(
@@ -45,7 +45,9 @@ def test_the_environment_arrives_as_it_was_given(env: dict[str, str], item: str,
 
 
 def test_elements_of_an_array_share_their_text() -> None:
-    one, two = (build_scripts(order("work", index=index, item=f"item {index}", env={"A": "b"})) for index in (1, 2))
+    one, two = (
+        build_scripts(build_request("work", index=index, item=f"item {index}", env={"A": "b"})) for index in (1, 2)
+    )
     assert one.command == two.command and one.extra != two.extra
 
 
@@ -60,14 +62,14 @@ def test_elements_of_an_array_share_their_text() -> None:
     ],
 )
 def test_scripts_are_started_as_the_kernel_would(first: str, words: str) -> None:
-    made = build_scripts(order(f"{first}\nrest"))
+    made = build_scripts(build_request(f"{first}\nrest"))
     assert made.script == f"{first}\nrest\n".encode()
     assert made.command.decode().endswith(f'exec {words} "${{0%/*}}/script"\n')
 
 
 def read_environment(text: str, **more: Any) -> dict[str, str]:
     """The environment of a script, and its arguments."""
-    made = build_scripts(order(f"#!/bin/sh\n{text}\n", **more))
+    made = build_scripts(build_request(f"#!/bin/sh\n{text}\n", **more))
     show = b"""sh -c 'echo "args=$*"; env' x"""
     command = made.command.replace(b"exec /bin/sh", show).replace(b"${0%/*}/script", b"x")
     done = subprocess.run(

@@ -13,8 +13,8 @@ from gridtui.jobs.model import AttemptKey, JobId, Phase
 from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
 
+from .builders import QUEUE, build_request
 from .conftest import run
-from .orders import QUEUE, order
 
 PROGRAMS = [
     "awk",
@@ -86,10 +86,10 @@ async def test_processes_per_job_and_poll(
     counted: Counted, home: Path, connection: LocalConnection, shell: str
 ) -> None:
     runner = await RunnerClient.open(connection, "here", queue=QUEUE, shell=shell)
-    await run(runner, order())
+    await run(runner, build_request())
     counted.take()
     for _ in range(20):
-        assert (await run(runner, order())).exit == 0
+        assert (await run(runner, build_request())).exit == 0
     found = counted.take()
     folders = {name: found.pop(name, 0) for name in ("mkdir", "mkfifo")}
     found.pop("wc", 0)  # needed if busybox dd prints no byte count
@@ -104,7 +104,7 @@ async def test_processes_per_job_and_poll(
         for name, text in {"keeper": "1 1 1 x plain\n", "report": "exit=0 cause=exit took=1\n", "ended": ""}.items():
             (old / name).write_text(text)
     assert [report.phase for report in await runner.poll([key])] == [Phase.ENDED]
-    assert (await runner.poll([order().key]))[0].phase is Phase.UNKNOWN
+    assert (await runner.poll([build_request().key]))[0].phase is Phase.UNKNOWN
     assert counted.take() == {}
     assert len(await runner.poll()) == 1021
     await runner.beat()

@@ -7,8 +7,8 @@ import pytest
 
 from tests.programs import need
 
+from .builders import build_request, plain_launcher
 from .conftest import ended
-from .orders import order, plain_launcher
 
 pytestmark = pytest.mark.slow
 CODE = "import time\ntry: print('ready'); time.sleep(600)\nfinally: time.sleep(0.5); print('saved')"
@@ -16,7 +16,7 @@ CODE = "import time\ntry: print('ready'); time.sleep(600)\nfinally: time.sleep(0
 
 @pytest.mark.parametrize("login", ["bash", "dash", "zsh", "fish", "tcsh"])
 async def test_the_program_cleans_up_and_the_loop_around_it_ends(runner, login):
-    request = order(f'for n in 1 2; do {sys.executable} -c "{CODE}" 2>/dev/null; done', project="/project")
+    request = build_request(f'for n in 1 2; do {sys.executable} -c "{CODE}" 2>/dev/null; done', project="/project")
     await runner.start(request, f"{plain_launcher(request)}export SHELL={need(login)}\n", "")
     while b"ready\n" not in await runner.read(request.key, 0, 1000):  # noqa: ASYNC110
         await asyncio.sleep(0.05)

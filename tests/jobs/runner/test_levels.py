@@ -11,8 +11,8 @@ from gridtui.errors import ShellError
 from gridtui.jobs.runner import VERSION, RunnerClient, client
 from gridtui.ssh.local import LocalConnection
 
+from .builders import QUEUE
 from .conftest import here
-from .orders import QUEUE
 
 
 @pytest.mark.slow

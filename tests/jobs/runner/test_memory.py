@@ -7,8 +7,8 @@ import pytest
 from gridtui.jobs.model import Needs
 from gridtui.ssh import quote
 
+from .builders import build_request, plain_launcher
 from .conftest import run
-from .orders import order, plain_launcher
 
 FORK = "os.fork(); os.fork()"
 
@@ -30,6 +30,6 @@ FORK = "os.fork(); os.fork()"
 )
 async def test_only_memory_in_use_counts_and_each_page_once(runner, code, cause):
     program = f"import mmap, os, threading, time; {code}; time.sleep({3 if cause == 'exit' else 25})"
-    request = order(quote(sys.executable, "-c", program), needs=Needs(cpus=0, memory=150 << 20))
+    request = build_request(quote(sys.executable, "-c", program), needs=Needs(cpus=0, memory=150 << 20))
     report = await run(runner, request, plain_launcher(request))
     assert (report.cause, report.exit) == (cause, 0 if cause == "exit" else 137), report

@@ -24,8 +24,8 @@ from gridtui.ssh.local import LocalConnection
 from tests import leftovers
 from tests.waiting import async_until
 
+from .builders import LAUNCHER, QUEUE, build_request
 from .conftest import SHELLS, ended, furnish, here, lives, run
-from .orders import LAUNCHER, QUEUE, order
 
 OTHER = "ffff0000"
 
@@ -42,15 +42,16 @@ actions = st.lists(
 
 
 class World:
-    """A node, four orders, and two controllers that may be cut off."""
+    """A node, four start requests, and two controllers that may be cut off."""
 
     def __init__(self, folder: Path, shell: str) -> None:
         self.folder, self.shell = folder, shell
         self.log = folder / "log"
         self.log.touch()
         line = f">>{self.log}"
-        self.orders = [
-            order(f"echo begin $GRIDTUI_NUMBER {line}; sleep 0.15; echo end $GRIDTUI_NUMBER {line}") for _ in range(4)
+        self.requests = [
+            build_request(f"echo begin $GRIDTUI_NUMBER {line}; sleep 0.15; echo end $GRIDTUI_NUMBER {line}")
+            for _ in range(4)
         ]
         self.runners: dict[str, RunnerClient] = {}
         self.opening = asyncio.Lock()
@@ -96,7 +97,7 @@ class World:
 
     async def settle(self, key: AttemptKey) -> AttemptReport:
         """As an engine does: unknown ones are started, others are waited for."""
-        wanted = next(one for one in self.orders if one.key == key)
+        wanted = next(one for one in self.requests if one.key == key)
         async with asyncio.timeout(50):
             for _ in range(10_000):
                 runner = await self.renew(None)
@@ -120,14 +121,14 @@ async def play(folder: Path, shell: str, steps: list[tuple[str, int, str]]) -> N
         for verb, number, queue in steps:
             match verb:
                 case "start":
-                    await world.start(world.orders[number], queue)
+                    await world.start(world.requests[number], queue)
                 case "kill":
                     await asyncio.to_thread(world.kill, number)
                 case "wait":
                     await asyncio.sleep(number / 1000)
                 case "open":
                     await world.open(queue)
-        reports = await asyncio.gather(*(world.settle(one.key) for one in world.orders))
+        reports = await asyncio.gather(*(world.settle(one.key) for one in world.requests))
         await asyncio.sleep(0.4)  # longer than a job: one that goes on although it was called lost would show
         lines = world.lines()
         for report in reports:
@@ -171,12 +172,12 @@ def test_a_job_starts_at_most_once_and_reports_are_accurate(shell: str, monkeypa
     once()
 
 
-async def test_many_starts_of_one_order_at_once(
+async def test_many_starts_of_one_request_at_once(
     runner: RunnerClient, connection: LocalConnection, shell: str, home: Path
 ) -> None:
     other = await RunnerClient.open(connection, "here", queue=OTHER, shell=shell)
     log = home / "log"
-    wanted = [order(f"echo $GRIDTUI_JOB >>{log}") for _ in range(8)]
+    wanted = [build_request(f"echo $GRIDTUI_JOB >>{log}") for _ in range(8)]
     await asyncio.gather(*(one.start(each, LAUNCHER) for each in wanted for one in (runner, other, runner, other)))
     await async_until(lambda: log.exists() and len(log.read_text().splitlines()) >= len(wanted))
     for each in wanted:
@@ -189,7 +190,7 @@ async def test_many_starts_of_one_order_at_once(
 async def test_an_attempt_is_known_from_its_start_on(runner: RunnerClient) -> None:
     """Otherwise a concurrent poll would report it as lost, and it would run twice."""
     for _ in range(20):
-        wanted = order("exec sleep 1000")
+        wanted = build_request("exec sleep 1000")
         _, [report] = await asyncio.gather(runner.start(wanted, LAUNCHER), runner.poll([wanted.key]))
         assert report.phase is Stands.RUNNING
 
@@ -206,7 +207,7 @@ async def end(number: int) -> None:
 
 
 async def test_a_keeper_that_is_killed_is_a_loss_and_takes_the_job_with_it(runner: RunnerClient, home: Path) -> None:
-    wanted = order("trap '' TERM; echo $$ >self; while :; do sleep 1; done")
+    wanted = build_request("trap '' TERM; echo $$ >self; while :; do sleep 1; done")
     await runner.start(wanted, LAUNCHER)
     own = home / "spool" / str(wanted.key) / "work" / "self"
     await async_until(lambda: own.exists() and own.read_text().strip() != "")
@@ -222,14 +223,14 @@ async def test_a_keeper_that_is_killed_is_a_loss_and_takes_the_job_with_it(runne
 
 async def test_a_job_reported_as_lost_cannot_start(runner: RunnerClient, home: Path) -> None:
     """The keeper is killed just before its job starts."""
-    wanted = order("echo began >>../tmp/began")
+    wanted = build_request("echo began >>../tmp/began")
     report = await run(runner, wanted, inputs=": >pid")
     assert report.cause is Cause.BROKEN and not (home / "spool" / str(wanted.key) / "tmp" / "began").exists()
 
 
 async def test_a_keeper_that_sleeps_too_long_begins_nothing(runner: RunnerClient, home: Path) -> None:
     """The keeper's file stays empty for over a minute. Once reported as lost, its job must not start."""
-    wanted = order("echo began >>../tmp/began")
+    wanted = build_request("echo began >>../tmp/began")
     folder = home / "spool" / str(wanted.key)
     (folder / "work").mkdir(parents=True)
     (folder / "keeper").touch()
@@ -244,7 +245,7 @@ async def test_a_keeper_that_sleeps_too_long_begins_nothing(runner: RunnerClient
 
 async def test_a_job_that_outlived_its_node_is_lost(runner: RunnerClient, home: Path) -> None:
     """Covers a new boot id and a reused PID."""
-    wanted = order("exec sleep 1000")
+    wanted = build_request("exec sleep 1000")
     await runner.start(wanted, LAUNCHER)
     number = await keeper(home, wanted)
     file = home / "spool" / str(wanted.key) / "keeper"
@@ -263,7 +264,7 @@ async def test_a_lost_keeper_is_noticed_by_itself(
 ) -> None:
     monkeypatch.setattr("gridtui.jobs.runner.client.HEARTBEAT_INTERVAL", 0.2)
     runner = await RunnerClient.open(connection, "here", queue=QUEUE, shell=shell)
-    wanted = order("exec sleep 1000")
+    wanted = build_request("exec sleep 1000")
     await runner.start(wanted, LAUNCHER)
     await end(await keeper(home, wanted))
     async with asyncio.timeout(40):
@@ -275,7 +276,7 @@ async def test_a_lost_keeper_is_noticed_by_itself(
 
 @pytest.mark.slow
 async def test_the_pulse_is_started_again(runner: RunnerClient, home: Path) -> None:
-    wanted = order("exec sleep 1000", needs=Needs(wall=1.5))
+    wanted = build_request("exec sleep 1000", needs=Needs(wall=1.5))
     await runner.start(wanted, LAUNCHER)
     pulse = here(home) / "pulse"
     await async_until(lambda: pulse.exists() and pulse.read_text().strip() != "")
@@ -290,7 +291,7 @@ async def test_stale_channels_are_cleaned_up(
     runner: RunnerClient, home: Path, shell: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The pool is renamed before removal, so a concurrent start never gets a partial directory."""
-    await runner.start(order("exec sleep 1000"), LAUNCHER)
+    await runner.start(build_request("exec sleep 1000"), LAUNCHER)
     main = int((next((here(home) / "ears").iterdir()) / "main").read_text().split()[0])
     os.kill(main, signal.SIGKILL)
     await async_until(lambda: not runner.is_open)
@@ -315,7 +316,7 @@ def children(number: int) -> list[int]:
 @pytest.mark.slow
 async def test_both_children_of_the_keeper_are_killed(runner: RunnerClient, home: Path) -> None:
     """The one that waits for the job, and the one that copies its output."""
-    wanted = order("sleep 1")
+    wanted = build_request("sleep 1")
     await runner.start(wanted, LAUNCHER)
     number, pid = await keeper(home, wanted), home / "spool" / str(wanted.key) / "pid"
     await async_until(lambda: pid.exists() and pid.read_text() != "")
@@ -327,7 +328,7 @@ async def test_both_children_of_the_keeper_are_killed(runner: RunnerClient, home
 @pytest.mark.slow
 async def test_a_delayed_keeper_reports_the_real_exit(runner: RunnerClient, home: Path) -> None:
     """Its first check comes after its children have reported the end and exited."""
-    wanted = order("until [ -e ../tmp/go ]; do sleep 0.1; done; exit 3")
+    wanted = build_request("until [ -e ../tmp/go ]; do sleep 0.1; done; exit 3")
     await runner.start(wanted, LAUNCHER)
     number, folder = await keeper(home, wanted), home / "spool" / str(wanted.key)
     await async_until(lambda: (folder / "began").exists())

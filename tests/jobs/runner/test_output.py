@@ -14,8 +14,8 @@ from gridtui.jobs.model import Cause, Phase
 from gridtui.jobs.runner import RunnerClient
 from tests.waiting import async_until
 
+from .builders import LAUNCHER, build_request
 from .conftest import ended, run
-from .orders import LAUNCHER, order
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +28,7 @@ def size(folder: Path) -> int:
 
 async def test_short_output_is_stored_exactly(runner: RunnerClient, home: Path) -> None:
     """Binary data is unchanged."""
-    report = await run(runner, order("printf 'a\\000\\377\\033[31m\\r\\n\\n'; printf x >&2"))
+    report = await run(runner, build_request("printf 'a\\000\\377\\033[31m\\r\\n\\n'; printf x >&2"))
     assert report.tail == b"a\0\xff\x1b[31m\r\n\nx" and report.output == len(report.tail)
     assert await runner.read(report.key, 2, 3) == report.tail[2:5]
     assert await runner.read(report.key, -4, 2) == report.tail[-4:-2]
@@ -36,7 +36,7 @@ async def test_short_output_is_stored_exactly(runner: RunnerClient, home: Path) 
 
 
 async def test_longer_output_can_be_read_in_pieces(runner: RunnerClient) -> None:
-    report = await run(runner, order("i=0; while [ $i -lt 9000 ]; do echo line $i; i=$((i+1)); done"))
+    report = await run(runner, build_request("i=0; while [ $i -lt 9000 ]; do echo line $i; i=$((i+1)); done"))
     expected = "".join(f"line {i}\n" for i in range(9000)).encode()
     assert report.output == len(expected) and report.tail == b""
     found = b""
@@ -47,7 +47,7 @@ async def test_longer_output_can_be_read_in_pieces(runner: RunnerClient) -> None
 
 async def test_long_output_retains_its_start_and_end(runner: RunnerClient, home: Path) -> None:
     lines = 700_000
-    report = await run(runner, order(f"seq {lines}; echo the end", output_limit=LIMIT))
+    report = await run(runner, build_request(f"seq {lines}; echo the end", output_limit=LIMIT))
     expected = "".join(f"{i}\n" for i in range(1, lines + 1)).encode() + b"the end\n"
     assert report.output == len(expected)
     out = (home / "spool" / str(report.key) / "out").read_bytes()
@@ -62,7 +62,7 @@ async def test_long_output_retains_its_start_and_end(runner: RunnerClient, home:
 async def test_output_just_over_the_limit_loses_nothing(runner: RunnerClient, home: Path) -> None:
     for more in (-1, 0, 1, LIMIT // 16 - 1):
         count = LIMIT - LIMIT // 16 + more
-        report = await run(runner, order(f"head -c {count} /dev/zero; printf end", output_limit=LIMIT))
+        report = await run(runner, build_request(f"head -c {count} /dev/zero; printf end", output_limit=LIMIT))
         out = (home / "spool" / str(report.key) / "out").read_bytes()
         assert report.output == count + 3
         if count + 3 <= LIMIT:
@@ -72,7 +72,7 @@ async def test_output_just_over_the_limit_loses_nothing(runner: RunnerClient, ho
 
 
 async def test_a_job_that_writes_without_end_is_slowed_and_costs_little_disk(runner: RunnerClient, home: Path) -> None:
-    wanted = order("yes", output_limit=LIMIT)
+    wanted = build_request("yes", output_limit=LIMIT)
     await runner.start(wanted, LAUNCHER)
     folder = home / "spool" / str(wanted.key)
     await async_until(lambda: (folder / "end.1").exists())
@@ -92,7 +92,7 @@ async def test_a_job_that_writes_without_end_is_slowed_and_costs_little_disk(run
 async def test_a_job_whose_child_keeps_the_output_open_ends(runner: RunnerClient, child: str) -> None:
     """An escaped process may hold or fill the pipe forever. The job still ends with its complete output."""
     escaped = LAUNCHER.replace("sweep() { signal KILL; }", "sweep() { :; }")
-    report = await run(runner, order(f"setsid {child} & echo started", output_limit=LIMIT), escaped)
+    report = await run(runner, build_request(f"setsid {child} & echo started", output_limit=LIMIT), escaped)
     assert (report.phase, report.exit) == (Phase.ENDED, 0)
     assert b"started\n" in await runner.read(report.key, 0, 1 << 18)
     assert report.output >= 8 and (child != "sleep 30" or report.tail == b"started\n")
@@ -100,7 +100,7 @@ async def test_a_job_whose_child_keeps_the_output_open_ends(runner: RunnerClient
 
 async def test_output_is_whole_however_long_the_node_is_busy(runner: RunnerClient, home: Path) -> None:
     """The copier is stopped for longer than the timeout for escaped processes."""
-    wanted = order("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
+    wanted = build_request("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
     await runner.start(wanted, LAUNCHER)
     folder = home / "spool" / str(wanted.key)
     await async_until(lambda: (folder / "out").exists() and (folder / "out").stat().st_size > 0)
@@ -114,12 +114,12 @@ async def test_output_is_whole_however_long_the_node_is_busy(runner: RunnerClien
 
 
 async def test_a_job_may_close_its_output_and_go_on(runner: RunnerClient) -> None:
-    report = await run(runner, order("echo first; exec >/dev/null 2>&1; sleep 1; exit 6"))
+    report = await run(runner, build_request("echo first; exec >/dev/null 2>&1; sleep 1; exit 6"))
     assert (report.exit, report.cause, report.tail) == (6, Cause.EXIT, b"first\n")
 
 
 async def test_live_output(runner: RunnerClient, home: Path) -> None:
-    wanted = order("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
+    wanted = build_request("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
     await runner.start(wanted, LAUNCHER)
     folder = home / "spool" / str(wanted.key)
     await async_until(lambda: (folder / "out").exists() and (folder / "out").stat().st_size > 0)
@@ -140,7 +140,7 @@ def copiers(out: Path) -> list[int]:
 
 async def test_output_survives_a_killed_copier(runner: RunnerClient, home: Path) -> None:
     """The OOM killer can do this. It must not be reported as a full disk."""
-    wanted = order("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
+    wanted = build_request("echo one; until [ -e ../tmp/go ]; do sleep 0.1; done; echo two")
     await runner.start(wanted, LAUNCHER)
     out = home / "spool" / str(wanted.key) / "out"
     await async_until(lambda: out.exists() and out.stat().st_size > 0)

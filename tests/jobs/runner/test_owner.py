@@ -13,8 +13,8 @@ from gridtui.jobs.model import Cause, Idle, Phase
 from gridtui.jobs.runner import RunnerClient, build_script
 from tests.waiting import async_until
 
+from .builders import LAUNCHER, build_request
 from .conftest import SHELLS, here
-from .orders import LAUNCHER, order
 
 STAT = "cpu  1000 200 300 5000 40 10 20 0 0 0\n"
 
@@ -185,10 +185,10 @@ async def test_freeze_resume_and_evict(runner: RunnerClient, home: Path, shell: 
     (here(home)).mkdir(parents=True, exist_ok=True)
     owner(10)
     idle = Idle(after=60, load=10, freeze=0.5, evict=3, grace=1)
-    refused = await runner.start(order(idle=idle), LAUNCHER)
+    refused = await runner.start(build_request(idle=idle), LAUNCHER)
     assert (refused.cause, refused.why) == (Cause.REFUSED, "a user is active")
     owner(1000)
-    wanted = order("trap '' TERM; while :; do date +%s >beat; sleep 0.2; done", idle=idle)
+    wanted = build_request("trap '' TERM; while :; do date +%s >beat; sleep 0.2; done", idle=idle)
     assert (await runner.start(wanted, LAUNCHER)).phase is Phase.RUNNING
     job = home / "spool" / str(wanted.key)
     await async_until(lambda: (job / "work" / "beat").exists())

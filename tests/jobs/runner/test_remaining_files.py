@@ -13,8 +13,8 @@ from gridtui.jobs.runner import RunnerClient
 from gridtui.ssh.local import LocalConnection
 from tests.waiting import async_until
 
+from .builders import LAUNCHER, QUEUE, build_request
 from .conftest import run
-from .orders import LAUNCHER, QUEUE, order
 
 INPUTS = "mkdir work/in && echo one >work/in/a && echo two >'work/in/b c' && ln -s a work/in/link"
 DAY = 86400.0
@@ -39,32 +39,34 @@ async def test_remaining_files_are_counted(
     runner: RunnerClient, shell: str, command: str, inputs: str, names: list[str]
 ) -> None:
     # A node's /bin/sh and its stat date files alike: to the second where they are busybox's.
-    report = await run(runner, order(command), LAUNCHER.replace("/bin/sh", shell), inputs)
+    report = await run(runner, build_request(command), LAUNCHER.replace("/bin/sh", shell), inputs)
     _, left = await runner.list_files(report.key)
     assert (report.files, sorted(left.names), left.files) == (len(names), names, len(names))
 
 
 async def test_names_may_hold_anything(runner: RunnerClient) -> None:
-    report = await run(runner, order("echo x >\"$(printf 'a\\nb \\033[2J')\"; for n in 1 2 3 4; do echo x >$n; done"))
+    report = await run(
+        runner, build_request("echo x >\"$(printf 'a\\nb \\033[2J')\"; for n in 1 2 3 4; do echo x >$n; done")
+    )
     _, left = await runner.list_files(report.key)
     assert (left.files, left.bytes) == (5, 10)
     assert [name for name in left.names if len(name) > 1] == ["a·b ·[2J"]
 
 
 async def test_the_list_of_names_is_truncated(runner: RunnerClient) -> None:
-    report = await run(runner, order("i=0; while [ $i -lt 90 ]; do : >$i; i=$((i+1)); done"))
+    report = await run(runner, build_request("i=0; while [ $i -lt 90 ]; do : >$i; i=$((i+1)); done"))
     _, left = await runner.list_files(report.key)
     assert (report.files, left.files, len(left.names)) == (90, 90, 20)
     long = "x" * 200
-    report = await run(runner, order(f"i=0; while [ $i -lt 30 ]; do : >{long}$i; i=$((i+1)); done"))
+    report = await run(runner, build_request(f"i=0; while [ $i -lt 30 ]; do : >{long}$i; i=$((i+1)); done"))
     _, left = await runner.list_files(report.key)
     assert left.files == 30 and 10 < len(left.names) < 20 and {len(name) for name in left.names} <= {201, 202}
 
 
 async def test_keep_retains_only_the_files(runner: RunnerClient, home: Path) -> None:
-    wanted = order("echo 1 >result; echo 2 >$GRIDTUI_NUMBER; mkdir sub; chmod 0 sub")
+    wanted = build_request("echo 1 >result; echo 2 >$GRIDTUI_NUMBER; mkdir sub; chmod 0 sub")
     report = await run(runner, wanted)
-    runs = order("exec sleep 1000")
+    runs = build_request("exec sleep 1000")
     await runner.start(runs, LAUNCHER)
     for _ in range(2):  # repeated, as after a lost reply
         await runner.keep([report.key, runs.key])
@@ -125,8 +127,8 @@ async def test_files_are_removed_when_a_job_needs_space(runner: RunnerClient, ho
     assert free is not None
     for number, days in enumerate((3.0, 2.0, 1.5, 0.5), 1):
         keep(home, number, days, 2 << 30)
-    asked = await runner.start(order(needs=Needs(disk=1 << 60)), LAUNCHER)
+    asked = await runner.start(build_request(needs=Needs(disk=1 << 60)), LAUNCHER)
     assert (asked.cause, len(os.listdir(home / "kept"))) == (Cause.REFUSED, 4)
     assert (await runner.beat()).free == pytest.approx(free + (6 << 30), abs=1 << 30)
-    await runner.start(order(needs=Needs(disk=free + (3 << 30))), LAUNCHER)
+    await runner.start(build_request(needs=Needs(disk=free + (3 << 30))), LAUNCHER)
     assert sorted(int(name.split(".")[1]) for name in os.listdir(home / "kept")) == [3, 4]

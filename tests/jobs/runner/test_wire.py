@@ -25,7 +25,7 @@ from gridtui.jobs.runner.wire import (
     parse_reservation,
 )
 
-from .orders import order
+from .builders import build_request
 
 KEY = AttemptKey("0123abcd", JobId(12, 7), 3)
 
@@ -143,21 +143,23 @@ def test_requests_are_short_enough_to_stay_whole() -> None:
 )
 def test_hours_are_sent_as_a_duration(clock: str, hours: Hours, left: int) -> None:
     now = time.strptime(f"2026-01-01 {clock}", "%Y-%m-%d %H:%M:%S")
-    words = encode_limits(order(idle=Idle(900, 0.25, hours, True, 1.5, 600, 7)), now).split()
+    words = encode_limits(build_request(idle=Idle(900, 0.25, hours, True, 1.5, 600, 7)), now).split()
     assert words == ["-", "7", str(16 << 20), "0", "plain", f"900,250,1,150,60000,{left * 100}"]
 
 
 def test_terms_of_a_plain_job() -> None:
     now = time.gmtime(0)
-    assert encode_limits(order(), now) == f"- 10 {16 << 20} 0 plain -"
-    assert encode_limits(order(needs=Needs(wall=0.001, disk=5), output_limit=1000), now) == "1 10 1000 5 plain -"
-    never = encode_limits(order(needs=Needs(wall=math.inf), idle=Idle(evict=math.inf)), now)
+    assert encode_limits(build_request(), now) == f"- 10 {16 << 20} 0 plain -"
+    assert (
+        encode_limits(build_request(needs=Needs(wall=0.001, disk=5), output_limit=1000), now) == "1 10 1000 5 plain -"
+    )
+    never = encode_limits(build_request(needs=Needs(wall=math.inf), idle=Idle(evict=math.inf)), now)
     assert never.split()[0] == "1" + 12 * "0" and never.endswith(f",{10**12},-")
 
 
 def test_encode_needs() -> None:
     """Jobs that fill a node to the last digit are not refused for it."""
-    third = order(needs=Needs(cpus=4 / 3, memory=5))
+    third = build_request(needs=Needs(cpus=4 / 3, memory=5))
     assert encode_needs(replace(third, gpus=(0, 2)), None) == "1333 5 - 0 2"
     assert [encode_needs(third, slots).split()[2] for slots in (4, 0.7, 3.99951)] == ["4000", "700", "4000"]
 

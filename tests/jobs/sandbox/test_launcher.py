@@ -23,7 +23,7 @@ shells = pytest.mark.parametrize("shell", SHELLS)
 ECHO = "#!/bin/sh\nfor word; do printf '%s\\0' \"$word\"; done\n"
 
 
-def order(needs: Needs = Needs(), box: Sandbox = Sandbox(), gpus: tuple[int, ...] = ()) -> StartRequest:  # noqa: B008 - both are frozen
+def build_request(needs: Needs = Needs(), box: Sandbox = Sandbox(), gpus: tuple[int, ...] = ()) -> StartRequest:  # noqa: B008 - both are frozen
     return StartRequest(AttemptKey("0abcdef0", JobId(1, 2), 3), Spec("true", needs=needs, sandbox=box), gpus=gpus)
 
 
@@ -31,11 +31,13 @@ def order(needs: Needs = Needs(), box: Sandbox = Sandbox(), gpus: tuple[int, ...
 def test_every_shell_parses_the_launcher(shell: str) -> None:
     mounts = (Mount("/it's; a $(touch /tmp/x) `mount`", '/"in"\\side', writable=True),)
     for level in SandboxLevel:
-        text = sandbox.build_launcher(order(Needs(memory=1 << 30), Sandbox(image="a'b", mounts=mounts), (0, 3)), level)
+        text = sandbox.build_launcher(
+            build_request(Needs(memory=1 << 30), Sandbox(image="a'b", mounts=mounts), (0, 3)), level
+        )
         assert len(text) < 25_000
         assert "\n#" not in text, "comments stay here"
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
-    held = sandbox.build_launcher(order(Needs(memory=1 << 30)), SandboxLevel.SYSTEMD)
+    held = sandbox.build_launcher(build_request(Needs(memory=1 << 30)), SandboxLevel.SYSTEMD)
     assert len(held) < 27_000
     for text in (held, read_fragment("holder.sh")):
         subprocess.run([*shell.split(), "-n"], input=text.encode(), check=True)
@@ -82,12 +84,12 @@ def test_a_mount_arrives_as_it_was_written(
     levels = "limits ulimit\nengine podman\n"
 
     # Skip the check that the mount point can be created.
-    text = sandbox.build_launcher(order(box=box), SandboxLevel.BWRAP) + "box_place() { :; }\n"
+    text = sandbox.build_launcher(build_request(box=box), SandboxLevel.BWRAP) + "box_place() { :; }\n"
     words = keep(folder / "bwrap", text, "true", path=programs, levels=levels).out.split("\0")
     at = words.index(str(source))
     assert words[at - 1 : at + 2] == ["--bind" if writable else "--ro-bind", str(source), inside]
 
-    text = sandbox.build_launcher(order(box=box), SandboxLevel.CONTAINER)
+    text = sandbox.build_launcher(build_request(box=box), SandboxLevel.CONTAINER)
     words = keep(folder / "container", text, "true", path=programs, levels=levels).out.split("\0")
     (fields,) = csv.reader([words[words.index("--mount") + 1].replace("\n", "\x01")])
     wanted = ["type=bind", f"source={source}", f"destination={inside}", *([] if writable else ["readonly"])]
@@ -96,7 +98,7 @@ def test_a_mount_arrives_as_it_was_written(
 
 @shells
 def test_a_plain_job_from_start_to_end(shell: str, tmp_path: Path) -> None:
-    text = sandbox.build_launcher(order(), SandboxLevel.PLAIN)
+    text = sandbox.build_launcher(build_request(), SandboxLevel.PLAIN)
     own = "gridtui: no sandbox's number"
     for status in (0, 1, 69, 70, 125, 255):
         result = keep(tmp_path / f"exit-{status}", text, f"echo {own!r}; exit {status}", shell=shell)
@@ -125,7 +127,7 @@ def test_leftover_processes_of_a_plain_job_are_killed(shell: str, tmp_path: Path
     env -i sh -c 'echo $$ >c; while :; do sleep 1; done' &
     while ! [ -s a ] || ! [ -s b ] || ! [ -s c ]; do :; done
     """
-    result = keep(tmp_path, sandbox.build_launcher(order(), SandboxLevel.PLAIN), command, shell=shell)
+    result = keep(tmp_path, sandbox.build_launcher(build_request(), SandboxLevel.PLAIN), command, shell=shell)
     assert result.exit == 0 and "began" in result.flags
     work = tmp_path / "spool" / "job" / "work"
     for name in "abc":
@@ -156,16 +158,22 @@ def test_a_plain_job_freezes_and_resumes(shell: str, tmp_path: Path) -> None:
     until_file work/heard
     signal KILL
     """
-    result = keep(tmp_path, sandbox.build_launcher(order(), SandboxLevel.PLAIN), command, driver=driver, shell=shell)
+    result = keep(
+        tmp_path, sandbox.build_launcher(build_request(), SandboxLevel.PLAIN), command, driver=driver, shell=shell
+    )
     assert result.exit == 137 and result.flags == {"began"}
 
 
 def test_a_job_that_needs_more_of_the_node_has_a_service_of_its_own() -> None:
     """A holder sees neither the network nor devices, and what is mounted for one job would have to be checked against all others."""
     assert "box_hall" in sandbox.build_launcher(
-        order(Needs(cpus=2, memory=1 << 30, disk=1 << 30)), SandboxLevel.SYSTEMD
+        build_request(Needs(cpus=2, memory=1 << 30, disk=1 << 30)), SandboxLevel.SYSTEMD
     )
-    for more in (order(gpus=(0,)), order(box=Sandbox(network=True)), order(box=Sandbox(mounts=(Mount("/data"),)))):
+    for more in (
+        build_request(gpus=(0,)),
+        build_request(box=Sandbox(network=True)),
+        build_request(box=Sandbox(mounts=(Mount("/data"),))),
+    ):
         assert "box_hall" not in sandbox.build_launcher(more, SandboxLevel.SYSTEMD)
 
 
@@ -193,10 +201,10 @@ done
 
 @shells
 @pytest.mark.parametrize(("end", "status"), [("echo 7 >&9", 7), ("exit", 137)])
-def test_an_order_that_is_lost_with_its_holder_goes_to_the_next(
+def test_a_request_that_is_lost_with_its_holder_goes_to_the_next(
     shell: str, end: str, status: int, tmp_path: Path
 ) -> None:
-    text = sandbox.build_launcher(order(), SandboxLevel.SYSTEMD)
+    text = sandbox.build_launcher(build_request(), SandboxLevel.SYSTEMD)
     hall = tmp_path / f"holder-{text.partition('box_mark=')[2].split()[0]}"
     hall.mkdir()
     # Stub the steps that need root, and wait for each holder.
@@ -219,7 +227,7 @@ def test_a_level_that_fails_to_start_is_not_the_jobs_failure(tmp_path: Path) -> 
         (programs / name).write_text("#!/bin/sh\necho no namespaces today >&2\nexit 1\n")
         (programs / name).chmod(0o755)
     for level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD, SandboxLevel.CONTAINER):
-        text = sandbox.build_launcher(order(box=Sandbox(image="image")), level)
+        text = sandbox.build_launcher(build_request(box=Sandbox(image="image")), level)
         result = keep(tmp_path / level.word, text, "true", path=programs, levels="limits ulimit\nengine podman\n")
         assert "began" not in result.flags and not result.refused and result.exit not in (0, 69)
         assert "no namespaces today" in result.out
@@ -227,7 +235,7 @@ def test_a_level_that_fails_to_start_is_not_the_jobs_failure(tmp_path: Path) -> 
     for level in (SandboxLevel.BWRAP, SandboxLevel.SYSTEMD, SandboxLevel.CONTAINER):
         result = keep(
             tmp_path / f"{level.word}-mount",
-            sandbox.build_launcher(order(box=box), level),
+            sandbox.build_launcher(build_request(box=box), level),
             "true",
             path=programs,
             levels="engine podman\n",
@@ -242,7 +250,7 @@ def test_an_unreported_end_is_not_a_success(end: str, exit: int, began: bool, tm
     programs.mkdir()
     (programs / "systemd-run").write_text(f"#!/bin/sh\necho began >&0\necho '{end}' >../box.end\nexit 0\n")
     (programs / "systemd-run").chmod(0o755)
-    result = keep(tmp_path, sandbox.build_launcher(order(), SandboxLevel.SYSTEMD), "true", path=programs)
+    result = keep(tmp_path, sandbox.build_launcher(build_request(), SandboxLevel.SYSTEMD), "true", path=programs)
     assert (result.exit, "began" in result.flags) == (exit, began)
     assert began or "systemd did not report how the job ended (0)" in result.out
 
@@ -254,7 +262,7 @@ def test_nothing_of_a_container_stays(tmp_path: Path) -> None:
     podman = programs / "podman"
     podman.write_text(f'#!/bin/sh\ncase $* in *run*) echo began >&3 ;; *) echo "$*" >>{tmp_path}/told ;; esac\n')
     podman.chmod(0o755)
-    text = sandbox.build_launcher(order(box=Sandbox(image="image")), SandboxLevel.CONTAINER)
+    text = sandbox.build_launcher(build_request(box=Sandbox(image="image")), SandboxLevel.CONTAINER)
     assert "began" in keep(tmp_path, text, "true", path=programs, levels="limits ulimit\nengine podman\n").flags
     assert set((tmp_path / "told").read_text().splitlines()) == {
         f"rm --force --volumes --time 0 gridtui-{tmp_path.name}"
@@ -269,14 +277,14 @@ def test_gpus_are_named_by_uuid_without_nvidia_smi(tmp_path: Path) -> None:
         (folder / "information").write_text(
             f"Model: \t\t NVIDIA H200\nIRQ:   \t\t 255\nGPU UUID: \t {uuid}\nBus Location: \t {bus}\nDevice Minor: \t {minor}\n"
         )
-    text = f"box_nvidia='{tmp_path}/gpus'\n" + sandbox.build_launcher(order(gpus=(1,)), SandboxLevel.PLAIN)
+    text = f"box_nvidia='{tmp_path}/gpus'\n" + sandbox.build_launcher(build_request(gpus=(1,)), SandboxLevel.PLAIN)
     command = 'echo "$CUDA_VISIBLE_DEVICES $CUDA_DEVICE_ORDER"'
     assert keep(tmp_path / "one", text, command).out == "GPU-b PCI_BUS_ID\n"
     # Fall back to indices without the kernel module.
     assert (
         keep(
             tmp_path / "two",
-            "box_nvidia=/none\n" + sandbox.build_launcher(order(gpus=(0, 1)), SandboxLevel.PLAIN),
+            "box_nvidia=/none\n" + sandbox.build_launcher(build_request(gpus=(0, 1)), SandboxLevel.PLAIN),
             command,
         ).out
         == "0,1 PCI_BUS_ID\n"
@@ -302,7 +310,7 @@ def test_limits_are_written_where_a_cgroup_of_version_2_has_them(tmp_path: Path)
     (group / "memory.peak").write_text("7654321\n")
     (group / "memory.events").write_text("low 0\nhigh 0\nmax 12\noom 1\noom_kill 1\noom_group_kill 0\n")
     text = f"box_mount='{tmp_path}/cgroup'\n" + sandbox.build_launcher(
-        order(Needs(cpus=1.5, memory=1 << 28)), SandboxLevel.PLAIN
+        build_request(Needs(cpus=1.5, memory=1 << 28)), SandboxLevel.PLAIN
     )
     if not any(line.startswith("0::") for line in Path("/proc/self/cgroup").read_text().splitlines()):
         pytest.skip("this kernel has no cgroups of version 2")
@@ -330,7 +338,7 @@ def test_a_job_does_not_start_without_a_limit_that_the_probe_found(tmp_path: Pat
     group.mkdir(parents=True)
     for file in (tmp_path / "cgroup" / "cgroup.procs", group / "cgroup.procs", group / "pids.max"):
         file.touch()
-    text = f"box_mount='{tmp_path}/cgroup'\n" + sandbox.build_launcher(order(), SandboxLevel.PLAIN)
+    text = f"box_mount='{tmp_path}/cgroup'\n" + sandbox.build_launcher(build_request(), SandboxLevel.PLAIN)
     result = keep(tmp_path, text, "echo ran", levels="limits tree memory tasks\n", driver="sweep() { :; }\n")
     assert (result.exit, result.out) == (70, "gridtui: cannot create a cgroup: it cannot limit memory\n")
 
@@ -357,14 +365,14 @@ exit 1
 """
     )
     busctl.chmod(0o755)
-    text = f"uid=0 box_mount='{tmp_path}/cgroup'\n" + sandbox.build_launcher(order(), SandboxLevel.PLAIN)
+    text = f"uid=0 box_mount='{tmp_path}/cgroup'\n" + sandbox.build_launcher(build_request(), SandboxLevel.PLAIN)
     result = keep(tmp_path, text, "exit 3", path=programs, levels="limits scope\n", driver="sweep() { :; }\n")
     assert (result.exit, result.flags) == (3, frozenset({"began"})), result.out
     assert (scope / f"gridtui-{tmp_path.name}" / "cgroup.procs").read_text() == "0\n"
 
 
 def test_ulimit_applies_without_a_cgroup(tmp_path: Path) -> None:
-    text = sandbox.build_launcher(order(Needs(memory=1 << 28, disk=1 << 20)), SandboxLevel.PLAIN)
+    text = sandbox.build_launcher(build_request(Needs(memory=1 << 28, disk=1 << 20)), SandboxLevel.PLAIN)
     result = keep(
         tmp_path, text, "ulimit -d; ulimit -c; ulimit -f; ulimit -p", shell="dash" if shutil.which("dash") else "sh"
     )

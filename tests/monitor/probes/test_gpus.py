@@ -31,7 +31,7 @@ from ...jobs.placement.builders import NOW, nothing, submission
 from ...jobs.placement.builders import node as empty_offer
 from ...jobs.placement.test_offers import made, status
 from ...jobs.sandbox.keeper import keep
-from ...jobs.sandbox.test_launcher import order
+from ...jobs.sandbox.test_launcher import build_request
 from .test_loop import LOOP, SHELLS, first_in_path, node, replaced
 
 KEY = "0abcdef0.12.3.1"
@@ -255,7 +255,7 @@ def launch(root, cards, numbers, level, command, levels="limits ulimit\n"):
     for path in (root / "bin").iterdir():
         path.chmod(0o755)
     places = f"box_dev={root}/dev box_sys={root}/sys box_nvidia={root}/proc/driver/nvidia/gpus\n"
-    launcher = sandbox.build_launcher(order(box=Sandbox(image="image"), gpus=numbers), level)
+    launcher = sandbox.build_launcher(build_request(box=Sandbox(image="image"), gpus=numbers), level)
     folder = root / f"job{os.getpid()}"  # it names the job, whose end kills all processes of that name
     return keep(folder, places + launcher, command, path=root / "bin", levels=levels).out
 

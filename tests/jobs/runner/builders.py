@@ -1,4 +1,4 @@
-"""Test orders, and a minimal launcher without a sandbox."""
+"""Start requests for tests, and a minimal launcher without a sandbox."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ sweep() { signal KILL; }
 _numbers = itertools.count(1)
 
 
-def order(
+def build_request(
     command: str = "true", *, key: AttemptKey | None = None, item: str = "", index: int | None = None, **values: Any
 ) -> StartRequest:
-    """Return an order with a unique key. It reserves nothing by default, since this machine may have one CPU."""
+    """Return a request with a unique key. It reserves nothing by default, since this machine may have one CPU."""
     spec = Spec(command, **{"needs": Needs(cpus=0), **values})
     return StartRequest(key or AttemptKey(QUEUE, JobId(next(_numbers), index), 1), spec, item=item, node="here")
 
