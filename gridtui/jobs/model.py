@@ -532,7 +532,7 @@ class StartRequest:
     """The ranks after the first."""
 
     def split_ranks(self) -> list[StartRequest]:
-        """Return one order per node. The first is this one."""
+        """Return one request per node. The first is this one."""
         others = (
             replace(self, key=self.key.of_rank(rank), node=peer.node, level=peer.level, gpus=peer.gpus, peers=())
             for rank, peer in enumerate(self.peers, 1)

@@ -1,6 +1,6 @@
 """Copy the queue to the nodes of `jobs.replicas`, and adopt it from there on another machine.
 
-A copy precedes the messages that depend on it: an attempt is in a copy before its node gets the order, and its result before the node
+A copy precedes the messages that depend on it: an attempt is in a copy before its node gets the request, and its result before the node
 deletes it. An adoption first downloads a copy and compares it with the nodes, which changes nothing. Then it raises the queue's epoch
 and stores that on the nodes, which refuse lower ones from then on. It looks at the copies again afterwards, and a controller checks the
 epoch after it has written one, so no change is missed by both. The local queue is replaced last.
@@ -382,18 +382,18 @@ async def _list_copies(sessions: StagingSessions, nodes: Sequence[Node]) -> tupl
     return copies, errors
 
 
-def _choose_queue(found: set[str], wanted: str, own: Queue, errors: Mapping[str, str]) -> str:
-    if not found:
+def _choose_queue(queues: set[str], wanted: str, own: Queue, errors: Mapping[str, str]) -> str:
+    if not queues:
         reasons = [f"; {node}: {error}" for node, error in errors.items()]
         raise StateError(f"cannot find a copy of a queue on jobs.replicas{''.join(reasons[:3])}")
-    if wanted and wanted not in found:
-        raise UsageError(f"unknown queue {clean(wanted, 40)}", hint=f"the replicas have {', '.join(sorted(found))}")
-    if not wanted and len(found) > 1:
+    if wanted and wanted not in queues:
+        raise UsageError(f"unknown queue {clean(wanted, 40)}", hint=f"the replicas have {', '.join(sorted(queues))}")
+    if not wanted and len(queues) > 1:
         raise UsageError(
-            f"the replicas have several queues: {', '.join(sorted(found))}",
-            hint=f"name one; this machine's is {own.id}" if own.id in found else "name one: gridtui job adopt QUEUE",
+            f"the replicas have several queues: {', '.join(sorted(queues))}",
+            hint=f"name one; this machine's is {own.id}" if own.id in queues else "name one: gridtui job adopt QUEUE",
         )
-    id = wanted or min(found)
+    id = wanted or min(queues)
     if id != own.id and any(state not in ENDED for state in own.counts()):
         raise UsageError(
             "cannot adopt: this machine has unfinished jobs in a queue of its own",

@@ -105,7 +105,7 @@ class NodeVisit:
 
         def is_done() -> bool:
             awaited = own if time.monotonic() > deadline else set(numbers)
-            handed, ready = queue.handovers.read(), {jobs.number for jobs in queue.ready_jobs(time.time())}
+            handed, ready = queue.handovers.read(), {submission.number for submission in queue.ready_jobs(time.time())}
             return all(handed[number].unsent for number in awaited & ready & handed.keys()) and not any(
                 map(queue.handovers.list_unconfirmed, awaited)
             )

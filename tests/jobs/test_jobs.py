@@ -181,14 +181,14 @@ async def test_a_log_is_followed_past_a_node_that_refuses(
     monkeypatch.setattr(transitions, "retry_delay", lambda tries: 0.2)
     real = MemoryEngine.start
 
-    async def start(self: MemoryEngine, orders: Sequence[StartRequest]) -> Sequence[AttemptReport]:
-        refused = [one for one in orders if one.key.attempt == 1]
+    async def start(self: MemoryEngine, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
+        refused = [one for one in requests if one.key.attempt == 1]
         reports = [AttemptReport(one.key, Phase.ENDED, one.node, cause=Cause.REFUSED, why="full") for one in refused]
         if late:
             for report in reports:
                 asyncio.get_running_loop().call_later(0.2, self.reports.put_nowait, report)
-            return await real(self, orders)
-        return [*reports, *await real(self, [one for one in orders if one not in refused])]
+            return await real(self, requests)
+        return [*reports, *await real(self, [one for one in requests if one not in refused])]
 
     monkeypatch.setattr(MemoryEngine, "start", start)
     number = await here.submit(Spec("sleep 0.5; echo hi"))

@@ -53,9 +53,9 @@ async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, atte
     """Save each log as `job-ID.log` in `into`, which may have placeholders, and with `files` call `Jobs.fetch`. Raises GridtuiError."""
     result, slots = JobDownload(), asyncio.Semaphore(MAX_OPEN_LOGS)
 
-    async def save_logs(node: str, found: Sequence[Job]) -> None:
+    async def save_logs(node: str, node_jobs: Sequence[Job]) -> None:
         result.nodes.add(node)
-        for job in sorted(found, key=lambda job: job.state in PLACED):  # stored logs need no node
+        for job in sorted(node_jobs, key=lambda job: job.state in PLACED):  # stored logs need no node
             path = expand_placeholders(into, job.id, job.name) / f"job-{job.id}.log"
             try:
                 async with slots:
@@ -85,12 +85,12 @@ async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, atte
 
 async def _group_by_node(jobs: DownloadSource, id: JobId) -> dict[str, list[Job]]:
     """The jobs that have had an attempt."""
-    found = [] if id.index is None else [jobs.show(id).job]
-    while id.index is None and (page := jobs.list(numbers=[id.number], limit=PAGE_SIZE, skip=len(found))):
-        found += page
+    elements = [] if id.index is None else [jobs.show(id).job]
+    while id.index is None and (page := jobs.list(numbers=[id.number], limit=PAGE_SIZE, skip=len(elements))):
+        elements += page
         await asyncio.sleep(0)
     groups: dict[str, list[Job]] = {}
-    for job in found:
+    for job in elements:
         if job.attempt:
             groups.setdefault(job.node, []).append(job)
     return groups

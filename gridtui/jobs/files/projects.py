@@ -41,10 +41,8 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
     inputs = [job_input for job_input in spec.inputs if job_input.name != PROJECT_INPUT]
     if is_sent(spec.project):
         # Checkpoints of an earlier run are usually ignored files.
-        found = {name for text in spec.checkpoints for name in glob.glob(text, root_dir=spec.project, recursive=True)}
-        names = {name.rstrip("/") for name in found if not is_set_aside(name)} - {
-            job_input.name for job_input in inputs
-        }
+        paths = {name for text in spec.checkpoints for name in glob.glob(text, root_dir=spec.project, recursive=True)}
+        names = {path.rstrip("/") for path in paths if not is_set_aside(path)} - {item.name for item in inputs}
         inputs += (
             Input(os.path.join(spec.project, name), name)
             for name in sorted(names)

@@ -22,13 +22,13 @@ class StreamSplitter:
         *parts, last = _MARKER.split(self._pending + chunk)
         sizes = range(min(len(last), len(_STARTS[0])), 0, -1) if chunk else ()
         held = next((size for size in sizes if any(start.startswith(last[-size:]) for start in _STARTS)), 0)
-        found = []
+        pieces = []
         for data, stream in zip(parts[::2], parts[1::2], strict=True):
-            found.append((self._is_stderr, data))
+            pieces.append((self._is_stderr, data))
             self._is_stderr = stream == b"2"
-        found.append((self._is_stderr, last[: len(last) - held]))
+        pieces.append((self._is_stderr, last[: len(last) - held]))
         self._pending = last[len(last) - held :]
-        return [pair for pair in found if pair[1]]
+        return [pair for pair in pieces if pair[1]]
 
     def join(self, chunk: bytes) -> bytes:
         """Like `feed`, with both streams in one."""
@@ -49,7 +49,7 @@ class RankLabeller:
         self._pending = [b"", b""]
 
     def feed(self, chunk: bytes) -> list[tuple[bool, bytes]]:
-        found = []
+        pieces = []
         for is_stderr, data in [*self._splitter.feed(chunk), *(() if chunk else ((False, b""), (True, b"")))]:
             lines = (self._pending[is_stderr] + data).splitlines(keepends=True)
             is_open = data and not lines[-1].endswith((b"\n", b"\r")) and len(lines[-1]) < _MAX_LINE
@@ -57,7 +57,7 @@ class RankLabeller:
             if lines and not lines[-1].endswith((b"\n", b"\r")):
                 lines[-1] += b"\n"
             if self._is_mpi:
-                found.append((is_stderr, _MPI_TAG.sub(rb"[\1] ", MPI_DAEMON.sub(b"", b"".join(lines)))))
+                pieces.append((is_stderr, _MPI_TAG.sub(rb"[\1] ", MPI_DAEMON.sub(b"", b"".join(lines)))))
             else:
-                found.append((is_stderr, b"".join(self._label + line for line in lines)))
-        return [pair for pair in found if pair[1]]
+                pieces.append((is_stderr, b"".join(self._label + line for line in lines)))
+        return [pair for pair in pieces if pair[1]]

@@ -87,6 +87,9 @@ class _PendingCalls:
     ended: int = 0
     """Number of ended jobs at the last poll."""
 
+    def list_futures(self) -> list[JobFuture[Any]]:
+        return [future for bundled in self.futures.values() for future in bundled]
+
 
 class FunctionCalls:
     """The calls of one fleet."""
@@ -149,8 +152,8 @@ class FunctionCalls:
                 return math.inf
             await asyncio.wait(futures, timeout=POLL_INTERVAL, return_when=asyncio.FIRST_COMPLETED)
         logs, ended = JobLogStore(self._jobs.queue_id), self._jobs.list(numbers=[futures[0].id.number], states=ENDED)
-        found = [results.read_seconds(logs.log(AttemptKey(self._jobs.queue_id, job.id, job.attempt))) for job in ended]
-        return max((seconds for seconds in found if seconds is not None), default=math.inf)
+        paths = [logs.log(AttemptKey(self._jobs.queue_id, job.id, job.attempt)) for job in ended]
+        return max((seconds for seconds in map(results.read_seconds, paths) if seconds is not None), default=math.inf)
 
     async def count_slots(self, options: Mapping[str, Any]) -> int:
         """Return how many jobs with these options the nodes could run at once."""
@@ -193,11 +196,11 @@ class FunctionCalls:
     async def environment(self, requirements: str | Path | Sequence[str], where: str) -> Environment:
         """See `Fleet.environment`."""
         key = environments.read_requirements(requirements), where
-        checked_at, found = self._environments.get(key, (-math.inf, None))
-        if found is None or time.monotonic() - checked_at > ENVIRONMENT_TTL:
-            found = await environments.create_environment(self._run, *key, self._jobs.queue_id)
-            self._environments[key] = time.monotonic(), found
-        return found
+        checked_at, cached = self._environments.get(key, (-math.inf, None))
+        if cached is None or time.monotonic() - checked_at > ENVIRONMENT_TTL:
+            cached = await environments.create_environment(self._run, *key, self._jobs.queue_id)
+            self._environments[key] = time.monotonic(), cached
+        return cached
 
     async def _add_environment(self, submission: Submission, requirements: str | Path | Sequence[str]) -> Submission:
         spec = submission.spec
@@ -299,17 +302,17 @@ class FunctionCalls:
     async def _poll(self) -> None:
         """Resolve the futures of jobs that ended since the last poll."""
         pending: dict[int, list[_PendingCalls]] = defaultdict(list)
-        for calls in self._pending:
-            pending[calls.number].append(calls)
+        for submission in self._pending:
+            pending[submission.number].append(submission)
         numbers = list(pending)
         for start in range(0, len(numbers), BATCH):
             changed = []
             for progress in self._jobs.progress(numbers=numbers[start : start + BATCH]):
                 ended = sum(progress.counts.get(state, 0) for state in ENDED)
-                for calls in pending[progress.number]:
-                    if ended != calls.ended:
-                        calls.ended = ended
-                        changed.append(calls)
+                for submission in pending[progress.number]:
+                    if ended != submission.ended:
+                        submission.ended = ended
+                        changed.append(submission)
                 is_new = progress.why not in ("", self._why) and progress.group is SubmissionStage.WAITING and not ended
                 if is_new and not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1):
                     self._why = progress.why
@@ -318,23 +321,21 @@ class FunctionCalls:
                 await self._collect_results(changed)
 
     async def _collect_results(self, changed: Sequence[_PendingCalls]) -> None:
-        jobs = {
-            job.id: job
-            for job in self._jobs.list(numbers=list({pending_calls.number for pending_calls in changed}), states=ENDED)
-        }
-        for calls in changed:
-            ended = [jobs[id] for id in calls.futures if id in jobs]
+        numbers = list({submission.number for submission in changed})
+        jobs = {job.id: job for job in self._jobs.list(numbers=numbers, states=ENDED)}
+        for submission in changed:
+            ended = [jobs[id] for id in submission.futures if id in jobs]
             # Results can be large, so do not block the event loop.
-            outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, calls)
-            for job, found in zip(ended, outcomes, strict=True):
-                for future, outcome in zip(calls.futures.pop(job.id), found, strict=True):
+            outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, submission)
+            for job, job_outcomes in zip(ended, outcomes, strict=True):
+                for future, outcome in zip(submission.futures.pop(job.id), job_outcomes, strict=True):
                     _resolve(future, outcome)
-            if not calls.futures:
-                self._pending.discard(calls)
+            if not submission.futures:
+                self._pending.discard(submission)
 
     def _fail_pending(self, error: Exception) -> None:
-        for calls in self._pending:
-            for future in (future for bundled in calls.futures.values() for future in bundled):
+        for submission in self._pending:
+            for future in submission.list_futures():
                 if not future.done():
                     future.set_exception(error)
                     future.exception()  # otherwise asyncio logs each future that is never awaited
@@ -344,7 +345,7 @@ class FunctionCalls:
         """Stop waiting for results. Jobs continue unless they were cancelled."""
         if self._following:
             await self.cancelled()
-            numbers = ", ".join(map(str, sorted({calls.number for calls in self._pending})))
+            numbers = ", ".join(map(str, sorted({submission.number for submission in self._pending})))
             self._fail_pending(
                 JobError(
                     "the fleet was closed before its jobs had ended", hint=f"get their results with results({numbers})"
@@ -374,9 +375,7 @@ class FunctionCalls:
     async def cancelled(self) -> None:
         """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end on their nodes."""
         until = time.monotonic() + CANCEL_TIMEOUT
-        while any(
-            future.cancelled() for calls in self._pending for bundled in calls.futures.values() for future in bundled
-        ):
+        while any(future.cancelled() for submission in self._pending for future in submission.list_futures()):
             if time.monotonic() > until:
                 return
             await asyncio.sleep(POLL_INTERVAL)
@@ -399,9 +398,9 @@ class FunctionCalls:
         to_cancel = self._to_cancel
         wanted = {
             id
-            for calls in self._pending
-            for id in to_cancel & calls.futures.keys()
-            if not all(future.cancelled() for future in calls.futures[id])
+            for submission in self._pending
+            for id in to_cancel & submission.futures.keys()
+            if not all(future.cancelled() for future in submission.futures[id])
         }
         self._jobs.cancel(list(to_cancel - wanted))
 
@@ -455,7 +454,7 @@ def _write_payload(
 
 def _read_outcomes(queue: str, jobs: Sequence[Job], pending: _PendingCalls) -> list[list[Any]]:
     """Read the outcome of each call of these ended jobs."""
-    logs, found = JobLogStore(queue), []
+    logs, outcomes_by_job = JobLogStore(queue), []
     for job in jobs:
         key, count = AttemptKey(queue, job.id, job.attempt), len(pending.futures[job.id])
         log, file = logs.log(key), logs.outputs(key, pending.spec) / results.result_file(key)
@@ -466,8 +465,8 @@ def _read_outcomes(queue: str, jobs: Sequence[Job], pending: _PendingCalls) -> l
         missing = CallFailure(_explain_missing_result(job, log))
         if outcomes and isinstance(outcomes[-1], CallFailure) and outcomes[-1].all:
             missing = outcomes[-1]
-        found.append([*outcomes, *[missing] * count][:count])
-    return found
+        outcomes_by_job.append([*outcomes, *[missing] * count][:count])
+    return outcomes_by_job
 
 
 def _explain_missing_result(job: Job, log: Path) -> JobError:

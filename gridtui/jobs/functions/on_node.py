@@ -127,10 +127,10 @@ class ResultPickler(pickle.Pickler):
 
 def is_importable(kind: Any) -> bool:
     """Return whether a class or function can be found in its module. Those sent by value cannot."""
-    found: Any = sys.modules.get(kind.__module__)
+    target: Any = sys.modules.get(kind.__module__)
     for part in kind.__qualname__.split("."):
-        found = getattr(found, part, None)
-    return found is kind
+        target = getattr(target, part, None)
+    return target is kind
 
 
 def reduce_sent(_: Any, value: Any) -> Any:

@@ -149,7 +149,7 @@ def pickle_value(value: Any, what: str) -> bytes:
 class PackedCalls(NamedTuple):
     """The pickled calls of one job."""
 
-    calls: int
+    call_count: int
     data: bytes
 
 
@@ -193,9 +193,9 @@ def pack_arguments(jobs: Iterable[PackedCalls], limit: float) -> Iterator[tuple[
 
 def _join_block(block: list[PackedCalls]) -> tuple[list[int], bytes]:
     """Build a table of offsets, followed by the data."""
-    offsets = list(accumulate((len(calls.data) for calls in block[:-1]), initial=8 * len(block)))
-    data = b"".join((struct.pack(f"<{len(offsets)}Q", *offsets), *(calls.data for calls in block)))
-    return [calls.calls for calls in block], data
+    offsets = list(accumulate((len(job.data) for job in block[:-1]), initial=8 * len(block)))
+    data = b"".join((struct.pack(f"<{len(offsets)}Q", *offsets), *(job.data for job in block)))
+    return [job.call_count for job in block], data
 
 
 @cache

@@ -96,9 +96,9 @@ class _RestrictedUnpickler(pickle.Unpickler):
         if name in _SAFE_TYPES.get(module, "").split():
             return getattr(import_module(module), name)
         if module == "builtins":
-            found = getattr(builtins, name, None)
-            if isinstance(found, type) and issubclass(found, BaseException):
-                return found
+            builtin = getattr(builtins, name, None)
+            if isinstance(builtin, type) and issubclass(builtin, BaseException):
+                return builtin
         raise JobError(
             f"the result contains {clean(f'{module}.{name}', 200)}, which could run code on this machine",
             hint="return plain data or, if you trust the nodes, call with trust=True; Fleet.results(NUMBER, trust=True) reads this one",
@@ -117,7 +117,7 @@ def read(log: Path, file: Path, trust: bool) -> list[Any]:
     stream = _open_records(log, file)
     if stream is None:
         return []
-    found = []
+    outcomes = []
     with stream:
         size = stream.seek(0, os.SEEK_END)
         offset = 0
@@ -127,8 +127,8 @@ def read(log: Path, file: Path, trust: bool) -> list[Any]:
             offset += 8 + length
             if not length or offset > size:
                 break  # the job was terminated while writing this record
-            found.append(_read_outcome(stream, trust))
-    return found
+            outcomes.append(_read_outcome(stream, trust))
+    return outcomes
 
 
 def _read_tail(log: Path, size: int) -> bytes:
@@ -147,8 +147,8 @@ def read_last_line(log: Path) -> str:
 
 def read_seconds(log: Path) -> float | None:
     """Return how long the calls of a timed job took."""
-    found = re.findall(rb"\n%s([0-9]{1,9}\.[0-9]{6})\n" % SECONDS_MARK, _read_tail(log, _TAIL_BYTES))
-    return float(found[-1]) if found else None
+    matches = re.findall(rb"\n%s([0-9]{1,9}\.[0-9]{6})\n" % SECONDS_MARK, _read_tail(log, _TAIL_BYTES))
+    return float(matches[-1]) if matches else None
 
 
 def result_file(key: AttemptKey) -> str:

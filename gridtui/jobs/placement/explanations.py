@@ -198,9 +198,9 @@ def _assume_open(offer: NodeOffer) -> NodeOffer:
 def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:
     """Return a reason if the job is known to exceed the total resources of every node."""
 
-    def insufficient(requested: float, found: Iterable[float | None]) -> float | None:
+    def insufficient(requested: float, amounts: Iterable[float | None]) -> float | None:
         """Return the largest amount if it is insufficient."""
-        known = list(found)
+        known = list(amounts)
         largest = max((amount for amount in known if amount is not None), default=0.0)
         return largest if None not in known and requested > largest + EPSILON else None
 
@@ -225,8 +225,8 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
     needs = submission.spec.needs
     if submission.voters and all(offer.owned_by in submission.voters.get(index, ()) for index in submission.ready):
         return _WaitCause("the result from {} needs another owner", "the results from {} need another owner")
-    found = find_obstacles(submission.spec, offer, True, now)
-    if not found:
+    obstacles = find_obstacles(submission.spec, offer, True, now)
+    if not obstacles:
         if submission.spec.nodes > 1 or any(
             offer.node not in submission.avoid.get(index, ()) for index in submission.ready
         ):
@@ -240,7 +240,7 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
     if state in _CLOSED_HINTS:
         return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail, _CLOSED_HINTS[state])
     if offer.closed or choose_level(submission.spec.sandbox, offer.levels) is None or exceeded_limits(needs, offer):
-        return _generic_cause(found[0])
+        return _generic_cause(obstacles[0])
     if offer.cpus_open + EPSILON < needs.cpus <= offer.cpus + EPSILON:
         unplaced = offer.cpus - offer.cpus_placed
         if needs.cpus <= unplaced + EPSILON:
@@ -271,7 +271,7 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
             return _WaitCause(f"jobs of {users} {have} on {{}}", "jobs of other users hold the memory of {}")
         used = f"{size(whole - free - ours)} of {size(whole)}"
         return _WaitCause(f"other programs use {used} of memory on {{}}", "other programs use the memory of {}")
-    return _generic_cause(found[0])
+    return _generic_cause(obstacles[0])
 
 
 def _generic_cause(reason: str) -> _WaitCause:
@@ -279,14 +279,14 @@ def _generic_cause(reason: str) -> _WaitCause:
     return _WaitCause(f"{reason} ({{}})", f"{re.split('; |: |, | [(]', reason)[0]} ({{}})")
 
 
-def _summarise(found: Sequence[tuple[str, _WaitCause]]) -> str:
+def _summarise(causes: Sequence[tuple[str, _WaitCause]]) -> str:
     """Summarise nodes that have the same cause."""
-    node, cause = found[0]
+    node, cause = causes[0]
     detail = cause.detail[:_MAX_DETAIL]
-    if len(found) == 1:
+    if len(causes) == 1:
         return cause.one.replace("{}", node) + (f": {detail}" if detail else "")
-    text = cause.many.replace("{}", f"{len(found)} nodes")
-    if detail and any(other.detail != cause.detail for _, other in found):
+    text = cause.many.replace("{}", f"{len(causes)} nodes")
+    if detail and any(other.detail != cause.detail for _, other in causes):
         return f"{text}, {node}: {detail}"
     return f"{text}: {detail}" if detail else text
 

@@ -69,23 +69,23 @@ def reserve_ahead(
         spec, needs = submission.spec, submission.spec.needs
         names = match(spec.where) if spec.where else competing_queues
         # Each node's offer now, and after those jobs have ended.
-        found = [
+        candidates = [
             (offer, _without_queues(offer, competing_queues[offer.node]))
             for offer in offers
             if competing_queues[offer.node] and offer.node in names
         ]
-        found = [pair for pair in found if not find_obstacles(spec, pair[1], True, now)]
-        if found:
+        candidates = [pair for pair in candidates if not find_obstacles(spec, pair[1], True, now)]
+        if candidates:
             break
     else:
         return {}
     failed = submission.avoid.get(submission.ready[0], frozenset())
-    found.sort(
-        key=lambda two: (
-            two[0].node in failed,
-            -_free_fraction(needs, two[0]),
-            two[0].node not in before,
-            _expected_wait(two[0]),
+    candidates.sort(
+        key=lambda pair: (
+            pair[0].node in failed,
+            -_free_fraction(needs, pair[0]),
+            pair[0].node not in before,
+            _expected_wait(pair[0]),
         )
     )
     alike = [
@@ -95,10 +95,10 @@ def reserve_ahead(
         len(submission.ready[: array_allowance(submission)] if submission.spec.at_once else submission.ready)
         for submission in alike
     )
-    if not _free_fraction(needs, found[0][0]):  # a large job that partly fits needs only one node
+    if not _free_fraction(needs, candidates[0][0]):  # a large job that partly fits needs only one node
         wanted *= 1 + int(max(0.0, now - max(submission.submitted, served)) / SPREAD_AFTER)
     wanted, cost, reservations = min(wanted * spec.nodes, MAX_JOBS), job_weight(needs), dict[str, Reservation]()
-    nodes = deque(later for _, later in found[:MAX_RESERVED_NODES])
+    nodes = deque(later for _, later in candidates[:MAX_RESERVED_NODES])
     while nodes and wanted:
         offer = nodes.popleft()
         largest = max(competing_queues[offer.node], key=held.__getitem__)

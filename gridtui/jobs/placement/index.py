@@ -325,16 +325,16 @@ class NodeIndex:
         if profile.pack:
             if not nodes & profile.last:
                 at = next(step for step in range(STEPS - 1, -1, -1) if nodes & fullness[step])
-                found = nodes & fullness[at]
-                profile.last = found & -found
+                candidates = nodes & fullness[at]
+                profile.last = candidates & -candidates
             return profile.last.bit_length() - 1
         at = profile.fullness
         while not fitting & fullness[at]:
             at += 1
         profile.fullness = at
-        while not (found := nodes & fullness[at]):
+        while not (candidates := nodes & fullness[at]):
             at += 1
-        return (found & -found).bit_length() - 1
+        return (candidates & -candidates).bit_length() - 1
 
     def choose_ranks(self, profile: JobProfile, count: int, avoided: Collection[str]) -> list[int]:
         """Return the nodes for a job on several, or none if it has to wait. Only closeness outweighs the order of `choose_node`."""
@@ -427,23 +427,23 @@ class NodeIndex:
         return self._cache.where[where]
 
     def _sandboxed(self, sandbox: Sandbox) -> tuple[int, list[SandboxLevel | None]]:
-        found = self._cache.sandbox.get(sandbox)
-        if found is None:
+        cached = self._cache.sandbox.get(sandbox)
+        if cached is None:
             known = {levels: choose_level(sandbox, levels) for levels in {offer.levels for offer in self.offers}}
             levels = [known[offer.levels] for offer in self.offers]
             nodes = self._set(at for at, level in enumerate(levels) if level is not None)
-            found = self._cache.sandbox[sandbox] = (nodes, levels)
-        return found
+            cached = self._cache.sandbox[sandbox] = (nodes, levels)
+        return cached
 
     def _idle_nodes(self, idle: Idle) -> int:
-        found = self._cache.idle.get(idle)
-        if found is None:
-            found = self._cache.idle[idle] = self._set(
+        nodes = self._cache.idle.get(idle)
+        if nodes is None:
+            nodes = self._cache.idle[idle] = self._set(
                 at
                 for at, offer in enumerate(self.offers)
                 if not offer.closed and not idle_obstacle(idle, offer, self._now)
             )
-        return found
+        return nodes
 
 
 def members(nodes: int) -> Iterator[int]:

@@ -333,10 +333,10 @@ def configured_slots(node: Node) -> float | None:
     """Return the node's `gridtui_slots`, or None if unset or invalid."""
     value = node.vars.get("gridtui_slots")
     try:
-        found = float(value) if value is not None else None
+        slots = float(value) if value is not None else None
     except (TypeError, ValueError):
         return None  # inventory validation reports it
-    return found if found is not None and math.isfinite(found) and found >= 0 else None
+    return slots if slots is not None and math.isfinite(slots) and slots >= 0 else None
 
 
 def _background_load(sample: Sample, shares: Iterable[Allocation], trace: LoadTrace | None) -> float:
@@ -374,8 +374,8 @@ def _total_and_free_memory(
 def _offered_gpus(
     sample: Sample | None, shares: Iterable[Allocation], others: Collection[int]
 ) -> tuple[OfferedGpu, ...]:
-    found = sample.parts.get("gpus") if sample is not None else None
-    if not isinstance(found, tuple):
+    gpus = sample.parts.get("gpus") if sample is not None else None
+    if not isinstance(gpus, tuple):
         return ()
     held: dict[int, float] = {}
     for share in shares:
@@ -402,7 +402,7 @@ def _offered_gpus(
             gpu.unified,
         )
 
-    return tuple(offer(gpu) for gpu in found if isinstance(gpu, Gpu))
+    return tuple(offer(gpu) for gpu in gpus if isinstance(gpu, Gpu))
 
 
 def _owner_activity(sample: Sample | None, capabilities: NodeCapabilities | None) -> OwnerActivity:

@@ -105,21 +105,21 @@ def take_gpus(gpus: Iterable[OfferedGpu], chosen: Container[int], share: float) 
 
 def find_obstacles(spec: Spec, offer: NodeOffer, matches: bool, now: float) -> list[str]:
     """List all reasons why the job cannot start on the node, the most permanent first."""
-    found = []
+    obstacles = []
     if offer.closed:
-        found.append(offer.closed)
+        obstacles.append(offer.closed)
     if not matches:
-        found.append(f"does not match `{spec.where}`")
+        obstacles.append(f"does not match `{spec.where}`")
     if choose_level(spec.sandbox, offer.levels) is None and (offer.levels or not offer.closed):
-        found.append(_describe_sandbox(spec.sandbox, offer))
-    found += exceeded_limits(spec.needs, offer) or _find_shortages(spec.needs, offer)
+        obstacles.append(_describe_sandbox(spec.sandbox, offer))
+    obstacles += exceeded_limits(spec.needs, offer) or _find_shortages(spec.needs, offer)
     if (
         spec.idle is not None
         and (not offer.closed or offer.owner.word)
         and (reason := idle_obstacle(spec.idle, offer, now))
     ):
-        found.append(reason)
-    return found
+        obstacles.append(reason)
+    return obstacles
 
 
 def is_too_small(needs: Needs, offer: NodeOffer) -> bool:
@@ -137,18 +137,18 @@ def exceeded_limits(needs: Needs, offer: NodeOffer) -> list[str]:
     """List the limits of the owner's policy that the job exceeds, together with this queue's jobs on the node."""
     if (policy := offer.policy) is None:
         return []
-    found = []
+    limits = []
     if policy.cpus and needs.cpus and needs.cpus + offer.cpus_placed > policy.cpus + EPSILON:
-        found.append(
+        limits.append(
             f"{format_cpus(policy.cpus)} cpus{f' ({format_cpus(offer.cpus_placed)} in use)' if offer.cpus_placed else ''}"
         )
     if policy.memory and needs.memory and needs.memory + offer.memory_placed > policy.memory:
-        found.append(
+        limits.append(
             f"{size(policy.memory)} of memory{f' ({size(offer.memory_placed)} in use)' if offer.memory_placed else ''}"
         )
     if policy.wall and needs.wall and needs.wall > policy.wall:
-        found.append(f"{duration(policy.wall)} per job")
-    return [f"its owner allows only {' and '.join(found)}"] if found else []
+        limits.append(f"{duration(policy.wall)} per job")
+    return [f"its owner allows only {' and '.join(limits)}"] if limits else []
 
 
 def without_own_jobs(offer: NodeOffer) -> NodeOffer:
@@ -177,24 +177,24 @@ def after_reserving(offer: NodeOffer, needs: Needs) -> NodeOffer:
 
 
 def _find_shortages(needs: Needs, offer: NodeOffer) -> list[str]:
-    found = []
+    shortages = []
     if offer.cpus and needs.cpus and needs.cpus > offer.cpus_open + EPSILON:
-        found.append(_describe_cpus(needs.cpus, offer))
+        shortages.append(_describe_cpus(needs.cpus, offer))
     if needs.memory and (offer.memory_free is None or needs.memory > offer.memory_free):
         if offer.memory_free is not None:
-            found.append(_describe_memory(needs.memory, offer))
+            shortages.append(_describe_memory(needs.memory, offer))
         elif not offer.closed:
-            found.append("free memory unknown")
+            shortages.append("free memory unknown")
     if needs.gpus and choose_gpus(needs, offer.gpus) is None and (offer.gpus or not offer.closed):
-        found.append(_describe_gpus(needs, offer))
+        shortages.append(_describe_gpus(needs, offer))
     if needs.disk and (offer.disk_free is None or needs.disk > offer.disk_free):
         if offer.disk_free is not None:
-            found.append(f"needs {size(needs.disk)} of disk, {size(max(0, offer.disk_free))} free")
+            shortages.append(f"needs {size(needs.disk)} of disk, {size(max(0, offer.disk_free))} free")
         elif not offer.closed:
-            found.append("free disk space unknown")
+            shortages.append("free disk space unknown")
     if not offer.job_slots and not offer.closed:
-        found.append(f"has {offer.jobs} jobs, the maximum")
-    return found
+        shortages.append(f"has {offer.jobs} jobs, the maximum")
+    return shortages
 
 
 def format_users(reserved: Iterable[Reservation]) -> str:

@@ -45,7 +45,7 @@ def parse_array(text: str) -> Indices:
 
 def parse_indices(text: str, limit: int = MAX_ARRAY_SIZE) -> tuple[int, ...]:
     """Parse `1-4,9` or `0-100:10`, keeping the order."""
-    found: list[int] = []
+    indices: list[int] = []
     for part in text.split(","):
         match = _RANGE.fullmatch(part.strip())
         if not match:
@@ -57,42 +57,42 @@ def parse_indices(text: str, limit: int = MAX_ARRAY_SIZE) -> tuple[int, ...]:
             reason = "the step is 0" if step == 0 else "it ends before it begins"
             raise UsageError(f"invalid range `{clean(part.strip(), 60)}`: {reason}", hint=_INDICES_HINT)
         piece = range(first, last + 1, step)
-        if len(found) + len(piece) > limit:
+        if len(indices) + len(piece) > limit:
             raise UsageError(f"`{clean(text, 60)}` has more than {limit:,} indices")
-        found.extend(piece)
-    if len(set(found)) < len(found):
+        indices.extend(piece)
+    if len(set(indices)) < len(indices):
         seen: set[int] = set()
-        duplicate = next(index for index in found if index in seen or seen.add(index))  # type: ignore[func-returns-value]
+        duplicate = next(index for index in indices if index in seen or seen.add(index))  # type: ignore[func-returns-value]
         raise UsageError(f"duplicate index {duplicate} in `{clean(text, 60)}`")
-    return tuple(found)
+    return tuple(indices)
 
 
-def format_indices(found: Sequence[int]) -> str:
+def format_indices(indices: Sequence[int]) -> str:
     """The inverse of `parse_indices`, using ranges where possible."""
     parts, start = [], 0
-    while start < len(found):
-        step = found[start + 1] - found[start] if start + 1 < len(found) else 0
+    while start < len(indices):
+        step = indices[start + 1] - indices[start] if start + 1 < len(indices) else 0
         end = start
-        while step > 0 and end + 1 < len(found) and found[end + 1] - found[end] == step:
+        while step > 0 and end + 1 < len(indices) and indices[end + 1] - indices[end] == step:
             end += 1
         if end - start < (1 if step == 1 else 2):
-            parts.append(str(found[start]))
+            parts.append(str(indices[start]))
             start += 1
             continue
-        parts.append(f"{found[start]}-{found[end]}" + ("" if step == 1 else f":{step}"))
+        parts.append(f"{indices[start]}-{indices[end]}" + ("" if step == 1 else f":{step}"))
         start = end + 1
     return ",".join(parts)
 
 
 def parse_ids(texts: Iterable[str]) -> tuple[JobId, ...]:
     """Parse comma-separated job ids (`12`, `12.7`, `12.1-10:3`, `12-15`) and drop duplicates."""
-    found: dict[JobId, None] = {}
+    ids: dict[JobId, None] = {}
     for text in texts:
         for part in text.split(","):
-            found.update(dict.fromkeys(_parse_id_range(part.strip(), text)))
-            if len(found) > MAX_ARRAY_SIZE:
+            ids.update(dict.fromkeys(_parse_id_range(part.strip(), text)))
+            if len(ids) > MAX_ARRAY_SIZE:
                 raise UsageError(f"`{clean(text, 60)}` selects more than {MAX_ARRAY_SIZE:,} jobs")
-    return tuple(found)
+    return tuple(ids)
 
 
 def format_ids(ids: Iterable[JobId], width: int = 100) -> str:
@@ -115,7 +115,7 @@ def _parse_id_range(part: str, text: str) -> Sequence[JobId]:
     last = int(match[3]) if match[3] else number
     if last < number or last - number >= MAX_ARRAY_SIZE:
         raise UsageError(f"invalid job range `{clean(part, 60)}`", hint=_IDS_HINT)
-    return [JobId(each) for each in range(number, last + 1)]
+    return [JobId(other) for other in range(number, last + 1)]
 
 
 def parse_after(text: str) -> tuple[After, ...]:
@@ -153,26 +153,26 @@ def parse_grid_parameter(text: str) -> tuple[str, tuple[str, ...]]:
 
 
 def parse_grid_values(text: str) -> tuple[str, ...]:
-    found: list[str] = []
+    values: list[str] = []
     for part in text.split(","):
-        found += map(str, parse_indices(part)) if _GRID_RANGE.fullmatch(part.strip()) else [part.strip()]
-    return tuple(found)
+        values += map(str, parse_indices(part)) if _GRID_RANGE.fullmatch(part.strip()) else [part.strip()]
+    return tuple(values)
 
 
-def check_grid_parameter(name: str, found: Sequence[str]) -> tuple[str, tuple[str, ...]]:
+def check_grid_parameter(name: str, values: Sequence[str]) -> tuple[str, tuple[str, ...]]:
     parsers.check_variable(name, "")
-    if not all(found):
+    if not all(values):
         raise UsageError(f"the parameter {name} has an empty value", hint=f"write {name}=VALUE,VALUE or {name}=1-5")
-    if len(set(found)) < len(found):
+    if len(set(values)) < len(values):
         raise UsageError(f"the parameter {name} has a duplicate value")
-    return name, tuple(found)
+    return name, tuple(values)
 
 
 def expand_grid(grid: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
     """Return one item per combination, such as `lr=0.1 seed=3`. The last parameter varies fastest."""
     if (count := math.prod(map(len, grid.values()))) > MAX_ARRAY_SIZE:
         raise UsageError(f"the grid has {count:,} combinations; the limit is {MAX_ARRAY_SIZE:,}")
-    pairs = [[f"{name}={shlex.quote(value)}" for value in found] for name, found in grid.items()]
+    pairs = [[f"{name}={shlex.quote(value)}" for value in values] for name, values in grid.items()]
     return tuple(map(" ".join, itertools.product(*pairs)))
 
 
@@ -183,8 +183,8 @@ def split_grid_item(item: str) -> list[tuple[str, str]]:
 
 def collapse_grid(items: Iterable[str]) -> dict[str, list[str]]:
     """The inverse of `expand_grid`."""
-    found: dict[str, dict[str, None]] = {}
+    grid: dict[str, dict[str, None]] = {}
     for item in items:
         for name, value in split_grid_item(item):
-            found.setdefault(name, {})[value] = None
-    return {name: list(seen) for name, seen in found.items()}
+            grid.setdefault(name, {})[value] = None
+    return {name: list(seen) for name, seen in grid.items()}

@@ -108,13 +108,13 @@ class _JobFileParser(YamlNodeReader):
         if "jobs" not in pairs:
             self.fail(root, "no jobs defined", "put them under `jobs:`")
         jobs = dict(self.iter_jobs(pairs["jobs"][1]))
-        found: dict[str, tuple[Any, Submission]] = {}
+        parsed: dict[str, tuple[Any, Submission]] = {}
         for key, node in jobs.items():
             try:
-                found[key] = node, self.parse_job(key, node, self.read_mapping(node, f"job `{key}`"), defaults, jobs)
+                parsed[key] = node, self.parse_job(key, node, self.read_mapping(node, f"job `{key}`"), defaults, jobs)
             except InvalidYamlNode:
                 continue
-        return self.sort_jobs(found) if not self.problems else []
+        return self.sort_jobs(parsed) if not self.problems else []
 
     def iter_jobs(self, node: Any) -> Iterator[tuple[str, Any]]:
         """Yield (name, node) from a mapping or a list of jobs."""
@@ -147,12 +147,12 @@ class _JobFileParser(YamlNodeReader):
         name = self.read_mapping(node, f"job {index}").get("name")
         return self.read_text(name[1], "name") if name else f"job-{index}"
 
-    def sort_jobs(self, found: Mapping[str, tuple[Any, Submission]]) -> list[Submission]:
+    def sort_jobs(self, parsed: Mapping[str, tuple[Any, Submission]]) -> list[Submission]:
         """Sort topologically, keeping the order of the file where possible."""
-        positions = {key: position for position, key in enumerate(found)}
-        keys = list(found)
-        pending = {key: {name for name, _ in submission.follows} for key, (_, submission) in found.items()}
-        followers: dict[str, list[str]] = {key: [] for key in found}
+        positions = {key: position for position, key in enumerate(parsed)}
+        keys = list(parsed)
+        pending = {key: {name for name, _ in submission.follows} for key, (_, submission) in parsed.items()}
+        followers: dict[str, list[str]] = {key: [] for key in parsed}
         for key, names in pending.items():
             for name in names:
                 followers[name].append(key)
@@ -160,7 +160,7 @@ class _JobFileParser(YamlNodeReader):
         done = []
         while ready:
             key = keys[heapq.heappop(ready)]
-            done.append(found[key][1])
+            done.append(parsed[key][1])
             del pending[key]
             for follower in followers[key]:
                 pending[follower].discard(key)
@@ -168,7 +168,7 @@ class _JobFileParser(YamlNodeReader):
                     heapq.heappush(ready, positions[follower])
         if pending:
             cycle = ", ".join(f"`{key}`" for key in list(pending)[:5])
-            self.fail(found[next(iter(pending))][0], f"circular dependency: {cycle}", "")
+            self.fail(parsed[next(iter(pending))][0], f"circular dependency: {cycle}", "")
         return done
 
     def parse_job(
@@ -233,28 +233,28 @@ class _JobFileParser(YamlNodeReader):
         self, pairs: Mapping[str, tuple[Any, Any]], keys: Sequence[str] | Mapping[str, Any] = ()
     ) -> dict[str, Any]:
         """Parse fields into the values for `build_submission`."""
-        found: dict[str, Any] = {}
+        values: dict[str, Any] = {}
         for key, (key_node, node) in pairs.items():
             dashed = key.replace("_", "-")
             try:
                 if dashed == "after":
-                    found["after"], found["follows"] = self.parse_after(node, keys)
+                    values["after"], values["follows"] = self.parse_after(node, keys)
                 elif dashed == "each":
-                    found["each"] = self.parse_items(node)
+                    values["each"] = self.parse_items(node)
                 elif dashed == "grid":
-                    found["grid"] = dict(self.parse_grid(node))
+                    values["grid"] = dict(self.parse_grid(node))
                 elif dashed == "arguments":
-                    found["arguments"] = self.parse_arguments(node)
+                    values["arguments"] = self.parse_arguments(node)
                 elif dashed == "idle":
-                    found["idle"] = self.parse_idle(node)
+                    values["idle"] = self.parse_idle(node)
                 elif dashed in FIELDS:
-                    found[FIELDS[dashed].value] = self.parse_value(FIELDS[dashed], node)
+                    values[FIELDS[dashed].value] = self.parse_value(FIELDS[dashed], node)
                 else:
                     known = (*FIELDS, *_OTHER_KEYS, *_BODY_KEYS)
                     self.add_error(key_node, f"unknown job field `{clean(key, 60)}`", self.suggest(dashed, known))
             except InvalidYamlNode:
                 continue
-        return found
+        return values
 
     def parse_value(self, field: JobField, node: Any) -> Any:
         if field.shape is FieldShape.FLAG:
@@ -296,7 +296,7 @@ class _JobFileParser(YamlNodeReader):
     def parse_after(
         self, node: Any, keys: Sequence[str] | Mapping[str, Any]
     ) -> tuple[Any, tuple[tuple[str, AfterCondition], ...]]:
-        found: list[Any] = []
+        after: list[Any] = []
         follows: list[tuple[str, AfterCondition]] = []
         for item in self.read_list(node):
             for part in self.read_text(item, "after").split(","):
@@ -305,12 +305,12 @@ class _JobFileParser(YamlNodeReader):
                     if name in keys:
                         follows.append((name, condition))
                     elif name[:1].isdecimal():
-                        found += arrays.parse_after(part)
+                        after += arrays.parse_after(part)
                     else:
                         self.fail(item, f"unknown job `{clean(name, 60)}`", self.suggest(name, tuple(keys)))
                 except UsageError as error:
                     self.fail(item, error.message, error.hint)
-        return tuple(found), tuple(follows)
+        return tuple(after), tuple(follows)
 
     def parse_grid(self, node: Any) -> Iterator[tuple[str, tuple[str, ...]]]:
         """List items are literal; in a string, `1-5` is a range."""
@@ -332,13 +332,13 @@ class _JobFileParser(YamlNodeReader):
     def parse_items(self, node: Any) -> tuple[str, ...]:
         try:
             if node.id == "sequence":
-                found = tuple(self.read_text(item, "an item") for item in node.value)
+                items = tuple(self.read_text(item, "an item") for item in node.value)
             else:
-                found = read_items(parsers.make_absolute(self.read_text(node, "each"), self.folder))
-            submission.check_items(found)
+                items = read_items(parsers.make_absolute(self.read_text(node, "each"), self.folder))
+            submission.check_items(items)
         except UsageError as error:
             self.fail(node, error.message, error.hint)
-        return found
+        return items
 
     def parse_idle(self, node: Any) -> Idle | None:
         if node.id != "mapping":
@@ -354,10 +354,10 @@ class _JobFileParser(YamlNodeReader):
 
 def _override(lower: Mapping[str, Any], upper: Mapping[str, Any]) -> dict[str, Any]:
     """Override `lower` with `upper`. Mappings are merged. Any kind of array in `upper` replaces any kind in `lower`."""
-    found = {name: value for name, value in lower.items() if name not in _ARRAY_KEYS or not upper.keys() & _ARRAY_KEYS}
+    kept = {name: value for name, value in lower.items() if name not in _ARRAY_KEYS or not upper.keys() & _ARRAY_KEYS}
     pairs = [field.value for field in FIELDS.values() if field.shape is FieldShape.PAIRS]
     both = {name: {**lower[name], **upper[name]} for name in pairs if name in lower and name in upper}
-    return {**found, **upper, **both}
+    return {**kept, **upper, **both}
 
 
 def read_items(path: Path) -> tuple[str, ...]:

@@ -203,10 +203,10 @@ def quote_argument(text: str, parameters: Collection[str]) -> str:
     """Quote a script argument for the node's shell, which expands only `$GRIDTUI_*` and grid parameters in it."""
     known = "|".join(["GRIDTUI_[A-Z]+", *parameters])
     parts = re.split(rf"\$(?:({known})\b|\{{({known})\}})", text)
-    found = [shlex.quote(parts[0])] if parts[0] or len(parts) == 1 else []
+    quoted = [shlex.quote(parts[0])] if parts[0] or len(parts) == 1 else []
     for plain, braced, rest in zip(parts[1::3], parts[2::3], parts[3::3], strict=True):
-        found += [f'"${{{plain or braced}}}"', *([shlex.quote(rest)] if rest else [])]
-    return "".join(found)
+        quoted += [f'"${{{plain or braced}}}"', *([shlex.quote(rest)] if rest else [])]
+    return "".join(quoted)
 
 
 def parse_input(text: str, folder: Path) -> Input:

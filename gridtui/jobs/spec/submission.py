@@ -83,14 +83,14 @@ class Submission:
 def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
     """The command line overrides the job's engine options, which override `#SBATCH` lines."""
     header, given = [option for option in options if option.line], [option for option in options if not option.line]
-    found = {**_combine_options(header, spec.needs), **spec.engine_options, **_combine_options(given, spec.needs)}
-    if found.get("ntasks") == "1":
-        del found["ntasks"]
+    combined = {**_combine_options(header, spec.needs), **spec.engine_options, **_combine_options(given, spec.needs)}
+    if combined.get("ntasks") == "1":
+        del combined["ntasks"]
     counted_by_slurm = {
         re.split("[@:]", part)[0] for option in options if option.name == "licenses" for part in option.value.split(",")
     }
     licences = {name: count for name, count in spec.licences.items() if name not in counted_by_slurm}
-    return replace(spec, engine_options=found, licences=licences, where=_leave_nodes_to_slurm(spec.where, found))
+    return replace(spec, engine_options=combined, licences=licences, where=_leave_nodes_to_slurm(spec.where, combined))
 
 
 def _leave_nodes_to_slurm(where: str, options: dict[str, str]) -> str:
@@ -103,19 +103,19 @@ def _leave_nodes_to_slurm(where: str, options: dict[str, str]) -> str:
 
 def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str, str]:
     """`needs` has the last word on memory and the number of GPUs."""
-    found = {option.name: option.value for option in options if option.name not in ("", "gres")}
+    combined = {option.name: option.value for option in options if option.name not in ("", "gres")}
     if needs.memory:
-        found.pop("mem", "")
-    if found.get("mem-per-cpu") != f"{needs.memory / max(needs.cpus, 1) / 2**20:.10g}M":
-        found.pop("mem-per-cpu", "")
-    if found.get("mem-per-gpu") != f"{needs.memory / max(needs.gpus, 1) / 2**20:.10g}M":
-        found.pop("mem-per-gpu", "")
+        combined.pop("mem", "")
+    if combined.get("mem-per-cpu") != f"{needs.memory / max(needs.cpus, 1) / 2**20:.10g}M":
+        combined.pop("mem-per-cpu", "")
+    if combined.get("mem-per-gpu") != f"{needs.memory / max(needs.gpus, 1) / 2**20:.10g}M":
+        combined.pop("mem-per-gpu", "")
     resources = {option.value.partition(":")[0]: option.value for option in options if option.name == "gres"}
-    if (gpu := resources.pop("gpu", "")) and needs.gpus and not any(name.startswith("gpus") for name in found):
+    if (gpu := resources.pop("gpu", "")) and needs.gpus and not any(name.startswith("gpus") for name in combined):
         resources["gpu"] = f"{gpu}:{needs.gpus}"
     if resources:
-        found["gres"] = ",".join(resources.values())
-    return dict(parsers.check_engine_option(*pair) for pair in found.items())
+        combined["gres"] = ",".join(resources.values())
+    return dict(parsers.check_engine_option(*pair) for pair in combined.items())
 
 
 def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> Submission:
@@ -210,13 +210,13 @@ def read_default_engine() -> str:
 
 def parse_header_values(fields: Iterable[tuple[int, str, str]], source: str, folder: Path) -> dict[str, Any]:
     """Parse translated script headers (line, key, text) into values for `build_submission`. Raises SpecError."""
-    found: dict[str, Any] = {}
+    values: dict[str, Any] = {}
     for line, key, text in fields:
         try:
-            store_value(found, FIELDS[key], text, folder)
+            store_value(values, FIELDS[key], text, folder)
         except UsageError as error:
             raise SpecError(error.message, file=source, line=line, hint=error.hint) from None
-    return found
+    return values
 
 
 def store_value(values: dict[str, Any], field: JobField, text: str, folder: Path) -> None:
@@ -348,13 +348,13 @@ def check_licences(requested: Iterable[str], known: Collection[str]) -> None:
             raise UsageError(f"unknown licence `{clean(name, 60)}`", hint=hint)
 
 
-def check_items(found: Sequence[str]) -> None:
+def check_items(items: Sequence[str]) -> None:
     """Raise UsageError unless the items can form an array."""
-    if not found:
+    if not items:
         raise UsageError("the array has no items", hint="each non-empty line is an item")
-    if len(found) > MAX_ITEMS:
-        raise UsageError(f"too many items: {len(found):,}, the limit is {MAX_ITEMS:,}")
-    for number, item in enumerate(found, 1):
+    if len(items) > MAX_ITEMS:
+        raise UsageError(f"too many items: {len(items):,}, the limit is {MAX_ITEMS:,}")
+    for number, item in enumerate(items, 1):
         if "\0" in item or len(item.encode("utf-8", "surrogateescape")) > MAX_ITEM_BYTES:
             raise UsageError(f"item {number} contains a NUL character or is over {MAX_ITEM_BYTES >> 10} kB")
 

@@ -103,9 +103,9 @@ class YamlNodeReader:
         return bool(node.tag == f"{_CORE_TAG}null")
 
     def suggest(self, key: str, known: Sequence[str]) -> str:
-        found = difflib.get_close_matches(key, known, 1)
-        if found:
-            return f"did you mean `{found[0]}`?"
+        matches = difflib.get_close_matches(key, known, 1)
+        if matches:
+            return f"did you mean `{matches[0]}`?"
         return f"choose from {', '.join(known)}" if len(known) < 12 else ""
 
     def add_error(self, node: Any, message: str, hint: str, offset: int = 0) -> None:

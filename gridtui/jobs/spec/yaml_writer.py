@@ -40,15 +40,15 @@ def format_yaml(spec: Spec, *, array: Sequence[int] = (), each: Sequence[str] = 
             description, Dumper=Dumper, sort_keys=False, allow_unicode=unicode, width=120, default_flow_style=False
         )
 
-    found = dump(unicode=True)
+    readable = dump(unicode=True)
     # YAML treats bidirectional overrides and the like as printable. If there are any, escape all non-ASCII text.
-    harmless = all(clean(line, len(line)) == line for line in found.replace("\t", "").split("\n"))
-    return found if harmless else dump(unicode=False)
+    harmless = all(clean(line, len(line)) == line for line in readable.replace("\t", "").split("\n"))
+    return readable if harmless else dump(unicode=False)
 
 
 def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after: Sequence[After]) -> Mapping[str, Any]:
     default, needs = Spec("true"), spec.needs
-    found: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "name": spec.name,
         "run": spec.command,
         "array": arrays.format_indices(array) if array and not each else "",
@@ -100,7 +100,7 @@ def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after:
         if spec.output_limit != (PROJECT_OUTPUT_LIMIT if spec.project else default.output_limit)
         else "",
     }
-    return {key: value for key, value in found.items() if value not in ("", [], {})}
+    return {key: value for key, value in fields.items() if value not in ("", [], {})}
 
 
 def _format_sandbox(sandbox: Sandbox) -> Mapping[str, Any]:
@@ -116,17 +116,17 @@ def _format_sandbox(sandbox: Sandbox) -> Mapping[str, Any]:
 
 def _format_idle(idle: Idle) -> Any:
     default = Idle()
-    found: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for name in ("after", "freeze", "evict", "grace"):
         if getattr(idle, name) != getattr(default, name):
-            found[name] = amounts.format_exact_duration(getattr(idle, name))
+            fields[name] = amounts.format_exact_duration(getattr(idle, name))
     if idle.load != default.load:
-        found["load"] = _format_number(idle.load)
+        fields["load"] = _format_number(idle.load)
     if idle.hours:
-        found["hours"] = parsers.format_hours(idle.hours)
+        fields["hours"] = parsers.format_hours(idle.hours)
     if idle.battery:
-        found["battery"] = True
-    return found or True
+        fields["battery"] = True
+    return fields or True
 
 
 def _format_number(value: float) -> str:
