@@ -99,7 +99,8 @@ def command(
     fleet.access.require_writable()
     import_asyncssh()
     if submission is None:
-        return run(_follow(fleet, arrays.parse_ids([attach or ""]), ports, sync, raw))
+        with contextlib.closing(fleet.jobs):
+            return run(_follow(fleet, arrays.parse_ids([attach or ""]), ports, sync, raw))
     if _COMMAND not in args and not values["where"]:
         reject_misplaced(context, fleet, args, is_script=os.path.isfile(args[0]))
     spec = submission.spec
@@ -130,7 +131,8 @@ def command(
         return exits.OK
 
     try:
-        return run(submit_and_follow())
+        with contextlib.closing(fleet.jobs):
+            return run(submit_and_follow())
     except KeyboardInterrupt:
         output.note("interrupted")
         return exits.INTERRUPTED

@@ -238,7 +238,8 @@ def submit_command(
             reject_misplaced(context, fleet, [word for word in args if word != COMMAND_MARKER], is_script=True)
         submissions = resolve_sbatch_options(fleet, submissions)
         context.warn_of_network_state()
-        return run(_submit(fleet, submissions, numbers, wait, as_json))
+        with contextlib.closing(fleet.jobs):
+            return run(_submit(fleet, submissions, numbers, wait, as_json))
     except KeyboardInterrupt:
         output.note("interrupted: all jobs are in the queue" if numbers else "interrupted: nothing was submitted")
         return exits.INTERRUPTED
