@@ -82,7 +82,9 @@ class World:
 
 @pytest.fixture
 def world(tmp_path, monkeypatch):
-    return World(tmp_path, monkeypatch)
+    world = World(tmp_path, monkeypatch)
+    yield world
+    world.fleet.jobs.close()
 
 
 @pytest.mark.parametrize("seed", range(8))

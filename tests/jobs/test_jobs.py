@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import re
 import sqlite3
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -53,8 +53,9 @@ def fleet() -> FakeFleet:
 
 
 @pytest.fixture
-def here(fleet: FakeFleet, world: World) -> Jobs:
-    return Jobs(fleet)
+def here(fleet: FakeFleet, world: World) -> Iterator[Jobs]:
+    with contextlib.closing(Jobs(fleet)) as here:
+        yield here
 
 
 async def all_of(pieces: AsyncIterator[bytes]) -> bytes:
@@ -104,6 +105,7 @@ async def test_one_dispatches_and_others_wait_with_it(here: Jobs, fleet: FakeFle
     [job] = await waiting  # takes over the lease
     assert (job.state, job.attempt) == ("succeeded", 1)
     assert here.dispatcher_info() is None
+    other.close()
 
 
 async def test_a_fleet_that_is_closed_dispatches_no_more(here: Jobs, fleet: FakeFleet) -> None:

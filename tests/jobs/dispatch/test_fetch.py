@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+import contextlib
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -35,8 +36,9 @@ async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 
 @pytest.fixture
-def here(nodes: World) -> Jobs:
-    return Jobs(FakeFleet(["n1"]).with_jobs(engine="memory"))
+def here(nodes: World) -> Iterator[Jobs]:
+    with contextlib.closing(Jobs(FakeFleet(["n1"]).with_jobs(engine="memory"))) as here:
+        yield here
 
 
 def empty(nodes: World) -> bool:

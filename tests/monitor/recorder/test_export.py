@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -147,6 +148,5 @@ def test_it_opens_where_nothing_can_be_written(tmp_path: Path) -> None:
         export_recording(recording, tmp_path / "b.rec", START, START + 7200, list(recording.nodes))
     header = (tmp_path / "b.rec").read_bytes()[18:20]
     assert header == b"\1\1"  # no write-ahead log, which would need files beside it
-    assert sqlite3.connect(f"file:{tmp_path / 'b.rec'}?immutable=1", uri=True).execute(
-        "PRAGMA integrity_check"
-    ).fetchone() == ("ok",)
+    with closing(sqlite3.connect(f"file:{tmp_path / 'b.rec'}?immutable=1", uri=True)) as database:
+        assert database.execute("PRAGMA integrity_check").fetchone() == ("ok",)

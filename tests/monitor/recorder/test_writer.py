@@ -191,6 +191,6 @@ def test_other_files_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("hello " * 100)
     with pytest.raises(StateError):
         Recording.open(tmp_path / "text")
-    sqlite3.connect(tmp_path / "other.db").execute("CREATE TABLE t (x)").close()
+    sqlite3.connect(tmp_path / "other.db").execute("CREATE TABLE t (x)").connection.close()
     with pytest.raises(StateError, match="not a recording"):
         Recording.open(tmp_path / "other.db")
