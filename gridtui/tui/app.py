@@ -211,6 +211,8 @@ class Dashboard(BaseApp):
                 page.show_breadcrumbs()
 
     async def on_unmount(self) -> None:
+        if self.history.replay:
+            await self.history.replay.close()
         await self.context.close()
 
     # ---- routing to the controllers ----
@@ -413,7 +415,7 @@ async def serve(app: Dashboard) -> int:
             result = await app.run_async()
         finally:
             try:
-                await app.history.close_sources()
+                await app.context.feed.fleet.close()
             finally:
                 for number in signals:
                     loop.remove_signal_handler(number)

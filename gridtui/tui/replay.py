@@ -158,6 +158,8 @@ class Replay:
             await self.seek(self.since)
 
     async def close(self) -> None:
+        if self._closed.is_set():
+            return
         self._closed.set()
         if self._moving is not None:
             self._moving.cancel()

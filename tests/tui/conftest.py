@@ -17,6 +17,8 @@ from textual.notifications import Notification
 
 from gridtui.tui.kit.lines import Lines
 
+from .fakes.jobs import OPEN_QUEUES
+
 # Textual's pilot polls for idleness twice per key in steps of 20 ms, which was half the run time. Tests wait for slow work explicitly.
 _wait.SLEEP_GRANULARITY = 0.01
 
@@ -46,6 +48,12 @@ def _shared_styles(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(autouse=True)
 def _state(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+
+
+@pytest.fixture(autouse=True)
+def _closed_queues() -> Iterator[None]:
+    with OPEN_QUEUES:
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -72,7 +72,6 @@ async def test_in_a_replay(tmp_path: Path) -> None:
         await until(pilot, lambda: isinstance(app.screen, CompareScreen) and "×" in screen_text(app))
         plot = app.screen.query_one("#plot-rtt", Plot)
         assert sum(plot.render_line(y).text.count("×") for y in range(plot.size.height)) <= plot.cells // 5 + 2
-    await app.history.close_sources()
 
 
 @pytest.mark.parametrize("step", [0.0, 60.0, 900.0])
@@ -130,4 +129,4 @@ async def test_after_a_restart(sshd: Sshd, tmp_path: Path) -> None:
         plot = app.screen.query_one("#plot-rtt", Plot)
         await until(pilot, lambda: plot._curves)
         assert "×" not in "".join(plot.render_line(y).text for y in range(plot.size.height))
-    await app.history.close_sources()
+    await fleet.close()

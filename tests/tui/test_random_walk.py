@@ -74,5 +74,4 @@ async def test_walk(scene, monkeypatch, tmp_path):
                 assert not lines([" " * 100, *screen_text(app).splitlines()])
     finally:
         print(steps)  # noqa: T201 - shown on a failure
-        await app.history.close_sources()
     assert app.failure is None

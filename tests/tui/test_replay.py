@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from pathlib import Path
 
@@ -228,6 +229,19 @@ async def test_a_click_on_the_bar_goes_there(fleet: FakeFleet) -> None:
         assert replay.time < START - 3000
 
 
+@pytest.mark.parametrize("is_open", [False, True], ids=["opening", "open"])
+async def test_quitting_closes_the_recording(fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch, is_open: bool) -> None:
+    """The fixture `closed_databases` checks it."""
+    seeking = asyncio.Event()
+    if not is_open:
+        monkeypatch.setattr(Replay, "seek", lambda *_: seeking.set() or asyncio.Future())
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("H")
+        await until(pilot, lambda: app.history.replay or seeking.is_set())
+
+
 @pytest.mark.quick
 async def test_a_file_without_a_live_fleet(recorded: Path, fleet: FakeFleet) -> None:
     replay = Replay(recorded, fleet.settings)
@@ -241,7 +255,6 @@ async def test_a_file_without_a_live_fleet(recorded: Path, fleet: FakeFleet) -> 
         assert "RECORDING" in screen_text(app)
         await pilot.press("H")
         await until(pilot, lambda: notified(app, "cannot go live"))
-    await app.history.close_sources()
 
 
 async def test_a_missing_or_damaged_recording_is_reported(fleet: FakeFleet, tmp_path: Path) -> None:

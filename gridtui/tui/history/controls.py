@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Container, Sequence
 from typing import TYPE_CHECKING, NamedTuple
@@ -190,6 +191,9 @@ class ReplayControls:
             await replay.close()
             self._app.warn(error)
             return
+        except asyncio.CancelledError:
+            await replay.close()
+            raise
         finally:
             self._opening = False
         self.begin_replay(replay, playing)
@@ -225,12 +229,6 @@ class ReplayControls:
         """A replay is read-only, so the key bars show different keys."""
         for screen in self._app.screen_stack:
             screen.query(KeyBar).refresh()
-
-    async def close_sources(self) -> None:
-        """Close the replay and the live fleet."""
-        await self._feed.source.close()
-        if self._can_go_live:
-            await self._feed.fleet.close()
 
     # ---- playback ----
 

@@ -40,6 +40,10 @@ from gridtui.jobs.placement import NodeExplanation, NodeOffer
 from gridtui.jobs.queue import DispatcherInfo, NodeRestriction, Queue, SubmissionProgress, SubmissionQuery
 from gridtui.jobs.spec import Submission
 
+OPEN_QUEUES = contextlib.ExitStack()
+"""Closed after each test, and at the end of a program. Only `serve` closes a dashboard's fleet, and Pilot tests do not call it."""
+atexit.register(OPEN_QUEUES.close)
+
 
 class FakeJobs:
     """The queue is created on first use."""
@@ -73,15 +77,13 @@ class FakeJobs:
     @property
     def queue(self) -> Queue:
         if self._queue is None:
-            self._queue = Queue.open(_directory())
-            atexit.register(self._queue.close)  # most tests never close their fleet
+            self._queue = OPEN_QUEUES.enter_context(Queue.open(_directory()))
         return self._queue
 
     def adopt(self, folder: Path) -> None:
         """Take a copy of another queue."""
         assert self._queue is None
-        self._queue = Queue.open(_directory(folder))
-        atexit.register(self._queue.close)
+        self._queue = OPEN_QUEUES.enter_context(Queue.open(_directory(folder)))
 
     # ---- Jobs ----
 

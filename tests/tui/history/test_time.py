@@ -45,7 +45,6 @@ async def show_recorded(tmp_path, fleet=None):
     async with app.run_test(size=(160, 40)) as pilot:
         await wait_for_start(app, pilot)
         yield app, pilot
-    await app.history.close_sources()
 
 
 def read_bar(app):
