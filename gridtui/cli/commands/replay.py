@@ -30,10 +30,13 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
     replay = Replay(path, context.settings())
     replay.open()
 
-    async def show(start: float) -> int:
-        await replay.seek(start)
-        app = tui.Dashboard(replay, "RECORDING")
-        app.initial_replay = replay
-        return await tui.serve(app)
+    async def show() -> int:
+        try:
+            await replay.seek(amounts.parse_time(at or "10min", replay.until))
+            app = tui.Dashboard(replay, "RECORDING")
+            app.initial_replay = replay
+            return await tui.serve(app)
+        finally:
+            await replay.close()
 
-    return run(show(amounts.parse_time(at or "10min", replay.until)))
+    return run(show())
