@@ -1,7 +1,9 @@
 """Shared test setup: no Hypothesis deadlines, which fail under load, and no access to the user's own state."""
 
 import gc
-from collections.abc import Generator
+import sqlite3
+import traceback
+from collections.abc import Generator, Iterator
 from itertools import count
 from pathlib import Path
 
@@ -9,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.json_schemas import validate_json_output  # noqa: F401
+from tests.waiting import until
 
 pytest.register_assert_rewrite("tests.smoke")
 pytest_plugins = ["tests.tiers", "tests.ssh.fixtures"]
@@ -31,6 +34,31 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
         return (yield)
     finally:
         gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def closed_databases(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fail the test that leaves a database open. Python warns only from 3.13 on, and in whichever test collects the garbage."""
+    if request.node.get_closest_marker("slow") and not request.node.nodeid.startswith("tests/tui/"):
+        yield
+        return
+    connect, origins = sqlite3.connect, {}
+
+    class Connection(sqlite3.Connection):
+        def close(self) -> None:
+            super().close()
+            origins.pop(self, None)
+
+    def record(*arguments, **options) -> Connection:
+        connection = connect(*arguments, **options, factory=Connection)
+        origins[connection] = "".join(traceback.format_stack(limit=8))
+        return connection
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sqlite3, "connect", record)
+        yield
+    # A thread may still be closing one.
+    until(lambda: not origins, lambda: "unclosed database, opened at\n" + "\n".join(origins.values()), timeout=10)
 
 
 @pytest.fixture(autouse=True)
