@@ -161,11 +161,11 @@ class Replay:
         if self._closed.is_set():
             return
         self._closed.set()
+        self._thread.submit(lambda: self._recording.close() if self._recording else None)
+        self._thread.shutdown(wait=False)
         if self._moving is not None:
             self._moving.cancel()
             await asyncio.gather(self._moving, return_exceptions=True)
-        self._thread.submit(lambda: self._recording.close() if self._recording else None)
-        self._thread.shutdown(wait=False)
 
     async def events(self) -> AsyncIterator[Event]:
         """Yields nothing: the caller of `seek` refreshes the screen."""

@@ -218,12 +218,12 @@ class ReplayControls:
         self.replay = self._feed.replay = None
         self._home.reload_nodes()
         self._playing = False
+        await replay.close()
         self._refresh_key_bars()
         for screen in self._app.screen_stack:
             for bar in screen.query(Playhead):
                 await bar.remove()
         self._refresh_all()
-        await replay.close()
 
     def _refresh_key_bars(self) -> None:
         """A replay is read-only, so the key bars show different keys."""
