@@ -35,10 +35,12 @@ def sshd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sshd]:
 
 
 @pytest.fixture
-def fleet(sshd: Sshd, tmp_path: Path) -> Fleet:
+async def fleet(sshd: Sshd, tmp_path: Path) -> AsyncIterator[Fleet]:
     path = tmp_path / "inventory.ini"
     path.write_text(sshd.inventory_line("far") + "here ansible_connection=local\n")
-    return Fleet.open([path], Settings(guard=GuardSettings()))
+    fleet = Fleet.open([path], Settings(guard=GuardSettings()))
+    yield fleet
+    await fleet.close()
 
 
 @pytest.fixture
