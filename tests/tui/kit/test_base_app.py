@@ -385,6 +385,7 @@ async def test_without_focus_numbers_wait_and_states_do_not(monkeypatch: pytest.
         app.post_message(events.AppBlur())
         await until(pilot, lambda: not app.app_focus)
         app.on_data_changed()
+        app.fleet_screen.is_outdated = False  # a busy machine postpones the sort
         monkeypatch.setattr(app.fleet_screen, "update_view", updates.append)
         app.on_data_changed()
         assert updates == []
