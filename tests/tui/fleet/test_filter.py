@@ -245,5 +245,5 @@ async def test_keys_that_edit_are_done_in_the_order_in_which_they_are_typed() ->
         await pilot.press("slash", *"old")
         for key in ("ctrl+u", *"wbe", "backspace", "backspace", *"eb", "home", *"x", "delete", "end", *"0"):
             app.post_message(events.Key(key, key if len(key) == 1 else None))
-        await until(pilot, lambda: app.fleet_screen.nodes.selection)
+        await until(pilot, lambda: app.fleet_screen.nodes.selection == "xeb0")
         assert box(app).value == "xeb0"
