@@ -19,7 +19,7 @@ SUNDAY = date(2026, 12, 27)
     ("path", "modules"),
     [
         ("playbooks/roles/firewall/tasks/main.yml", "lab/test_firewall lab/test_network_access lab/test_roles"),
-        ("playbooks/roles/ssh/files/plan.sh", "lab/test_sshd lab/test_sshd_socket lab/test_logins"),
+        ("playbooks/roles/ssh/files/daemon.sh", "lab/test_sshd lab/test_sshd_socket lab/test_logins"),
         ("playbooks/roles/sandbox/defaults/main.yml", "lab/test_sandboxes lab/test_node_setup"),
         ("playbooks/reboot.yml", "lab/test_updates"),
         ("gridtui/jobs/runner/serve.sh", "jobs/runner/test_once lab/test_runner lab/test_jobs jobs/engines/test_ssh"),

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
-import runpy
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,10 +19,25 @@ from .plays import ROOT, play
 LOGIN = "root"  # its login is the one that must survive
 pytestmark = pytest.mark.timeout(180)
 
-PLAN = "".join((ROOT / "playbooks/roles/ssh/files" / name).read_text() for name in ("daemon.sh", "plan.sh"))
+PLAN = """
+- hosts: node2
+  gather_facts: false
+  tasks:
+    - gridtui_ssh_plan:
+        daemon: "{{ lookup('file', 'files/daemon.sh') }}"
+        state: present
+        group: ssh-login
+        users: [grid, root]
+        wanted: "{{ wanted }}"
+      register: result
+    - copy: {content: "{{ result.plan | to_json }}", dest: "{{ playbook_dir }}/plan.json"}
+      delegate_to: localhost
+"""
 WANTED = """\
 must PasswordAuthentication no
 must NoSuchKeyword yes
+must X11Forwarding no
+must Banner /etc/café
 root
 may MaxStartups 30:30:100
 pick Ciphers chacha20-poly1305@openssh.com,aes256-ctr,no-such-cipher
@@ -31,7 +47,7 @@ MAIN, FOLDER = "/etc/ssh/sshd_config", "/etc/ssh/sshd_config.d"
 
 
 @dataclass(frozen=True)
-class Found:
+class Case:
     """An existing change to sshd's configuration, and the expected plan."""
 
     done: str
@@ -42,41 +58,60 @@ class Found:
     refused: str = ""
 
 
-FOUND = {
-    "as Debian ships it": Found("true", lines=("MaxStartups 30:30:100", "AllowGroups ssh-login root sudo")),
-    "no Include": Found(f"sed -i '/^Include/d' {MAIN}", mode="include"),
-    "Include below a Match": Found(
+CASES = {
+    "as Debian ships it": Case("true", lines=("MaxStartups 30:30:100", "AllowGroups ssh-login root sudo")),
+    "no Include": Case(f"sed -i '/^Include/d' {MAIN}", mode="include"),
+    "Include below a Match": Case(
         f"sed -i '/^Include/d' {MAIN}; printf 'Match User nobody\\n  Include {FOLDER}/*.conf\\n' >> {MAIN}",
         mode="include",
         refused="not allowed within a Match block",
     ),
-    "a Match block": Found(f"printf 'Match User nobody\\n  PasswordAuthentication yes\\n' >> {MAIN}"),
-    "a syntax error": Found(f"echo 'Colour blue' >> {MAIN}", refused=f"{MAIN}: line"),
-    "a drop-in with an error": Found(
+    "a Match block": Case(f"printf 'Match User nobody\\n  PasswordAuthentication yes\\n' >> {MAIN}"),
+    "a syntax error": Case(f"echo 'Colour blue' >> {MAIN}", refused=f"{MAIN}: line"),
+    "a drop-in with an error": Case(
         f"echo 'Port many' > {FOLDER}/50-mine.conf", refused=f"{FOLDER}/50-mine.conf line 1"
     ),
-    "AllowUsers": Found(
+    "AllowUsers": Case(
         f"echo 'AllowUsers alice root' >> {MAIN}", without=("AllowGroups",), note="allowusers alice; allowusers root"
     ),
-    "DenyGroups in a drop-in": Found(
+    "DenyGroups in a drop-in": Case(
         f"echo 'DenyGroups games' > {FOLDER}/z.conf", without=("AllowGroups",), note="denygroups games"
     ),
-    "no root at all": Found(
+    "no root at all": Case(
         f"echo 'PermitRootLogin no' >> {MAIN}", lines=("PermitRootLogin no", "AllowGroups ssh-login sudo")
     ),
-    "root only for commands": Found(
+    "root only for commands": Case(
         f"echo 'PermitRootLogin forced-commands-only' >> {MAIN}", lines=("PermitRootLogin forced-commands-only",)
     ),
-    "a drop-in that sorts first": Found(
+    "a drop-in that sorts first": Case(
         f"printf 'PasswordAuthentication yes\\nPermitRootLogin yes\\n' > {FOLDER}/00-a.conf",
         mode="include",
         note="other settings took precedence",
     ),
-    "a line above the Include": Found(f"sed -i '1i PasswordAuthentication yes' {MAIN}", mode="include"),
-    "fewer ciphers": Found(f"echo 'Ciphers aes256-ctr' > {FOLDER}/50-mine.conf", lines=("Ciphers aes256-ctr",)),
-    "other MaxStartups": Found(f"echo 'MaxStartups 100:30:200' > {FOLDER}/50-mine.conf", without=("MaxStartups",)),
-    "no start at boot": Found("touch /etc/ssh/sshd_not_to_be_run", refused="sshd will not start after a reboot"),
-    "no folder of drop-ins": Found(f"sed -i '/^Include/d' {MAIN}; rmdir {FOLDER}", mode="include"),
+    "a line above the Include": Case(f"sed -i '1i PasswordAuthentication yes' {MAIN}", mode="include"),
+    "fewer ciphers": Case(f"echo 'Ciphers aes256-ctr' > {FOLDER}/50-mine.conf", lines=("Ciphers aes256-ctr",)),
+    "other MaxStartups": Case(f"echo 'MaxStartups 100:30:200' > {FOLDER}/50-mine.conf", without=("MaxStartups",)),
+    "no start at boot": Case("touch /etc/ssh/sshd_not_to_be_run", refused="sshd will not start after a reboot"),
+    "no folder of drop-ins": Case(f"sed -i '/^Include/d' {MAIN}; rmdir {FOLDER}", mode="include"),
+    "a value that is not ASCII": Case("true", lines=("Banner /etc/café",)),
+    "a keyword with digits above the Include": Case(f"sed -i '1i X11Forwarding yes' {MAIN}", mode="include"),
+    "Include with an equals sign": Case(f"sed -i 's/^Include /Include=/' {MAIN}"),
+    "a drop-in without .conf": Case(
+        f"sed -i '/^Include/s/.conf$//' {MAIN}; echo 'PermitRootLogin no' > {FOLDER}/mine",
+        lines=("PermitRootLogin no",),
+    ),
+    "another folder of the same name": Case(
+        f"mkdir -p /etc/ssh/x/sshd_config.d; echo 'PermitRootLogin no' > /etc/ssh/x/sshd_config.d/a.conf;"
+        f"echo 'Include /etc/ssh/x/sshd_config.d/*.conf' >> {MAIN}",
+        lines=("PermitRootLogin no",),
+    ),
+    "a block without its end": Case(
+        f"printf '# begin gridtui\\nPermitRootLogin no\\n' >> {MAIN}", lines=("PermitRootLogin no",)
+    ),
+    "a password as a second factor": Case(
+        f"echo 'AuthenticationMethods publickey,password' >> {MAIN}", refused='Disabled method "password"'
+    ),
+    "a dangling drop-in": Case(f"ln -s none {FOLDER}/a.conf", refused=f"{FOLDER}/a.conf: No such file"),
 }
 
 
@@ -88,9 +123,12 @@ def sh(lab: Lab, node: str, *command: str, check: bool = True) -> str:
 
 def make_plan(lab: Lab, wanted: str) -> Any:
     """The plan for a login through port 22."""
-    command = 'printf %s "$1" | SSH_CONNECTION="::1 1 ::1 22" sh -c "$2" plan present ssh-login grid,root'
-    module = runpy.run_path(str(ROOT / "playbooks/roles/ssh/library/gridtui_ssh_plan.py"))
-    return module["parse_plan"](sh(lab, "node2", command, "sh", wanted, PLAN))
+    with tempfile.TemporaryDirectory() as folder:
+        for name in ("files", "library"):
+            Path(folder, name).symlink_to(ROOT / "playbooks/roles/ssh" / name)
+        Path(folder, "plan.yml").write_text(PLAN)
+        play(lab, Path(folder, "plan.yml"), wanted=wanted)
+        return json.loads(Path(folder, "plan.json").read_text())
 
 
 @pytest.fixture
@@ -101,26 +139,35 @@ def ssh_folder(lab: Lab) -> Iterator[None]:
     sh(lab, "node2", "rm -rf /etc/ssh && mv /root/ssh /etc/ssh && systemctl reload ssh")
 
 
-@pytest.mark.parametrize("name", FOUND)
+@pytest.mark.parametrize("name", CASES)
 @pytest.mark.usefixtures("ssh_folder")
 def test_the_plan_adapts_to_the_existing_configuration(lab: Lab, name: str) -> None:
-    found = FOUND[name]
-    sh(lab, "node2", found.done)
+    case = CASES[name]
+    sh(lab, "node2", case.done)
     before = sh(lab, "node2", f"cat {MAIN}; ls -lR /etc/ssh")
     plan = make_plan(lab, WANTED)
     assert sh(lab, "node2", f"cat {MAIN}; ls -lR /etc/ssh") == before, "a plan changes nothing"
-    if found.refused:
-        assert found.refused in plan["refused"] and "\n" not in plan["refused"]
+    if case.refused:
+        assert case.refused in plan["refused"] and "\n" not in plan["refused"]
         return
     assert "refused" not in plan, plan
-    assert plan["mode"] == found.mode and plan["differs"] is True
+    assert plan["mode"] == case.mode and plan["differs"] is True
     config = plan["files"][-1]["content"]
-    for line in found.lines:
+    for line in case.lines:
         assert line in config.splitlines()
-    for word in found.without:
+    for word in case.without:
         assert word not in config
-    assert any(found.note in note for note in plan["notes"]), plan["notes"]
-    assert plan["joins"] == ([] if "AllowGroups" in found.without else ["grid", ""])
+    assert any(case.note in note for note in plan["notes"]), plan["notes"]
+    assert plan["joins"] == ([] if "AllowGroups" in case.without else ["grid", ""])
+
+
+@pytest.mark.invariant
+def test_a_group_with_a_space_is_not_taken_for_the_login_group(lab: Lab) -> None:
+    sh(lab, "node2", "echo 'domain ssh-login:x:7777:grid' >> /etc/group")
+    try:
+        assert make_plan(lab, WANTED)["joins"] == ["grid", ""]
+    finally:
+        sh(lab, "node2", "sed -i '/^domain /d' /etc/group")
 
 
 @pytest.mark.invariant

@@ -7,7 +7,9 @@ import re
 import runpy
 import shutil
 import subprocess
+import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -32,17 +34,20 @@ class FakeNode:
     def program(self, name: str, script: str) -> None:
         self.file(f"bin/{name}", f"#!/bin/sh\n{script}").chmod(0o755)
 
-    def run(self, script: str, *words: str, status: int = 0, stdin: str = "", **variables: str) -> str:
-        text = "".join((ROLES / name.replace("/", "/files/")).read_text() for name in script.split())
-        text = re.sub(r"(?m)^PATH=.*", "", text)
-        text = re.sub(
+    def relocate(self, text: str) -> str:
+        """A script or module with its paths below the temporary root."""
+        text = re.sub(r"(?m)^PATH=.*", "", text).replace('"/run"', f'"{self.root}"')
+        return re.sub(
             r"(?<![\w}])/(?=(etc|proc|run|sys|usr|var|dev/shm|tmp/gridtui)/|home/\*|dev/nvidia|\.dockerenv)",
             f"{self.root}/",
             text,
         )
+
+    def run(self, script: str, *words: str, status: int = 0, **variables: str) -> str:
+        text = self.relocate("".join((ROLES / name.replace("/", "/files/")).read_text() for name in script.split()))
         env = {"PATH": f"{self.root}/bin", **variables}
         done = subprocess.run(
-            ["sh", "-c", text, script, *words], input=stdin, env=env, capture_output=True, text=True, check=False
+            ["sh", "-c", text, script, *words], input="", env=env, capture_output=True, text=True, check=False
         )
         assert done.returncode == status, done.stderr
         return (done.stderr if status else done.stdout).replace(str(self.root), "")
@@ -109,15 +114,17 @@ def test_the_apparmor_profile_is_written_only_where_it_parses(node: FakeNode, ve
     node.file("proc/sys/kernel/apparmor_restrict_unprivileged_userns", "0")
     node.program("id", "echo 1000")
     node.program("apparmor_parser", f'grep -q abi/{version} "$3"')
-    plan = json.loads(node.run("sandbox/look.sh", "grid", "90", "80", "50", "50", "65536"))
-    assert ("apparmor" in plan["todo"], "absent" in plan["files"][0]) == (version == 4, version == 3)
+    lines = node.run("sandbox/look.sh", "grid", "90", "80", "50", "50", "65536").splitlines()
+    is_removed = "remove /etc/apparmor.d/gridtui-bwrap" in lines
+    assert ("todo apparmor" in lines, is_removed) == (version == 4, version == 3)
 
 
 @pytest.mark.parametrize(("now", "container", "settable"), [("0", False, [BPF]), ("1", False, []), ("0", True, [])])
 def test_locked_and_host_sysctls_are_left_out(node: FakeNode, now: str, container: bool, settable: list[str]) -> None:
     node.file("proc/sys/" + BPF.replace(".", "/"), now)
     node.program("systemd-detect-virt", f"exit {int(not container)}")
-    assert json.loads(node.run("base/base.sh", "look", "", f"{BPF}=2\nfs.missing=1"))["sysctls"] == settable
+    output = node.run("base/base.sh", "look", "", f"{BPF}=2\nfs.missing=1")
+    assert re.findall("sysctl (.*)", output) == settable
 
 
 def test_sysctls_get_their_first_values_back(node: FakeNode) -> None:
@@ -157,28 +164,43 @@ def test_undo_refuses_a_user_with_running_work(node: FakeNode) -> None:
     assert "nothing was changed: it runs povray (9);" in node.run("base/base.sh", "undo", "0", "grid", status=1)
 
 
+def test_htcondor_reports_text_as_it_is(node: FakeNode) -> None:
+    node.file("run/systemd/system/unit")
+    node.file("etc/condor/config.d/50-gridtui.conf", '# head: "a" {{ b }}')
+    node.program("condor_master", "")
+    node.program("hostname", "echo 192.0.2.1")
+    lines = node.run("htcondor/htcondor.sh", "0", "inspect", "0", "", "web", SUDO_USER="LAB\\tom").splitlines()
+    assert {'head="a" {{ b }}', "address=192.0.2.1", "login=LAB\\tom"} <= set(lines)
+
+
 def install_sshd(node: FakeNode, without: str = "nothing") -> None:
     """An sshd that prints what OpenSSH 10.6 printed for `sshd -T -o PermitRootLogin=no -o AllowUsers=Alice`."""
     node.file("etc/ssh/sshd_config")
     node.program("sshd", f"grep -v '^{without} ' '{Path(__file__).with_name('sshd-10.6.txt')}'")
 
 
-def plan_ssh(node: FakeNode) -> list[str]:
+def plan_ssh(node: FakeNode) -> Any:
+    module = node.file("module.py", node.relocate((ROLES / "ssh/library/gridtui_ssh_plan.py").read_text()))
+    daemon = node.relocate((ROLES / "ssh/files/daemon.sh").read_text())
     wanted = "root\npick Ciphers aes256-ctr,unknown\n"
-    return re.split("[\0\n]", node.run("ssh/daemon.sh ssh/plan.sh", "present", "ssh-login", stdin=wanted))
+    arguments = {"daemon": daemon, "state": "present", "group": "ssh-login", "users": [], "wanted": wanted}
+    request = json.dumps({"ANSIBLE_MODULE_ARGS": arguments}).encode()
+    env = {"PATH": f"{node.root}/bin"}
+    return json.loads(subprocess.check_output([sys.executable, module], input=request, env=env))["plan"]
 
 
 def test_sshd_keywords_in_mixed_case(node: FakeNode) -> None:
     install_sshd(node)
     note = "logins are already restricted (allowusers Alice): AllowGroups is not set"
-    assert {"PermitRootLogin no", "Ciphers aes256-ctr", note} <= set(plan_ssh(node))
+    plan = plan_ssh(node)
+    assert plan["files"][-1]["content"].splitlines()[1:] == ["PermitRootLogin no", "Ciphers aes256-ctr"]
+    assert plan["notes"] == [note]
 
 
 @pytest.mark.parametrize("keyword", ["PermitRootLogin", "ListenAddress"])
 def test_ssh_stops_if_sshd_omits_a_keyword(node: FakeNode, keyword: str) -> None:
     install_sshd(node, without=keyword)
-    _, kind, reason, *_ = plan_ssh(node)
-    assert kind == "refused" and f"did not print {keyword.lower()}" in reason
+    assert f"did not print {keyword.lower()}" in plan_ssh(node)["refused"]
 
 
 @pytest.mark.parametrize(("without", "ports"), [("nothing", "22"), ("ListenAddress", "unknown")])

@@ -1,6 +1,6 @@
 # The parts of the role base that are not files. CHECK 1 changes nothing. Prints a line per change, and `note: ` lines.
 #
-#   look LIMITS SYSCTLS                              as JSON, the limits and kernel settings that this node supports, and whether root can create homes
+#   look LIMITS SYSCTLS                              lines `limit NAME VALUE` and `sysctl NAME` for what this node supports; `home locked` if root cannot create homes
 #   apply CHECK USER MODE KEYS SYSCTLS CLOCK_UNIT... MODE for the KEYS: keep (the file as it is), add or replace
 #   undo CHECK USER
 #
@@ -32,21 +32,20 @@ sysctl_files() {
 }
 
 look() {
-    limits=$(for pair in $1; do
+    for pair in $1; do
         name=${pair%%=*} value=${pair#*=}
         # pam_limits refuses every login of the user if one limit cannot be set.
         prlimit "--$name=$value:$value" true 2>/dev/null || value=$(prlimit "--$name" --noheadings --raw --output=HARD) || exit
-        printf '"%s": "%s",' "$name" "$value"
-    done)
-    sysctls=$(printf '%s\n' "$2" | while read -r pair; do
+        printf 'limit %s %s\n' "$name" "$value"
+    done
+    printf '%s\n' "$2" | while read -r pair; do
         # Other settings may belong to the host, even if a container can write them.
         case $pair in net.ipv[46].*) ;; *) ! in_container || continue ;; esac
         # 1 is stricter than 2, and locked until the next boot.
         case $pair in kernel.unprivileged_bpf_disabled=[02]) ! grep -qsx 1 $BPF || continue ;; esac
-        [ -z "$(sysctl_files "$pair")" ] || printf '"%s",' "${pair%%=*}"
-    done)
-    if [ -w /home ] || [ ! -e /home ]; then is_locked=false; else is_locked=true; fi # as NFS with root_squash
-    echo "{\"limits\": {${limits%,}}, \"sysctls\": [${sysctls%,}], \"is_home_locked\": $is_locked}"
+        [ -z "$(sysctl_files "$pair")" ] || echo "sysctl ${pair%%=*}"
+    done
+    [ -w /home ] || [ ! -e /home ] || echo 'home locked' # as NFS with root_squash
 }
 
 current() { tr '\t' ' ' <"$1"; }

@@ -51,7 +51,7 @@
     password: "*"
     update_password: on_create
     shell: "{{ base_is_new | bool | ternary(base_shell, omit) }}"
-    home: "{{ (base_is_new | bool and (base_inspection.stdout | from_json).is_home_locked) | ternary('/var/lib/' ~ base_user, omit) }}"
+    home: "{{ (base_is_new | bool and 'home locked' in base_inspection.stdout_lines) | ternary('/var/lib/' ~ base_user, omit) }}"
   vars:
     base_is_new: "{{ ('missing user ' ~ base_user) in record_kept.stdout_lines }}"
 

@@ -9,8 +9,8 @@ base_time_units:
   - ntp.service
   - openntpd.service
 base_script: "{{ lookup('ansible.builtin.file', 'base.sh') }}"
-base_settable: "{{ (base_inspection.stdout | from_json).limits }}"
-base_settable_sysctls: "{{ base_sysctls | dictsort | selectattr(0, 'in', (base_inspection.stdout | from_json).sysctls) | map('list') }}"
+base_settable: "{{ dict(base_inspection.stdout | regex_findall('(?m)^limit ([^ ]+) (.*)')) }}"
+base_settable_sysctls: "{{ base_sysctls | dictsort | selectattr(0, 'in', base_inspection.stdout | regex_findall('(?m)^sysctl (.*)')) | map('list') }}"
 base_keys_mode: >-
   {{ 'keep' if base_authorized_keys is undefined else 'replace' if base_replace_keys | bool or not base_authorized_keys else 'add' }}
 base_invalid_sysctls: "{{ base_sysctls | dictsort | map('join', '=') | reject('match', '[a-z]+([.]([A-Za-z0-9_-]+|[*]))+=[a-z0-9_ ,-]+$') }}"

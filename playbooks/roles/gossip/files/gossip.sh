@@ -28,10 +28,10 @@ case $1 in
         [ "$(addresses)" ] || fail 'cannot find an address of this node; fix: install iproute2'
         [ -e $CONFIG ] || ! systemctl is-active --quiet serf.service || fail 'a Serf agent is already running; gridtui -i serf:NODE works with it'
         ;;
-    inspect)
+    inspect) # prints the address in one line, then the configuration
         address=${2:-$(choose_address "$3")}
         case $address in *:*) address=[$address] ;; esac
-        printf '{"address": "%s:7946", "config": %s}\n' "$address" "$(cat $CONFIG 2>/dev/null || echo '{}')"
+        printf '%s:7946\n%s\n' "$address" "$(cat $CONFIG 2>/dev/null || echo '{}')"
         ;;
     activate)
         systemctl is-active --quiet serf.service || echo started

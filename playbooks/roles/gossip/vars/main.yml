@@ -1,12 +1,13 @@
 ---
 gossip_command: [sh, -c, "{{ lookup('ansible.builtin.file', 'gossip.sh') }}", gossip]
 gossip_members: "{{ groups[gossip_group] | default([]) }}"
-gossip_here: "{{ gossip_inspection.stdout | from_json }}"
-gossip_others: "{{ gossip_asked.results | selectattr('rc', 'defined') | selectattr('rc', '==', 0) | map(attribute='stdout') | map('from_json') | list }}"
-gossip_selected: "{{ ansible_play_batch | map('extract', hostvars, 'gossip_inspection') | selectattr('stdout', 'defined')
-  | map(attribute='stdout') | map('from_json') | list }}"
-gossip_known: "{{ (gossip_others + gossip_selected) | map(attribute='config') | selectattr('encrypt_key', 'defined') | list }}"
-gossip_seeds: "{{ ((gossip_known | map(attribute='bind') | list + gossip_selected | map(attribute='address') | list) | unique)[:8] }}"
+gossip_here:
+  address: "{{ gossip_inspection.stdout_lines[0] }}"
+  config: "{{ gossip_inspection.stdout.partition('\n')[2] | from_json }}"
+gossip_others: "{{ gossip_asked.results | selectattr('rc', 'defined') | selectattr('rc', '==', 0) | map(attribute='stdout') | list }}"
+gossip_selected: "{{ ansible_play_batch | map('extract', hostvars, 'gossip_inspection') | selectattr('stdout', 'defined') | map(attribute='stdout') | list }}"
+gossip_known: "{{ (gossip_others + gossip_selected) | map('split', '\n', 1) | map('last') | map('from_json') | selectattr('encrypt_key', 'defined') | list }}"
+gossip_seeds: "{{ ((gossip_known | map(attribute='bind') | list + gossip_selected | map('split', '\n') | map('first') | list) | unique)[:8] }}"
 gossip_labels: >-
   {%- set labels = dict(gridtui_labels | default({}, true)) -%}
   {%- for name in query('ansible.builtin.varnames', '^gridtui_label_') -%}

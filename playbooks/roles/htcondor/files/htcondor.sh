@@ -49,11 +49,10 @@ inspect() { # force, htcondor_address, ansible_host
     elif [ ! -e $CONFIG ] && [ "$1" = 0 ] && condor_config_val DAEMON_LIST | grep -qiE 'startd|schedd|collector'; then
         die 'the node belongs to another HTCondor pool, which gridtui can use as it is; to take it over, add -e htcondor_force=true'
     fi
-    address=$(find_address "${2:-$3}") gpus=false
+    address=$(find_address "${2:-$3}")
     [ "${2:-$address}" = "${address:-none}" ] || die "invalid htcondor_address $2: use one of $(hostname -I)"
-    if has nvidia-smi || [ -e /dev/kfd ]; then gpus=true; fi
-    printf '{"head": "%s", "address": "%s", "key": "%s", "token": "%s", "login": "%s", "gpus": %s}\n' \
-        "$(current_head)" "$address" "$(key_id)" "$(sed -n 's/^# //p' $TOKEN 2>/dev/null)" "${SUDO_USER:-root}" $gpus
+    printf '%s=%s\n' head "$(current_head)" address "$address" key "$(key_id)" token "$(sed -n 's/^# //p' $TOKEN 2>/dev/null)" login "${SUDO_USER:-root}"
+    if has nvidia-smi || [ -e /dev/kfd ]; then echo gpus=yes; else echo gpus=; fi
 }
 
 write_secret() (umask 077 && mkdir -p "${1%/*}" && cat >"$1~" && mv "$1~" "$1")

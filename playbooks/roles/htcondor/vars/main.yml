@@ -4,11 +4,12 @@ htcondor_command: [sh, -c, "{{ lookup('ansible.builtin.file', 'htcondor.sh') }}"
 htcondor_forced: "{{ htcondor_force | bool | ternary('1', '0') }}"
 htcondor_user: gridtui-condor
 htcondor_members: "{{ groups[htcondor_group] | default([]) }}"
-htcondor_here: "{{ htcondor_inspection.stdout | from_json }}"
-htcondor_pool: "{{ hostvars[htcondor_asker].htcondor_head_inspection.stdout | default('{}', true) | from_json }}"
+htcondor_field: (?m)^([a-z]+)=(.*)
+htcondor_here: "{{ dict(htcondor_inspection.stdout | regex_findall(htcondor_field)) }}"
+htcondor_pool: "{{ dict(hostvars[htcondor_asker].htcondor_head_inspection.stdout | default('') | regex_findall(htcondor_field)) }}"
 htcondor_selected: "{{ htcondor_members | select('in', ansible_play_batch) | list }}"
 htcondor_known_heads: >-
-  {{ htcondor_selected | map('extract', hostvars, ['htcondor_inspection', 'stdout']) | map('from_json') | map(attribute='head') | select | list }}
+  {{ htcondor_selected | map('extract', hostvars, ['htcondor_inspection', 'stdout']) | map('regex_findall', '(?m)^head=(.+)') | flatten }}
 htcondor_is_head: "{{ inventory_hostname == htcondor_chosen }}"
 # Names that are safe as host names, in tokens and in the configuration.
 htcondor_name: "{{ inventory_hostname | regex_replace('[^A-Za-z0-9_.-]', '-') }}"

@@ -1,22 +1,20 @@
-# Prints the changes that sandboxes need on this node, as JSON. Read-only: look USER CPU MEMORY TASKS WEIGHT RANGE
+# Prints the changes that sandboxes need on this node. Read-only: look USER CPU MEMORY TASKS WEIGHT RANGE
 #
 # CPU, MEMORY, TASKS: per cent of the machine. WEIGHT: cgroup weight (100 is the default). RANGE: subordinate ids.
-# files: paths and contents to write. todo: actions for apply.sh. notes: unsupported features.
+# Lines: `file PATH` (its content follows, up to `end`), `remove PATH`, `todo ACTION` for apply.sh, `note TEXT`, and `missing` for an unknown user.
 set -u
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 user=$1 cpu=$2 memory=$3 tasks=$4 weight=$5 range=$6
-files='' todo='' notes=''
 
-json() { awk '{ gsub(/[^ -~]/, "?"); gsub(/\\/, "\\\\"); gsub(/"/, "\\\""); printf "%s%s", sep, $0; sep = "\\n" }'; }
-note() { notes="$notes${notes:+, }\"$(printf '%s\n' "$*" | json)\""; }
-add_action() { todo="$todo${todo:+, }\"$1\""; }
+note() { printf 'note %s\n' "$(printf %s "$*" | tr -c ' -~' '?')"; }
+add_action() { echo "todo $1"; }
 
 # want PATH ACTION: standard input is the file's content; ACTION activates it.
 want() {
     content=$(cat)
-    files="$files${files:+, }{\"path\": \"$1\", \"content\": \"$(printf '%s\n' "$content" | json)\\n\"}"
+    printf '%s\n' "file $1" "$content" end
     [ "$content" = "$(cat "$1" 2>/dev/null)" ] || add_action "$2"
 }
 
@@ -88,20 +86,16 @@ PROFILE
             want /etc/apparmor.d/gridtui-bwrap apparmor <"$temp"
             grep -qs '^gridtui-bwrap ' /sys/kernel/security/apparmor/profiles || [ $? != 1 ] || add_action apparmor
         else
-            files="$files${files:+, }{\"path\": \"/etc/apparmor.d/gridtui-bwrap\", \"absent\": true}"
+            echo remove /etc/apparmor.d/gridtui-bwrap
             grep -qx 0 /proc/sys/kernel/apparmor_restrict_unprivileged_userns ||
                 note 'AppArmor before 4 cannot exempt bubblewrap; fix: sysctl kernel.apparmor_restrict_unprivileged_userns=0'
         fi
     fi
 }
 
-uid=$(id -u "$user" 2>/dev/null) || {
-    printf '{"missing": true, "files": [], "todo": [], "notes": []}\n'
-    exit 0
-}
+uid=$(id -u "$user" 2>/dev/null) || { echo missing && exit; }
 temp=$(mktemp 2>/dev/null || mktemp -p /run) || exit 1
 trap 'rm -f "$temp" "$temp.2"' EXIT
 services
 subordinate
 namespaces
-printf '{"missing": false, "files": [%s], "todo": [%s], "notes": [%s]}\n' "$files" "$todo" "$notes"

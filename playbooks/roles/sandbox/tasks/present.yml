@@ -43,7 +43,7 @@
 
 - name: Check that the grid user exists
   ansible.builtin.assert:
-    that: ansible_check_mode or not sandbox_plan.missing
+    that: ansible_check_mode or sandbox_inspection.stdout != 'missing'
     fail_msg: "unknown user {{ sandbox_user }}: run the playbook base first"
     quiet: true
 
@@ -53,17 +53,16 @@
     tasks_from: write
   vars:
     record_for: sandbox
-    record_write: "{{ sandbox_plan.files }}"
+    record_write: "{{ sandbox_contents | dict2items('path', 'content') + sandbox_removals | dict2items('path', 'absent') }}"
 
 - name: Apply the changes
   ansible.builtin.command:
     argv: >-
       {{ ['true'] if ansible_check_mode else
-         ['sh', '-c', lookup('ansible.builtin.file', 'apply.sh'), 'apply', 'apply', sandbox_user, '/var/lib/gridtui/record/sandbox']
-         + sandbox_plan.todo | unique }}
+         ['sh', '-c', lookup('ansible.builtin.file', 'apply.sh'), 'apply', 'apply', sandbox_user, '/var/lib/gridtui/record/sandbox'] + sandbox_actions }}
   changed_when: true
   check_mode: false
-  when: sandbox_plan.todo | length > 0
+  when: sandbox_actions | length > 0
 
 - name: Try a sandbox as the grid user
   block:

@@ -9,5 +9,7 @@ sandbox_container_packages:
   # For kernels before 5.13.
   - "fuse-overlayfs?"
 # The output of look.sh, evaluated on use.
-sandbox_plan: "{{ sandbox_inspection.stdout | from_json }}"
-sandbox_notes: "{{ sandbox_plan.notes + sandbox_tried.stdout_lines | default([]) }}"
+sandbox_contents: "{{ dict(sandbox_inspection.stdout | regex_findall('(?ms)^file ([^\n]+)\n(.*?)^end$')) }}"
+sandbox_removals: "{{ dict(sandbox_inspection.stdout | regex_findall('(?m)^remove (.+)') | product([true])) }}"
+sandbox_actions: "{{ sandbox_inspection.stdout | regex_findall('(?m)^todo (.+)') | unique }}"
+sandbox_notes: "{{ sandbox_inspection.stdout | regex_findall('(?m)^note (.+)') + sandbox_tried.stdout_lines | default([]) }}"

@@ -1,12 +1,10 @@
 # Functions for the sshd daemon: how it is started, where it listens now and after a boot, and how a change is applied.
-# plan.sh is appended to this file. The guard saves a copy with each change, to confirm it or roll it back.
+# The module gridtui_ssh_plan calls them. The guard saves a copy with each change, to confirm it or roll it back.
 set -u
 LC_ALL=C
 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 MAIN=/etc/ssh/sshd_config
-BEGIN='# begin gridtui'
-END='# end gridtui'
 
 die() {
     echo "$*" >&2
@@ -44,7 +42,7 @@ service_variable() {
     {
         property "$service" Environment | xargs -n 1
         property "$service" EnvironmentFiles | while read -r path _; do
-            sed "/^$BEGIN\$/,/^$END\$/d" "$path" && echo
+            sed '/^# begin gridtui$/,/^# end gridtui$/d' "$path" && echo
         done
     } 2>/dev/null | sed -n "s/^[[:space:]]*$1=//p" | tail -n 1 | sed "s/^\([\"']\)\(.*\)\1[[:space:]]*\$/\2/"
 }

@@ -1,4 +1,4 @@
-# Print the keys that this controller trusts for a node, as lines for plan.sh: known SSH_ARGUMENT... Connects to nothing.
+# Print the keys that this controller trusts for a node, as lines of wanted.j2: known SSH_ARGUMENT... Connects to nothing.
 set -uf
 config=$(ssh -G "$@" 2>/dev/null </dev/null) || exit 0
 option() { printf '%s\n' "$config" | grep -i "^$1 " | cut -d' ' -f2-; }

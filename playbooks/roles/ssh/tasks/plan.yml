@@ -1,11 +1,10 @@
 ---
 - name: Plan the change
   gridtui_ssh_plan:
-    script: "{{ ssh_daemon_script }}{{ lookup('ansible.builtin.file', 'plan.sh') }}"
-    arguments:
-      - "{{ ssh_state }}"
-      - "{{ ssh_group }}"
-      - "{{ ssh_logins | join(',') }}"
-      - "{{ ssh_keep_login_port | bool | ternary('keep', 'close') }}"
+    daemon: "{{ ssh_daemon_script }}"
+    state: "{{ ssh_state }}"
+    group: "{{ ssh_group }}"
+    users: "{{ ssh_logins }}"
+    keep_login_port: "{{ ssh_keep_login_port | bool }}"
     wanted: "{{ lookup('ansible.builtin.template', 'wanted.j2') if ssh_state == 'present' else omit }}"
   register: ssh_asked

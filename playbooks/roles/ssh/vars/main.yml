@@ -37,7 +37,7 @@ ssh_guard_after: ['. "$SAVED/daemon"; apply {{ ssh_plan.listener | quote }}']
 ssh_guard_checks: ['. "$SAVED/daemon"; verify_boot {{ ssh_plan.open | quote }}']
 ssh_apply_script: "{{ ssh_daemon_script }}rm -f {{ ssh_plan.obsolete | default('') | quote }}; apply {{ ssh_plan.listener | quote }} {{ ssh_plan.added }}"
 
-# The state that plan.sh reads and that is not in the role's own files.
+# The state that the plan reads and that is not in the role's own files.
 ssh_looks:
   - PATH=$PATH:/usr/sbin:/sbin sshd -T 2>&1 | cksum
   - >-
