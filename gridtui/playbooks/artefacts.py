@@ -221,8 +221,8 @@ def find_guarded(run: str = "") -> StoredRun:
 def read_raw_outcomes(stored: StoredRun) -> list[dict[str, Any]]:
     """Return the entries of outcomes.json without validating them. Raises StateError."""
     document = files.read_json(stored.folder / "outcomes.json")
-    found = document.get("outcomes") if isinstance(document, dict) else None
-    return [entry for entry in found if isinstance(entry, dict)] if isinstance(found, list) else []
+    outcomes = document.get("outcomes") if isinstance(document, dict) else None
+    return [entry for entry in outcomes if isinstance(entry, dict)] if isinstance(outcomes, list) else []
 
 
 def _read_run(folder: Path) -> StoredRun | None:

@@ -71,7 +71,7 @@ def shipped() -> Path:
 
 def read(paths: Sequence[str] = (), own: Path | None = None) -> Catalogue:
     """Read the user's playbooks (`paths`: directories or files), then the shipped ones. `own` replaces the shipped directory."""
-    found: dict[str, list[Playbook]] = {}
+    by_name: dict[str, list[Playbook]] = {}
     warnings: list[str] = []
     for text in paths:
         location = Path(text).expanduser()
@@ -79,17 +79,17 @@ def read(paths: Sequence[str] = (), own: Path | None = None) -> Catalogue:
             warnings.append(f"playbooks.paths: {text} does not exist")
             continue
         for playbook in _scan_path(location, shipped=False):
-            found.setdefault(playbook.name, []).append(playbook)
+            by_name.setdefault(playbook.name, []).append(playbook)
     for playbook in _scan_path(own or shipped(), shipped=True):
-        if playbook.name not in ADDED or playbook.name not in found:
-            found.setdefault(playbook.name, []).append(playbook)
+        if playbook.name not in ADDED or playbook.name not in by_name:
+            by_name.setdefault(playbook.name, []).append(playbook)
     duplicates: dict[str, tuple[Path, ...]] = {}
-    for name, playbooks in found.items():
+    for name, playbooks in by_name.items():
         if len({os.path.realpath(playbook.path) for playbook in playbooks}) > 1:
             duplicates[name] = tuple(playbook.path for playbook in playbooks)
             places = " and ".join(str(path) for path in duplicates[name])
             warnings.append(f"ambiguous playbook {name}: found {places}")
-    return Catalogue({name: found[name][0] for name in sorted(found)}, duplicates, tuple(warnings))
+    return Catalogue({name: by_name[name][0] for name in sorted(by_name)}, duplicates, tuple(warnings))
 
 
 def _scan_path(location: Path, *, shipped: bool) -> Iterator[Playbook]:

@@ -52,7 +52,7 @@ def digest_inputs(plan: PlaybookPlan, inventory: Inventory) -> str:
     hasher = hashlib.sha256()
     for name, groups, variables in [
         ("", (), plan.extra),
-        *((n.name, n.groups, n.vars) for n in inventory.nodes.values()),
+        *((node.name, node.groups, node.vars) for node in inventory.nodes.values()),
     ]:
         if _VOLATILE.search(repr([value for key, value in variables.items() if not str(key).startswith("ansible_")])):
             return ""
@@ -80,8 +80,8 @@ class Drift:
 
     async def find_matching(self, node: Node, playbooks: Sequence[Playbook]) -> set[Playbook]:
         """The playbooks that would change nothing on the node. One command."""
-        found = await self._read(node, [playbook for playbook in playbooks if _key(playbook, node) in self._digests])
-        return {playbook for playbook, digest in found.items() if self._digests[_key(playbook, node)] == digest}
+        digests = await self._read(node, [playbook for playbook in playbooks if _key(playbook, node) in self._digests])
+        return {playbook for playbook, digest in digests.items() if self._digests[_key(playbook, node)] == digest}
 
     async def forget(self, nodes: Sequence[Node], playbooks: Sequence[Playbook]) -> None:
         """Call before a run, so that a failed or interrupted run is repeated."""
@@ -91,8 +91,8 @@ class Drift:
     async def remember(self, nodes: Sequence[Node], playbooks: Sequence[Playbook]) -> None:
         """Call after a successful run."""
         states = await asyncio.gather(*(self._read(node, playbooks) for node in nodes))
-        for node, found in zip(nodes, states, strict=True):
-            self._digests |= {_key(playbook, node): digest for playbook, digest in found.items()}
+        for node, digests in zip(nodes, states, strict=True):
+            self._digests |= {_key(playbook, node): digest for playbook, digest in digests.items()}
         if any(states):
             await self._save()
 
@@ -117,7 +117,7 @@ class Drift:
                         )
         except (SshError, TimeoutError):
             return {}
-        return {playbook: hashlib.sha256(json.dumps(found).encode()).hexdigest() for playbook, found in lines.items()}
+        return {playbook: hashlib.sha256(json.dumps(state).encode()).hexdigest() for playbook, state in lines.items()}
 
     async def _read_local_state(self, kind: str, value: str) -> object:
         """Return the state of a file or host name on the controller. The node chose it, so no file is opened and nothing is sent back."""
@@ -134,7 +134,7 @@ class Drift:
 
 def _resolve(name: str) -> list[str]:
     try:
-        return sorted({str(found[4][0]) for found in socket.getaddrinfo(name, None)})
+        return sorted({str(answer[4][0]) for answer in socket.getaddrinfo(name, None)})
     except (OSError, ValueError):
         return []
 
@@ -209,8 +209,8 @@ class Manifests:
 
     def _digest_for(self, playbook: Playbook, node: Node) -> str:
         options = [*self._plan.tags, *["--become"] * self._plan.become]
-        own = json.dumps([dict(node.vars), dict(self._plan.extra), options], sort_keys=True, default=str)
-        return hashlib.sha256(f"{self._file_digests[_name(playbook)]}\n{own}".encode()).hexdigest()
+        inputs = json.dumps([dict(node.vars), dict(self._plan.extra), options], sort_keys=True, default=str)
+        return hashlib.sha256(f"{self._file_digests[_name(playbook)]}\n{inputs}".encode()).hexdigest()
 
     async def _call(self, node: Node, script: str, arguments: Sequence[str]) -> str:
         """Run a script as root and return its output; empty on failure."""
@@ -225,7 +225,7 @@ def list_managed_files(playbook: Path) -> list[str]:
     """Return the files that the playbook's roles list in `<role>_manifest`."""
     import yaml
 
-    found: list[str] = []
+    managed: list[str] = []
     for path in analysis.find_files([playbook]):
         if path.parent.name not in ("defaults", "vars") or path.stem != "main":
             continue
@@ -235,8 +235,8 @@ def list_managed_files(playbook: Path) -> list[str]:
             continue
         named = document.get(f"{path.parent.parent.name}_manifest") if isinstance(document, dict) else None
         if isinstance(named, list):
-            found += [path for path in named if isinstance(path, str) and path.startswith("/") and "{{" not in path]
-    return list(dict.fromkeys(found))
+            managed += [path for path in named if isinstance(path, str) and path.startswith("/") and "{{" not in path]
+    return list(dict.fromkeys(managed))
 
 
 def _find_latest_runs() -> dict[tuple[str, str], str]:

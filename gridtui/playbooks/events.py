@@ -40,8 +40,8 @@ def _iter_diff_lines(payload: Mapping[str, Any]) -> Iterator[str]:
     for item in [payload, *(results if isinstance(results, list) else [])]:
         if not isinstance(item, dict) or "censored" in item or item.get("_ansible_no_log") is True:
             continue
-        found = item.get("diff")
-        for entry in found if isinstance(found, list) else [found]:
+        diffs = item.get("diff")
+        for entry in diffs if isinstance(diffs, list) else [diffs]:
             if isinstance(entry, dict):
                 yield from _format_one_diff(entry, str(item.get("dest") or item.get("path") or ""))
 
@@ -278,8 +278,8 @@ def extract_message(payload: Mapping[str, Any], state: TaskState) -> str:
             for line in (*_clean_lines(item.get("msg")), *_clean_lines(item.get("stderr"))[-5:])
         ] or lines
         for stream in ("stderr", "module_stderr", "stdout", "module_stdout"):
-            found = _clean_lines(payload.get(stream))[-10:]
-            lines += [line for line in found if line not in lines]
+            tail = _clean_lines(payload.get(stream))[-10:]
+            lines += [line for line in tail if line not in lines]
     elif payload.get("_ansible_verbose_always") is True and not lines:
         lines = [
             f"{clean(str(name), 100)}: {line}"
@@ -293,8 +293,8 @@ def extract_message(payload: Mapping[str, Any], state: TaskState) -> str:
 
 
 def _items(payload: Mapping[str, Any]) -> list[dict[str, Any]]:
-    found = payload.get("results")
-    return [item for item in found if isinstance(item, dict)] if isinstance(found, list) else []
+    results = payload.get("results")
+    return [item for item in results if isinstance(item, dict)] if isinstance(results, list) else []
 
 
 def _label(item: Mapping[str, Any]) -> str:

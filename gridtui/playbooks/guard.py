@@ -383,9 +383,7 @@ async def wait_for_confirmation(
     on_progress(PlaybookNotice(f"waiting up to {window:g} s for `gridtui playbook confirm {change}`"))
     while pending:
         for name, history in (await status(list(pending.values()), access)).items():
-            state = next(
-                (guarded_change.state for guarded_change in history.changes if guarded_change.run == change), None
-            )
+            state = next((entry.state for entry in history.changes if entry.run == change), None)
             overdue = clock() > end
             if history.error and overdue:
                 outcomes[name] = _unconfirmed_outcome(

@@ -42,10 +42,10 @@ _SECRET_WORDS = ("PASS", "TOKEN", "SECRET", "VAULT", "KEY")
 
 def find_ansible() -> str:
     """Return the path of ansible-playbook. Raises UsageError."""
-    found = find("ansible-playbook")
-    if not found:
+    path = find("ansible-playbook")
+    if not path:
         raise UsageError("ansible-playbook is not installed", hint="install ansible-core: `pip install ansible-core`")
-    return found
+    return path
 
 
 def choose_forks(nodes: int, wanted: int = 0) -> int:
@@ -144,14 +144,14 @@ def share_masters(
 
     Return the settings for `build_environment`, and further variables.
     """
-    found, pattern = shared.list_for(nodes, ssh), f"{links}/%C"
+    masters, pattern = shared.list_for(nodes, ssh), f"{links}/%C"
     variables: dict[str, str] = {}
-    if not found:
+    if not masters:
         return with_jump_hosts(folder, ssh), variables
-    for path, (node, _) in found.items():
+    for path, (node, _) in masters.items():
         with contextlib.suppress(FileExistsError):
             os.symlink(path, query_control_path(node, ssh, pattern))
-    if any(is_node for _, is_node in found.values()):
+    if any(is_node for _, is_node in masters.values()):
         variables["ANSIBLE_SSH_CONTROL_PATH"] = pattern.replace("%", "%%")
     files = {node.ssh_options.get("config", "") for node in nodes}
     if len(files) > 1 or not (file := files.pop()):

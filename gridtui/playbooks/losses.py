@@ -80,13 +80,13 @@ def find_losses(
     for role in roles:
         settings = _read_settings(role, variables)
         try:
-            found = list(_check_ssh(settings, facts, logins) if role == "ssh" else _CHECKS[role](settings, facts))
+            warnings = list(_check_ssh(settings, facts, logins) if role == "ssh" else _CHECKS[role](settings, facts))
         except UsageError as error:
             raise UsageError(clean(f"{role}: {error}; nothing was changed")) from None
         except (ValueError, TypeError, KeyError, AttributeError):
             losses.append(describe_failure(node, [role], "a variable or the node's answer is invalid"))
         else:
-            losses += [PlaybookLoss(node.name, role, clean(what), clean(keep)) for what, keep in found]
+            losses += [PlaybookLoss(node.name, role, clean(what), clean(keep)) for what, keep in warnings]
     return losses
 
 
@@ -196,7 +196,7 @@ def _list_listeners(facts: Mapping[str, str], trusted: Sequence[object]) -> Iter
         if programs.get(inode, "systemd") == "systemd":  # it holds the sockets that it activates
             programs[inode] = name
     first, last = map(int, facts["ephemeral"].split() or (32768, 60999))
-    own = {
+    allowed = {
         "tcp": facts["ports"].split() + facts["login"].split()[3:],
         "udp": [*map(str, _DHCP_CLIENTS), facts["mesh_port"]],
     }
@@ -210,7 +210,7 @@ def _list_listeners(facts: Mapping[str, str], trusted: Sequence[object]) -> Iter
         address = getattr(address, "ipv4_mapped", None) or address
         program, port = programs.get(inode, "the kernel"), int(number, 16)
         is_client = protocol == "udp" and first <= port <= last and program not in _TUNNELS
-        if not (address.is_loopback or address in trusted or is_client or str(port) in own[protocol]):
+        if not (address.is_loopback or address in trusted or is_client or str(port) in allowed[protocol]):
             yield _Listener(program, protocol, port)
 
 

@@ -189,8 +189,8 @@ class PlaybookRun:
             ):
                 self._fanout.record(outcome)
         await self._find_matching([name for name in self._nodes if name not in self._outcomes], playbooks)
-        for name, found in self._matching.items():
-            if found.issuperset(playbooks):
+        for name, matching in self._matching.items():
+            if matching.issuperset(playbooks):
                 self._fanout.record(PlaybookOutcome(name, PlaybookStatus.MATCHING))
         if self._finds_losses:
             pending = [node for name, node in self._nodes.items() if name not in self._outcomes]

@@ -46,12 +46,13 @@ def describe_failures(outcomes: Iterable[PlaybookOutcome], fold: Fold) -> list[t
 
 def group_identical(results: Iterable[TaskResult], part: Callable[[TaskResult], str]) -> list[TaskGroup]:
     """Group results by task and non-empty `part` (diff or text), in task order with the largest group first."""
-    found: dict[tuple[int, str, str, str], list[str]] = {}
+    by_text: dict[tuple[int, str, str, str], list[str]] = {}
     for result in results:
         if text := part(result):
-            found.setdefault((result.number, result.task, result.role, text), []).append(result.node)
+            by_text.setdefault((result.number, result.task, result.role, text), []).append(result.node)
     groups = [
-        TaskGroup(number, task, role, tuple(sorted(nodes)), text) for (number, task, role, text), nodes in found.items()
+        TaskGroup(number, task, role, tuple(sorted(nodes)), text)
+        for (number, task, role, text), nodes in by_text.items()
     ]
     return sorted(groups, key=lambda group: (group.number, -len(group.nodes), group.nodes))
 

@@ -140,7 +140,7 @@ def _list_parents() -> list[tuple[int, int]]:
     if not _LINUX:
         with os.popen("exec /bin/ps -A -o pid= -o ppid=") as table:  # noqa: S605
             return [(int(pid), int(parent)) for pid, parent in map(str.split, table)]
-    found = []
+    processes = []
     for name in filter(str.isdigit, os.listdir("/proc")):
         try:
             with open(f"/proc/{name}/stat", "rb") as file:
@@ -148,21 +148,21 @@ def _list_parents() -> list[tuple[int, int]]:
         except OSError:
             continue
         if fields[0] not in (b"Z", b"X"):
-            found.append((int(name), int(fields[1])))
-    return found
+            processes.append((int(name), int(fields[1])))
+    return processes
 
 
 def _list_descendants(root: int) -> list[int]:
     parents: dict[int, list[int]] = {}
     for pid, parent in _list_parents():
         parents.setdefault(parent, []).append(pid)
-    found: list[int] = []
+    descendants: list[int] = []
     todo = [root]
     while todo:
         children = parents.get(todo.pop(), [])
-        found += children
+        descendants += children
         todo += children
-    return found
+    return descendants
 
 
 if __name__ == "__main__":

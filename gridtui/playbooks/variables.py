@@ -31,8 +31,8 @@ def parse_extra(texts: Iterable[str]) -> tuple[dict[str, object], tuple[Path | M
             sources.append(path := Path(text[1:]).expanduser().absolute())
             known |= _read_file(path)
         else:
-            sources.append(found := _parse_text(text))
-            known |= found
+            sources.append(variables := _parse_text(text))
+            known |= variables
     return known, tuple(sources)
 
 
@@ -80,18 +80,18 @@ def _read_file(path: Path) -> dict[str, object]:
     """Only Ansible reads an encrypted file."""
     try:
         text = documents.read_text(path)
-        found = None if text.startswith(documents.VAULT_HEADER) else documents.parse_yaml(text, path, lambda _: None)
+        document = None if text.startswith(documents.VAULT_HEADER) else documents.parse_yaml(text, path, lambda _: None)
     except InventoryError as error:
         raise UsageError(str(error)) from None
     if text.startswith(documents.VAULT_HEADER) and not has_vault_password():
         raise UsageError(f"cannot decrypt {path}: no vault password", hint="add -J, or --vault-password-file FILE")
-    return {} if found is None else _require_mapping(found, str(path))
+    return {} if document is None else _require_mapping(document, str(path))
 
 
-def _require_mapping(found: object, what: str) -> dict[str, object]:
-    if not isinstance(found, dict):
+def _require_mapping(document: object, what: str) -> dict[str, object]:
+    if not isinstance(document, dict):
         raise UsageError(f"invalid variables in {what}: expected a mapping", hint='write {"name": "value"}')
-    return {str(name): value for name, value in found.items()}
+    return {str(name): value for name, value in document.items()}
 
 
 @cache

@@ -220,9 +220,8 @@ class WarmRelay:
 
     def _find(self, request: Mapping[str, str]) -> _NodeWorkers | None:
         """The node with exactly this login: a play can change user, port, key and jump host."""
-        user_args = request["ssh_args"].rpartition(f"SendEnv={invocation.RUN_MARKER}")[
-            2
-        ]  # our own options end with the mark
+        # Our own options end with the mark.
+        user_args = request["ssh_args"].rpartition(f"SendEnv={invocation.RUN_MARKER}")[2]
         try:
             options, unknown = nodes.parse_ssh_args(
                 f"{user_args} {request['ssh_common_args']} {request['ssh_extra_args']}"

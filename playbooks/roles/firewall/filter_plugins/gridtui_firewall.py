@@ -53,21 +53,21 @@ def split_list(value: str | Iterable[object]) -> list[str]:
 
 def resolve_names(items: Iterable[str]) -> dict[str, list[str]]:
     """The addresses of the items that are host names; none for an unknown name."""
-    found: dict[str, list[str]] = {item: [] for item in items if re.fullmatch(HOST, item)}
-    for name in found:
+    addresses: dict[str, list[str]] = {item: [] for item in items if re.fullmatch(HOST, item)}
+    for name in addresses:
         with suppress(OSError, UnicodeError):
-            found[name] = sorted({str(answer[4][0]) for answer in socket.getaddrinfo(name, None)})
-    return found
+            addresses[name] = sorted({str(answer[4][0]) for answer in socket.getaddrinfo(name, None)})
+    return addresses
 
 
 def parse_networks(items: Iterable[str]) -> set[str]:
     """Normalise addresses, networks and nft's ranges, and skip everything else."""
-    found: list[Network | None] = []
+    networks: list[Network | None] = []
     for item in items:
         first, _, last = item.partition("-")
         with suppress(ValueError, TypeError):
-            found += summarize_address_range(ip_address(first), ip_address(last)) if last else [parse_network(item)]
-    return {format_network(network) for network in found if network}
+            networks += summarize_address_range(ip_address(first), ip_address(last)) if last else [parse_network(item)]
+    return {format_network(network) for network in networks if network}
 
 
 def uncovered(items: set[str], others: set[str]) -> set[str]:
@@ -83,11 +83,11 @@ def uncovered(items: set[str], others: set[str]) -> set[str]:
 
 def parse_links(text: str) -> Links:
     """Read the output of `ip -o address`."""
-    found = []
+    links = []
     for name, address in re.findall(rf"^\d+: ({INTERFACE}) +inet6? (\S+)", text, re.M):
         with suppress(ValueError):
-            found.append((name, ip_interface(address)))
-    return found
+            links.append((name, ip_interface(address)))
+    return links
 
 
 def read_local_links() -> Links:
@@ -112,20 +112,20 @@ def detect_admin_networks(client: str, node: Links, controller: Links) -> set[st
     nearby = [at for at in nearby if source in at.network or 6 in (at.version, source.version)]
     if not any(source in at.network for at in nearby):
         nearby.append(ip_interface(client))
-    found = set()
+    networks = set()
     for at in nearby:
         if at.is_link_local:
-            found.add(str(at.ip))
+            networks.add(str(at.ip))
         elif at.network.num_addresses > 1 or (at.version == 4 and at.is_global):
-            found.add(str(at.network))  # do not trust the neighbours of a single public address
+            networks.add(str(at.network))  # do not trust the neighbours of a single public address
         else:
-            found.add(f"{at.ip}/{24 if at.version == 4 else 64}")
-    return parse_networks(found)
+            networks.add(f"{at.ip}/{24 if at.version == 4 else 64}")
+    return parse_networks(networks)
 
 
 def parse_ssh_ports(ruleset: str) -> list[int]:
-    found = re.search(r"tcp dport ([{}0-9, ]+) ct state \w+ jump ssh", ruleset)
-    return sorted(map(int, re.findall(r"\d{1,5}", found[1]))) if found else []
+    match = re.search(r"tcp dport ([{}0-9, ]+) ct state \w+ jump ssh", ruleset)
+    return sorted(map(int, re.findall(r"\d{1,5}", match[1]))) if match else []
 
 
 def includes_port(text: str, ports: list[int]) -> bool:
@@ -135,16 +135,16 @@ def includes_port(text: str, ports: list[int]) -> bool:
 
 def parse_access(ruleset: str, ports: list[int]) -> Access:
     """Who reaches the ports according to our rules file, or to `nft list table`."""
-    found: Access = {"controllers": set(), "grid": set(), "rules": set()}
+    access: Access = {"controllers": set(), "grid": set(), "rules": set()}
     for name, elements in re.findall(r"set (controllers|grid)[46] \{[^{}]*\{([^{}]*)\}", ruleset):
-        found[name] |= parse_networks(split_list(elements))
+        access[name] |= parse_networks(split_list(elements))
     chain = ruleset.partition("chain input {")[2].partition("\n\t}")[0]
-    found["interfaces"] = set(re.findall(rf'^\s*iifname "({INTERFACE})" accept$', chain, re.M)) - {"lo"}
+    access["interfaces"] = set(re.findall(rf'^\s*iifname "({INTERFACE})" accept$', chain, re.M)) - {"lo"}
     rule = r"^\t*(?:ip6? saddr (\{[^{}]*\}|\S+) )?(?:tcp dport ([-{}0-9, ]+) )?(?:counter )?accept\b"
     for sources, opened in re.findall(rule, chain, re.M):
         if not opened or includes_port(opened, ports):
-            found["rules"] |= parse_networks(split_list(sources.strip("{}"))) if sources else ANYWHERE
-    return found
+            access["rules"] |= parse_networks(split_list(sources.strip("{}"))) if sources else ANYWHERE
+    return access
 
 
 def describe_access(access: Access, ports: list[int], mesh: bool) -> str:

@@ -42,15 +42,15 @@ def resolve(words):
 def bannable(reports, exempt):
     """Return the single, ordinary addresses in the nodes' reports (a list of words each) that are not exempt."""
     protected = set(parse_networks(exempt))
-    found = {
-        getattr(one[0], "ipv4_mapped", None) or one[0]
+    addresses = {
+        getattr(reported[0], "ipv4_mapped", None) or reported[0]
         for report in reports
-        for one in parse_networks(report[-MOST_BANS_PER_NODE:])
-        if one.num_addresses == 1
+        for reported in parse_networks(report[-MOST_BANS_PER_NODE:])
+        if reported.num_addresses == 1
     }
     return sorted(
         str(address)
-        for address in found
+        for address in addresses
         if not (address.is_loopback or address.is_unspecified or address.is_multicast or address.is_link_local)
         and not address.is_reserved
         and not any(address in network for network in protected)

@@ -87,12 +87,12 @@ def plan(request):
 
 def parse_network(text):
     try:
-        found = ipaddress.ip_network(text)
+        network = ipaddress.ip_network(text)
     except ValueError as error:
         raise InvalidMesh(f"mesh_networks: {error}") from None
-    if found.num_addresses < 4:
-        raise InvalidMesh(f"mesh_networks: {found} is too small for two nodes")
-    return found
+    if network.num_addresses < 4:
+        raise InvalidMesh(f"mesh_networks: {network} is too small for two nodes")
+    return network
 
 
 def validate_member(name, member, members, networks):
@@ -124,9 +124,9 @@ def validate_member(name, member, members, networks):
 
 def assign_addresses(members, networks):
     """Return each member's addresses (`ip_interface`), one per network."""
-    found, taken = {}, {}
+    addresses, taken = {}, {}
     for name, member in members.items():
-        found[name] = []
+        addresses[name] = []
         given = []
         for text in member["addresses"]:
             try:
@@ -141,10 +141,10 @@ def assign_addresses(members, networks):
                     f"{taken[address]} and {name} have the same address {address}: set mesh_addresses for one of them"
                 )
             taken[address] = name
-            found[name].append(ipaddress.ip_interface(f"{address}/{network.prefixlen}"))
+            addresses[name].append(ipaddress.ip_interface(f"{address}/{network.prefixlen}"))
         if left := [str(address) for address in given if not any(address in network for network in networks)]:
             raise InvalidMesh(f"{name}: mesh_addresses: {', '.join(left)} is outside the mesh's networks")
-    return found
+    return addresses
 
 
 def derive_address(name, network):
@@ -181,30 +181,30 @@ def parse_report(lines):
 
 def collect_keys(reports, before, members):
     """Return each member's public key: from its report, else from earlier runs."""
-    found = {}
+    keys = {}
     for name in members:
         if reports[name]["public"]:
-            found[name] = {"public": reports[name]["public"], "since": reports[name]["since"]}
+            keys[name] = {"public": reports[name]["public"], "since": reports[name]["since"]}
         elif (
             (old := before.get(name))
             and KEY.fullmatch(str(old.get("public")))
             and TIME.fullmatch(str(old.get("since")))
         ):
-            found[name] = {"public": old["public"], "since": int(old["since"])}
+            keys[name] = {"public": old["public"], "since": int(old["since"])}
     owners = {}
-    for name, key in found.items():
+    for name, key in keys.items():
         if key["public"] in owners:
             raise InvalidMesh(
                 f"{owners[key['public']]} and {name} have the same key (cloned machine?): run mesh on both with mesh_rotate=true"
             )
         owners[key["public"]] = name
-    return found
+    return keys
 
 
 def render_peers(name, members, known, addresses, networks, keepalive, remembered):
     """Return a node's peer blocks by peer name."""
     relay = members[name]["relay"]
-    found = {}
+    blocks = {}
     for peer in sorted(members):
         if peer == name or (relay and peer != relay):
             continue
@@ -230,8 +230,8 @@ def render_peers(name, members, known, addresses, networks, keepalive, remembere
             lines.append(f"Endpoint = {members[peer]['endpoint']}:{members[peer]['port']}")
         if relay:
             lines.append(f"PersistentKeepalive = {keepalive}")
-        found[peer] = "\n".join(lines) + "\n"
-    return found
+        blocks[peer] = "\n".join(lines) + "\n"
+    return blocks
 
 
 def render_settings(interface, addresses, mtu, relay):

@@ -162,19 +162,19 @@ class SlurmMember:
 
     def update_users(self):
         """Manage the users of one account; other accounts are the administrator's."""
-        found = self.list_associations("account")
-        if not found and self.change(f"add account {ACCOUNT}"):
+        associations = self.list_associations("account")
+        if not associations and self.change(f"add account {ACCOUNT}"):
             self.call("sacctmgr", "-i", "add", "cluster", "grid")  # fails if a controller has registered it
             self.run("sacctmgr", "-i", "add", "account", ACCOUNT)
-        for user in sorted(self.cluster["users"].keys() - found.keys()):
+        for user in sorted(self.cluster["users"].keys() - associations.keys()):
             if self.change(f"add {user} to account {ACCOUNT}"):
                 self.run("sacctmgr", "-i", "add", "user", f"name={user}", f"account={ACCOUNT}")
 
     def update_limits(self):
         """Needs a running controller, which registers GPUs as a resource."""
         fields = "share,maxjobs,maxsubmit,maxwall,grptres"
-        found, commands = self.list_associations(fields), {}
-        for user in sorted(filter(None, found)):
+        current, commands = self.list_associations(fields), {}
+        for user in sorted(filter(None, current)):
             # Deleting a former user would cancel jobs and lose the usage.
             entry = self.cluster["users"].get(user, {"share": 1, "limits": {"submitted": 0}})
             limits = dict.fromkeys(("jobs", "submitted", "minutes", "cpus", "memory_mb", "gpus"), -1) | entry["limits"]
@@ -184,7 +184,7 @@ class SlurmMember:
         stamp = HOME / "started/limits"
         applied = json.loads(read(stamp) or "{}")
         for user, command in commands.items():
-            if applied.get(user) != [command, found[user]] and self.change(f"set {command} for {user}"):
+            if applied.get(user) != [command, current[user]] and self.change(f"set {command} for {user}"):
                 self.run(
                     "sacctmgr",
                     "-i",
@@ -197,8 +197,8 @@ class SlurmMember:
                     *command.split(),
                 )
         if self.actions and not self.module.check_mode:
-            found = self.list_associations(fields)
-            stamp.write_text(json.dumps({user: [command, found.get(user)] for user, command in commands.items()}))
+            current = self.list_associations(fields)
+            stamp.write_text(json.dumps({user: [command, current.get(user)] for user, command in commands.items()}))
 
     def start(self):
         if self.controller:
