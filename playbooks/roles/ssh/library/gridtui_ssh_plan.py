@@ -110,7 +110,8 @@ class Sshd:
     def run(self, command: str, *arguments: str) -> str:
         """The output of a shell command that can use the functions of daemon.sh."""
         argv = ["sh", "-c", f"{self._module.params['daemon']}\n{command}", "plan", *arguments]
-        return self._module.run_command(argv, environ_update=self._units, expand_user_and_vars=False)[1].rstrip("\n")
+        done = self._module.run_command(argv, environ_update=self._units, expand_user_and_vars=False, errors="replace")
+        return done[1].rstrip("\n")
 
     def _write_config(self, lines: list, mode: str) -> str:
         """Put our lines into the copy, and return the file for `sshd -f`. The mode `alone` leaves out all other lines."""
@@ -231,7 +232,8 @@ class Planner:
                 self.lines.append(f"PermitRootLogin {self.root_login}")
             elif kind == "pick" and current:
                 names = [name for name in value.split(",") if name in current[0].split(",")]
-                self.lines += [f"{keyword} {','.join(names)}"] if names else []
+                if names:
+                    self.lines.append(f"{keyword} {','.join(names)}")
             elif kind == "known":
                 self.known_keys.add(keyword)
             elif kind == "ecdsa":
@@ -334,10 +336,8 @@ class Planner:
         addresses = {address.split()[0] for address in self.find_addresses()}
         if {address.rpartition(":")[0] for address in addresses} == {"0.0.0.0", "[::]"}:  # noqa: S104 - only compared
             # Only the ports change: a socket that is limited to some addresses stays so.
-            current = self.sshd.list_socket_addresses([])
-            addresses = {
-                re.sub(r"^([\[\d].*:)?\d+$", rf"\g<1>{port}", address) for address in current for port in ports
-            }
+            originals = self.sshd.list_socket_addresses([])
+            addresses = {re.sub(r"^([\[\d].*:)?\d+$", rf"\g<1>{port}", old) for old in originals for port in ports}
         else:
             lines.append("BindIPv6Only=ipv6-only")
         self.want_file(self.socket_file, "0644", lines + [f"ListenStream={address}" for address in sorted(addresses)])
