@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self, Unpack
 
+from ..._base.compat import renamed_members
 from ..._base.store import files
 from ..._base.store.database import Database
 from ...model import clean
@@ -65,6 +66,7 @@ SHORT_LOCK_TIMEOUT = 0.05
 """Seconds. Submitters lock the file for milliseconds, and this delay is not noticeable in the dashboard."""
 
 
+@renamed_members(orders="start_requests")
 class Queue:
     """An open queue. Not thread-safe."""
 

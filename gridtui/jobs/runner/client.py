@@ -20,6 +20,7 @@ from dataclasses import replace
 from secrets import token_hex
 
 from ..._base.cancellation import time_limit
+from ..._base.compat import renamed_keywords
 from ...errors import Evidence, ShellError, SshError
 from ...model import clean
 from ...ops.audit.masking import mask_secrets
@@ -174,6 +175,7 @@ class RunnerClient:
 
     # ---- requests ----
 
+    @renamed_keywords(order="request")
     async def start(
         self,
         request: StartRequest,

@@ -24,6 +24,7 @@ from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
+from ..._base.compat import renamed_keywords
 from ...ssh import quote
 from ..model import AttemptKey, JobId, Mount, Needs, Sandbox, SandboxLevel, Spec, StartRequest
 
@@ -31,6 +32,7 @@ BASE_TASKS, TASKS_PER_CPU = 512, 256
 """Limit on processes and threads: enough for several threads per core, too few for a fork bomb to do harm."""
 
 
+@renamed_keywords(order="request")
 def build_launcher(request: StartRequest, level: SandboxLevel) -> str:
     """Return the launcher. It is smaller than 27 kB unless there are many mounts."""
     variables, body = _build_parts(request, level)

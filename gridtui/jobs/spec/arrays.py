@@ -12,6 +12,7 @@ import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
 
+from ..._base.compat import renamed_keywords
 from ...errors import UsageError
 from ...model import clean
 from ..model import After, AfterCondition, JobId
@@ -67,6 +68,7 @@ def parse_indices(text: str, limit: int = MAX_ARRAY_SIZE) -> tuple[int, ...]:
     return tuple(indices)
 
 
+@renamed_keywords(found="indices")
 def format_indices(indices: Sequence[int]) -> str:
     """The inverse of `parse_indices`, using ranges where possible."""
     parts, start = [], 0
