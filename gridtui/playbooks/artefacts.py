@@ -1,6 +1,6 @@
 """Stored playbook runs: one directory per run in the state directory.
 
-    plan.json      playbooks, nodes and command; written before Ansible starts
+    plan.json      playbooks, nodes and command; written before Ansible starts, or at the end if it never does
     events.jsonl   one progress event per line
     stdout         Ansible's output, sanitised
     outcomes.json  the outcome of each node; missing if the run is active or was killed
@@ -69,6 +69,9 @@ class StoredRun:
     """Ids of the guarded changes."""
     outcomes: Mapping[str, str] | None
     """Status by node; None if the run is active or was killed."""
+    undo: bool = False
+    has_started: bool = True
+    """Whether Ansible was started. It is not if all nodes already match, or if the run is declined."""
 
 
 def new_id() -> str:
@@ -82,6 +85,7 @@ class RunWriter:
     def __init__(self, run: str, keep: int, *, has_vault: bool = False) -> None:
         """Raises StateError."""
         self.run, self.has_vault = run, has_vault
+        self.has_plan = False
         base = _runs_directory()
         self.folder = base / run
         try:
@@ -129,6 +133,7 @@ class RunWriter:
             "environment": dict(env),
         }
         files.write_json(self.folder / "plan.json", document)
+        self.has_plan = True
 
     def write_event(self, progress: PlaybookEvent) -> None:
         if self.has_vault and isinstance(progress, TaskResult):
@@ -244,6 +249,8 @@ def _read_run(folder: Path) -> StoredRun | None:
             plan["check"] is True,
             tuple(plan["changes"]),
             outcomes,
+            plan.get("undo") is True,
+            plan.get("command") != [],
         )
     except (KeyError, TypeError, ValueError):
         return None

@@ -244,7 +244,7 @@ def _find_latest_runs() -> dict[tuple[str, str], str]:
     return {
         (Path(name).stem, node): stored.run
         for stored in artefacts.runs()
-        if not stored.check
+        if stored.has_started and not stored.check
         for name in stored.playbooks
         for node in stored.nodes
         if stored.outcomes is None or stored.outcomes.get(node) not in (PlaybookStatus.MATCHING, PlaybookStatus.SKIPPED)

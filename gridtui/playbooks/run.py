@@ -156,6 +156,8 @@ class PlaybookRun:
                     await self._run(sizes, ansible, folder)
             finally:
                 self._outcomes = self._fanout.finish()
+                if not self._artefacts.has_plan:
+                    self._artefacts.write_plan(self._plan, list(self._nodes), self._sources, (), (), {})
                 self._artefacts.write_outcomes(self._outcomes.values(), self._error)
         return PlaybookResult(self.run, self._artefacts.folder, self._outcomes, self._error, tuple(self._losses))
 

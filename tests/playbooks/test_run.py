@@ -15,7 +15,7 @@ from gridtui import playbooks
 from gridtui.errors import LockedError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.model import Node
-from gridtui.playbooks import analysis, remote, supervisor
+from gridtui.playbooks import analysis, artefacts, drift, remote, supervisor
 from gridtui.playbooks.catalogue import read_one
 from gridtui.playbooks.model import PlaybookNotice, PlaybookStatus, TaskResult, TaskState
 
@@ -64,6 +64,16 @@ def clean(tmp_path: Path) -> Clean:
         return not left and not list((tmp_path / "state" / "gridtui").glob("play-gridtui-*"))
 
     return made
+
+
+@pytest.mark.needs("ansible-playbook")
+async def test_a_run_that_never_starts_ansible_is_listed(fleet: Fleet, play: Play) -> None:
+    (stop := playbooks.Stop()).ask()
+    result = await fleet.playbook(playbooks.PlaybookPlan((play("    - ping:\n"),), undo=True), "n1", stop=stop)
+    stored = artefacts.find(result.run)
+    assert (stored.outcomes, stored.changes, stored.undo) == ({"n1": "skipped"}, (), True)
+    assert not stored.has_started
+    assert drift._find_latest_runs() == {}
 
 
 @pytest.mark.slow
