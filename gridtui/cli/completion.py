@@ -129,25 +129,27 @@ def complete(root: click.Command, shell: str, line: str, word: str | None = None
         return []
 
     if not parameter:
-        found = _list_options(position) if typed.startswith("-") else _list_commands(position.command, root)
+        candidates = _list_options(position) if typed.startswith("-") else _list_commands(position.command, root)
     elif choices := getattr(parameter.type, "choices", ()):
-        found = dict.fromkeys(map(str, choices), "")
+        candidates = dict.fromkeys(map(str, choices), "")
     elif parameter.name == "selection" or parameter.metavar in ("SEL", "NODE"):
         typed = re.split(r"[\s,&!^(]", typed)[-1]
-        found = dict.fromkeys(_list_names(position.sources), "")
+        candidates = dict.fromkeys(_list_names(position.sources), "")
     elif isinstance(parameter.type, click.Path) or re.search("FILE|DIR|PATH|SRC|SCRIPT", parameter.metavar or ""):
         return [FILES]
     else:
         return []
 
     start = last.removesuffix(typed)
-    found = {start + name: text for name, text in found.items() if name.startswith(typed) and _PLAIN.fullmatch(name)}
+    candidates = {
+        start + name: text for name, text in candidates.items() if name.startswith(typed) and _PLAIN.fullmatch(name)
+    }
     if shell == "bash":
         word = last if word is None else word
-        return [name[len(last) - len(word) :] for name in found if last.endswith(word)]
+        return [name[len(last) - len(word) :] for name in candidates if last.endswith(word)]
     if shell == "zsh":
-        return [re.sub(r"[:\\]", r"\\\g<0>", name) + (text and f":{text}") for name, text in found.items()]
-    return [name + (text and f"\t{text}") for name, text in found.items()]
+        return [re.sub(r"[:\\]", r"\\\g<0>", name) + (text and f":{text}") for name, text in candidates.items()]
+    return [name + (text and f"\t{text}") for name, text in candidates.items()]
 
 
 def _split(line: str) -> list[str]:

@@ -119,10 +119,10 @@ def _parse_commands(kind: str, text: str) -> Iterator[list[str]]:
 
 def _find_fault(argv: list[str]) -> str:
     program, this = invocation.extract_program(argv)[0], invocation.find_program()[0]
-    if not (found := shutil.which(program)):
+    if not (path := shutil.which(program)):
         return f"cannot find the program {program}"
-    beside_python = Path(sys.executable).parent in (Path(found).parent, Path(found).resolve().parent)
-    if not beside_python and not os.path.samefile(found, this):
+    beside_python = Path(sys.executable).parent in (Path(path).parent, Path(path).resolve().parent)
+    if not beside_python and not os.path.samefile(path, this):
         return f"it calls {program}, and this gridtui is {this}"
     missing = (name for name in invocation.list_files(argv) if os.path.isabs(name) and not os.path.exists(name))
     return next((f"{name} does not exist" for name in missing), "")

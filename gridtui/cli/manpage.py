@@ -66,7 +66,7 @@ def _format_commands(parent: click.Context) -> Iterator[str]:
     for name in group.list_commands(parent):
         if (command := group.get_command(parent, name)) and not command.hidden:
             context = click.Context(command, parent, name)
-            path = " ".join(other.info_name or "" for other in (parent.parent, parent, context) if other)
+            path = " ".join(level.info_name or "" for level in (parent.parent, parent, context) if level)
             yield f".SS {_escape(path)}"
             yield _escape(" ".join([f"`{path}`", *command.collect_usage_pieces(context)]))
             yield from _format_help(command)

@@ -82,14 +82,14 @@ class PlaybookBoard(ProgressBoard):
     def flush(self) -> None:
         """Print the pending task results, grouping nodes with equal results."""
         pending, self._pending = self._pending, []
-        found: dict[tuple[int, str, TaskState, str], list[str]] = {}
+        groups: dict[tuple[int, str, TaskState, str], list[str]] = {}
         for result in pending:
             title = f"{result.role}: {result.task}" if result.role else result.task
             text = result.text.partition("\n")[0]
             if result.state in (TaskState.OK, TaskState.CHANGED) and text != result.text:  # show messages in full
                 text = "".join(f"\n      {line}" for line in result.text.splitlines())
-            found.setdefault((result.number, title, result.state, text), []).append(result.node)
-        for (number, title, state, text), nodes in found.items():
+            groups.setdefault((result.number, title, result.state, text), []).append(result.node)
+        for (number, title, state, text), nodes in groups.items():
             if self.enabled and state not in _FAILED and not text:
                 continue  # shown on the board
             if self._is_brief and state in (TaskState.OK, TaskState.SKIPPED) and not text:
@@ -137,11 +137,7 @@ def print_summary(result: PlaybookResult, seconds: float, fold: Fold, verbosity:
 
 
 def print_json(
-    plan: PlaybookPlan,
-    result: PlaybookResult,
-    results: Sequence[TaskResult],
-    started: float,
-    seconds: float,
+    plan: PlaybookPlan, result: PlaybookResult, tasks: Sequence[TaskResult], started: float, seconds: float
 ) -> None:
     """Print the result of `playbook run --json`."""
     output.document(
@@ -158,15 +154,15 @@ def print_json(
             "losses": [asdict(loss) for loss in result.losses],
             "tasks": [
                 {
-                    "number": result.number,
-                    "task": result.task,
-                    "role": result.role,
-                    "node": result.node,
-                    "state": result.state,
-                    "text": result.text,
-                    "diff": result.diff,
+                    "number": task.number,
+                    "task": task.task,
+                    "role": task.role,
+                    "node": task.node,
+                    "state": task.state,
+                    "text": task.text,
+                    "diff": task.diff,
                 }
-                for result in results
+                for task in tasks
             ],
         },
         ascii_only=True,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from .._base.fanout import Fold
 from ..model import Node, clean
-from ..provision import summary as summed
+from ..provision import summary
 from ..provision.model import ProvisionOutcome, ProvisionStep, StepState
 from . import output
 from .progress import ProgressBoard, ProgressRow, print_totals
@@ -56,13 +56,13 @@ class ProvisionBoard(ProgressBoard):
         return ProgressRow("", f"{len(self._done)} of {self._total} nodes")
 
 
-def print_host_keys(shown: Sequence[PresentedHostKey]) -> None:
+def print_host_keys(keys: Sequence[PresentedHostKey]) -> None:
     """Print the fingerprints of unknown host keys for the user to verify."""
     output.note("unknown host keys; compare them with the fingerprints on each node's console")
     output.note("(`ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub`):")
-    width = max(len(clean(host_key.node)) for host_key in shown)
-    address_width = max(len(clean(host_key.where)) for host_key in shown)
-    for key in sorted(shown, key=lambda host_key: host_key.node):
+    width = max(len(clean(key.node)) for key in keys)
+    address_width = max(len(clean(key.where)) for key in keys)
+    for key in sorted(keys, key=lambda key: key.node):
         output.note(
             f"  {clean(key.node).ljust(width)}  {clean(key.where).ljust(address_width)}  {key.kind:8}  {key.fingerprint}"
         )
@@ -88,15 +88,15 @@ def print_summary(
 ) -> None:
     """Print the summary and the next steps to standard error."""
     results = list(outcomes.values())
-    for text in summed.group_messages(results, fold):
+    for text in summary.group_messages(results, fold):
         output.note(clean(text, 2000))
-    failures = [(status, clean(text, 2000)) for status, text in summed.describe_failures(results, fold)]
-    print_totals(summed.headline(results, seconds), failures)
+    failures = [(status, clean(text, 2000)) for status, text in summary.describe_failures(results, fold)]
+    print_totals(summary.headline(results, seconds), failures)
     if verbosity:
         for outcome in results:
             if outcome.evidence:
                 output.note(f"  {clean(outcome.node)}: {clean(outcome.evidence)}")
-    for text in summed.suggest_inventory_changes(results, nodes, key, fold):
+    for text in summary.suggest_inventory_changes(results, nodes, key, fold):
         output.note(clean(text, 1000))
 
 

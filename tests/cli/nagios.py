@@ -63,12 +63,12 @@ def parse(output: str) -> Output:
 
 
 def _data(text: str) -> list[tuple[str, tuple[float, str]]]:
-    found = []
+    values = []
     at = 0
     while at < len(text):
         match = _DATUM.match(text, at)
         if match is None:
             raise ValueError(f"no performance data: {text[at : at + 60]!r}")
-        found.append((match["label"].strip("'"), (float(match["value"].replace("U", "nan")), match["uom"])))
+        values.append((match["label"].strip("'"), (float(match["value"].replace("U", "nan")), match["uom"])))
         at = match.end()
-    return found
+    return values

@@ -95,9 +95,9 @@ class Terminal:
     def pid_of(self, word: str) -> int:
         """The process under the shell whose command line has `word`. Fails when there is none, or several."""
         shell = self._tmux("display-message", "-p", "#{pane_pid}").strip()
-        found = [pid for pid in _children(int(shell)) if word in _command_line(pid)]
-        assert len(found) == 1, f"{len(found)} processes with {word}"
-        return found[0]
+        pids = [pid for pid in _children(int(shell)) if word in _command_line(pid)]
+        assert len(pids) == 1, f"{len(pids)} processes with {word}"
+        return pids[0]
 
     def _tmux(self, *words: str) -> str:
         done = subprocess.run(

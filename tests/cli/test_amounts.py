@@ -119,11 +119,11 @@ def test_job_fields_take_durations_and_sizes() -> None:
 @pytest.mark.parametrize("line", ["#SBATCH --time='{}' --mem='{}'", "#PBS -l walltime='{}' -l mem='{}'"])
 def test_headers_of_other_schedulers_take_them_too(line: str) -> None:
     for span, size in (("1h30m", "8Gi"), ("2 days", "10 M")):
-        found = {
+        parsed = {
             key: text for _, key, text in headers.parse_headers(f"#!/bin/sh\n{line.format(span, size)}\n", "x").fields
         }
-        assert amounts.parse_duration(found["wall"]) == DURATIONS[span]
-        assert int(found["memory"]) == SIZES[size]
+        assert amounts.parse_duration(parsed["wall"]) == DURATIONS[span]
+        assert int(parsed["memory"]) == SIZES[size]
 
 
 def test_every_duration_and_size_of_the_settings(tmp_path: Path) -> None:
@@ -136,8 +136,8 @@ def test_every_duration_and_size_of_the_settings(tmp_path: Path) -> None:
             for text, seconds in DURATIONS.items():
                 if hint is float or (hint == settings.Days and text == "2 days"):
                     path.write_text(f"[{table.name}]\n{item.name} = {json.dumps(text)}\n")
-                    found = getattr(getattr(settings.load(path), table.name), item.name)
-                    assert found == (seconds if hint is float else 2)
+                    loaded = getattr(getattr(settings.load(path), table.name), item.name)
+                    assert loaded == (seconds if hint is float else 2)
                     taken += 1
     assert taken == 4 * 20 + 2
     path.write_text('[history]\nlimit = "8Gi"\n')
@@ -162,8 +162,8 @@ def test_selections_and_health_rules_take_them(name: str) -> None:
         limit = rules.parse_thresholds([f"{name}={text}:"])[name]
         assert limit is not None and limit.start == value
         node = Node("a", "a", thresholds={name: {"warn": f"{text}:", "crit": "OFF"}})
-        found = rules.rules_for(node, settings.Settings()).metrics[name]
-        assert found.warn == limit and found.crit is None
+        rule = rules.rules_for(node, settings.Settings()).metrics[name]
+        assert rule.warn == limit and rule.crit is None
 
 
 def test_the_dashboard_takes_them() -> None:

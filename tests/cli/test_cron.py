@@ -188,7 +188,7 @@ def test_a_check_that_cannot_start_notifies_once(program: Program, broken: str) 
 
 def doctor(program: Program) -> list[tuple[bool, str, str]]:
     findings = program.run("doctor", "--json").json["findings"]
-    return [(found["ok"], found["text"], found["mend"]) for found in findings if found["name"] == "cron"]
+    return [(finding["ok"], finding["text"], finding["mend"]) for finding in findings if finding["name"] == "cron"]
 
 
 def test_doctor_tries_the_lines_that_call_gridtui(program: Program, crontab: Path) -> None:
@@ -231,7 +231,11 @@ PATH={other.parent}
 
 def test_doctor_checks_notifications_once_they_are_configured(program: Program) -> None:
     def findings() -> list[bool]:
-        return [one["ok"] for one in program.run("doctor", "--json").json["findings"] if one["name"] == "notifications"]
+        return [
+            finding["ok"]
+            for finding in program.run("doctor", "--json").json["findings"]
+            if finding["name"] == "notifications"
+        ]
 
     assert findings() == []
     program.settings(f'[notify]\nfile = "{program.home}/missing.conf"\n')
@@ -242,7 +246,7 @@ def test_doctor_finds_ansible_beside_the_running_python(program: Program) -> Non
     beside = Path(sys.executable).with_name("ansible-inventory")
     assert os.access(beside, os.X_OK)
     findings = program.run("doctor", "--json", env={"PATH": "/usr/bin:/bin"}).json["findings"]
-    assert [found["text"] for found in findings if found["name"] == "ansible-inventory"] == [str(beside)]
+    assert [finding["text"] for finding in findings if finding["name"] == "ansible-inventory"] == [str(beside)]
 
 
 @pytest.mark.parametrize("existed", [False, True])

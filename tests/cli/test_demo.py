@@ -118,7 +118,7 @@ def test_a_calm_fleet_with_jobs_in_every_state(tmp_path: Path) -> None:
 
         def cpus() -> list[int]:
             rows = [row for row in terminal.screen().splitlines()[4:] if "this-machine" not in row]
-            return [int(found[1]) for row in rows if (found := re.search(r"(\d+)%\D+\d+%\D+\d+%", row))]
+            return [int(match[1]) for row in rows if (match := re.search(r"(\d+)%\D+\d+%\D+\d+%", row))]
 
         terminal.until(lambda: len(cpus()) > 20 and sum(cpu > 60 for cpu in cpus()) > 2, START, "some nodes are busy")
         assert sum(cpu < 60 for cpu in cpus()) > 14, "most are calm"

@@ -163,7 +163,7 @@ def test_retry_failed_repeats_where_it_did_not_succeed(program: Program, fleet: 
     mark.touch()
     second = program.run("-i", fleet, "exec", "--json", "--retry-failed")
     assert second.status == 0
-    assert [one["node"] for one in second.json["results"]] == ["n1", "n2", "n3", "n4"]
+    assert [result["node"] for result in second.json["results"]] == ["n1", "n2", "n3", "n4"]
     third = program.run("-i", fleet, "exec", "--retry-failed")
     assert (third.status, third.stderr) == (3, "warning: nothing is selected\n")
 

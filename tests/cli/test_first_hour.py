@@ -39,8 +39,8 @@ def parse(monkeypatch):
     ],
 )
 def test_lines_that_work(parse, line, command, values):
-    path, found = parse(line)
-    assert path == f"gridtui {command}" and values.items() <= found.items()
+    path, parsed = parse(line)
+    assert path == f"gridtui {command}" and values.items() <= parsed.items()
 
 
 def test_an_argument_replaces_the_variable_and_spellings_keep_theirs(parse, monkeypatch):
@@ -92,8 +92,12 @@ def test_ssh_runs_on_one_node(program):
 )
 def test_misread_files_cause_a_warning(tmp_path, name, text, warning):
     (tmp_path / name).write_text(text)
-    found = load([tmp_path / name])
-    assert list(found.nodes) == ["web1"] and len(found.warnings) == bool(warning) and warning in "".join(found.warnings)
+    inventory = load([tmp_path / name])
+    assert (
+        list(inventory.nodes) == ["web1"]
+        and len(inventory.warnings) == bool(warning)
+        and warning in "".join(inventory.warnings)
+    )
 
 
 def test_items_may_have_any_line_end():

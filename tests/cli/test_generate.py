@@ -111,8 +111,8 @@ def test_fish_completes(program: Program) -> None:
     script = "source gridtui.fish; for line in $argv; complete -C $line | string join ' '; or echo -n; echo END; end"
     argv = [need("fish"), "--no-config", "-c", script, *COMPLETED]
     done = subprocess.run(argv, env=program.env, cwd=program.folder, capture_output=True, text=True, check=True)
-    found = [answer.strip().partition("\t")[0] for answer in done.stdout.split("END\n")[:-1]]
-    assert (found, done.stderr) == ([*list(COMPLETED.values())[:-2], "", ""], "")
+    answers = [answer.strip().partition("\t")[0] for answer in done.stdout.split("END\n")[:-1]]
+    assert (answers, done.stderr) == ([*list(COMPLETED.values())[:-2], "", ""], "")
 
 
 @pytest.mark.parametrize(
@@ -152,7 +152,10 @@ def list_usage(group: click.Group, prefix: str) -> Iterator[str]:
         assert command
         yield f"{prefix} {name}"
         yield from (
-            flag for one in command.params if isinstance(one, click.Option) and not one.hidden for flag in one.opts
+            flag
+            for option in command.params
+            if isinstance(option, click.Option) and not option.hidden
+            for flag in option.opts
         )
         if isinstance(command, click.Group):
             yield from list_usage(command, f"{prefix} {name}")
@@ -260,7 +263,7 @@ def test_installed_definitions_are_verified(
     inventory = program.inventory(INVENTORY, ODD)
     path = generate(program, program.home / name, "-i", inventory, "generate", kind)
     assert str(program.folder / "config" / "gridtui" / "config.toml") in path.read_text()
-    if os.geteuid() == 0 and "nagios" in [one.pw_name for one in pwd.getpwall()]:
+    if os.geteuid() == 0 and "nagios" in [account.pw_name for account in pwd.getpwall()]:
         assert diagnose()[1].startswith("the user nagios cannot read ")
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     assert diagnose() == (True, f"{path} calls this gridtui", "")

@@ -35,7 +35,7 @@ def test_states_of_a_span(program: Program, recorded: Path) -> None:
     assert "behind gw-acme" in lines[2] and "/srv/hooli is 99 % full" in lines[2]
     document = program.run("history", "show", "--from", recorded, "--since", "4h", "--json").json
     web, _ = document["nodes"]
-    assert document["schema"] == 1 and [one["state"] for one in web["states"]] == ["OK", "CRITICAL"]
+    assert document["schema"] == 1 and [change["state"] for change in web["states"]] == ["OK", "CRITICAL"]
     assert web["states"][1]["layer"] == "tcp" and web["states"][1]["muted"] == "silenced"
 
 

@@ -71,7 +71,7 @@ def states(program: Inside, *words: str) -> dict[str, str]:
     """State by id."""
     done = program.run("job", "list", "--all", "--json", *words)
     assert done.status == 0, done
-    return {one["id"]: one["state"] for one in done.json["jobs"]}
+    return {job["id"]: job["state"] for job in done.json["jobs"]}
 
 
 def test_submit_prints_only_the_number(inside: Inside) -> None:
@@ -108,7 +108,7 @@ def test_json_fields_are_stable(inside: Inside) -> None:
     submitted(inside, "--label", "team=film", "--priority", "-5", "--cpus", "0.5", "--", "true")
     document = inside.run("job", "list", "--json").json
     assert document["schema"] == 1
-    (found,) = document["jobs"]
+    (job,) = document["jobs"]
     assert {
         "id": "1",
         "name": "true",
@@ -116,8 +116,8 @@ def test_json_fields_are_stable(inside: Inside) -> None:
         "node": None,
         "attempt": 0,
         "exit": None,
-    }.items() <= found.items()
-    assert (found["labels"], found["priority"], found["cpus"]) == ({"team": "film"}, -5, 0.5)
+    }.items() <= job.items()
+    assert (job["labels"], job["priority"], job["cpus"]) == ({"team": "film"}, -5, 0.5)
     (one,) = document["submissions"]
     assert (one["number"], one["jobs"], one["counts"]) == (1, 1, {"queued": 1})
 
@@ -305,7 +305,7 @@ def test_show_yaml_round_trips(inside: Inside) -> None:
     )
     text = inside.run("job", "show", number, "--yaml").stdout
     again = submitted(inside, "-f", "-", text=text)
-    first, second = (inside.run("job", "show", one, "--json").json for one in (number, again))
+    first, second = (inside.run("job", "show", id, "--json").json for id in (number, again))
     assert first["spec"] == second["spec"]
     assert list(states(inside, again)) == [f"{again}.{index}" for index in (1, 3, 5, 7, 9)]
 
@@ -396,7 +396,7 @@ def test_untrusted_text_is_sanitised(inside: Inside) -> None:
         done = inside.run("job", *words)
         assert done.status == 0 and done.is_clean(), done
         assert "\u202e" not in done.stdout
-    items = [one["item"] for one in inside.run("job", "list", "--json").json["jobs"]]
+    items = [job["item"] for job in inside.run("job", "list", "--json").json["jobs"]]
     assert items == ["\x1b[2Jone", "\x9b31mtwo\u202e"]
 
 

@@ -29,7 +29,7 @@ class ScriptedScheduler:
             raise EngineError("no controller")
         return [*self.nodes.values()]
 
-    async def validate(self, order: StartRequest) -> None:
+    async def validate(self, request: StartRequest) -> None:
         await self.list_nodes()
 
     async def drain(self, node: str, drained: bool, reason: str) -> None:
@@ -43,11 +43,11 @@ class ScriptedScheduler:
 
 @pytest.fixture(autouse=True)
 def scheduler(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> ScriptedScheduler:
-    found = ScriptedScheduler()
-    monkeypatch.setattr(engines, "create_engine", lambda *_: found)
+    scheduler = ScriptedScheduler()
+    monkeypatch.setattr(engines, "create_engine", lambda *_: scheduler)
     (inside.folder / "settings.toml").write_text('[jobs]\nengine = "slurm"\n')
     monkeypatch.setenv("GRIDTUI_CONFIG", "settings.toml")
-    return found
+    return scheduler
 
 
 def submit_spec(inside: Inside, *words: str, text: str = "") -> Any:
@@ -102,9 +102,11 @@ def test_invalid_options(inside: Inside, words: str, error: str) -> None:
 def test_a_requeued_job(inside: Inside) -> None:
     submitted(inside, "-p", "gpu", "--", "true")
     with Queue.open() as queue:
-        (order,) = queue.place([Placement(JobId(1), "", SandboxLevel.PLAIN)], time.time(), "slurm")
+        (request,) = queue.place([Placement(JobId(1), "", SandboxLevel.PLAIN)], time.time(), "slurm")
         for phase, node, why in ((Phase.RUNNING, "c1", ""), (Phase.WAITING, "", "PENDING Resources")):
-            queue.apply_reports([AttemptReport(order.key, phase, node, why=why, engine_id="41")], time.time(), "slurm")
+            queue.apply_reports(
+                [AttemptReport(request.key, phase, node, why=why, engine_id="41")], time.time(), "slurm"
+            )
     for verb in ("list", "show"):
         done = inside.run("job", verb, "1")
         assert "slurm 41" in done.stdout and "PENDING Resources" in done.stdout and "may be outdated" in done.stderr

@@ -26,8 +26,8 @@ def test_all_users_see_the_reservations(program: Program) -> None:
     def rows(env: dict[str, str]) -> list[dict[str, object]]:
         done = program.run("-i", inventory, "job", "nodes", "--json", env=env)
         assert done.status == 0, done
-        found: list[dict[str, object]] = done.json["nodes"]
-        return found
+        rows: list[dict[str, object]] = done.json["nodes"]
+        return rows
 
     dead, here = rows(bob)
     assert str(dead["closed"]).startswith("down: ") and dead["cpus_free"] is None

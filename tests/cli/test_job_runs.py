@@ -57,8 +57,8 @@ def run(program: Program, fleet: Path, *words: str | Path) -> Done:
 
 
 def state(program: Program, number: str) -> str:
-    found = program.run("job", "list", number, "--json").json["submissions"][0]["state"]
-    return str(found)
+    state = program.run("job", "list", number, "--json").json["submissions"][0]["state"]
+    return str(state)
 
 
 def test_from_a_command_to_its_outputs(program: Program, fleet: Path) -> None:
@@ -73,8 +73,8 @@ def test_from_a_command_to_its_outputs(program: Program, fleet: Path) -> None:
     )
     assert (done.status, done.stdout) == (0, "1\n"), done
     assert done.stderr.splitlines()[-1].startswith("3 jobs in ") and done.stderr.endswith(": 3 succeeded\n")
-    found = [(program.folder / "out" / str(index) / "r.out").read_text() for index in (1, 2, 3)]
-    assert found == [f"{item},hello there,one two\n" for item in ("a b", "c;d", "$x")]
+    outputs = [(program.folder / "out" / str(index) / "r.out").read_text() for index in (1, 2, 3)]
+    assert outputs == [f"{item},hello there,one two\n" for item in ("a b", "c;d", "$x")]
     assert run(program, fleet, "logs", "1").stdout == "--- 1.1\nlog of 1\n--- 1.2\nlog of 2\n--- 1.3\nlog of 3\n"
     jobs = program.run("job", "list", "--json").json["jobs"]
     assert {job["state"] for job in jobs} == {"succeeded"} and {job["node"] for job in jobs} <= {"here", "n1", "n2"}
@@ -103,7 +103,7 @@ def test_a_failed_job_is_reported_retried_and_its_outputs_fetched(program: Progr
     assert run(program, fleet, "logs", "1").stdout == "·[2Jno\n"
     assert run(program, fleet, "logs", "1", "--raw").out == b"\x1b[2Jno\n"
     attempts = program.run("job", "show", "1", "--json").json["attempts"]
-    assert [(one["attempt"], one["exit"]) for one in attempts] == [(1, 3), (2, 3)]
+    assert [(attempt["attempt"], attempt["exit"]) for attempt in attempts] == [(1, 3), (2, 3)]
     assert program.run("job", "show", "1").is_clean()
     assert run(program, fleet, "retry", "1").status == 0
     assert run(program, fleet, "wait").status == 1
@@ -130,7 +130,7 @@ def test_a_job_file_with_dependencies(program: Program, fleet: Path) -> None:
     (program.folder / "jobs.yaml").write_text(YAML)
     done = run(program, fleet, "submit", "--wait", "--json", "-f", "jobs.yaml")
     assert done.status == 1, done  # `never` was cancelled
-    ended = {one["id"]: one["state"] for one in done.json["jobs"]}
+    ended = {job["id"]: job["state"] for job in done.json["jobs"]}
     assert ended == {**{f"1.{index}": "succeeded" for index in range(1, 7)}, "2": "succeeded", "3": "cancelled"}
     assert (program.folder / "total" / "total.txt").read_text() == "36\n"
     assert "7 succeeded" in done.stderr and "cancelled: 3: " in done.stderr
@@ -191,7 +191,7 @@ def test_explain_gives_a_reason_per_node(program: Program, fleet: Path) -> None:
     assert run(program, fleet, "submit", "--array", "1-2", "--where", "!dead", "--", "true").status == 0
     done = run(program, fleet, "explain", "1", "--json")
     assert done.status == 0
-    answers = {one["node"]: (one["answer"], one["why"]) for one in done.json["nodes"]}
+    answers = {node["node"]: (node["answer"], node["why"]) for node in done.json["nodes"]}
     assert {answers["here"][0], answers["n1"][0]} == {"chosen", "could"}
     assert answers["n2"][0] == "no" and "drained" in answers["n2"][1]
     assert answers["dead"][0] == "no"
@@ -274,7 +274,7 @@ def test_unrequested_files_stay_on_their_node(program: Program, fleet: Path) -> 
     assert done.stdout.splitlines()[1].split() == ["1", "n1", "1", str(folder)]
     assert (folder / "result.json").read_text() == "42\n"
     done = run(program, fleet, "fetch", "1", "--json")
-    assert [one["files"] for one in done.json["attempts"]] == [["log.txt"]]
+    assert [attempt["files"] for attempt in done.json["attempts"]] == [["log.txt"]]
     assert sorted(path.name for path in folder.iterdir()) == ["log.txt", "result.json"]
     assert run(program, fleet, "fetch", "1").status == 3, "its node has nothing more"
     assert run(program, fleet, "submit", "--wait", "--", "touch x").stderr.endswith("gridtui job fetch 2\n")

@@ -58,9 +58,9 @@ def test_a_shell_holds_its_resources_until_it_exits(program: Program, screen: Te
     screen.until(lambda: f"job 1 on {node}" in screen.screen(), LONG)
     screen.type("echo cpus=$GRIDTUI_CPUS gpus=$CUDA_VISIBLE_DEVICES; stty size; sleep 555 & echo pid=$!=")
     screen.until(lambda: "cpus=2 gpus=-1\n30 140\n" in screen.screen(), LONG)
-    found = re.search(r"pid=(\d+)=", screen.screen())
-    assert found
-    (row,) = [one for one in program.run("job", "nodes", "--json").json["nodes"] if one["jobs"]]
+    pid_match = re.search(r"pid=(\d+)=", screen.screen())
+    assert pid_match
+    (row,) = [node for node in program.run("job", "nodes", "--json").json["nodes"] if node["jobs"]]
     assert (row["node"], row["cpus"]) == (node, 2)
     screen.resize(100, 20)
     screen.type("sleep 60; stty size")
@@ -71,7 +71,7 @@ def test_a_shell_holds_its_resources_until_it_exits(program: Program, screen: Te
     assert "20 100\n" in screen.screen()  # after the prompt, if the line was typed ahead of it
     assert job(program) == ("succeeded", node)
     with contextlib.suppress(FileNotFoundError):
-        assert Path(f"/proc/{found[1]}/cmdline").read_bytes() == b""  # a zombie
+        assert Path(f"/proc/{pid_match[1]}/cmdline").read_bytes() == b""  # a zombie
 
 
 def test_a_command_has_the_terminal_and_gives_its_status(program: Program, screen: Terminal) -> None:

@@ -87,7 +87,9 @@ def test_secrets_are_masked(program: Program, inventory: Path) -> None:
 
 def test_doctor_reports_a_settings_error_once(program: Program, inventory: Path) -> None:
     program.settings("[pnig]\n")
-    findings = {found["name"]: found for found in program.run("-i", inventory, "doctor", "--json").json["findings"]}
+    findings = {
+        finding["name"]: finding for finding in program.run("-i", inventory, "doctor", "--json").json["findings"]
+    }
     assert not findings["settings"]["ok"]
     assert findings["inventory"]["ok"]
 
@@ -99,7 +101,7 @@ def test_doctor_names_the_keys_that_ssh_config_and_the_settings_name(program: Pr
     config.write_text(f"IdentityFile {key}\n")
     program.settings(f'[ssh]\nconfig = "{config}"\nknown_hosts = "{known_hosts}"\n')
     document = program.run("-i", program.inventory("all: {hosts: {web1: }}\n"), "doctor", "--json").json
-    findings = {found["name"]: found["text"] for found in document["findings"]}
+    findings = {finding["name"]: finding["text"] for finding in document["findings"]}
     assert (findings["ssh keys"], findings["known_hosts"]) == (str(key), str(known_hosts))
 
 

@@ -60,8 +60,8 @@ def own(program: Program, tmp_path: Path) -> Path:
 def test_list_and_show(program: Program, own: Path) -> None:
     listed = program.run("playbook", "list", "--json")
     assert listed.status == 0, listed
-    found = {one["name"]: one for one in listed.json["playbooks"]}
-    assert found["note"] == {
+    playbooks = {playbook["name"]: playbook for playbook in listed.json["playbooks"]}
+    assert playbooks["note"] == {
         "name": "note",
         "path": str(own),
         "title": "A file everywhere",
@@ -70,8 +70,8 @@ def test_list_and_show(program: Program, own: Path) -> None:
         "reboots_nodes": False,
         "can_be_undone": True,
     }
-    assert found["firewall"]["cuts_the_link"] and found["firewall"]["shipped"]
-    assert all(found[name]["shipped"] and found[name]["can_be_undone"] for name in ("slurm", "htcondor"))
+    assert playbooks["firewall"]["cuts_the_link"] and playbooks["firewall"]["shipped"]
+    assert all(playbooks[name]["shipped"] and playbooks[name]["can_be_undone"] for name in ("slurm", "htcondor"))
     shown = program.run("playbook", "show", "note")
     assert "Writes a file." in shown.stdout and "ansible.builtin.copy" in shown.stdout and shown.is_clean()
     missing = program.run("playbook", "show", "notes")
@@ -91,7 +91,7 @@ def test_dry_run_repeat_and_stored_runs(program: Program, inventory: Path, own: 
     assert not list((tmp_path / "out").iterdir())
     done = program.run("-i", inventory, "playbook", "run", "note", "--json", "-w", "n[1-2]", "-e", "word='a b'")
     assert done.status == 0, done
-    assert [(one["node"], one["status"], one["changed"]) for one in done.json["results"]] == [
+    assert [(result["node"], result["status"], result["changed"]) for result in done.json["results"]] == [
         ("n1", "changed", 1),
         ("n2", "changed", 1),
     ]

@@ -32,10 +32,14 @@ def test_fresh_and_stored_reports(program: Program, inventory: Path) -> None:
     assert first.json["schema"] == 1
     assert node["name"] == "here" and node["fresh"] and node["drift"] is None and node["error"] is None
     assert 0 <= node["score"] <= 100 and node["grade"] in "ABCDF" and 0 < node["confidence"] <= 100
-    assert first.status == any(one["severity"] == "high" for one in node["findings"])
-    ids = [one["id"] for one in node["findings"]] + [one["id"] for one in node["unknown"]] + node["passed"]
+    assert first.status == any(finding["severity"] == "high" for finding in node["findings"])
+    ids = (
+        [finding["id"] for finding in node["findings"]]
+        + [finding["id"] for finding in node["unknown"]]
+        + node["passed"]
+    )
     assert len(ids) == len(set(ids))
-    assert all(one["fix"] == one["mend"] for one in node["findings"])
+    assert all(finding["fix"] == finding["mend"] for finding in node["findings"])
 
     known = program.run("-i", inventory, "posture", "--known", "--json")
     (again,) = known.json["nodes"]
@@ -55,11 +59,13 @@ def test_fresh_and_stored_reports(program: Program, inventory: Path) -> None:
     }
 
     # Accepted findings are shown but not counted.
-    inventory.write_text(HERE.format(accept=json.dumps([one["id"] for one in node["findings"]])))
+    inventory.write_text(HERE.format(accept=json.dumps([finding["id"] for finding in node["findings"]])))
     done = program.run("-i", inventory, "posture", "--known", "--json")
     (accepted,) = done.json["nodes"]
     assert done.status == 0 and accepted["score"] == 100
-    assert all(one["accepted"] for one in accepted["findings"]) and len(accepted["findings"]) == len(node["findings"])
+    assert all(finding["accepted"] for finding in accepted["findings"]) and len(accepted["findings"]) == len(
+        node["findings"]
+    )
     assert program.run("-i", inventory, "posture", "--known", "--fail-under", "100").status == 0
 
     text = program.run("-i", inventory, "posture", "--known")

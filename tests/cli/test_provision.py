@@ -88,9 +88,9 @@ def test_a_dry_run_only_reports(program: Program, inventory: Path, sshd: Sshd) -
     words = ("--dry-run", "--host-keys", "accept-new", "-w", "new1,gone,here")
     done = provision(program, inventory, "--json", *words)
     assert done.status == 4, done
-    found = {result["node"]: result for result in done.json["results"]}
+    results = {result["node"]: result for result in done.json["results"]}
     assert done.json["schema"] == 1 and done.json["dry_run"] is True
-    steps = {step["name"]: step["state"] for step in found["new1"]["steps"]}
+    steps = {step["name"]: step["state"] for step in results["new1"]["steps"]}
     assert steps == {
         "contact": "ok",
         "key": "ok",
@@ -102,10 +102,10 @@ def test_a_dry_run_only_reports(program: Program, inventory: Path, sshd: Sshd) -
         "sandbox": "would",
         "visibility": "would",
     }
-    assert found["new1"]["status"] == "planned"
-    assert found["new1"]["fingerprint"].startswith("SHA256:")
-    assert (found["gone"]["status"], found["gone"]["layer"]) == ("unreachable", "tcp")
-    assert found["here"]["status"] == "failed"
+    assert results["new1"]["status"] == "planned"
+    assert results["new1"]["fingerprint"].startswith("SHA256:")
+    assert (results["gone"]["status"], results["gone"]["layer"]) == ("unreachable", "tcp")
+    assert results["here"]["status"] == "failed"
     assert sshd.known_hosts_line().strip() in (program.home / "known").read_text()
     table = provision(program, inventory, "--dry-run", "-w", "new1")
     assert table.status == 0, table

@@ -127,15 +127,15 @@ def test_read_only_allows_pull_and_dry_run(program: Program, inventory: Path, si
 
 def strays(word: str) -> list[str]:
     """Command lines of processes that hold `word`."""
-    found = []
+    lines = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             line = path.read_bytes().replace(b"\0", b" ").decode("utf-8", "replace")
         except OSError:
             continue
         if word in line and path.parent.name != str(os.getpid()):
-            found.append(line)
-    return found
+            lines.append(line)
+    return lines
 
 
 @pytest.mark.parametrize(

@@ -270,8 +270,8 @@ def test_secrets_reach_only_the_job(program, start, run, project, servers, tmp_p
     running = start("-w", "n1", *options, "--", command)
     until(lambda: b"keys" in running.so_far(), timeout=60)
     places = tmp_path, servers["n1"].folder, *Path("/tmp").glob("gridtui-job.*")
-    found = subprocess.run(["grep", "-rlD", "skip", "-f", "-", *places], input=value, capture_output=True, text=True)
-    assert found.stdout.split() == [str(project / "keys")] and value not in subprocess.getoutput("ps -eww -o args")
+    search = subprocess.run(["grep", "-rlD", "skip", "-f", "-", *places], input=value, capture_output=True, text=True)
+    assert search.stdout.split() == [str(project / "keys")] and value not in subprocess.getoutput("ps -eww -o args")
     assert run(*options, "--", '[ "$TOKEN" ]').status == 0, "through another dispatcher"
     (tmp_path / "go").touch()
     assert running.wait().stdout == f"{value}{value} 'a'"[::-1] + "\nb"

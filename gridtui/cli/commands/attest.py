@@ -49,28 +49,28 @@ def command(context: CliContext, where: str, exclude: str, enrol: bool, forget: 
     if as_json:
         nodes = [
             {
-                "name": other.node,
-                "status": other.status,
-                "why": other.why or None,
-                "key": other.key or None,
-                "differences": other.differences,
+                "name": result.node,
+                "status": result.status,
+                "why": result.why or None,
+                "key": result.key or None,
+                "differences": result.differences,
             }
-            for other in results
+            for result in results
         ]
         output.document({"schema": 1, "time": time.time(), "nodes": nodes, "unverified": [UNVERIFIED]})
     else:
         output.table(
             ("NODE", "STATUS", "KEY", "WHY"),
-            [(other.node, other.status, other.key[:16], other.why) for other in results],
+            [(result.node, result.status, result.key[:16], result.why) for result in results],
         )
-        for attestation in results:
-            for line in attestation.differences:
-                output.data(clean(f"{attestation.node}: {line}"))
+        for result in results:
+            for line in result.differences:
+                output.data(clean(f"{result.node}: {line}"))
         output.flush()
-        if changed := [other.node for other in results if other.status is AttestationStatus.CHANGED]:
+        if changed := [result.node for result in results if result.status is AttestationStatus.CHANGED]:
             output.note(clean(f"if these changes are intended: gridtui attest --enrol -w '{fleet.fold(changed)}'"))
-        if any(other.ok for other in results):
+        if any(result.ok for result in results):
             output.note(f"unverified: {UNVERIFIED}")
-    if any(other.status is AttestationStatus.UNREACHABLE for other in results):
+    if any(result.status is AttestationStatus.UNREACHABLE for result in results):
         return exits.UNREACHABLE
-    return exits.OK if all(other.ok for other in results) else exits.FAILED
+    return exits.OK if all(result.ok for result in results) else exits.FAILED

@@ -121,16 +121,14 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
     elif report.logs:
         rows = [
             (
-                *(
-                    log_report.log,
-                    str(log_report.entries),
-                    str(log_report.signed),
-                    str(log_report.witnessed),
-                    fleet.fold(log_report.witnesses),
-                ),
-                ", ".join(dict.fromkeys(problem.kind for problem in log_report.problems)) or "intact",
+                log.log,
+                str(log.entries),
+                str(log.signed),
+                str(log.witnessed),
+                fleet.fold(log.witnesses),
+                ", ".join(dict.fromkeys(problem.kind for problem in log.problems)) or "intact",
             )
-            for log_report in report.logs
+            for log in report.logs
         ]
         output.table(("LOG", "ENTRIES", "SIGNED", "WITNESSED", "BY", "RESULT"), rows, (1, 2, 3))
         output.flush()
@@ -144,7 +142,7 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
         output.warning(f"{name} is a false witness: it presents a hash that the log's user did not sign")
     for name, error in report.unreachable.items():
         output.warning(f"cannot ask {name}: {error}")
-    if report.false_witnesses or any(log_report.problems for log_report in report.logs):
+    if report.false_witnesses or any(log.problems for log in report.logs):
         return exits.FAILED
     return exits.UNREACHABLE if report.unreachable else exits.OK
 

@@ -36,7 +36,7 @@ _CHECK = "check --changed"
 _SCHEDULE = r"\s*(?:@\w+|[^\s#]\S*(?:\s+\S+){4})\s+"
 
 
-class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.amounts`
+class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.base`
     """A duration that equals one of `SCHEDULES`, such as `5 min` or `60m`."""
 
     name = "duration"
@@ -47,10 +47,10 @@ class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.am
             seconds = amounts.parse_duration(value)
         except UsageError as error:
             self.fail(str(error), param, ctx)
-        found = [schedule for schedule in SCHEDULES if amounts.parse_duration(schedule) == seconds]
-        if not found:
+        matching = [schedule for schedule in SCHEDULES if amounts.parse_duration(schedule) == seconds]
+        if not matching:
             self.fail(f"unsupported interval `{value}`; choose from {', '.join(SCHEDULES)}", param, ctx)
-        return found[0]
+        return matching[0]
 
 
 @subcommand("cron")

@@ -112,15 +112,12 @@ def show(
             show_plots(path, names, metrics or ("cpu", "mem"), begin, end, has_jobs=source is None)
         elif metrics:
             # Text distinguishes a lost ping from a missing value. In CSV and JSON, `loss` does.
-            series_names = {metric: "echoes" if metric == "rtt" and form == "text" else metric for metric in metrics}
-            found = {
-                name: {
-                    metric: recording.series(name, other, begin, end, resolution)
-                    for metric, other in series_names.items()
-                }
+            keys = {metric: "echoes" if metric == "rtt" and form == "text" else metric for metric in metrics}
+            series_by_node = {
+                name: {metric: recording.series(name, key, begin, end, resolution) for metric, key in keys.items()}
                 for name in names
             }
-            _show_values(found, metrics, begin, end, form)
+            _show_values(series_by_node, metrics, begin, end, form)
         else:
             _show_states(recording, names, begin, end, form)
         interval = max((segment.interval for segment in recording.list_segments(begin, end, end)), default=0)
@@ -133,18 +130,18 @@ def _choose_step(span: float) -> float:
     return next((step for step in STEPS if span / step <= DEFAULT_ROWS), STEPS[-1])
 
 
-def _iter_rows(found: dict[str, dict[str, Series]]) -> Iterator[tuple[float, str, list[float]]]:
+def _iter_rows(series_by_node: dict[str, dict[str, Series]]) -> Iterator[tuple[float, str, list[float]]]:
     """Yield time, node and values, skipping times without any value."""
-    for name, series in found.items():
-        first = next(iter(series.values()))
+    for name, by_metric in series_by_node.items():
+        first = next(iter(by_metric.values()))
         for index in range(len(first.values)):
-            values = [other.values[index] if index < len(other.values) else math.nan for other in series.values()]
-            if any(value == value for value in values):
+            values = [series.values[index] if index < len(series.values) else math.nan for series in by_metric.values()]
+            if not all(map(math.isnan, values)):
                 yield first.start + index * first.step, name, values
 
 
 def _show_values(
-    found: dict[str, dict[str, Series]], metrics: Sequence[str], since: float, until: float, form: str
+    series_by_node: dict[str, dict[str, Series]], metrics: Sequence[str], since: float, until: float, form: str
 ) -> None:
     if form == "json":
         nodes = [
@@ -152,22 +149,22 @@ def _show_values(
                 "name": name,
                 "series": {
                     metric: {
-                        "start": other.start,
-                        "step": other.step,
-                        "values": [None if value != value else round(value, 6) for value in other.values],
+                        "start": series.start,
+                        "step": series.step,
+                        "values": [None if math.isnan(value) else round(value, 6) for value in series.values],
                     }
-                    for metric, other in series.items()
+                    for metric, series in by_metric.items()
                 },
             }
-            for name, series in found.items()
+            for name, by_metric in series_by_node.items()
         ]
         output.document({"schema": 1, "since": since, "until": until, "nodes": nodes})
     elif form == "csv":
         _print_csv(
             ("time", "node", *metrics),
             (
-                (f"{when:.0f}", name, *("" if v != v else f"{v:.6g}" for v in values))
-                for when, name, values in _iter_rows(found)
+                (f"{when:.0f}", name, *("" if math.isnan(value) else f"{value:.6g}" for value in values))
+                for when, name, values in _iter_rows(series_by_node)
             ),
         )
     else:
@@ -177,7 +174,7 @@ def _show_values(
                 name,
                 *(_format_value(metric, value) for metric, value in zip(metrics, values, strict=True)),
             )
-            for when, name, values in _iter_rows(found)
+            for when, name, values in _iter_rows(series_by_node)
         ]
         if rows:
             titles = (clean(metric) if ":" in metric else metric.upper() for metric in metrics)
@@ -187,7 +184,7 @@ def _show_values(
 
 
 def _format_value(metric: str, value: float) -> str:
-    if value != value:
+    if math.isnan(value):
         return "·"
     if value == math.inf:
         return "lost"
@@ -200,7 +197,7 @@ def _format_value(metric: str, value: float) -> str:
 
 
 def _show_states(recording: Recording, names: Sequence[str], since: float, until: float, form: str) -> None:
-    found = recording.states(names, since, until)
+    states_by_node = recording.states(names, since, until)
     list_gaps = partial(recording.gaps, max(since, recording.since), until)
     if form == "json":
         nodes: list[dict[str, Any]] = [
@@ -211,18 +208,18 @@ def _show_states(recording: Recording, names: Sequence[str], since: float, until
                 ],
                 "gaps": list_gaps(name),
             }
-            for name, states in found.items()
+            for name, states in states_by_node.items()
         ]
         output.document({"schema": 1, "since": since, "until": until, "gaps": list_gaps(), "nodes": nodes})
         return
     rows = []
-    for name, states in found.items():
+    for name, states in states_by_node.items():
         changes = [(max(since, when), *_describe_state(snapshot)) for when, snapshot in states]
         rows += [(name, *row) for row in _merge_intervals(changes, list_gaps(name), until)]
     if form == "csv":
         _print_csv(
             ("node", "time", "seconds", "state", "why"),
-            ((n, f"{w:.3f}", f"{e - w:.3f}", s, y) for n, w, e, s, y in rows),
+            ((name, f"{when:.3f}", f"{end - when:.3f}", label, reason) for name, when, end, label, reason in rows),
         )
     elif rows:
         output.table(
@@ -257,7 +254,7 @@ def _merge_intervals(
     for _, end in gaps:
         if end < until and (before := [state for state in states if state[0] <= end]):
             cuts.append((end, *before[-1][1:]))
-    cuts = [other for other in sorted(cuts, key=lambda cut: cut[0]) if not any(b < other[0] < e for b, e in gaps)]
+    cuts = [cut for cut in sorted(cuts, key=lambda cut: cut[0]) if not any(begin < cut[0] < end for begin, end in gaps)]
     current: StateChange | None = None
     for cut in cuts:
         if current is not None and (cut[1], cut[3]) == (current[1], current[3]):
@@ -283,11 +280,11 @@ def _print_csv(head: Sequence[str], rows: Iterator[tuple[str, ...]] | Sequence[t
 def about(context: CliContext, source: Path | None, as_json: bool) -> int:
     """Show the recording's path, size, number of nodes and period."""
     with recordings.open_recording(context, source) as recording:
-        bytes_ = recording.path.stat().st_size
+        file_size = recording.path.stat().st_size
         body = {
             "schema": 1,
             "file": str(recording.path),
-            "bytes": bytes_,
+            "bytes": file_size,
             "since": recording.since,
             "until": recording.until,
             "nodes": len(recording.nodes),
@@ -302,7 +299,7 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
             [
                 (
                     str(recording.path),
-                    size(bytes_),
+                    size(file_size),
                     str(len(recording.nodes)),
                     format_timestamp(recording.since) if recording.since else "",
                     format_timestamp(recording.until) if recording.until else "",
@@ -327,7 +324,7 @@ def export(
     Names, addresses, labels and texts are replaced by consistent placeholders; numbers and times are unchanged. Exit status: 0, 1 if FILE
     cannot be written, 3 if nothing is selected.
     """
-    from ...monitor.recorder import export_recording as write
+    from ...monitor.recorder import export_recording
 
     with recordings.open_recording(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
@@ -336,9 +333,9 @@ def export(
             output.warning("nothing is selected")
             return exits.NOTHING
         started = time.monotonic()
-        bytes_ = write(recording, path, begin, end, names, redacted=not plain)
+        file_size = export_recording(recording, path, begin, end, names, redacted=not plain)
     how = "not redacted" if plain else "redacted"
-    output.note(f"{path}: {len(names)} nodes, {size(bytes_)}, {how}, in {time.monotonic() - started:.1f} s")
+    output.note(f"{path}: {len(names)} nodes, {size(file_size)}, {how}, in {time.monotonic() - started:.1f} s")
     return exits.OK
 
 

@@ -83,8 +83,8 @@ def _list_pending(outbox: Outbox, as_json: bool) -> int:
         output.document({"schema": 1, "pending": entries}, ascii_only=True)
     elif pending:
         rows = [
-            (str(message.id), format_timestamp(message.time), label, message.title, why.error)
-            for message, label, why in pending
+            (str(message.id), format_timestamp(message.time), label, message.title, failure.error)
+            for message, label, failure in pending
         ]
         output.table(("ID", "TIME", "SERVICE", "TITLE", "ERROR"), rows)
     else:

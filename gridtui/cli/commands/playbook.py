@@ -328,30 +328,30 @@ async def _confirm_or_roll_back(
     names = [name for name in artefacts.find_guarded(run_id).nodes if name in fleet.nodes]
     announce_nodes(fleet, names, is_selected=bool(where or exclude))
     action = fleet.changes.confirm_playbook if verb == "confirm" else fleet.changes.rollback_playbook
-    guard_results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
+    results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
     if as_json:
-        results = [
+        entries = [
             {
-                "node": guard_result.node,
-                "status": guard_result.status,
-                "fate": guard_result.status,
-                "error": guard_result.error or None,
-                "layer": guard_result.layer,
+                "node": result.node,
+                "status": result.status,
+                "fate": result.status,
+                "error": result.error or None,
+                "layer": result.layer,
             }
-            for guard_result in guard_results.values()
+            for result in results.values()
         ]
-        output.document({"schema": 1, "results": results}, ascii_only=True)
+        output.document({"schema": 1, "results": entries}, ascii_only=True)
     else:
         groups: dict[tuple[str, str], list[str]] = {}
-        for result in guard_results.values():
+        for result in results.values():
             groups.setdefault((result.status, result.error), []).append(result.node)
-        for (fate, error), nodes in groups.items():
-            text = f"{fate}: {fleet.fold(nodes)}"
+        for (status, error), nodes in groups.items():
+            text = f"{status}: {fleet.fold(nodes)}"
             output.data(f"{text}: {error}" if error else text)
-    if any(guard_result.status is GuardVerdict.LOCKED_OUT for guard_result in guard_results.values()):
+    if any(result.status is GuardVerdict.LOCKED_OUT for result in results.values()):
         return exits.UNREACHABLE
     wanted = (GuardVerdict.CONFIRMED if verb == "confirm" else GuardVerdict.ROLLED_BACK, GuardVerdict.UNCHANGED)
-    return exits.OK if all(guard_result.status in wanted for guard_result in guard_results.values()) else exits.FAILED
+    return exits.OK if all(result.status in wanted for result in results.values()) else exits.FAILED
 
 
 @subcommand("runs", short_help="List stored runs, or show one.")

@@ -205,10 +205,10 @@ def _print_findings(postures: list[Posture], fixes: _PostureFixes) -> None:
         finding = group[0][1]
         word = output.styled(f"{finding.severity.word:<6}", _COLOURS[finding.severity.word])
         output.data(f"\n{word} {finding.title}  [{finding.id}, -{finding.weight}]")
-        on_report: dict[tuple[str, bool], list[str]] = {}
-        for node, other in group:
-            on_report.setdefault((other.seen, other.accepted), []).append(node)
-        for (text, accepted), nodes in on_report.items():
+        by_evidence: dict[tuple[str, bool], list[str]] = {}
+        for node, instance in group:
+            by_evidence.setdefault((instance.seen, instance.accepted), []).append(node)
+        for (text, accepted), nodes in by_evidence.items():
             output.data(clean(f"       {fixes.fold(nodes)}: {text}{' (accepted)' if accepted else ''}"))
         open_on = [node for node, finding in group if not finding.accepted]
         if open_on:
@@ -285,15 +285,15 @@ def _document(reports: Mapping[str, PostureReport], fixes: _PostureFixes) -> dic
 
 def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]:
     posture, drift = report.posture, report.drift
-    found: dict[str, object] = {
+    document: dict[str, object] = {
         "name": report.node,
         "layer": report.layer,
         "error": report.error or None,
         "fresh": report.fresh,
     }
     if posture is None:
-        return {**found, "score": None, "grade": None, "findings": []}
-    found |= {
+        return {**document, "score": None, "grade": None, "findings": []}
+    document |= {
         "time": posture.time,
         "score": posture.score,
         "grade": posture.grade,
@@ -308,7 +308,7 @@ def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]
         "passed": list(posture.passed),
         "ports": None if isinstance(posture.ports, Unsupported) else [_port_json(port) for port in posture.ports],
     }
-    found["drift"] = (
+    document["drift"] = (
         None
         if drift is None
         else {
@@ -324,7 +324,7 @@ def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]
             ],
         }
     )
-    return found
+    return document
 
 
 def _finding_json(finding: Finding, fix: str) -> dict[str, object]:

@@ -51,8 +51,8 @@ def _encode_controller(controller: NodeReport | None) -> dict[str, Any] | None:
     if controller is None:
         return None
     verdict = controller.verdict
-    found = [encode_reason(reason) for reason in verdict.reasons]
-    return {"state": verdict.state.name, "since": verdict.since, "reasons": found, "changed": controller.changed}
+    reasons = [encode_reason(reason) for reason in verdict.reasons]
+    return {"state": verdict.state.name, "since": verdict.since, "reasons": reasons, "changed": controller.changed}
 
 
 def _encode_node(node: NodeReport) -> dict[str, Any]:

@@ -36,8 +36,8 @@ def render(report: CheckReport, *, fold: Callable[[Iterable[str]], str] = join_n
     details: list[str] = []
     problems = [node for node in report.all if describe_problem(node)]
 
-    def names(found: Iterable[str]) -> str:
-        return clean(fold(found), _MAX_NAMES_CHARS)
+    def fold_briefly(names: Iterable[str]) -> str:
+        return clean(fold(names), _MAX_NAMES_CHARS)
 
     texts = [
         f"{policy.state.name} policy {policy.policy.name}: {policy.text}"
@@ -45,10 +45,11 @@ def render(report: CheckReport, *, fold: Callable[[Iterable[str]], str] = join_n
         if policy.matching
     ]
     texts += [
-        f"{_label(nodes[0])} {names(node.name for node in nodes)}: {text}" for nodes, text in group_by_problem(problems)
+        f"{_label(nodes[0])} {fold_briefly(node.name for node in nodes)}: {text}"
+        for nodes, text in group_by_problem(problems)
     ]
-    texts += [f"rebooted {nodes}: {text}" for nodes, text in describe_reboots(report, names)]
-    texts += list_fixes(problems, names, accept)
+    texts += [f"rebooted {nodes}: {text}" for nodes, text in describe_reboots(report, fold_briefly)]
+    texts += list_fixes(problems, fold_briefly, accept)
     for index, text in enumerate(texts):
         line = _escape(text)
         used += len(line.encode()) + 1

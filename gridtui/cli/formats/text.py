@@ -152,12 +152,12 @@ def _describe_mute(verdict: Verdict) -> str:
 def severity_key(node: NodeReport) -> int:
     """Sort alerts by severity, then problems that raise no alert."""
     verdict = node.verdict
-    order = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(verdict.state)
+    rank = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(verdict.state)
     if verdict.maintenance or verdict.blamed is not None or verdict.mute is not None:
-        return 10 + order
+        return 10 + rank
     if verdict.state is State.CRITICAL and not node.down:
         return 1
-    return order + (order > 0)
+    return rank + (rank > 0)
 
 
 def _format_count(count: int) -> str:

@@ -10,8 +10,7 @@ import click
 
 from ...errors import UsageError
 from ...jobs.model import JobId, JobState
-from ...jobs.spec.arrays import format_ids
-from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
 from .. import output
@@ -48,16 +47,16 @@ def _apply_change(
 ) -> int:
     if bool(words) is everything:
         raise UsageError("specify either job ids or --all", hint="`gridtui job list` lists them")
-    ids = read_ids(words)
+    ids = parse_ids(words)
     with open_queue(context, changes=True) as queue:
         if everything:
             ids = tuple(sorted(JobId(submission.number) for submission in queue.active_submissions()))
         changed = change(queue, ids) if ids else []
         is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
         no_dispatcher = queue.dispatcher_info() is None
-        placed = queue.placed()
-        on_nodes = {attempt.attempt.key.id for attempt in placed}
-        active = {attempt.attempt.key.id: notable_engine(attempt.attempt.engine) for attempt in placed}
+        placements = queue.placed()
+        on_nodes = {placed.attempt.key.id for placed in placements}
+        active = {placed.attempt.key.id: notable_engine(placed.attempt.engine) for placed in placements}
         active |= {JobId(id.number): engine for id, engine in active.items() if engine}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
     if as_json:

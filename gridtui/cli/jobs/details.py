@@ -52,7 +52,7 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
         whole = submission.array and id.index is None
         jobs = queue.jobs(numbers=[id.number]) if whole else [queue.job(id)]
         attempts = [] if whole else queue.attempts(jobs[0].id)
-        kept = [each for each in find_leftovers(queue, [id]) if each.kept]
+        kept = [attempt for attempt in find_leftovers(queue, [id]) if attempt.kept]
         if not is_current and any(job.state not in ENDED for job in jobs):
             formats.note_if_outdated(queue)
     if as_json:
@@ -66,9 +66,9 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
                 if spec._commit
                 else None,
                 "inputs": _list_inputs(spec),
-                "after": [{"id": str(each.after.id), "how": each.after.how, "met": each.met} for each in after],
-                "attempts": [formats.attempt_document(each) for each in attempts],
-                "kept": [describe_remaining_files(each) for each in kept],
+                "after": [{"id": str(need.after.id), "how": need.after.how, "met": need.met} for need in after],
+                "attempts": [formats.attempt_document(attempt) for attempt in attempts],
+                "kept": [describe_remaining_files(attempt) for attempt in kept],
             },
             ascii_only=True,
         )
@@ -140,7 +140,7 @@ def _print_summary(
             if job
             else formats.format_submission_time(submission, now),
         ),
-        ("after", ", ".join(_format_dependency(each) for each in after)),
+        ("after", ", ".join(map(_format_dependency, after))),
         *_spec_fields(spec, submission.priority),
         ("limits", clean(str(attempts[-1].limits), 300) if attempts and attempts[-1].limits else ""),
     ]
@@ -165,13 +165,13 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     requested += [f"{size(needs.disk)} of disk"] if needs.disk else []
     requested[-1] += f" on each of {spec.nodes} nodes" * (spec.nodes > 1) + ", under MPI" * spec.mpi
     requested += [f"{duration(needs.wall)} at most"] if needs.wall else []
-    kept = [format_sandbox(sandbox.least, sandbox.most), "network" if sandbox.network else "no network"]
+    isolation = [format_sandbox(sandbox.least, sandbox.most), "network" if sandbox.network else "no network"]
     if sandbox.weakest:
-        kept[0] = f"the weakest of {kept[0]}"
+        isolation[0] = f"the weakest of {isolation[0]}"
     if spec.engine:
-        kept = [f"decided by {spec.engine}"]
-    kept += [sandbox.image] if sandbox.image else []
-    kept += [f"mount {format_mount(mount)}" for mount in sandbox.mounts]
+        isolation = [f"decided by {spec.engine}"]
+    isolation += [sandbox.image] if sandbox.image else []
+    isolation += [f"mount {format_mount(mount)}" for mount in sandbox.mounts]
     idle_text = ""
     if idle:
         parts = [f"after {duration(idle.after)} of inactivity", f"load below {idle.load:g} per CPU"]
@@ -181,7 +181,7 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     return [
         ("needs", ", ".join(requested)),
         ("where", clean(spec.where)),
-        ("sandbox", clean(", ".join(kept))),
+        ("sandbox", clean(", ".join(isolation))),
         ("idle", idle_text),
         ("verify", clean(describe_verification(spec.verify))),
         ("retries", str(spec.retries) if spec.retries else ""),
@@ -196,7 +196,7 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         ("commit", spec._commit and f"{spec._commit}, {'with' if spec._is_dirty else 'no'} uncommitted changes"),
         ("data", clean(", ".join(spec.data))),
         ("checkpoints", clean(", ".join(spec.checkpoints))),
-        ("inputs", clean(", ".join(each.name for each in spec.inputs))),
+        ("inputs", clean(", ".join(file.name for file in spec.inputs))),
         ("snapshot", spec.snapshot[:12]),
         ("outputs", clean(", ".join(spec.outputs))),
         ("into", clean(spec.into)),
@@ -298,37 +298,36 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
             id = job.id
         else:
             job = queue.job(id)
-    reasons = run(fleet.jobs.explain(id))
+    explanations = run(fleet.jobs.explain(id))
     fleet.jobs.close()
     if as_json:
         nodes = [
-            {"node": reason.node, "answer": reason.answer, "score": reason.score, "why": reason.reason}
-            for reason in reasons
+            {"node": result.node, "answer": result.answer, "score": result.score, "why": result.reason}
+            for result in explanations
         ]
         output.document({"schema": 1, "job": formats.job_document(job), "nodes": nodes}, ascii_only=True)
     else:
-        _print_explanations(job, reasons)
-    return exits.OK if any(reason.answer != "no" for reason in reasons) else exits.FAILED
+        _print_explanations(job, explanations)
+    return exits.OK if any(result.answer != "no" for result in explanations) else exits.FAILED
 
 
-def _print_explanations(job: Job, reasons: Sequence[NodeExplanation]) -> None:
+def _print_explanations(job: Job, explanations: Sequence[NodeExplanation]) -> None:
     if engine := format_engine(job):
         output.note(clean(f"{job.id} ({engine}) is {job.state}{f': {job.why}' if job.why else ''}"))
     elif job.state is not JobState.QUEUED:
         output.note(f"{job.id} ({job.state}), if it started now:")
     elif job.why:
         output.note(clean(f"{job.id} is waiting: {job.why}"))
-    if engine and not any(reason.score for reason in reasons):
+    if engine and not any(result.score for result in explanations):
         output.table(
-            ("NODE", "ANSWER", "WHY"),
-            [(explanation.node, explanation.answer, explanation.reason) for explanation in reasons],
+            ("NODE", "ANSWER", "WHY"), [(result.node, result.answer, result.reason) for result in explanations]
         )
         return
     output.table(
         ("NODE", "ANSWER", "SCORE", "WHY"),
         [
-            (reason.node, reason.answer, "" if reason.answer == "no" else f"{reason.score:.2f}", reason.reason)
-            for reason in reasons
+            (result.node, result.answer, "" if result.answer == "no" else f"{result.score:.2f}", result.reason)
+            for result in explanations
         ],
         (2,),
     )

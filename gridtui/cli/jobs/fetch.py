@@ -10,8 +10,7 @@ import click
 
 from ...errors import SshError
 from ...jobs.model import Attempt, JobId, UnfetchedFiles
-from ...jobs.spec.arrays import format_ids
-from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.spec.arrays import format_ids, parse_ids
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
@@ -44,7 +43,7 @@ def fetch_command(context: CliContext, outputs: Sequence[str], into: str, as_jso
     Exit status: 0 on success, 1 if a file was not fetched, 3 if there is nothing to fetch, 4 if a node is unreachable.
     """
     fleet = _open_fleet(context)
-    results = run(_run_and_close(fleet, fleet.jobs.fetch(read_ids(words), outputs=outputs, into=into)))
+    results = run(_run_and_close(fleet, fleet.jobs.fetch(parse_ids(words), outputs=outputs, into=into)))
     if not as_json and any(result.fetched for result in results):
         output.table(
             ("JOB", "NODE", "FILES", "DIRECTORY"),
@@ -67,7 +66,7 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
     Exit status: as for `gridtui job fetch`.
     """
     fleet = _open_fleet(context)
-    results = run(_run_and_close(fleet, fleet.jobs.discard(read_ids(words))))
+    results = run(_run_and_close(fleet, fleet.jobs.discard(parse_ids(words))))
     if done := [result.key.id for result in results if not result.error]:
         output.note(f"discarded: files of {format_ids(done)}")
     return _report(results, words, as_json)
@@ -91,10 +90,7 @@ async def _run_and_close(
 def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bool) -> int:
     """Report errors and remaining files, and return the exit status."""
     if as_json:
-        output.document(
-            {"schema": 1, "attempts": [_describe_result(leftover_result) for leftover_result in results]},
-            ascii_only=True,
-        )
+        output.document({"schema": 1, "attempts": [_describe_result(result) for result in results]}, ascii_only=True)
     if not results:
         output.note(clean(f"no node has files of {' '.join(words)}", 200))
         return exits.NOTHING
@@ -108,9 +104,9 @@ def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bo
             errors.setdefault(output.format_error(result.error), []).append(result.key.id)
     for text, ids in errors.items():
         output.note(output.styled(f"{format_ids(ids)}: {text}", "red", sys.stderr))
-    if line := format_fetch_hint((leftover_result.key.id, leftover_result.remaining) for leftover_result in results):
+    if line := format_fetch_hint((result.key.id, result.remaining) for result in results):
         output.note(line)
-    if any(isinstance(leftover_result.error, SshError) for leftover_result in results):
+    if any(isinstance(result.error, SshError) for result in results):
         return exits.UNREACHABLE
     return exits.FAILED if errors else exits.OK
 
@@ -144,8 +140,8 @@ def describe_remaining_files(attempt: Attempt) -> dict[str, Any]:
 
 def format_fetch_hint(kept: Iterable[tuple[JobId, UnfetchedFiles | None]]) -> str:
     """Return the number of files left on nodes and the command that fetches them; empty if there are none."""
-    found = [(id, files.files) for id, files in kept if files]
-    files, ids = sum(count for _, count in found), {id for id, _ in found}
+    counts = [(id, files.files) for id, files in kept if files]
+    files, ids = sum(count for _, count in counts), {id for id, _ in counts}
     if not files:
         return ""
     # The number of an array stands for all its elements.

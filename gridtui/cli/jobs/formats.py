@@ -99,17 +99,17 @@ def _seconds_waited(job: Job, began: float | None) -> float:
 
 def usage_hints(spec: Spec, attempt: Attempt) -> list[str]:
     """Report large differences between requested and used resources: `requested 8 CPUs, used 1.1`."""
-    found: list[str] = []
+    hints: list[str] = []
     needs = spec.needs
     seconds = (attempt.ended or 0.0) - (attempt.started or attempt.placed)
     if seconds < _MIN_HINT_SECONDS:
-        return found
+        return hints
     if attempt.memory is not None and needs.memory and _differ(needs.memory, attempt.memory, 1 << 30):
-        found.append(f"requested {size(needs.memory)}, used {size(attempt.memory)}")
+        hints.append(f"requested {size(needs.memory)}, used {size(attempt.memory)}")
     # An idle job may have been frozen, which distorts its CPU use.
     if attempt.cpu is not None and not spec.idle and _differ(needs.cpus, used := attempt.cpu / seconds, 1.0):
-        found.append(f"requested {needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}, used {used:.1f}")
-    return found
+        hints.append(f"requested {needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}, used {used:.1f}")
+    return hints
 
 
 def _differ(requested: float, used: float, least: float) -> bool:

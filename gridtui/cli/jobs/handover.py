@@ -86,8 +86,10 @@ def adopt_command(context: CliContext, queue: str, force: bool, as_json: bool) -
         if result.previous:
             output.note(clean(f"this machine's previous queue is now {result.previous}"))
         if as_json:
-            found = {"queue": result.queue, "replica": result.replica, "copied": result.copied}
-            output.document({"schema": 1, **found, "counts": {state.value: counts.get(state, 0) for state in JobState}})
+            origin = {"queue": result.queue, "replica": result.replica, "copied": result.copied}
+            output.document(
+                {"schema": 1, **origin, "counts": {state.value: counts.get(state, 0) for state in JobState}}
+            )
         else:
             age = duration(time.time() - result.copied)
             output.data(

@@ -85,10 +85,8 @@ async def follow_job(
     number = max(1, jobs.show(id).job.attempt)
     while True:
         details = jobs.show(id)
-        job, attempt = (
-            details.job,
-            next((attempt for attempt in details.attempts if attempt.key.attempt == number), None),
-        )
+        job = details.job
+        attempt = next((attempt for attempt in details.attempts if attempt.key.attempt == number), None)
         if attempt is None or (attempt.started is None and attempt.ended is None):
             if job.state in ENDED:
                 return
@@ -105,7 +103,7 @@ async def follow_job(
                 stream.write(b"")
         details = jobs.show(id)
         if details.job.state not in ENDED or details.job.attempt > number:
-            attempt = next(other for other in details.attempts if other.key.attempt == number)
+            attempt = next(attempt for attempt in details.attempts if attempt.key.attempt == number)
             why = attempt.why
             if attempt.cause is None and attempt.engine == "ssh" and (details.spec.project or details.spec.checkpoints):
                 why += f"; what it wrote there is not delivered: gridtui job fetch {id}"

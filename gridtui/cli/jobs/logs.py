@@ -12,7 +12,7 @@ import click
 
 from ...errors import UsageError
 from ...jobs.model import JobId
-from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.spec.arrays import parse_ids
 from .. import exits, output
 from ..base import CliContext, run, subcommand
 from ..interrupts import pause_dispatcher_on_suspend
@@ -37,8 +37,8 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
 
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
-    visits.refresh_states(context, read_ids(words))
-    ids = _expand_arrays(context, read_ids(words), follow=follow)
+    visits.refresh_states(context, parse_ids(words))
+    ids = _expand_arrays(context, parse_ids(words), follow=follow)
     if len(ids) > 1 and follow:
         raise UsageError("--follow needs a single job", hint=f"specify one, such as {ids[0]}")
     if not ids:
@@ -105,18 +105,18 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
 
     async with fleet.access.hold_connections():
         for id in ids:
-            lines, title = LineSplitter(), f"--- {id}" if len(ids) > 1 else ""
+            splitter, title = LineSplitter(), f"--- {id}" if len(ids) > 1 else ""
             async for chunk in fleet.jobs.logs(id, attempt, follow, note):
                 if title:
                     output.data(output.styled(title, "bold"))
                     title = ""
                 if raw or follow:
                     await printer.feed(chunk)
-                elif found := lines.feed(chunk):
-                    output.data(sanitise_lines(found) + "\n")
+                elif lines := splitter.feed(chunk):
+                    output.data(sanitise_lines(lines) + "\n")
                     output.flush()
-            if left := lines.end():
-                output.data(sanitise_lines(left) + "\n")
+            if rest := splitter.end():
+                output.data(sanitise_lines(rest) + "\n")
             output.flush()
     if follow and not raw:
         printer.write(b"")

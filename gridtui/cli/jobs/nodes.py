@@ -130,18 +130,16 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     now = time.time()
     with open_queue(context) as queue:
         restrictions = queue.node_restrictions()
-        placed = [
+        running = [
             placed
             for placed in queue.placed()
             if placed.attempt.ended is None and placed.attempt.node and not placed.is_in_backlog
         ]
-        specs = {
-            number: queue.spec(number) for number in {placed_attempt.attempt.key.id.number for placed_attempt in placed}
-        }
+        specs = {number: queue.spec(number) for number in {placed.attempt.key.id.number for placed in running}}
         holder = queue.dispatcher_info()
     ours: dict[str, list[tuple[PlacedAttempt, Needs]]] = {}
-    for attempt in placed:
-        ours.setdefault(attempt.attempt.node, []).append((attempt, specs[attempt.attempt.key.id.number].needs))
+    for placed in running:
+        ours.setdefault(placed.attempt.node, []).append((placed, specs[placed.attempt.key.id.number].needs))
     session_bound = holder.fleeting if holder is not None else {}
     rows = []
     nodes = [*map(summarise_offer, offers.values()), *listed]
@@ -268,8 +266,8 @@ def _usage_by_user(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer
         (reservation.user, reservation.cpus, reservation.memory, len(reservation.gpus))
         for reservation in (offer.reserved if offer else ())
     ]
-    for user, *amounts_ in parts:
-        held[user] = [sum(pair) for pair in zip(held.get(user, (0, 0, 0)), amounts_, strict=True)]
+    for user, *amounts in parts:
+        held[user] = [sum(pair) for pair in zip(held.get(user, (0, 0, 0)), amounts, strict=True)]
     return [{"user": user, "cpus": cpus, "memory": memory, "gpus": gpus} for user, (cpus, memory, gpus) in held.items()]
 
 
@@ -326,7 +324,7 @@ def usage_command(context: CliContext, since: float, step: float | None, as_json
         raise UsageError(f"cannot show {duration(back)} in steps of {width:g} s: more than {_MAX_STEPS:,} steps")
     until = time.time()
     with open_queue(context) as queue:
-        found = queue.usage(until - back, until, width)
+        averages = queue.usage(until - back, until, width)
         hours = queue.gpu_hours(until - back, until)
     by_user, by_owner = _sum_gpu_hours(context, hours)
     if as_json:
@@ -336,16 +334,16 @@ def usage_command(context: CliContext, since: float, step: float | None, as_json
                 "since": until - back,
                 "until": until,
                 "step": width,
-                "cpus": found,
+                "cpus": averages,
                 "gpu_hours_by_user": by_user,
                 "gpu_hours_by_owner": by_owner,
             }
         )
         return exits.OK
-    peak = max(found, default=0.0)
+    peak = max(averages, default=0.0)
     clock = "%H:%M:%S" if width < 60 else "%H:%M" if back <= 86400 else "%m-%d %H:%M"
     rows = []
-    for at, cpus in enumerate(found):
+    for at, cpus in enumerate(averages):
         begin = time.strftime(clock, time.localtime(until - back + at * width))
         rows.append((begin, f"{cpus:.2f}", "█" * round(_BAR_WIDTH * cpus / peak) if peak else ""))
     output.table(("FROM", "CPUS", ""), rows, (1,))

@@ -12,7 +12,7 @@ from ...errors import UsageError
 from ...jobs.model import ENDED, Job, JobState, SubmissionStage
 from ...jobs.queue import JobUsage, Queue, SubmissionProgress
 from ...jobs.queue.model import unknown_job_error
-from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.spec.arrays import parse_ids
 from ...jobs.summaries import format_counts, format_engine, format_place, overall_state
 from .. import exits, output
 from ..base import CliContext, as_json, subcommand
@@ -46,7 +46,7 @@ def list_command(
 ) -> int:
     """List jobs, one line per submission. ID is 12, 12.7 for an array element, or a range such as 12.1-10 or 12-15."""
     wanted = _parse_states(states)
-    ids = read_ids(words)
+    ids = parse_ids(words)
     is_current = visits.refresh_states(context, ids)
     with open_queue(context) as queue:
         if not is_current:
@@ -130,9 +130,9 @@ def _select_jobs(
 ) -> list[Job]:
     """Return the jobs in the order of their submissions."""
     numbers = [submission.number for submission in submissions]
-    order = {number: at for at, number in enumerate(numbers)}
+    positions = {number: at for at, number in enumerate(numbers)}
     jobs = [job for page in _pages(numbers) for job in queue.jobs(numbers=page, states=states, node=node)]
-    return sorted(jobs, key=lambda job: order[job.id.number])
+    return sorted(jobs, key=lambda job: positions[job.id.number])
 
 
 def _has_label(job: Job, label: str | None) -> bool:

@@ -45,11 +45,11 @@ class SubmitCommand(Subcommand):
             at = args.index("--")
             args = [*args[: at + 1], COMMAND_MARKER, *args[at + 1 :]]
         args = self.translate_options(ctx, args)
-        found, _, _ = self.make_parser(ctx).parse_args(list(args))
-        given = found.get("args")
+        parsed, _, _ = self.make_parser(ctx).parse_args(list(args))
+        given = parsed.get("args")
         first = given[0] if isinstance(given, list | tuple) and given else COMMAND_MARKER
-        if first != COMMAND_MARKER and "file" not in found and os.path.isfile(first):
-            args = [*self._read_header_options(ctx, Path(first), found), *args]
+        if first != COMMAND_MARKER and "file" not in parsed and os.path.isfile(first):
+            args = [*self._read_header_options(ctx, Path(first), parsed), *args]
         return super().parse_args(ctx, args)
 
     def translate_options(self, ctx: click.Context, args: Sequence[str]) -> list[str]:
@@ -151,10 +151,9 @@ def _make_callback(field: JobField) -> Callable[[click.Context, click.Parameter,
         try:
             if field.shape is FieldShape.ONE:
                 return field.read(value, Path.cwd())
-            found = [field.read(text, Path.cwd()) for text in value]
+            return tuple(field.read(text, Path.cwd()) for text in value)
         except UsageError as error:
             raise click.BadParameter(str(error), ctx, param) from None
-        return tuple(found)
 
     return read
 
@@ -300,10 +299,10 @@ def _warn_if_normalised(submissions: Sequence[Submission]) -> None:
         for submission in submissions
         if script.normalise_text(submission.spec.command) != submission.spec.command
     ]
-    found = dict.fromkeys(spec.name or "the command" for spec in converted)
-    if found:
-        names = ", ".join(list(found)[:3]) + (f" and {len(found) - 3} more" if len(found) > 3 else "")
-        output.warning(f"{names}: removed CRLF line endings or a byte order mark")
+    names = dict.fromkeys(spec.name or "the command" for spec in converted)
+    if names:
+        listed = ", ".join(list(names)[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
+        output.warning(f"{listed}: removed CRLF line endings or a byte order mark")
 
 
 def build_from_options(args: Sequence[str], values: dict[str, Any]) -> Submission:
@@ -354,9 +353,9 @@ def _read_each(each: str) -> tuple[str, ...]:
 
 
 async def _submit(
-    fleet: FleetCore, submissions: Sequence[Submission], numbers: list[int], wait: bool, as_json: bool
+    fleet: FleetCore, submissions: Sequence[Submission], printed: list[int], wait: bool, as_json: bool
 ) -> int:
-    """Submit, and append the numbers to `numbers` once they are printed."""
+    """Submit, and append the numbers to `printed` once they are printed."""
     import asyncio
 
     from ...jobs.dispatch.routing import EngineRouter
@@ -367,21 +366,21 @@ async def _submit(
     detach = no_dispatcher and not wait and visits.is_interactive()
     submissions = await install_requirements(fleet, submissions)
     async with _defer_interrupt():
-        found = await jobs._submit_all(submissions, detach=detach)
+        numbers = await jobs._submit_all(submissions, detach=detach)
         if as_json and not wait:
             rows = [
                 {"number": number, "name": submission.spec.name, "jobs": submission.count}
-                for number, submission in zip(found, submissions, strict=True)
+                for number, submission in zip(numbers, submissions, strict=True)
             ]
             output.document({"schema": 1, "submissions": rows}, ascii_only=True)
         elif not as_json:
-            output.data("\n".join(map(str, found)))
+            output.data("\n".join(map(str, numbers)))
         output.flush()
-        numbers += found
+        printed += numbers
     await asyncio.sleep(0)  # deliver a postponed Ctrl-C
     if not wait:
         if detach:
-            await visits.detach(fleet, found)
+            await visits.detach(fleet, numbers)
         await fleet.close()
         if no_dispatcher and not detach:
             engines = " or ".join(sorted({router.engine_for(submission.spec) for submission in submissions} - {"ssh"}))
@@ -390,10 +389,10 @@ async def _submit(
                 f"{unsent}no dispatcher is running; start gridtui job dispatch, gridtui job wait or the dashboard"
             )
         return exits.OK
-    from .wait import wait as wait_for
+    from .wait import wait_for_jobs
 
     is_single = len(submissions) == 1 and not (submissions[0].array or submissions[0].each)
-    return await wait_for(fleet, [JobId(number) for number in found], as_json=as_json, is_live=is_single)
+    return await wait_for_jobs(fleet, [JobId(number) for number in numbers], as_json=as_json, is_live=is_single)
 
 
 async def install_requirements(fleet: FleetCore, submissions: Sequence[Submission]) -> Sequence[Submission]:

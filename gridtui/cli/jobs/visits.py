@@ -82,7 +82,7 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
         return False
     with open_queue(context) as queue:
         active = {placed.attempt.key.id.number for placed in queue.placed()}
-        active.update(number for number, submission in queue.handovers.read().items() if submission.unsent)
+        active.update(number for number, handover in queue.handovers.read().items() if handover.unsent)
         if (
             queue.dispatcher_info()
             or queue.controllers.describe_adoption()

@@ -14,8 +14,7 @@ import click
 from ..._base.fanout import Stop
 from ...errors import EngineError, SshError
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SubmissionStage
-from ...jobs.spec.arrays import format_ids
-from ...jobs.spec.arrays import parse_ids as read_ids
+from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import format_counts, overall_state
 from ...model import clean, duration
 from .. import exits, output
@@ -50,10 +49,10 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
     from ..prompts import passphrase_prompt
 
     fleet = context.fleet(ask=passphrase_prompt())
-    return run(wait(fleet, read_ids(words), as_json=as_json))
+    return run(wait_for_jobs(fleet, parse_ids(words), as_json=as_json))
 
 
-async def wait(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:
+async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:
     """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output."""
     board, stop = JobWaitBoard(), Stop()
     resume = " ".join(["gridtui job wait", *map(str, ids[:5])]) if len(ids) <= 5 else "gridtui job wait"
@@ -163,7 +162,7 @@ def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
         output.note(f"{format_ids(ids)}: {clean(text)}")
     if more := sum(map(len, list(notes.values())[_MAX_FAILURES:])):
         output.note(f"and {more:,} more jobs: gridtui job show ID")
-    if line := format_fetch_hint((other.key.id, other.kept) for other in leftovers):
+    if line := format_fetch_hint((attempt.key.id, attempt.kept) for attempt in leftovers):
         output.note(line)
 
 

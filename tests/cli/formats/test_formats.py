@@ -189,7 +189,7 @@ Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
 def scraped(text: str) -> Samples:
     """Parse with prometheus_client, and also check for duplicates and split families, which it accepts."""
-    found: Samples = {}
+    samples: Samples = {}
     seen: set[str] = set()
     for family in text_string_to_metric_families(text):
         assert family.name not in seen and family.type == "gauge" and family.documentation
@@ -197,24 +197,24 @@ def scraped(text: str) -> Samples:
         for sample in family.samples:
             assert sample.timestamp is None and sample.name == family.name
             key = (sample.name, tuple(sorted(sample.labels.items())))
-            assert key not in found
-            found[key] = sample.value
-    return found
+            assert key not in samples
+            samples[key] = sample.value
+    return samples
 
 
 def test_prometheus() -> None:
     node = replace(full("b"), metrics=dict.fromkeys(METRICS, 50.0))
-    found = scraped(render("prometheus", report(up("a"), node, down("c"), unknown("d"))))
-    of = {name: value for (name, labels), value in found.items() if labels in ((), (("node", "b"),))}
+    samples = scraped(render("prometheus", report(up("a"), node, down("c"), unknown("d"))))
+    of = {name: value for (name, labels), value in samples.items() if labels in ((), (("node", "b"),))}
     assert of["gridtui_check_time_seconds"] == NOW and of["gridtui_check_duration_seconds"] == 1.234
     assert of["gridtui_up"] == 1 and of["gridtui_state"] == 1 and of["gridtui_check_state"] == 2
     assert of["gridtui_rtt_seconds"] == 50 and of["gridtui_loss_ratio"] == 0.5 and of["gridtui_disk_ratio"] == 0.5
     assert of["gridtui_mem_free_bytes"] == 50 and of["gridtui_temp_celsius"] == 50 and of["gridtui_load"] == 50
     assert of["gridtui_net_rx_bytes_per_second"] == 50 and of["gridtui_gpu_power_watts"] == 50
-    assert found["gridtui_up", (("node", "c"),)] == 0
-    assert ("gridtui_up", (("node", "d"),)) not in found
-    assert found["gridtui_layer_failed", (("layer", "tcp"), ("node", "c"))] == 1
-    assert found["gridtui_nodes", (("kind", "down"),)] == 1
+    assert samples["gridtui_up", (("node", "c"),)] == 0
+    assert ("gridtui_up", (("node", "d"),)) not in samples
+    assert samples["gridtui_layer_failed", (("layer", "tcp"), ("node", "c"))] == 1
+    assert samples["gridtui_nodes", (("kind", "down"),)] == 1
 
 
 def test_every_metric_has_a_family_of_its_own() -> None:
@@ -235,10 +235,10 @@ def test_prometheus_with_hostile_names(names: list[str], value: float) -> None:
     nodes = [replace(full(name), metrics={"load": value, "disk": value}) for name in names]
     text = render("prometheus", report(*nodes))
     text.encode()
-    found = scraped(text)
+    samples = scraped(text)
     wanted = {name.encode("utf-8", "replace").decode() for name in names}
-    assert {dict(labels)["node"] for (name, labels) in found if name == "gridtui_state"} == wanted
-    loads = [number for (name, _), number in found.items() if name == "gridtui_load"]
+    assert {dict(labels)["node"] for (name, labels) in samples if name == "gridtui_state"} == wanted
+    loads = [number for (name, _), number in samples.items() if name == "gridtui_load"]
     assert loads == ([value] * len(wanted) if math.isfinite(value) else [])
 
 

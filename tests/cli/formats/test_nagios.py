@@ -48,7 +48,7 @@ def parse(output: str) -> Output:
     assert bar and first.endswith(" ") and data.startswith(" ")
     match = re.fullmatch(r"GRIDTUI (OK|WARNING|CRITICAL|UNKNOWN): (.+) ", first)
     assert match
-    found = Output(match[1], match[2], [])
+    parsed = Output(match[1], match[2], [])
     perf = [data.strip(" ")]
     in_data = False
     for line in lines[1:]:
@@ -57,7 +57,7 @@ def parse(output: str) -> Output:
             perf.append(line)
             continue
         text, bar, data = line.partition("|")
-        found.long.append(text.rstrip(" ") if bar else text)
+        parsed.long.append(text.rstrip(" ") if bar else text)
         if bar:
             assert "|" not in data
             perf.append(data.strip(" "))
@@ -69,11 +69,11 @@ def parse(output: str) -> Output:
             assert datum, f"no performance data: {line[position:]!r}"
             position = datum.end()
             label = datum["quoted"] or datum["bare"]
-            assert label not in found.data
-            found.data[label] = {key: value for key, value in datum.groupdict().items() if value}
+            assert label not in parsed.data
+            parsed.data[label] = {key: value for key, value in datum.groupdict().items() if value}
             for limit in ("warn", "crit"):
                 Range.parse(datum[limit]) if datum[limit] else None
-    return found
+    return parsed
 
 
 def up(name: str, **metrics: float) -> NodeReport:
@@ -161,9 +161,9 @@ def test_hostile_text_cannot_break_the_grammar(nodes: dict[str, tuple[str, State
         rules = Rules({metric: Rule(metric, Range(0, 10), Range(-1.5))})
         reports.append(NodeReport(Verdict(name, state, NOW, None, reasons), Reach(NOW), {metric: value}, rules))
     output = render("nagios", CheckReport(NOW, seconds, tuple(reports)))
-    found = parse(output)
-    assert found.data["up"]["value"] == str(sum(node.up for node in reports))
-    assert found.state == CheckReport(NOW, 0, tuple(reports)).state.name
+    parsed = parse(output)
+    assert parsed.data["up"]["value"] == str(sum(node.up for node in reports))
+    assert parsed.state == CheckReport(NOW, 0, tuple(reports)).state.name
 
 
 def test_labels_are_quoted_when_they_have_to_be() -> None:
