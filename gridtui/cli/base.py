@@ -82,6 +82,12 @@ class CliContext:
             output.note(notice(self.sources))
         return fleet
 
+    def prompting_fleet(self, *, warn: bool = True) -> FleetCore:
+        """Like `fleet`, but its logins may ask for passphrases on a terminal."""
+        from .prompts import passphrase_prompt
+
+        return self.fleet(warn=warn, ask=passphrase_prompt())
+
     def _follow_move(self) -> tuple[Path, ...]:
         """Return the new place of the named inventory if it has moved. Without `follows_move`, raise InventoryError instead."""
         from ..inventory import find, identity

@@ -31,11 +31,10 @@ def command(context: CliContext, where: str, exclude: str, enrol: bool, forget: 
     Exit status: 0 all attested, 1 any is not, 2 usage error, 3 no nodes selected, 4 unreachable node.
     """
     from ...monitor.attestation import AttestationStatus, forget_baseline
-    from ..prompts import passphrase_prompt
 
     if forget and (enrol or not where):
         raise UsageError("--forget needs -w, and cannot be combined with --enrol")
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     if not (names := run(fleet.selector.choose(where, exclude))):
         output.warning("nothing is selected")
         return exits.NOTHING

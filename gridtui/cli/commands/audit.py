@@ -105,9 +105,7 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
 
     Exit status: 0 intact, 1 a log or a witness is wrong, 4 intact as far as known, but a node could not be asked.
     """
-    from ..prompts import passphrase_prompt
-
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
 
     async def check() -> AuditReport:
         return await fleet.audit.verify(

@@ -12,7 +12,6 @@ import click
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..progress import choose_exit_status
-from ..prompts import passphrase_prompt
 from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
@@ -34,7 +33,7 @@ def command(context: CliContext, where: str, exclude: str, dry_run: bool, force:
 
     The exit status is the same as for `exec`.
     """
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     if not dry_run:
         fleet.access.require_writable()
     return run(_clean(fleet, force, where, exclude, dry_run, yes, as_json))

@@ -55,7 +55,6 @@ async def show(fleet: FleetCore, banner: str = "", notice: str = "", context: Cl
     status = await tui.serve(app)
     if context and app.hands_over:
         from ..jobs.handover import hand_over
-        from ..prompts import passphrase_prompt
 
-        return await hand_over(context.fleet(warn=False, ask=passphrase_prompt()))
+        return await hand_over(context.prompting_fleet(warn=False))
     return status

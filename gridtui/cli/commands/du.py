@@ -44,10 +44,9 @@ def command(
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
     from ...exec.misplaced import names_nodes
-    from ..prompts import passphrase_prompt
 
     passwords.require_sudo(sudo, values["ask_become_pass"], values["become_password_fd"])
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     if path is not None and not path.strip():
         raise UsageError("the path is empty")
     if path and not where and "/" not in (nodes := path.partition(":")[0]) and names_nodes(nodes, fleet.inventory):

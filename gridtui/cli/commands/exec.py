@@ -19,7 +19,6 @@ from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
-from ..prompts import passphrase_prompt as passphrases
 from ..targets import confirm_nodes, reject_misplaced
 
 if TYPE_CHECKING:
@@ -128,7 +127,7 @@ def command(
         sudo = sudo or (last.sudo and not words)
         timeout = timeout or last.timeout
     limit = 0 if mode.streamed else LIMIT
-    fleet = context.fleet(ask=passphrases())
+    fleet = context.prompting_fleet()
     fleet.access.require_writable()
     if last:
         _compare_inventories(last.command, last._sources, fleet.inventory.sources)

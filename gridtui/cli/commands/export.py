@@ -63,8 +63,6 @@ def command(
 
     The metrics have the names and labels of `check --format prometheus`. Exits with 3 if nothing is selected.
     """
-    from ..prompts import passphrase_prompt
-
     if grafana and (file_sd is not None or where or exclude):
         raise UsageError("--grafana cannot be combined with --file-sd, -w or -x")
     if grafana:
@@ -72,7 +70,7 @@ def command(
 
         output.document(build_dashboard())
         return exits.OK
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     if file_sd is None:
         return run(_serve(fleet, where, exclude, *listen))
     return _write_targets(fleet, where, exclude, file_sd, target_port)

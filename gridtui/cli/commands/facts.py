@@ -22,9 +22,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool) -> int
 
     Exits with 0, 3 when nothing is selected, 4 when a node could not be reached.
     """
-    from ..prompts import passphrase_prompt
-
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     results = run(fleet.queries.facts(where, exclude))
     if not results:
         output.warning("nothing is selected")

@@ -30,9 +30,8 @@ def command(context: CliContext, where: str, exclude: str, free: bool, form: str
     Exits with 0, 3 when no card is listed, 4 when a node could not be reached.
     """
     from ...fleet import gpus
-    from ..prompts import passphrase_prompt
 
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     board = run(gpus.read_board(fleet.access, fleet.selector, where, exclude))
     cards = [card for card in board.cards if not free or card.state == "free"]
     if as_json or form == "json":

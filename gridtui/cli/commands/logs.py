@@ -20,7 +20,6 @@ from ...ops.logs.model import MAX_LINES, VOLATILE, LogLine, LogNotice, LogQuery,
 from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..fixes import print_node_fixes
-from ..prompts import passphrase_prompt
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -113,7 +112,7 @@ def command(
     start = None if since is None else amounts.parse_time(since, time.time())
     query = LogQuery(unit, file, container, priority, start, lines, follow, boot=boot)
     patterns = _LogPatterns(*([_compile(text) for text in texts] for texts in (grep, omit, highlight)))
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
     return run(_print_logs(context, fleet, query, where, exclude, patterns, as_json))
 

@@ -52,9 +52,8 @@ def _send_tests(outbox: Outbox) -> int:
 
 def _preview(context: CliContext, outbox: Outbox) -> int:
     from ...monitor.notify.live import add_report
-    from ..prompts import passphrase_prompt
 
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     messages = add_report(outbox, fleet.inventory, run(fleet.queries.check(keep=False)))
     for message in messages:
         receivers = ", ".join(service.label for service in outbox.list_receivers(message))

@@ -64,9 +64,7 @@ def command(
     if bandwidth and not between:
         raise UsageError("--bandwidth needs --between", hint="gridtui ping --between --bandwidth")
     if between:
-        from ..prompts import passphrase_prompt
-
-        fleet = context.fleet(ask=passphrase_prompt())
+        fleet = context.prompting_fleet()
         return run(_ping_between(fleet, where, exclude, count, interval, timeout, bandwidth, as_json))
     fleet = context.fleet()
     results = run(fleet.queries.ping(where, exclude, count=count, interval=interval, timeout=timeout))

@@ -18,7 +18,6 @@ from ...errors import UsageError
 from .. import ansible_options, exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
-from ..prompts import passphrase_prompt as passphrases
 from ..targets import announce_nodes, confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
@@ -195,7 +194,7 @@ def run_playbooks(
             f"cannot undo {', '.join(unsupported)}: not marked as undoable",
             hint="handle `gridtui_undo` in the playbook and add `# gridtui: can be undone`",
         )
-    fleet = context.fleet(ask=passphrases())
+    fleet = context.prompting_fleet()
     if not plan.check:
         fleet.access.require_writable()
     limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
@@ -323,7 +322,7 @@ async def _confirm_or_roll_back(
     from ...playbooks import artefacts
     from ...playbooks.guard import GuardVerdict
 
-    fleet = context.fleet(ask=passphrases())
+    fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet)
     names = [name for name in artefacts.find_guarded(run_id).nodes if name in fleet.nodes]
     announce_nodes(fleet, names, is_selected=bool(where or exclude))

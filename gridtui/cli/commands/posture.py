@@ -81,9 +81,7 @@ def command(
     Exit status: 0 no high-severity finding; 1 a high-severity finding, a score below --fail-under or a rejected sudo password; 2 usage
     error; 3 nothing selected; 4 a node is unreachable (takes precedence over 1).
     """
-    from ..prompts import passphrase_prompt
-
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     if (known or no_sudo) and (ask_become_pass or become_password_fd is not None):
         raise UsageError(f"cannot use a sudo password with {'--known' if known else '--no-sudo'}")
     password = passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)

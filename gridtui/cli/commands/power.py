@@ -85,10 +85,9 @@ def _switch(
     import asyncio
 
     from ...ops.network.power import PowerSwitch
-    from ..prompts import passphrase_prompt
     from ..targets import confirm_nodes
 
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     if not dry_run:
         fleet.access.require_writable()
     passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)

@@ -12,7 +12,6 @@ import click
 from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
-from ..prompts import passphrase_prompt as passphrases
 from ..targets import confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
@@ -75,7 +74,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, yes: b
     from dataclasses import replace
 
     settings_host_keys = values["host_keys"]
-    fleet = context.fleet(ask=passphrases())
+    fleet = context.prompting_fleet()
     if settings_host_keys:
         ssh = replace(fleet.settings.ssh, host_keys=settings_host_keys)
         fleet.access.settings = replace(fleet.settings, ssh=ssh)

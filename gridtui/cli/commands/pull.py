@@ -11,7 +11,6 @@ import click
 from ...errors import UsageError
 from .. import passwords
 from ..base import CliContext, run, selection_options, subcommand
-from ..prompts import passphrase_prompt as passphrases
 from .push import parse_options, run_transfer, transfer_options
 
 
@@ -38,6 +37,6 @@ def command(context: CliContext, where: str, exclude: str, delete: bool, paths: 
         raise UsageError("pull needs at least one SRC and a DEST")
     options, run_options = parse_options(values)
     plan = TransferPlan(tuple(sources), destination, direction=Direction.PULL, options=replace(options, delete=delete))
-    fleet = context.fleet(ask=passphrases())
+    fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
     return run(run_transfer(context, fleet, plan, run_options, where, exclude))

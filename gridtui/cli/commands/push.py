@@ -17,7 +17,6 @@ from .. import exits, output, passwords
 from ..base import CliContext, Duration, Rate, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
-from ..prompts import passphrase_prompt as passphrases
 from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
@@ -178,7 +177,7 @@ def command(
     plan = TransferPlan(
         tuple(sources), destination, options=replace(options, delete=delete, allow_lockout=allow_lockout)
     )
-    fleet = context.fleet(ask=passphrases())
+    fleet = context.prompting_fleet()
     if not options.dry_run:
         fleet.access.require_writable()
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(where))

@@ -72,7 +72,6 @@ def command(
     Exit status: that of the command; 130 if interrupted; 4 if the node became unreachable.
     """
     from ...ssh.startup import import_asyncssh
-    from ..prompts import passphrase_prompt
     from ..targets import reject_misplaced
 
     if attach is not None and (args or detach or tty or stdin):
@@ -95,7 +94,7 @@ def command(
         raise UsageError("cannot combine --tty with --detach, --stdin, an array, a sandbox or retries")
     if tty and not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("--tty needs a terminal", hint="for a pipe, use --stdin")
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     fleet.access.require_writable()
     import_asyncssh()
     if submission is None:

@@ -54,7 +54,7 @@ def updates_command(context: CliContext, where: str, exclude: str, as_json: bool
         raise UsageError(f"--{given[0].replace('_', '-')} needs --apply")
     sizes = batches.parse(values["batch"]) if values["batch"] is not None else upgrades.BATCHES
     options = upgrades.UpgradeOptions(values["security"], values["reboot"], sizes, values["dry_run"], values["refresh"])
-    fleet = context.fleet(ask=prompts.passphrase_prompt())
+    fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def work() -> int:
@@ -98,7 +98,7 @@ def reboot_command(
         raise UsageError("select the nodes to reboot", hint="`reboot=1` selects those that need it, and `@*` all")
     if when_free and force:
         raise UsageError("cannot combine --when-free and --force")
-    fleet = context.fleet(ask=prompts.passphrase_prompt())
+    fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def work() -> int:

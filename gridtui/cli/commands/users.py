@@ -27,9 +27,8 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, **valu
     import asyncio
 
     from ...ops.accounts import find_differing_uids, group_accounts, read_accounts
-    from ..prompts import passphrase_prompt
 
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def read() -> list[NodeAccounts]:

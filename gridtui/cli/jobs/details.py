@@ -284,9 +284,7 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
 
     Exits with 0 if a node can run the job, and with 1 otherwise.
     """
-    from ..prompts import passphrase_prompt
-
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     id = JobId.parse(word)
     with open_queue(context) as queue:
         submissions = queue.progress(numbers=[id.number])

@@ -43,9 +43,7 @@ def dispatch_command(
         from ..units import manage_jobs_unit
 
         return manage_jobs_unit(context, "print" if print_unit else "install" if install_unit else "remove")
-    from ..prompts import passphrase_prompt
-
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     context.warn_of_network_state()
     fleet.access.require_writable()
     fleet.job_view.judges_health = not until_done  # a service records history; a single run needs only the job login

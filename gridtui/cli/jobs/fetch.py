@@ -42,7 +42,7 @@ def fetch_command(context: CliContext, outputs: Sequence[str], into: str, as_jso
 
     Exit status: 0 on success, 1 if a file was not fetched, 3 if there is nothing to fetch, 4 if a node is unreachable.
     """
-    fleet = _open_fleet(context)
+    fleet = context.prompting_fleet()
     results = run(_run_and_close(fleet, fleet.jobs.fetch(parse_ids(words), outputs=outputs, into=into)))
     if not as_json and any(result.fetched for result in results):
         output.table(
@@ -65,17 +65,11 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
 
     Exit status: as for `gridtui job fetch`.
     """
-    fleet = _open_fleet(context)
+    fleet = context.prompting_fleet()
     results = run(_run_and_close(fleet, fleet.jobs.discard(parse_ids(words))))
     if done := [result.key.id for result in results if not result.error]:
         output.note(f"discarded: files of {format_ids(done)}")
     return _report(results, words, as_json)
-
-
-def _open_fleet(context: CliContext) -> FleetCore:
-    from ..prompts import passphrase_prompt
-
-    return context.fleet(ask=passphrase_prompt())
 
 
 async def _run_and_close(

@@ -29,9 +29,7 @@ def handover_command(context: CliContext, as_json: bool) -> int:
 
     Exits with 0 if no job remains that needs a dispatcher to start, and with 1 otherwise.
     """
-    from ..prompts import passphrase_prompt
-
-    return run(hand_over(context.fleet(ask=passphrase_prompt()), as_json))
+    return run(hand_over(context.prompting_fleet(), as_json))
 
 
 async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
@@ -70,9 +68,7 @@ def adopt_command(context: CliContext, queue: str, force: bool, as_json: bool) -
 
     If the copy may be outdated, the command says why and changes nothing.
     """
-    from ..prompts import passphrase_prompt
-
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     fleet.jobs.on_warning = output.warning
 
     async def adopt() -> int:

@@ -33,8 +33,6 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
 
     Ctrl-C stops this command, not the job.
     """
-    from ..prompts import passphrase_prompt
-
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
     visits.refresh_states(context, parse_ids(words))
@@ -44,7 +42,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
     if not ids:
         output.note("no output yet: the job has not started")
         return exits.OK
-    fleet = visits.open_fleet(context) if follow and not context.sources else context.fleet(ask=passphrase_prompt())
+    fleet = visits.open_fleet(context) if follow and not context.sources else context.prompting_fleet()
     return run(_print_interruptibly(fleet, ids, attempt, follow, raw))
 
 

@@ -52,12 +52,10 @@ def undrain_command(context: CliContext, selection: Sequence[str], as_json: bool
 
 
 def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *, drained: bool, reason: str) -> int:
-    from ..prompts import passphrase_prompt
-
     where = ",".join(selection)
     if not where.strip():
         raise UsageError("the selection is empty", hint="`@*` selects all nodes")
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     fleet.access.require_writable()
     names, engines, refusals = run(_apply_drain(fleet, where, drained, clean(reason, 200)))
     if not names:
@@ -203,10 +201,9 @@ def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer]
     import asyncio
 
     from ...jobs.workspaces.sender import measure_workspaces
-    from ..prompts import passphrase_prompt
 
     try:
-        fleet = context.fleet(ask=passphrase_prompt())
+        fleet = context.prompting_fleet()
     except InventoryError as problem:
         output.warning(output.format_error(problem))  # the queue's data is still shown
         return {}, (), {}

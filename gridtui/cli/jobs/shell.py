@@ -69,13 +69,12 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
     Exit status: that of the shell, or 130 if interrupted while waiting.
     """
     from ...jobs.runner.installer import SHELL_JOB
-    from ..prompts import passphrase_prompt
     from ..targets import reject_misplaced
 
     has_id = bool(words and re.fullmatch(r"[0-9]+(\.[0-9]+)?", words[0]))
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("a shell needs a terminal", hint="" if has_id else "use gridtui job submit --wait -- COMMAND")
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     if has_id:
         if any(values.values()):
             raise UsageError("cannot combine options with a job's ID: the shell shares that job's resources")

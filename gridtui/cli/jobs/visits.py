@@ -69,11 +69,9 @@ async def open_visit(fleet: FleetCore, activity: str) -> AsyncIterator[NodeVisit
 
 def open_fleet(context: CliContext) -> FleetCore:
     """Use the queue's own inventory. In another one, the same names may be other machines."""
-    from ..prompts import passphrase_prompt
-
     with open_queue(context) as queue:
         sources = queue.owners.find_sources() or context.sources
-    return replace(context, sources=sources).fleet(warn=False, ask=passphrase_prompt())
+    return replace(context, sources=sources).prompting_fleet(warn=False)
 
 
 def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:

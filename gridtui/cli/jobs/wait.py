@@ -46,9 +46,7 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
 
     Exit status: 0 all succeeded, 1 any did not, 2 usage error, 130 interrupted.
     """
-    from ..prompts import passphrase_prompt
-
-    fleet = context.fleet(ask=passphrase_prompt())
+    fleet = context.prompting_fleet()
     return run(wait_for_jobs(fleet, parse_ids(words), as_json=as_json))
 
 
