@@ -1,22 +1,36 @@
-"""Make sure that a change reaches the nodes that the user means, and takes away only what the user accepts."""
+"""Make sure that a command reaches the nodes that the user means, and takes away only what the user accepts."""
 
 from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Sequence, Sized
 from typing import TYPE_CHECKING
 
 import click
 
 from ..errors import UsageError
-from . import output, prompts
+from . import exits, output
 from .base import CliContext
 
 if TYPE_CHECKING:
     from .._base.fanout import Stop
     from ..fleet.core import FleetCore
     from ..playbooks import PlaybookLoss
+
+
+def require_selected(nodes: Sized) -> None:
+    """End the command with a warning and `exits.NOTHING` if there are no nodes."""
+    if not nodes:
+        output.warning("nothing is selected")
+        raise click.exceptions.Exit(exits.NOTHING)
+
+
+async def choose_nodes(fleet: FleetCore, where: str, exclude: str) -> list[str]:
+    """Return the names that `-w` and `-x` select. If there are none, end the command as `require_selected` does."""
+    names = await fleet.selector.choose(where, exclude)
+    require_selected(names)
+    return names
 
 
 def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str], *, is_script: bool = False) -> None:
@@ -49,6 +63,8 @@ def announce_nodes(fleet: FleetCore, names: Sequence[str], *, is_selected: bool)
 
 def confirm_nodes(fleet: FleetCore, names: Sequence[str], action: str, *, is_selected: bool, yes: bool) -> bool:
     """Announce the nodes of a change, or ask if they are many. Return whether to continue."""
+    from . import prompts
+
     if yes or len(names) <= fleet.settings.guard.confirm_above or not prompts.has_terminal():
         announce_nodes(fleet, names, is_selected=is_selected)
         return True
@@ -58,6 +74,7 @@ def confirm_nodes(fleet: FleetCore, names: Sequence[str], action: str, *, is_sel
 async def confirm_losses(losses: Sequence[PlaybookLoss], *, fleet: FleetCore, stop: Stop, ask: bool) -> bool:
     """Print what hardening takes away. With `ask` and a terminal, let the user decide."""
     from ..playbooks.losses import format_losses
+    from . import prompts
     from .progress import ProgressBoard
 
     with ProgressBoard.paused():

@@ -12,6 +12,7 @@ from ...errors import GridtuiError, StateError, UsageError
 from ...model import Mute, MuteKind, Reason, State, clean, duration
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
+from ..targets import require_selected
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -199,9 +200,7 @@ def _change_mutes(
         names = list(verdicts)
     else:
         verdicts, names = {}, run(fleet.selector.choose(where, exclude, ping_only=True))
-    if not names:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    require_selected(names)
     if end:
         mutes = run(fleet.alerts.unmute(names, kind))
     else:

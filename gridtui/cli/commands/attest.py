@@ -10,6 +10,7 @@ from ...errors import UsageError
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, subcommand
+from ..targets import choose_nodes
 
 UNVERIFIED = "that each key is inside a genuine TPM: it is trusted as found at the enrolment"
 
@@ -35,9 +36,7 @@ def command(context: CliContext, where: str, exclude: str, enrol: bool, forget: 
     if forget and (enrol or not where):
         raise UsageError("--forget needs -w, and cannot be combined with --enrol")
     fleet = context.prompting_fleet()
-    if not (names := run(fleet.selector.choose(where, exclude))):
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    names = run(choose_nodes(fleet, where, exclude))
     if forget:
         forgotten = list(filter(forget_baseline, names))
         if as_json:

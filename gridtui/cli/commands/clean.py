@@ -12,7 +12,7 @@ import click
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..progress import choose_exit_status
-from ..targets import confirm_nodes
+from ..targets import choose_nodes, confirm_nodes
 
 if TYPE_CHECKING:
     from ...exec import Task
@@ -66,10 +66,7 @@ async def _clean(
     from ...exec import ExecPlan, ExecRun, gather
     from .. import exec_output
 
-    names = await fleet.selector.choose(where, exclude)
-    if not names:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    names = await choose_nodes(fleet, where, exclude)
     if not dry_run and not confirm_nodes(fleet, names, "Clean", is_selected=bool(where or exclude), yes=yes):
         output.note("nothing was removed")
         return exits.INTERRUPTED

@@ -16,6 +16,7 @@ from ...model import clean, size
 from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..fixes import format_command
+from ..targets import choose_nodes
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -60,9 +61,6 @@ def command(
     except KeyboardInterrupt:
         is_stopped = True
     output.progress("")
-    if not reports and not is_stopped:
-        output.warning("nothing is selected")
-        return exits.NOTHING
     if as_json:
         output.document({"schema": 1, "time": time.time(), "nodes": [*map(_encode, reports)]}, ascii_only=True)
     elif sections := ["\n".join(_format_report(report)) for report in reports if report.directories]:
@@ -97,7 +95,7 @@ async def _measure(
         text = f"{report.node}:{report.path}: {size(report.top.bytes)} so far: {largest}"
         output.progress(clean(f"{running} nodes at work; " * (running > 1) + text))
 
-    nodes = [fleet.nodes[name] for name in await fleet.selector.choose(where, exclude)]
+    nodes = [fleet.nodes[name] for name in await choose_nodes(fleet, where, exclude)]
     exams = {} if path else await fleet.selector.examine(names=[node.name for node in nodes])
     for node in nodes:
         exam = exams.get(node.name)

@@ -14,6 +14,7 @@ from ...model import clean
 from ...monitor.event_text import event_time, explain_event, is_alarm, label_before, label_event
 from .. import exits, output, recordings
 from ..base import CliContext, as_json, format_timestamp, selection_options, subcommand
+from ..targets import require_selected
 
 if TYPE_CHECKING:
     from ...monitor.recorder import Recording
@@ -51,9 +52,7 @@ def command(
         names = None
         if where or exclude:
             names = recordings.select_nodes(recording, where, exclude, end)
-            if not names:
-                output.warning("nothing is selected")
-                return exits.NOTHING
+            require_selected(names)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
         if as_json and not follow:

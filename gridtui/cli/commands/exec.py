@@ -19,7 +19,7 @@ from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
-from ..targets import confirm_nodes, reject_misplaced
+from ..targets import confirm_nodes, reject_misplaced, require_selected
 
 if TYPE_CHECKING:
     from ...exec import ExecPlan, ExecResult, Task
@@ -173,9 +173,7 @@ async def _exec(
     from .. import exec_output, prompts
 
     names = await _select_nodes(fleet, where, exclude, retry)
-    if not names:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    require_selected(names)
     description = f"{'as root: ' * task.sudo}{sanitise_line(task.command.encode(errors='surrogateescape'))}"
     if not confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=bool(where or exclude), yes=yes):
         output.note("nothing was run")

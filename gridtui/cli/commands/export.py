@@ -13,6 +13,7 @@ from ...errors import UsageError
 from ...servers.exporter import ADDRESS, require_extra
 from .. import exits, output
 from ..base import CliContext, run, selection_options, subcommand
+from ..targets import choose_nodes, require_selected
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -80,10 +81,10 @@ def _write_targets(fleet: FleetCore, where: str, exclude: str, file: str, port: 
     from ..._base import store
     from ...servers.exporter.file_sd import list_targets
 
-    nodes = [fleet.nodes[name] for name in run(fleet.selector.choose(where, exclude))]
+    nodes = [fleet.nodes[name] for name in run(choose_nodes(fleet, where, exclude))]
     if not (targets := list(list_targets(nodes, port, fleet.settings.ssh, output.warning))):
-        output.warning("no node has a usable address" if nodes else "nothing is selected")
-        return exits.FAILED if nodes else exits.NOTHING
+        output.warning("no node has a usable address")
+        return exits.FAILED
     if file == "-":
         output.document(targets)
     else:
@@ -98,9 +99,7 @@ async def _serve(fleet: FleetCore, where: str, exclude: str, host: str, port: in
     from ...servers.exporter.server import FleetExporter
 
     selection = combine_selections(where, exclude, fleet.inventory)
-    if not fleet.selector.candidates(selection):
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    require_selected(fleet.selector.candidates(selection))
     exporter = FleetExporter(fleet, selection, output.warning)
     async with exporter.listen(host, port) as url, fleet:
         output.data(url)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from ...model import Facts, clean, size
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, subcommand
+from ..targets import require_selected
 
 if TYPE_CHECKING:
     from ...monitor import Examination
@@ -24,9 +25,7 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool) -> int
     """
     fleet = context.prompting_fleet()
     results = run(fleet.queries.facts(where, exclude))
-    if not results:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    require_selected(results)
     if as_json:
         nodes = [_json(name, result) for name, result in results.items()]
         output.document({"schema": 1, "time": time.time(), "nodes": nodes})

@@ -18,6 +18,7 @@ from ...model.metrics import METRICS
 from ...monitor.event_text import format_reasons, label_verdict
 from .. import exits, output, recordings
 from ..base import CliContext, Duration, format_timestamp, selection_options, subcommand
+from ..targets import require_selected
 
 if TYPE_CHECKING:
     from ...monitor.recorder import Recording, Series
@@ -94,9 +95,7 @@ def show(
     with recordings.open_or_empty(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
         names = recordings.select_nodes(recording, where, exclude, end)
-        if not names:
-            output.warning("nothing is selected")
-            return exits.NOTHING
+        require_selected(names)
         resolution = step or _choose_step(end - begin)
         if metrics and not plot and len(names) * len(metrics) * (end - begin) / resolution > MAX_VALUES:
             raise click.UsageError(
@@ -329,9 +328,7 @@ def export(
     with recordings.open_recording(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
         names = recordings.select_nodes(recording, where, exclude, end)
-        if not names:
-            output.warning("nothing is selected")
-            return exits.NOTHING
+        require_selected(names)
         started = time.monotonic()
         file_size = export_recording(recording, path, begin, end, names, redacted=not plain)
     how = "not redacted" if plain else "redacted"

@@ -20,6 +20,7 @@ from ...ops.logs.model import MAX_LINES, VOLATILE, LogLine, LogNotice, LogQuery,
 from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..fixes import print_node_fixes
+from ..targets import choose_nodes
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -136,10 +137,7 @@ async def _print_logs(
 ) -> int:
     import asyncio
 
-    names = await fleet.selector.choose(where, exclude)
-    if not names:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    names = await choose_nodes(fleet, where, exclude)
     printer = _LogPrinter(fleet, names, query, patterns, as_json)
     reading = asyncio.create_task(printer.read())
     try:

@@ -11,6 +11,7 @@ import click
 from ...errors import UsageError
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
+from ..targets import choose_nodes, require_selected
 
 if TYPE_CHECKING:
     from ...fleet import NodePing
@@ -68,9 +69,7 @@ def command(
         return run(_ping_between(fleet, where, exclude, count, interval, timeout, bandwidth, as_json))
     fleet = context.fleet()
     results = run(fleet.queries.ping(where, exclude, count=count, interval=interval, timeout=timeout))
-    if not results:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    require_selected(results)
     if as_json:
         output.document({"schema": 1, "time": time.time(), "nodes": [_json(result) for result in results.values()]})
     else:
@@ -100,9 +99,9 @@ async def _ping_between(
 ) -> int:
     from ...ops.network.links import MAX_MATRIX, build_table, measure_links
 
-    nodes = [fleet.nodes[name].for_jobs() for name in await fleet.selector.choose(where, exclude)]
+    nodes = [fleet.nodes[name].for_jobs() for name in await choose_nodes(fleet, where, exclude)]
     if len(nodes) < 2:
-        output.warning("--between needs two nodes, but only one is selected" if nodes else "nothing is selected")
+        output.warning("--between needs two nodes, but only one is selected")
         return exits.NOTHING
     output.progress(f"measuring between {len(nodes)} nodes")
     async with fleet.access.hold_connections() as pool:

@@ -18,7 +18,7 @@ from ...errors import UsageError
 from .. import ansible_options, exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
-from ..targets import announce_nodes, confirm_losses, confirm_nodes
+from ..targets import announce_nodes, confirm_losses, confirm_nodes, require_selected
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -216,9 +216,7 @@ async def _run(
     from .. import playbook_output, prompts
 
     names = [name for name in await fleet.selector.choose(where, exclude) if limit is None or name in limit]
-    if not names:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    require_selected(names)
     action = f"Run {'undo ' * plan.undo}{', '.join(playbook.name for playbook in plan.playbooks)} on"
     if not plan.check and not confirm_nodes(
         fleet, names, action, is_selected=bool(where or exclude or limit), yes=display.yes

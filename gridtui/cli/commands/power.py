@@ -13,6 +13,7 @@ from ...errors import UsageError
 from ...model import Node
 from .. import exits, output, passwords
 from ..base import Body, CliContext, Duration, as_json, run, selection_options, subcommand
+from ..targets import choose_nodes, confirm_nodes
 
 if TYPE_CHECKING:
     from ...ops.network.power import PowerResult, PowerSwitch
@@ -85,7 +86,6 @@ def _switch(
     import asyncio
 
     from ...ops.network.power import PowerSwitch
-    from ..targets import confirm_nodes
 
     fleet = context.prompting_fleet()
     if not dry_run:
@@ -93,9 +93,7 @@ def _switch(
     passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
 
     async def switch_all() -> int:
-        if not (names := await fleet.selector.choose(where, exclude)):
-            output.warning("nothing is selected")
-            return exits.NOTHING
+        names = await choose_nodes(fleet, where, exclude)
         if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=dry_run):
             return exits.INTERRUPTED
         await asyncio.to_thread(fleet.alerts.store.refresh)

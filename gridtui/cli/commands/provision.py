@@ -12,7 +12,7 @@ import click
 from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
-from ..targets import confirm_losses, confirm_nodes
+from ..targets import choose_nodes, confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -90,10 +90,7 @@ async def _provision(
     from ...playbooks.model import DECLINED
     from .. import prompts, provision_output
 
-    names = await fleet.selector.choose(where, exclude)
-    if not names:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    names = await choose_nodes(fleet, where, exclude)
     terminal = prompts.has_terminal()
     dry = plan.dry_run
     if not dry and not confirm_nodes(fleet, names, "Provision", is_selected=bool(where or exclude), yes=yes):

@@ -17,7 +17,7 @@ from .. import exits, output, passwords
 from ..base import CliContext, Duration, Rate, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
-from ..targets import confirm_nodes
+from ..targets import choose_nodes, confirm_nodes
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -228,10 +228,7 @@ async def run_transfer(
     from ...push.command import NODE_FIXES
     from .. import fixes, transfer_output
 
-    names = await fleet.selector.choose(where, exclude)
-    if not names:
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    names = await choose_nodes(fleet, where, exclude)
     changing = plan.direction is Direction.PUSH and not plan.options.dry_run
     action = f"Push {'with --delete ' * plan.options.delete}to {plan.destination!r} on"
     if changing and not confirm_nodes(fleet, names, action, is_selected=bool(where or exclude), yes=run_options.yes):

@@ -17,6 +17,7 @@ from .. import exits, output, passwords, prompts
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..fixes import format_command
 from ..interrupts import InterruptHandler
+from ..targets import choose_nodes
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -58,9 +59,7 @@ def updates_command(context: CliContext, where: str, exclude: str, as_json: bool
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def work() -> int:
-        if not (nodes := await fleet.selector.choose(where, exclude)):
-            output.warning("nothing is selected")
-            return exits.NOTHING
+        nodes = await choose_nodes(fleet, where, exclude)
         output.progress(f"asking {fleet.fold(nodes)}")
         if values["apply"]:
             return await _apply(fleet, nodes, options, _Dialogue(options.dry_run, values["yes"], as_json))
@@ -102,9 +101,7 @@ def reboot_command(
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def work() -> int:
-        if not (nodes := await fleet.selector.choose(where, exclude)):
-            output.warning("nothing is selected")
-            return exits.NOTHING
+        nodes = await choose_nodes(fleet, where, exclude)
         dialogue = _Dialogue(values["dry_run"], values["yes"], as_json)
 
         async def confirm(plans: Sequence[RebootResult]) -> bool:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
+from ..targets import choose_nodes
 
 if TYPE_CHECKING:
     from ...ops.accounts import NodeAccounts
@@ -32,13 +33,11 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, **valu
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
 
     async def read() -> list[NodeAccounts]:
-        nodes = [fleet.nodes[name] for name in await fleet.selector.choose(where, exclude)]
+        nodes = [fleet.nodes[name] for name in await choose_nodes(fleet, where, exclude)]
         async with fleet.access.run_scripts(nodes) as runner:
             return list(await asyncio.gather(*(read_accounts(node, runner) for node in nodes)))
 
-    if not (reports := run(read())):
-        output.warning("nothing is selected")
-        return exits.NOTHING
+    reports = run(read())
     groups = group_accounts(reports)
     if as_json:
         output.document({"schema": 1, "time": time.time(), "nodes": [*map(asdict, reports)]})
