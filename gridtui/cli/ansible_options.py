@@ -12,36 +12,25 @@ import click
 from .._base import platform
 from ..errors import UsageError
 from . import passwords
-from .base import Body
+from .base import combine_options
 
-
-def add_options(function: Body) -> Body:
-    options = (
-        click.option(
-            "-l", "--limit", metavar="PATTERN", help="Select nodes with an Ansible pattern, e.g. `web:!web3`."
-        ),
-        click.option("-t", "--tags", multiple=True, metavar="TAGS", help="Run only tasks with one of these tags."),
-        click.option("--skip-tags", multiple=True, metavar="TAGS", help="Skip tasks with one of these tags."),
-        click.option("--start-at-task", metavar="NAME", help="Skip the tasks before this one."),
-        click.option("-b", "--become", is_flag=True, help="Run tasks as root."),
-        click.option("-u", "--user", metavar="NAME", help="Log in as NAME where the inventory names no user."),
-        click.option(
-            "--vault-id", multiple=True, metavar="[LABEL@]FILE", help="Use this vault password file or program."
-        ),
-        click.option(
-            "--vault-password-file",
-            "--vault-pass-file",
-            multiple=True,
-            metavar="FILE",
-            help="The same, without a label.",
-        ),
-        click.option(
-            "-J", "--ask-vault-pass", "--ask-vault-password", is_flag=True, help="Ask for the vault password."
-        ),
-    )
-    for option in reversed(options):
-        function = option(function)
-    return function
+add_options = combine_options(
+    click.option("-l", "--limit", metavar="PATTERN", help="Select nodes with an Ansible pattern, e.g. `web:!web3`."),
+    click.option("-t", "--tags", multiple=True, metavar="TAGS", help="Run only tasks with one of these tags."),
+    click.option("--skip-tags", multiple=True, metavar="TAGS", help="Skip tasks with one of these tags."),
+    click.option("--start-at-task", metavar="NAME", help="Skip the tasks before this one."),
+    click.option("-b", "--become", is_flag=True, help="Run tasks as root."),
+    click.option("-u", "--user", metavar="NAME", help="Log in as NAME where the inventory names no user."),
+    click.option("--vault-id", multiple=True, metavar="[LABEL@]FILE", help="Use this vault password file or program."),
+    click.option(
+        "--vault-password-file",
+        "--vault-pass-file",
+        multiple=True,
+        metavar="FILE",
+        help="The same, without a label.",
+    ),
+    click.option("-J", "--ask-vault-pass", "--ask-vault-password", is_flag=True, help="Ask for the vault password."),
+)
 
 
 def build_plan_fields(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -124,6 +124,17 @@ def _apply_source(settings: Settings, source: str) -> Settings:
     return replace(settings, monitor=replace(settings.monitor, source=source), prometheus=options)
 
 
+def combine_options(*options: Callable[[Any], Any]) -> Callable[[Body], Body]:
+    """Return one decorator with the effect of these, written from top to bottom."""
+
+    def decorate(function: Body) -> Body:
+        for option in reversed(options):
+            function = option(function)
+        return function
+
+    return decorate
+
+
 def _sources(ctx: click.Context, _: click.Parameter, value: tuple[Path, ...]) -> None:
     if value:
         ctx.ensure_object(CliContext).sources += value
@@ -135,31 +146,27 @@ def _verbosity(ctx: click.Context, _: click.Parameter, value: int) -> None:
     ctx.ensure_object(CliContext).verbosity += value
 
 
-def common_options(function: Body) -> Body:
-    """Add `-i` and `-v`, which are accepted both before and after the command name."""
-    for option in (
-        click.option(
-            "-i",
-            "--inventory",
-            type=click.Path(path_type=Path),
-            multiple=True,
-            expose_value=False,
-            callback=_sources,
-            allow_from_autoenv=False,  # `inventory.find` reads its variable, once for both places
-            help="Use this Ansible inventory, or hosts: `web1,ann@web2:2222,`. Repeatable.",
-        ),
-        click.option(
-            "-v",
-            "--verbose",
-            count=True,
-            expose_value=False,
-            callback=_verbosity,
-            help="Show error details; twice for the traceback.",
-        ),
-    ):
-        function = option(function)
-    return function
-
+common_options = combine_options(
+    click.option(
+        "-v",
+        "--verbose",
+        count=True,
+        expose_value=False,
+        callback=_verbosity,
+        help="Show error details; twice for the traceback.",
+    ),
+    click.option(
+        "-i",
+        "--inventory",
+        type=click.Path(path_type=Path),
+        multiple=True,
+        expose_value=False,
+        callback=_sources,
+        allow_from_autoenv=False,  # `inventory.find` reads its variable, once for both places
+        help="Use this Ansible inventory, or hosts: `web1,ann@web2:2222,`. Repeatable.",
+    ),
+)
+"""`-i` and `-v` are accepted both before and after the command name."""
 
 SPELLINGS = {"--dry-run": "--check", "--install": "--install-unit", "--remove": "--remove-unit"}
 """The name of an option in every command's help, and the other name that every command accepts."""
@@ -263,30 +270,28 @@ def _join_selections(_: click.Context, parameter: click.Parameter, values: tuple
     return values[-1] if values else ""
 
 
-def selection_options(function: Body) -> Body:
-    """Add `-w` and `-x`."""
-    function = click.option(
-        "-x",
-        "--except",
-        "exclude",
-        metavar="SEL",
-        type=_SelectionText(),
-        multiple=True,
-        callback=_join_selections,
-        help="Exclude these nodes (same syntax as -w).",
-    )(function)
+def _selection_option(*names: str, help: str) -> Callable[[Body], Body]:
     return click.option(
-        "-w",
-        "--where",
-        metavar="SEL",
-        type=_SelectionText(),
-        multiple=True,
-        callback=_join_selections,
-        help="Select nodes: `web[01-20]`, `@group`, `load<0.5 & @render ! state=down`.",
-    )(function)
+        *names, metavar="SEL", type=_SelectionText(), multiple=True, callback=_join_selections, help=help
+    )
 
 
+selection_options = combine_options(
+    _selection_option("-w", "--where", help="Select nodes: `web[01-20]`, `@group`, `load<0.5 & @render ! state=down`."),
+    _selection_option("-x", "--except", "exclude", help="Exclude these nodes (same syntax as -w)."),
+)
 as_json = click.option("--json", "as_json", is_flag=True, help="Print one JSON document.")
+
+
+def format_options(*formats: str) -> Callable[[Body], Body]:
+    """Add `--format`, whose default is `text`, and `--json`."""
+    choices = click.Choice(formats)
+    return combine_options(
+        click.option(
+            "--format", "form", type=choices, default="text", show_default=True, help="Choose the output format."
+        ),
+        click.option("--json", "as_json", is_flag=True, help="Print JSON, like --format json."),
+    )
 
 
 def run(work: Coroutine[Any, Any, Result]) -> Result:

@@ -8,27 +8,22 @@ from typing import TYPE_CHECKING
 import click
 
 from ..errors import UsageError
-from .base import Body, run
+from .base import combine_options, run
 
 if TYPE_CHECKING:
     from ..fleet.core import FleetCore
 
 _MAX_BYTES = 1024
 
-
-def sudo_options(function: Body) -> Body:
-    """Add `-K` and `--become-password-fd` to a command."""
-    for option in (
-        click.option(
-            "--become-password-fd",
-            type=click.IntRange(0, 1 << 30),
-            metavar="N",
-            help="Read the sudo password from file descriptor N, one line.",
-        ),
-        click.option("-K", "--ask-become-pass", is_flag=True, help="Ask for the sudo password, once."),
-    ):
-        function = option(function)
-    return function
+sudo_options = combine_options(
+    click.option("-K", "--ask-become-pass", is_flag=True, help="Ask for the sudo password, once."),
+    click.option(
+        "--become-password-fd",
+        type=click.IntRange(0, 1 << 30),
+        metavar="N",
+        help="Read the sudo password from file descriptor N, one line.",
+    ),
+)
 
 
 def require_sudo(sudo: bool, ask: bool, descriptor: int | None) -> None:

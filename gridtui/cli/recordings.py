@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ..errors import StateError
 from ..model import Verdict, amounts
 from . import output
-from .base import CliContext
+from .base import Body, CliContext, combine_options
 
 if TYPE_CHECKING:
     from ..monitor.recorder import Recording
@@ -20,30 +20,20 @@ if TYPE_CHECKING:
 _NO_RECORDING = "no recording for this inventory yet"
 _HINT = "`check`, `watch` and the dashboard record, unless history.on is false in the settings"
 
-Body = TypeVar("Body", bound=Callable[..., Any])
+
+source_option = click.option(
+    "--from", "source", type=click.Path(path_type=Path), metavar="FILE", help="Read an exported recording."
+)
 
 
 def period_options(since: str) -> Callable[[Body], Body]:
     """Add `--since`, `--until` and `--from`."""
-
-    def decorate(function: Body) -> Body:
-        for option in (
-            click.option(
-                "--from", "source", type=click.Path(path_type=Path), metavar="FILE", help="Read an exported recording."
-            ),
-            click.option("--until", default="now", metavar="TIME", help="End at TIME.  [default: now]"),
-            click.option(
-                "--since",
-                default=since,
-                metavar="TIME",
-                show_default=True,
-                help="Start at TIME: `2h` ago, `14:30`, `2026-11-22T14:30`.",
-            ),
-        ):
-            function = option(function)
-        return function
-
-    return decorate
+    since_help = "Start at TIME: `2h` ago, `14:30`, `2026-11-22T14:30`."
+    return combine_options(
+        click.option("--since", default=since, metavar="TIME", show_default=True, help=since_help),
+        click.option("--until", default="now", metavar="TIME", help="End at TIME.  [default: now]"),
+        source_option,
+    )
 
 
 def find_recording(context: CliContext) -> Path:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -11,7 +11,7 @@ import click
 from ...errors import GridtuiError, StateError, UsageError
 from ...model import Mute, MuteKind, Reason, State, clean, duration
 from .. import exits, output
-from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
+from ..base import CliContext, Duration, as_json, combine_options, run, selection_options, subcommand
 from ..targets import require_selected
 
 if TYPE_CHECKING:
@@ -126,10 +126,13 @@ class _MuteDuration(Duration):
         return seconds
 
 
-def _mute_options(function: Callable[..., int]) -> Callable[..., int]:
-    function = click.option("--end", is_flag=True, help="Unmute the nodes instead.")(as_json(function))
-    function = click.option("--why", default="", metavar="TEXT", help="Add a comment.")(function)
-    return click.argument("selection", nargs=-1, metavar="[SEL]...")(selection_options(function))
+_mute_options = combine_options(
+    click.argument("selection", nargs=-1, metavar="[SEL]..."),
+    selection_options,
+    click.option("--why", default="", metavar="TEXT", help="Add a comment."),
+    click.option("--end", is_flag=True, help="Unmute the nodes instead."),
+    as_json,
+)
 
 
 @subcommand("ack")

@@ -18,7 +18,7 @@ from ..._base import platform
 from ...errors import LockedError, SettingsError, StateError
 from ...model import State, clean
 from .. import output
-from ..base import CliContext, Duration, run, selection_options, subcommand
+from ..base import CliContext, Duration, format_options, run, selection_options, subcommand
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -63,10 +63,7 @@ class CheckOptions:
 
 @subcommand("check")
 @selection_options
-@click.option(
-    "--format", "form", type=click.Choice(FORMATS), default="text", show_default=True, help="Choose the output format."
-)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, like --format json.")
+@format_options(*FORMATS)
 @click.option("--output", "file", type=click.Path(path_type=Path), help="Write the report to this file, atomically.")
 @click.option(
     "--warn", multiple=True, metavar="M=RANGE", help="Warn when metric M leaves RANGE: `disk=80`, `mem.free=8G:`."

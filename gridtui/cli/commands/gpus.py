@@ -7,21 +7,13 @@ from dataclasses import asdict
 import click
 
 from .. import exits, output
-from ..base import CliContext, run, selection_options, subcommand
+from ..base import CliContext, format_options, run, selection_options, subcommand
 
 
 @subcommand("gpus")
 @selection_options
 @click.option("--free", is_flag=True, help="List only free cards.")
-@click.option(
-    "--format",
-    "form",
-    type=click.Choice(("text", "json", "html")),
-    default="text",
-    show_default=True,
-    help="Choose the output format.",
-)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, like --format json.")
+@format_options("text", "json", "html")
 def command(context: CliContext, where: str, exclude: str, free: bool, form: str, as_json: bool) -> int:
     """Show each GPU with its load, memory and processes, and the total of each user.
 

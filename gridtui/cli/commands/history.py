@@ -17,7 +17,7 @@ from ...model import clean, duration, size
 from ...model.metrics import METRICS
 from ...monitor.event_text import format_reasons, label_verdict
 from .. import exits, output, recordings
-from ..base import CliContext, Duration, format_timestamp, selection_options, subcommand
+from ..base import CliContext, Duration, format_options, format_timestamp, selection_options, subcommand
 from ..targets import require_selected
 
 if TYPE_CHECKING:
@@ -63,15 +63,7 @@ def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> 
     metavar="TIME",
     help="Set the time between values: `1min`, `1h`.  [default: about 60 rows]",
 )
-@click.option(
-    "--format",
-    "form",
-    type=click.Choice(("text", "csv", "json")),
-    default="text",
-    show_default=True,
-    help="Choose the output format.",
-)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON, like --format json.")
+@format_options("text", "csv", "json")
 @click.option("--plot", is_flag=True, help="Draw the metrics, by default `cpu,mem`, with outages and events.")
 def show(
     context: CliContext,
@@ -274,7 +266,7 @@ def _print_csv(head: Sequence[str], rows: Iterator[tuple[str, ...]] | Sequence[t
 
 
 @subcommand("about", short_help="Describe the recording.")
-@click.option("--from", "source", type=click.Path(path_type=Path), metavar="FILE", help="Read an exported recording.")
+@recordings.source_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def about(context: CliContext, source: Path | None, as_json: bool) -> int:
     """Show the recording's path, size, number of nodes and period."""

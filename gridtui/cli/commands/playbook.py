@@ -16,7 +16,7 @@ import click
 
 from ...errors import UsageError
 from .. import ansible_options, exits, output, passwords
-from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
+from ..base import CliContext, Duration, as_json, combine_options, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..targets import announce_nodes, confirm_losses, confirm_nodes, require_selected
 
@@ -280,16 +280,12 @@ def _exit_status(result: Any) -> int:
     return exits.OK if succeeded else exits.FAILED
 
 
-def _guard_options(function: Any) -> Any:
-    """Add the options of `confirm` and `rollback`."""
-    for option in (
-        click.argument("run_id", required=False, default="", metavar="[RUN]"),
-        as_json,
-        passwords.sudo_options,
-        selection_options,
-    ):
-        function = option(function)
-    return function
+_guard_options = combine_options(
+    selection_options,
+    passwords.sudo_options,
+    as_json,
+    click.argument("run_id", required=False, default="", metavar="[RUN]"),
+)
 
 
 @subcommand("confirm", short_help="Confirm a run's guarded changes.")

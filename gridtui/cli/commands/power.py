@@ -12,29 +12,26 @@ import click
 from ...errors import UsageError
 from ...model import Node
 from .. import exits, output, passwords
-from ..base import Body, CliContext, Duration, as_json, run, selection_options, subcommand
+from ..base import CliContext, Duration, as_json, combine_options, run, selection_options, subcommand
 from ..targets import choose_nodes, confirm_nodes
 
 if TYPE_CHECKING:
     from ...ops.network.power import PowerResult, PowerSwitch
 
 
-def _power_options(function: Body) -> Body:
-    for option in (
-        as_json,
-        click.option("--dry-run", "-n", is_flag=True, help="Show what would be done, without doing it."),
-        click.option(
-            "--timeout",
-            type=Duration(1),
-            default="5m",
-            show_default=True,
-            metavar="TIME",
-            help="Wait this long for each node.",
-        ),
-        selection_options,
-    ):
-        function = option(function)
-    return function
+_power_options = combine_options(
+    selection_options,
+    click.option(
+        "--timeout",
+        type=Duration(1),
+        default="5m",
+        show_default=True,
+        metavar="TIME",
+        help="Wait this long for each node.",
+    ),
+    click.option("--dry-run", "-n", is_flag=True, help="Show what would be done, without doing it."),
+    as_json,
+)
 
 
 @subcommand("wake")

@@ -6,15 +6,15 @@ import math
 import shlex
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...errors import UsageError
 from .. import exits, output, passwords
-from ..base import CliContext, Duration, Rate, as_json, run, selection_options, subcommand
+from ..base import CliContext, Duration, Rate, as_json, combine_options, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
 from ..progress import choose_exit_status
 from ..targets import choose_nodes, confirm_nodes
@@ -22,8 +22,6 @@ from ..targets import choose_nodes, confirm_nodes
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
     from ...push import TransferOptions, TransferPlan
-
-Body = TypeVar("Body", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,59 +37,54 @@ class TransferRunOptions:
     peers: bool = False
 
 
-def transfer_options(function: Body) -> Body:
-    """Add the options that push and pull share."""
-    for option in reversed(
-        (
-            click.option("--dry-run", "-n", is_flag=True, help="Show what would change, without changing it."),
-            click.option("--bwlimit", type=Rate(), metavar="RATE", help="Limit the rate per node: `500k`, `1.5M/s`."),
-            click.option("--bwlimit-all", type=Rate(), metavar="RATE", help="Limit the total rate of all nodes."),
-            click.option("--filter", "filters", multiple=True, metavar="RULE", help="Add an rsync filter rule."),
-            click.option("--include", multiple=True, metavar="PATTERN", help="Include matches despite --exclude."),
-            click.option("--exclude", "patterns", multiple=True, metavar="PATTERN", help="Exclude matching files."),
-            click.option("--sudo", is_flag=True, help="Run rsync as root on the nodes."),
-            passwords.sudo_options,
-            click.option("--chmod", default="", metavar="MODES", help="Set permissions, such as `D755,F644`."),
-            click.option("--chown", default="", metavar="USER:GROUP", help="Set the owner and group."),
-            click.option("--sparse", "-S", is_flag=True, help="Create sparse files."),
-            click.option("--hard-links", "-H", is_flag=True, help="Keep hard links."),
-            click.option("--checksum", "-c", is_flag=True, help="Compare contents, not sizes and times."),
-            click.option("--compress", "-z", is_flag=True, help="Compress data in transit."),
-            click.option("--whole-file", "-W", is_flag=True, help="Send whole files instead of deltas."),
-            click.option(
-                "-t",
-                "--timeout",
-                type=Duration(1, 86400),
-                metavar="TIME",
-                help="Abort a transfer after TIME without data.  [default: 60s]",
-            ),
-            click.option(
-                "--timeout-all",
-                type=Duration(0.01, math.inf),
-                metavar="TIME",
-                help="Stop the whole run after TIME.",
-            ),
-            click.option(
-                "--wait",
-                type=Duration(0, math.inf),
-                metavar="TIME",
-                help="Wait up to TIME for another transfer to the same destination.  [default: 90s]",
-            ),
-            click.option(
-                "--fanout", type=click.IntRange(1), metavar="N", help="Run on at most N nodes at a time.  [default: 16]"
-            ),
-            click.option(
-                "--sftp",
-                type=click.Choice(("auto", "never", "only")),
-                default="auto",
-                help="Use SFTP instead of rsync.  [default: auto, on nodes without rsync]",
-            ),
-            click.option("--yes", is_flag=True, help="Skip the confirmation for large selections."),
-            as_json,
-        )
-    ):
-        function = option(function)
-    return function
+transfer_options = combine_options(
+    click.option("--dry-run", "-n", is_flag=True, help="Show what would change, without changing it."),
+    click.option("--bwlimit", type=Rate(), metavar="RATE", help="Limit the rate per node: `500k`, `1.5M/s`."),
+    click.option("--bwlimit-all", type=Rate(), metavar="RATE", help="Limit the total rate of all nodes."),
+    click.option("--filter", "filters", multiple=True, metavar="RULE", help="Add an rsync filter rule."),
+    click.option("--include", multiple=True, metavar="PATTERN", help="Include matches despite --exclude."),
+    click.option("--exclude", "patterns", multiple=True, metavar="PATTERN", help="Exclude matching files."),
+    click.option("--sudo", is_flag=True, help="Run rsync as root on the nodes."),
+    passwords.sudo_options,
+    click.option("--chmod", default="", metavar="MODES", help="Set permissions, such as `D755,F644`."),
+    click.option("--chown", default="", metavar="USER:GROUP", help="Set the owner and group."),
+    click.option("--sparse", "-S", is_flag=True, help="Create sparse files."),
+    click.option("--hard-links", "-H", is_flag=True, help="Keep hard links."),
+    click.option("--checksum", "-c", is_flag=True, help="Compare contents, not sizes and times."),
+    click.option("--compress", "-z", is_flag=True, help="Compress data in transit."),
+    click.option("--whole-file", "-W", is_flag=True, help="Send whole files instead of deltas."),
+    click.option(
+        "-t",
+        "--timeout",
+        type=Duration(1, 86400),
+        metavar="TIME",
+        help="Abort a transfer after TIME without data.  [default: 60s]",
+    ),
+    click.option(
+        "--timeout-all",
+        type=Duration(0.01, math.inf),
+        metavar="TIME",
+        help="Stop the whole run after TIME.",
+    ),
+    click.option(
+        "--wait",
+        type=Duration(0, math.inf),
+        metavar="TIME",
+        help="Wait up to TIME for another transfer to the same destination.  [default: 90s]",
+    ),
+    click.option(
+        "--fanout", type=click.IntRange(1), metavar="N", help="Run on at most N nodes at a time.  [default: 16]"
+    ),
+    click.option(
+        "--sftp",
+        type=click.Choice(("auto", "never", "only")),
+        default="auto",
+        help="Use SFTP instead of rsync.  [default: auto, on nodes without rsync]",
+    ),
+    click.option("--yes", is_flag=True, help="Skip the confirmation for large selections."),
+    as_json,
+)
+"""The options that push and pull share."""
 
 
 def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunOptions]:

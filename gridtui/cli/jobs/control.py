@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
@@ -14,27 +14,22 @@ from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
 from .. import output
-from ..base import CliContext, as_json, subcommand
+from ..base import CliContext, as_json, combine_options, subcommand
 from . import formats, open_queue, visits
 
 if TYPE_CHECKING:
     from ...jobs.queue import Queue
 
-Body = TypeVar("Body", bound=Callable[..., Any])
 
 _MAX_IDS_LENGTH = 200
 """Characters of job ids to print."""
 
-
-def _job_options(function: Body) -> Body:
-    """Add the options that select jobs."""
-    for option in (
-        click.argument("words", nargs=-1, metavar="ID..."),
-        as_json,
-        click.option("--all", "everything", is_flag=True, help="Select all jobs that have not ended."),
-    ):
-        function = option(function)
-    return function
+_job_options = combine_options(
+    click.option("--all", "everything", is_flag=True, help="Select all jobs that have not ended."),
+    as_json,
+    click.argument("words", nargs=-1, metavar="ID..."),
+)
+"""The options that select jobs."""
 
 
 def _apply_change(

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -20,13 +20,12 @@ from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
 from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items, find_mistakes
 from .. import exits, output
-from ..base import CliContext, Subcommand, as_json, run, subcommand
+from ..base import Body, CliContext, Subcommand, as_json, combine_options, run, subcommand
 from . import visits
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
 
-Body = TypeVar("Body", bound=Callable[..., Any])
 
 COMMAND_MARKER = "\0"
 """Marks the start of a command after `--`. No real argument can contain NUL."""
@@ -160,32 +159,27 @@ def _make_callback(field: JobField) -> Callable[[click.Context, click.Parameter,
 
 def add_field_options(fields: Mapping[str, JobField], prefix: str = "") -> Callable[[Body], Body]:
     """Return a decorator that adds an option for each field."""
-
-    def decorate(function: Body) -> Body:
-        for field in reversed([*fields.values()]):
-            flag = f"--{prefix}{field.option or field.key}"
-            names = [flag, "-w"] if flag == "--where" else [flag]
-            kind: dict[str, Any] = {"is_flag": True} if field.shape is FieldShape.FLAG else {"metavar": field.metavar}
-            if field.shape in (FieldShape.MANY, FieldShape.PAIRS):
-                kind["multiple"] = True
-            name = f"{prefix.replace('-', '_')}{field.value}"
-            function = click.option(*names, name, help=field.help, callback=_make_callback(field), **kind)(function)
-        return function
-
-    return decorate
+    options = []
+    for field in fields.values():
+        flag = f"--{prefix}{field.option or field.key}"
+        names = [flag, "-w"] if flag == "--where" else [flag]
+        kind: dict[str, Any] = {"is_flag": True} if field.shape is FieldShape.FLAG else {"metavar": field.metavar}
+        if field.shape in (FieldShape.MANY, FieldShape.PAIRS):
+            kind["multiple"] = True
+        name = f"{prefix.replace('-', '_')}{field.value}"
+        options.append(click.option(*names, name, help=field.help, callback=_make_callback(field), **kind))
+    return combine_options(*options)
 
 
-def add_job_options(function: Body) -> Body:
-    """Add the options for `build_from_options`."""
-    grid_help = "Run one job for each combination of parameters: `lr=0.1,0.01` or `seed=1-5`."
-    idle_help = "Run only on idle nodes, and yield when the owner returns."
-    function = add_field_options(IDLE, "idle-")(function)
-    function = click.option("--idle", "only_idle", is_flag=True, help=idle_help)(function)
-    function = click.option("--grid", "parameters", metavar="NAME=VALUE,...", multiple=True, help=grid_help)(function)
-    function = click.option("--each", metavar="FILE", help="Run one job for each line; `-` is standard input.")(
-        function
-    )
-    return add_field_options(FIELDS)(function)
+_GRID_HELP = "Run one job for each combination of parameters: `lr=0.1,0.01` or `seed=1-5`."
+add_job_options = combine_options(
+    add_field_options(FIELDS),
+    click.option("--each", metavar="FILE", help="Run one job for each line; `-` is standard input."),
+    click.option("--grid", "parameters", metavar="NAME=VALUE,...", multiple=True, help=_GRID_HELP),
+    click.option("--idle", "only_idle", is_flag=True, help="Run only on idle nodes, and yield when the owner returns."),
+    add_field_options(IDLE, "idle-"),
+)
+"""The options for `build_from_options`."""
 
 
 @subcommand(
