@@ -334,6 +334,18 @@ def run(work: Coroutine[Any, Any, Result]) -> Result:
         signal.signal(signal.SIGTERM, exit_on_signal)
 
 
+def run_and_close(fleet: FleetCore, work: Coroutine[Any, Any, Result]) -> Result:
+    """Like `run`, and close the fleet however `work` ends."""
+
+    async def work_and_close() -> Result:
+        try:
+            return await work
+        finally:
+            await fleet.close()
+
+    return run(work_and_close())
+
+
 def exit_on_signal(number: int, frame: Any) -> None:
     raise SystemExit(128 + number)
 

@@ -12,7 +12,7 @@ from ...errors import LockedError, UsageError
 from ...jobs.summaries import format_counts
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, run, subcommand
+from ..base import CliContext, run_and_close, subcommand
 from ..interrupts import InterruptHandler, pause_dispatcher_on_suspend
 from . import formats
 
@@ -47,7 +47,7 @@ def dispatch_command(
     context.warn_of_network_state()
     fleet.access.require_writable()
     fleet.job_view.judges_health = not until_done  # a service records history; a single run needs only the job login
-    return run(_dispatch(fleet, until_done, standby))
+    return run_and_close(fleet, _dispatch(fleet, until_done, standby))
 
 
 async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
@@ -79,7 +79,6 @@ async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
         for part in reporters:
             part.cancel()
         output.progress("")
-        await fleet.close()
     return interrupts.status if stop.count else exits.OK
 
 

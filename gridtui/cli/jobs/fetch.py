@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,10 +13,9 @@ from ...jobs.model import Attempt, JobId, UnfetchedFiles
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, as_json, run, subcommand
+from ..base import CliContext, as_json, run_and_close, subcommand
 
 if TYPE_CHECKING:
-    from ...fleet.core import FleetCore
     from ...jobs.files.leftovers import LeftoverResult
 
 _MAX_LISTED_JOBS = 3
@@ -43,7 +42,7 @@ def fetch_command(context: CliContext, outputs: Sequence[str], into: str, as_jso
     Exit status: 0 on success, 1 if a file was not fetched, 3 if there is nothing to fetch, 4 if a node is unreachable.
     """
     fleet = context.prompting_fleet()
-    results = run(_run_and_close(fleet, fleet.jobs.fetch(parse_ids(words), outputs=outputs, into=into)))
+    results = run_and_close(fleet, fleet.jobs.fetch(parse_ids(words), outputs=outputs, into=into))
     if not as_json and any(result.fetched for result in results):
         output.table(
             ("JOB", "NODE", "FILES", "DIRECTORY"),
@@ -66,19 +65,10 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
     Exit status: as for `gridtui job fetch`.
     """
     fleet = context.prompting_fleet()
-    results = run(_run_and_close(fleet, fleet.jobs.discard(parse_ids(words))))
+    results = run_and_close(fleet, fleet.jobs.discard(parse_ids(words)))
     if done := [result.key.id for result in results if not result.error]:
         output.note(f"discarded: files of {format_ids(done)}")
     return _report(results, words, as_json)
-
-
-async def _run_and_close(
-    fleet: FleetCore, work: Coroutine[Any, Any, Sequence[LeftoverResult]]
-) -> Sequence[LeftoverResult]:
-    try:
-        return await work
-    finally:
-        await fleet.close()
 
 
 def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bool) -> int:

@@ -14,7 +14,7 @@ from ...errors import UsageError
 from ...jobs.model import JobId
 from ...jobs.spec.arrays import parse_ids
 from .. import exits, output
-from ..base import CliContext, run, subcommand
+from ..base import CliContext, run_and_close, subcommand
 from ..interrupts import pause_dispatcher_on_suspend
 from . import open_queue, visits
 from .live import LivePrinter
@@ -43,7 +43,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
         output.note("no output yet: the job has not started")
         return exits.OK
     fleet = visits.open_fleet(context) if follow and not context.sources else context.prompting_fleet()
-    return run(_print_interruptibly(fleet, ids, attempt, follow, raw))
+    return run_and_close(fleet, _print_interruptibly(fleet, ids, attempt, follow, raw))
 
 
 def _expand_arrays(context: CliContext, ids: Sequence[JobId], *, follow: bool) -> list[JobId]:
@@ -87,7 +87,6 @@ async def _print_interruptibly(
         for other in tasks:
             other.cancel()
         await asyncio.wait(tasks)
-        await fleet.close()
     return exits.OK
 
 

@@ -26,7 +26,7 @@ from ...jobs.spec.fields import FIELDS
 from ...jobs.spec.submission import Submission, build_submission
 from ...model import Node, clean
 from .. import exits, output
-from ..base import CliContext, run, subcommand
+from ..base import CliContext, run, run_and_close, subcommand
 from . import formats
 from .submit import SubmitCommand, add_field_options, resolve_sbatch_options
 from .wait import JobWaitBoard
@@ -79,7 +79,7 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
         if any(values.values()):
             raise UsageError("cannot combine options with a job's ID: the shell shares that job's resources")
         command = " ".join(words[2:] if words[1:2] == ("--",) else words[1:])
-        return run(_visit_job(fleet, JobId.parse(words[0]), command))
+        return run_and_close(fleet, _visit_job(fleet, JobId.parse(words[0]), command))
     reject_misplaced(context, fleet, words)
     values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
     (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
@@ -88,10 +88,8 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
         raise UsageError(
             f"shells need the engine `ssh`, not {engine}", hint=f"{own}use --engine ssh on nodes outside {engine}"
         )
-    submission = replace(
-        submission, spec=replace(submission.spec, engine="ssh")
-    )  # whatever the dispatcher's default is
-    return run(_run_session(fleet, submission, " ".join(words)))
+    spec = replace(submission.spec, engine="ssh")  # whatever the dispatcher's default is
+    return run(_run_session(fleet, replace(submission, spec=spec), " ".join(words)))
 
 
 shell_command.allow_interspersed_args = False
@@ -139,15 +137,12 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
 
 
 async def _visit_job(fleet: FleetCore, id: JobId, command: str) -> int:
-    try:
-        fleet.access.require_writable()
-        job = fleet.jobs.show(id).job
-        if job.state is not JobState.RUNNING or job.engine != "ssh":
-            reason = f"it is {job.state}" if job.state is not JobState.RUNNING else f"its engine is {job.engine}"
-            raise UsageError(f"cannot enter job {id}: {reason}", hint="gridtui run --tty -- bash")
-        return await enter_job(fleet, id, command, None)
-    finally:
-        await fleet.close()
+    fleet.access.require_writable()
+    job = fleet.jobs.show(id).job
+    if job.state is not JobState.RUNNING or job.engine != "ssh":
+        reason = f"it is {job.state}" if job.state is not JobState.RUNNING else f"its engine is {job.engine}"
+        raise UsageError(f"cannot enter job {id}: {reason}", hint="gridtui run --tty -- bash")
+    return await enter_job(fleet, id, command, None)
 
 
 async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.Task[Any] | None) -> int:

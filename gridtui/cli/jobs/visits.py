@@ -14,7 +14,7 @@ from ...errors import GridtuiError
 from ...jobs.model import ENDED, JobId, JobState
 from ...model import clean
 from .. import exits, output
-from ..base import CliContext, run
+from ..base import CliContext, run_and_close
 from . import open_queue
 
 if TYPE_CHECKING:
@@ -89,22 +89,16 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
             return False
 
     async def ask(fleet: FleetCore) -> None:
-        try:
-            async with open_visit(fleet, "asking the nodes") as visit:
-                silent = await visit.collect()
-            if silent:
-                output.warning(
-                    clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state")
-                )
-            if count := sum(placed.attempt.ended is not None for placed in fleet.jobs._queue.placed()):
-                output.note(
-                    f"{_count_jobs(count)} shown as running ended already; gridtui job wait fetches the results"
-                )
-        finally:
-            await fleet.close()
+        async with open_visit(fleet, "asking the nodes") as visit:
+            silent = await visit.collect()
+        if silent:
+            output.warning(clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state"))
+        if count := sum(placed.attempt.ended is not None for placed in fleet.jobs._queue.placed()):
+            output.note(f"{_count_jobs(count)} shown as running ended already; gridtui job wait fetches the results")
 
     try:
-        run(ask(open_fleet(context)))
+        fleet = open_fleet(context)
+        run_and_close(fleet, ask(fleet))
     except GridtuiError as error:
         output.warning(f"cannot ask the nodes: {output.format_error(error)}")
         return False
@@ -238,22 +232,17 @@ def deliver_change(
         return exits.OK  # works without a readable inventory
 
     async def deliver(fleet: FleetCore) -> int:
-        try:
-            async with open_visit(fleet, "telling the nodes") as visit:
-                await visit.copy_queue()
-                errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}
-                numbers.update(await visit.recall_share(opened) if may_share else ())
-            if ids and is_on_nodes and not errors:
-                output.note("the nodes have confirmed it")
-            elif (
-                busy := {placed.attempt.node for placed in fleet.jobs._queue.placed()}.intersection(closed)
-                - errors.keys()
-            ):
-                output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
-            if numbers:
-                await detach(fleet, sorted(numbers), starts=not closed, omitted={*errors, *closed})
-        finally:
-            await fleet.close()
+        async with open_visit(fleet, "telling the nodes") as visit:
+            await visit.copy_queue()
+            errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}
+            numbers.update(await visit.recall_share(opened) if may_share else ())
+        reached = set(closed) - errors.keys()
+        if ids and is_on_nodes and not errors:
+            output.note("the nodes have confirmed it")
+        elif busy := reached & {placed.attempt.node for placed in fleet.jobs._queue.placed()}:
+            output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
+        if numbers:
+            await detach(fleet, sorted(numbers), starts=not closed, omitted={*errors, *closed})
         effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"
         text = advice or f"{effect}; fix: repeat this command{' with the job numbers' * ('--all' in context.arguments)}"
         for node, error in sorted(errors.items()):
@@ -261,7 +250,8 @@ def deliver_change(
         return exits.UNREACHABLE if errors else exits.OK
 
     try:
-        return run(deliver(open_fleet(context)))
+        fleet = open_fleet(context)
+        return run_and_close(fleet, deliver(fleet))
     except GridtuiError as error:
         output.warning(f"the change is stored, but has not reached the nodes: {output.format_error(error)}")
         return exits.UNREACHABLE
