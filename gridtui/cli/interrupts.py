@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from .._base.fanout import Stop
 from . import exits, output
@@ -16,31 +16,39 @@ if TYPE_CHECKING:
 
 
 class InterruptHandler:
-    """Installs signal handlers that request `stop` and `clear` the progress display. The first signal prints `stopping: <message>`."""
+    """Installs signal handlers that request its `stop` and `clear` the progress display. The first signal prints `stopping: <message>`."""
 
     def __init__(
-        self,
-        stop: Stop,
-        message: str,
-        clear: Callable[[], None],
-        signals: Sequence[signal.Signals] = (signal.SIGINT, signal.SIGTERM),
+        self, message: str, clear: Callable[[], None] = lambda: output.progress(""), *, hangup: bool = False
     ) -> None:
-        self._stop, self._message, self._clear = stop, message, clear
+        """With `hangup`, SIGHUP counts like SIGINT and SIGTERM."""
+        self._message, self._clear = message, clear
+        self.stop = Stop()
         self.status = exits.INTERRUPTED
         """The exit status of a stopped run: 128 plus the signal number."""
         loop = asyncio.get_running_loop()
         self._terminals = list(filter(os.isatty, (1, 2)))
-        for number in signals:
-            if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
-                loop.add_signal_handler(number, self._on_signal, number)
+        for number in (signal.SIGINT, signal.SIGTERM):
+            loop.add_signal_handler(number, self._on_signal, number)
+        if hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
+            loop.add_signal_handler(signal.SIGHUP, self._on_signal, signal.SIGHUP)
+
+    def cancel_on_repeat(self, task: asyncio.Task[Any]) -> None:
+        """Cancel `task` at the second signal."""
+
+        def on_request() -> None:
+            if self.stop.count > 1:
+                task.cancel()
+
+        self.stop.listen(on_request)
 
     def _on_signal(self, number: int) -> None:
         for descriptor in self._terminals if number == signal.SIGHUP else ():  # writing would fail
             os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
         self.status = 128 + number
-        self._stop.ask()
+        self.stop.ask()
         self._clear()
-        if self._stop.count == 1:
+        if self.stop.count == 1:
             output.note(f"stopping: {self._message}; press Ctrl-C again to exit immediately")
 
 

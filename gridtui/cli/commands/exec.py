@@ -168,7 +168,7 @@ async def _exec(
     yes: bool,
     password: str | None,
 ) -> int:
-    from ...exec import Stop, log, sanitise_line
+    from ...exec import log, sanitise_line
     from ...inventory.become import SudoPrompt, answer_with
     from .. import exec_output, prompts
 
@@ -179,7 +179,8 @@ async def _exec(
         output.note("nothing was run")
         return exits.INTERRUPTED
 
-    stop = Stop()
+    interrupts = InterruptHandler("terminating running commands and skipping the remaining nodes")
+    stop = interrupts.stop
     lines = exec_output.LinePrinter(names, raw=mode.raw, on_broken_pipe=stop.ask) if mode.streamed else None
     done = 0
 
@@ -199,9 +200,6 @@ async def _exec(
             if lines:
                 lines.release()
 
-    interrupts = InterruptHandler(
-        stop, "terminating running commands and skipping the remaining nodes", lambda: output.progress("")
-    )
     timestamp, start = time.time(), time.monotonic()
     prompt = answer_with(password) if password else SudoPrompt(ask) if prompts.has_terminal() else None
     outcomes = await fleet.changes.exec(

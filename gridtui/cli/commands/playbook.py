@@ -211,7 +211,6 @@ async def _run(
     exclude: str,
     limit: set[str] | None,
 ) -> int:
-    from ... import playbooks
     from ...playbooks.model import DECLINED
     from .. import playbook_output, prompts
 
@@ -225,8 +224,8 @@ async def _run(
         return exits.INTERRUPTED
     is_brief = plan.check and not display.verbosity and all(playbook.shipped for playbook in plan.playbooks)
     board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=display.json, is_brief=is_brief)
-    stop = playbooks.Stop()
-    interrupts = InterruptHandler(stop, "no new tasks will start, and running tasks are interrupted", board.clear)
+    interrupts = InterruptHandler("no new tasks will start, and running tasks are interrupted", board.clear)
+    stop = interrupts.stop
     began, start = time.time(), time.monotonic()
     ticking = asyncio.create_task(board.tick())
 

@@ -98,7 +98,8 @@ async def _provision(
         return exits.INTERRUPTED
 
     board = provision_output.ProvisionBoard(names)
-    stop = provision.Stop()
+    interrupts = InterruptHandler("waiting for the current step to finish", board.clear)
+    stop = interrupts.stop
 
     async def confirm_host_keys(host_keys: Sequence[PresentedHostKey]) -> bool:
         board.clear()
@@ -106,7 +107,6 @@ async def _provision(
         question = f"Trust all {len(host_keys)} host keys?" if len(host_keys) > 1 else "Trust this host key?"
         return await prompts.confirm_in_run(question, stop)
 
-    interrupts = InterruptHandler(stop, "waiting for the current step to finish", board.clear)
     began, start = time.time(), time.monotonic()
     try:
         outcomes = await fleet.changes.provision(

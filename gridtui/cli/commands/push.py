@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import shlex
-import signal
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -217,7 +216,7 @@ async def run_transfer(
     context: CliContext, fleet: FleetCore, plan: TransferPlan, run_options: TransferRunOptions, where: str, exclude: str
 ) -> int:
     """Run a plan, show progress and results, and return the exit status."""
-    from ...push import Direction, SftpMode, Stop
+    from ...push import Direction, SftpMode
     from ...push.command import NODE_FIXES
     from .. import fixes, transfer_output
 
@@ -229,9 +228,7 @@ async def run_transfer(
         return exits.INTERRUPTED
 
     board = transfer_output.TransferBoard(len(names))
-    stop = Stop()
-    signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    interrupts = InterruptHandler(stop, "repeat the command to resume the transfer", board.clear, signals)
+    interrupts = InterruptHandler("repeat the command to resume the transfer", board.clear, hangup=True)
     timestamp, start = time.time(), time.monotonic()
     try:
         outcomes = await fleet.changes.push(
@@ -245,7 +242,7 @@ async def run_transfer(
             on_notice=board.on_note,
             on_progress=board.on_progress if board.enabled else None,
             on_result=board.on_result,
-            stop=stop,
+            stop=interrupts.stop,
         )
     finally:
         board.clear()
@@ -257,4 +254,4 @@ async def run_transfer(
     results = list(outcomes.values())
     transfer_output.print_summary(results, seconds, fleet.fold)
     fixes.print_node_fixes(context, NODE_FIXES, ((result.node, result.error) for result in results), fleet.fold)
-    return interrupts.status if stop.count else choose_exit_status({result.status for result in results})
+    return interrupts.status if interrupts.stop.count else choose_exit_status({result.status for result in results})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
@@ -10,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..._base.fanout import Stop
 from ...errors import UsageError
 from ...model import clean, duration
 from .. import exits, output, passwords, prompts
@@ -131,11 +129,8 @@ class _Dialogue:
 
     def __init__(self, dry_run: bool, yes: bool, as_json: bool) -> None:
         self._dry_run, self._yes, self.as_json = dry_run, yes, as_json
-        self.stop = Stop()
-        signals = signal.SIGINT, signal.SIGTERM, signal.SIGHUP  # a node must not stay drained
-        self._interrupts = InterruptHandler(
-            self.stop, "no further node is started", lambda: output.progress(""), signals
-        )
+        self._interrupts = InterruptHandler("no further node is started", hangup=True)  # a node must not stay drained
+        self.stop = self._interrupts.stop
         self._steps: dict[str, str] = {}
         self._started = 0.0
 

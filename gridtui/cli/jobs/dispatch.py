@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 from typing import TYPE_CHECKING
 
 import click
@@ -51,23 +50,16 @@ def dispatch_command(
 
 
 async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
-    from ..._base.fanout import Stop
-
-    stop = Stop()
-    signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    interrupts = InterruptHandler(stop, "running jobs continue", lambda: output.progress(""), signals)
+    interrupts = InterruptHandler("running jobs continue", hangup=True)
+    stop = interrupts.stop
     pause_dispatcher_on_suspend(fleet.jobs)
     task = asyncio.create_task(_run_dispatcher(fleet, stop, until_done, standby))
-
-    def cancel_on_repeat() -> None:
-        if stop.count > 1:
-            task.cancel()
 
     def on_warning(text: str) -> None:
         output.progress("")
         output.note(text)
 
-    stop.listen(cancel_on_repeat)
+    interrupts.cancel_on_repeat(task)
     fleet.jobs.on_warning = on_warning
     reporters = [asyncio.create_task(part(fleet)) for part in (_show_counts, _warn_session_bound)]
     try:

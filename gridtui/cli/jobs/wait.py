@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ..._base.fanout import Stop
 from ...errors import EngineError, SshError
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SubmissionStage
 from ...jobs.spec.arrays import format_ids, parse_ids
@@ -52,10 +51,11 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
 
 async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:
     """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output."""
-    board, stop = JobWaitBoard(), Stop()
-    resume = " ".join(["gridtui job wait", *map(str, ids[:5])]) if len(ids) <= 5 else "gridtui job wait"
+    board = JobWaitBoard()
+    resume = " ".join(["gridtui job wait", *map(str, ids)]) if len(ids) <= 5 else "gridtui job wait"
     message = f"running jobs continue, and queued ones start only if handed over; resume with `{resume}`"
-    interrupts = InterruptHandler(stop, message, board.clear)
+    interrupts = InterruptHandler(message, board.clear)
+    stop = interrupts.stop
     pause_dispatcher_on_suspend(fleet.jobs)
     started = time.monotonic()
 
@@ -78,12 +78,7 @@ async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool
     fleet.jobs.on_warning = note
     task = asyncio.create_task(fleet.jobs.wait(ids, board.on_progress, stop))
     drawing, reporting = asyncio.create_task(board.tick()), asyncio.create_task(report())
-
-    def on_stop() -> None:
-        if stop.count > 1:
-            task.cancel()
-
-    stop.listen(on_stop)
+    interrupts.cancel_on_repeat(task)
     try:
         jobs = await task
         if is_live and not stop.count:
