@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shlex
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -19,6 +18,7 @@ from ...errors import LockedError, SettingsError, StateError
 from ...model import State, clean
 from .. import output
 from ..base import CliContext, Duration, format_options, run, selection_options, subcommand
+from ..fixes import complete_hint, format_command
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -136,7 +136,8 @@ def _require_own_files(timeout: float) -> None:
                 os.statvfs(folders[-1])  # unlike stat, it is never answered from a cache
             folders.pop()
 
-    (thread := threading.Thread(target=touch, daemon=True)).start()
+    thread = threading.Thread(target=touch, daemon=True)
+    thread.start()
     thread.join(timeout)
     for folder in folders[-1:]:
         raise StateError(f"{folder} hangs: no reply within {timeout:g} s", hint="check its file server")
@@ -195,7 +196,7 @@ def render_report(
     colour: bool,
 ) -> str:
     """`named` are the inventory's sources, if the user gave them."""
-    from ..formats import render
+    from ..formats import render, text
 
     if options.format == "json" and (context.sources or context.config):
         report = replace(report, nodes=tuple(_complete_fixes(context, node) for node in report.nodes))
@@ -203,16 +204,14 @@ def render_report(
         options.format,
         report,
         fold=fleet.fold,
-        **({"paint": output.paint} if colour and not options.file else {}),
+        paint=output.paint if colour and not options.file else text.no_colour,
         quiet=options.quiet,
         changed=options.changed,
-        accept=_build_accept_command(context, fleet, named, options.where, options.exclude),
+        accept=_build_accept_command(context, fleet, named, options),
     )
 
 
 def _complete_fixes(context: CliContext, node: NodeReport) -> NodeReport:
-    from ..fixes import complete_hint
-
     spots = [spot._replace(fix=complete_hint(context, spot.fix)) for spot in node.blind_spots]
     return replace(node, parts={"blind_spots": spots}) if spots else node  # JSON needs no other part
 
@@ -272,20 +271,13 @@ def _get_process_age() -> float:
     return max(0.0, platform.read_boot_clock() - started)
 
 
-def _build_accept_command(
-    context: CliContext, fleet: FleetCore, named: Sequence[Path], where: str, exclude: str
-) -> str:
+def _build_accept_command(context: CliContext, fleet: FleetCore, named: Sequence[Path], options: CheckOptions) -> str:
     """Return the command that accepts all unknown host keys of this check, or '' if they are already accepted."""
     if fleet.settings.ssh.host_keys == "accept-new":
         return ""
-    argv = ["gridtui"]
-    for source in named:
-        argv += ["-i", str(source)]
-    if context.config:
-        argv += ["-c", str(context.config)]
-    if context.monitor_source:
-        argv += ["--source", context.monitor_source]
-    argv += ["--host-keys", "accept-new", "check"]
-    for option, selection in (("-w", where), ("-x", exclude)):
-        argv += [option, selection] if selection else []
-    return shlex.join(argv)
+    words = ["--host-keys", "accept-new", "check"]
+    if options.where:
+        words += ["-w", options.where]
+    if options.exclude:
+        words += ["-x", options.exclude]
+    return format_command(replace(context, sources=tuple(named)), *words)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -30,15 +30,28 @@ _MAX_INPUT = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class _ExecOutputMode:
+class _ExecOptions:
+    where: str
+    exclude: str
     gather: bool
     diff: bool
-    json: bool
+    timeout: float | None
+    timeout_all: float | None
+    fanout: int | None
+    batch: str | None
+    max_failures: str | None
+    sudo: bool
+    ask_become_pass: bool
+    become_password_fd: int | None
+    stdin: bool
     raw: bool
+    retry_failed: bool
+    yes: bool
+    as_json: bool
 
     @property
     def streamed(self) -> bool:
-        return not (self.gather or self.diff or self.json)
+        return not (self.gather or self.diff or self.as_json)
 
 
 @subcommand(
@@ -68,27 +81,7 @@ class _ExecOutputMode:
 @click.option("--yes", is_flag=True, help="Skip the confirmation for large selections.")
 @as_json
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="-- COMMAND...")
-def command(
-    context: CliContext,
-    where: str,
-    exclude: str,
-    gather: bool,
-    diff: bool,
-    timeout: float | None,
-    timeout_all: float | None,
-    fanout: int | None,
-    batch: str | None,
-    max_failures: str | None,
-    sudo: bool,
-    ask_become_pass: bool,
-    become_password_fd: int | None,
-    stdin: bool,
-    raw: bool,
-    retry_failed: bool,
-    yes: bool,
-    as_json: bool,
-    words: Sequence[str],
-) -> int:
+def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
     """Run COMMAND on the selected nodes and prefix each output line with the node's name.
 
     As with ssh, the arguments are joined with spaces and passed to the node's login shell. Options go before COMMAND.
@@ -100,44 +93,44 @@ def command(
     from ...exec import FANOUT, LIMIT, ExecPlan, Task, join_command, log, parse_batches, parse_node_count
     from ...ssh.startup import import_asyncssh
 
-    mode = _ExecOutputMode(gather, diff, as_json, raw)
-    if raw and (as_json or diff):
+    options = _ExecOptions(**values)
+    if options.raw and (options.as_json or options.diff):
         raise UsageError("cannot combine --raw with --json or --diff")
-    if raw and sys.stdout.isatty():
+    if options.raw and sys.stdout.isatty():
         raise UsageError(
             "cannot use --raw on a terminal: nodes could control it", hint="redirect the output to a file or pipe"
         )
     plan = ExecPlan(
-        fanout or FANOUT,
-        parse_batches(batch) if batch else (),
-        parse_node_count(max_failures) if max_failures else None,
-        timeout_all,
+        options.fanout or FANOUT,
+        parse_batches(options.batch) if options.batch else (),
+        parse_node_count(options.max_failures) if options.max_failures else None,
+        options.timeout_all,
     )
-    text = join_command(words)
+    text, sudo, timeout = join_command(words), options.sudo, options.timeout
     last = None
-    if retry_failed:
+    if options.retry_failed:
         last = log.read_last()
         if last is None:
             raise UsageError("no previous run to retry")
-        if last.stdin and not stdin and not words:
+        if last.stdin and not options.stdin and not words:
             raise UsageError(
                 "the last run had standard input, which is not stored", hint="pass the input again with --stdin"
             )
         text = text or last.command
         sudo = sudo or (last.sudo and not words)
         timeout = timeout or last.timeout
-    limit = 0 if mode.streamed else LIMIT
+    limit = 0 if options.streamed else LIMIT
     fleet = context.prompting_fleet()
     fleet.access.require_writable()
     if last:
         _compare_inventories(last.command, last._sources, fleet.inventory.sources)
     reject_misplaced(context, fleet, words)
     Task(text)  # validate before reading input or prompting
-    passwords.require_sudo(sudo, ask_become_pass, become_password_fd)
-    password = passwords.read_sudo_password(ask_become_pass, become_password_fd)
-    task = Task(text, _read_input() if stdin else b"", sudo, timeout, limit)
+    passwords.require_sudo(sudo, options.ask_become_pass, options.become_password_fd)
+    password = passwords.read_sudo_password(options.ask_become_pass, options.become_password_fd)
+    task = Task(text, _read_input() if options.stdin else b"", sudo, timeout, limit)
     import_asyncssh()
-    return run(_exec(fleet, task, plan, mode, where, exclude, None if last is None else last.failed, yes, password))
+    return run(_exec(fleet, task, plan, options, None if last is None else last.failed, password))
 
 
 command.allow_interspersed_args = False
@@ -161,33 +154,31 @@ async def _exec(
     fleet: FleetCore,
     task: Task,
     plan: ExecPlan,
-    mode: _ExecOutputMode,
-    where: str,
-    exclude: str,
+    options: _ExecOptions,
     retry: Sequence[str] | None,
-    yes: bool,
     password: str | None,
 ) -> int:
     from ...exec import log, sanitise_line
     from ...inventory.become import SudoPrompt, answer_with
     from .. import exec_output, prompts
 
-    names = await _select_nodes(fleet, where, exclude, retry)
+    names = await _select_nodes(fleet, options.where, options.exclude, retry)
     require_selected(names)
     description = f"{'as root: ' * task.sudo}{sanitise_line(task.command.encode(errors='surrogateescape'))}"
-    if not confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=bool(where or exclude), yes=yes):
+    is_selected = bool(options.where or options.exclude)
+    if not confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=is_selected, yes=options.yes):
         output.note("nothing was run")
         return exits.INTERRUPTED
 
     interrupts = InterruptHandler("terminating running commands and skipping the remaining nodes")
     stop = interrupts.stop
-    lines = exec_output.LinePrinter(names, raw=mode.raw, on_broken_pipe=stop.ask) if mode.streamed else None
+    lines = exec_output.LinePrinter(names, raw=options.raw, on_broken_pipe=stop.ask) if options.streamed else None
     done = 0
 
     def on_result(_: ExecResult) -> None:
         nonlocal done
         done += 1
-        if not mode.streamed:
+        if not options.streamed:
             output.progress(f"{done} of {len(names)} nodes")
 
     async def ask(question: str) -> str | None:
@@ -214,29 +205,22 @@ async def _exec(
         output.warning(f"{error}; --retry-failed cannot repeat this run")
     if lines and lines.broken:
         raise lines.broken
-    _print_output(task, outcomes, mode, fleet, timestamp, seconds)
+    if options.as_json:
+        exec_output.print_json(task, outcomes, timestamp, seconds)
+    else:
+        _print_gathered(fleet, results, options)
     exec_output.print_summary(results, seconds, fleet.fold)
     return interrupts.status if stop.count else choose_exit_status({result.status for result in results})
 
 
-def _print_output(
-    task: Task,
-    outcomes: dict[str, ExecResult],
-    mode: _ExecOutputMode,
-    fleet: FleetCore,
-    timestamp: float,
-    seconds: float,
-) -> None:
+def _print_gathered(fleet: FleetCore, results: Sequence[ExecResult], options: _ExecOptions) -> None:
     from ...exec import gather
     from .. import exec_output
 
-    if mode.json:
-        exec_output.print_json(task, outcomes, timestamp, seconds)
-        return
-    groups = gather(outcomes.values())
-    if mode.gather:
-        exec_output.print_groups(groups, fleet.fold, raw=mode.raw)
-    if mode.diff and not exec_output.print_diffs(groups, fleet.fold):
+    groups = gather(results)
+    if options.gather:
+        exec_output.print_groups(groups, fleet.fold, raw=options.raw)
+    if options.diff and not exec_output.print_diffs(groups, fleet.fold):
         output.note("no difference: " + ("all outputs are identical" if groups else "nothing ran"))
     output.flush()
 

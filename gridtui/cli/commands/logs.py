@@ -115,7 +115,12 @@ def command(
     patterns = _LogPatterns(*([_compile(text) for text in texts] for texts in (grep, omit, highlight)))
     fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
-    return run(_print_logs(context, fleet, query, where, exclude, patterns, as_json))
+
+    async def print_logs() -> int:
+        names = await choose_nodes(fleet, where, exclude)
+        return await _LogPrinter(context, fleet, names, query, patterns, as_json).run()
+
+    return run(print_logs())
 
 
 def _compile(text: str) -> re.Pattern[str]:
@@ -124,32 +129,6 @@ def _compile(text: str) -> re.Pattern[str]:
     except (re.error, OverflowError, RecursionError) as error:
         hint = "put `\\` before special characters"
         raise UsageError(f"invalid regular expression `{clean(text, 60)}`: {error}", hint=hint) from None
-
-
-async def _print_logs(
-    context: CliContext,
-    fleet: FleetCore,
-    query: LogQuery,
-    where: str,
-    exclude: str,
-    patterns: _LogPatterns,
-    as_json: bool,
-) -> int:
-    import asyncio
-
-    names = await choose_nodes(fleet, where, exclude)
-    printer = _LogPrinter(fleet, names, query, patterns, as_json)
-    reading = asyncio.create_task(printer.read())
-    try:
-        while not reading.done():
-            await asyncio.wait([reading], timeout=_NOTICE_INTERVAL)
-            printer.print_notices(context)
-            if query.follow and _is_pipe_closed():
-                raise BrokenPipeError
-        return reading.result()
-    finally:
-        reading.cancel()
-        await asyncio.gather(reading, return_exceptions=True)
 
 
 def _is_pipe_closed() -> bool:
@@ -163,9 +142,16 @@ class _LogPrinter:
     """Prints lines on standard output and notices on standard error."""
 
     def __init__(
-        self, fleet: FleetCore, names: list[str], query: LogQuery, patterns: _LogPatterns, as_json: bool
+        self,
+        context: CliContext,
+        fleet: FleetCore,
+        names: list[str],
+        query: LogQuery,
+        patterns: _LogPatterns,
+        as_json: bool,
     ) -> None:
-        self._fleet, self._names, self._query, self._patterns, self._json = fleet, names, query, patterns, as_json
+        self._context, self._fleet, self._names = context, fleet, names
+        self._query, self._patterns, self._json = query, patterns, as_json
         self._colours = {name: _NODE_COLOURS[at % len(_NODE_COLOURS)] for at, name in enumerate(names)}
         self._coloured = output.coloured()
         self._width = min(24, max(map(len, names)))
@@ -173,7 +159,22 @@ class _LogPrinter:
         self._unprinted: dict[tuple[bool, str], list[str]] = {}
         self._problems: list[dict[str, Any]] = []
 
-    async def read(self) -> int:
+    async def run(self) -> int:
+        import asyncio
+
+        reading = asyncio.create_task(self._read())
+        try:
+            while not reading.done():
+                await asyncio.wait([reading], timeout=_NOTICE_INTERVAL)
+                self._print_notices()
+                if self._query.follow and _is_pipe_closed():
+                    raise BrokenPipeError
+            return reading.result()
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+
+    async def _read(self) -> int:
         document = self._json and not self._query.follow
         collected: list[LogLine] = []
         read = shown = 0
@@ -222,11 +223,11 @@ class _LogPrinter:
         if problem and not self._query.follow:
             self._problems.append({name: getattr(notice, name) for name in ("node", "source", "kind", "text")})
 
-    def print_notices(self, context: CliContext) -> None:
+    def _print_notices(self) -> None:
         for (problem, text), names in self._unprinted.items():
             (output.warning if problem else output.note)(f"{clean(self._fleet.fold(set(names)), 1000)}: {text}")
         problems = ((name, text) for (_, text), names in self._unprinted.items() for name in names)
-        print_node_fixes(context, _FIXES, problems, self._fleet.fold)
+        print_node_fixes(self._context, _FIXES, problems, self._fleet.fold)
         self._unprinted.clear()
 
 

@@ -48,15 +48,7 @@ if TYPE_CHECKING:
 @click.option("--bandwidth", is_flag=True, help="With --between, also send data for 1.5 s between pairs of nodes.")
 @as_json
 def command(
-    context: CliContext,
-    where: str,
-    exclude: str,
-    count: int,
-    interval: float,
-    timeout: float,
-    between: bool,
-    bandwidth: bool,
-    as_json: bool,
+    context: CliContext, where: str, exclude: str, between: bool, bandwidth: bool, as_json: bool, **pings: Any
 ) -> int:
     """Ping the selected nodes and show packet loss and min/avg/max/jitter of the round-trip times.
 
@@ -66,9 +58,9 @@ def command(
         raise UsageError("--bandwidth needs --between", hint="gridtui ping --between --bandwidth")
     if between:
         fleet = context.prompting_fleet()
-        return run(_ping_between(fleet, where, exclude, count, interval, timeout, bandwidth, as_json))
+        return run(_ping_between(fleet, where, exclude, bandwidth, as_json, **pings))
     fleet = context.fleet()
-    results = run(fleet.queries.ping(where, exclude, count=count, interval=interval, timeout=timeout))
+    results = run(fleet.queries.ping(where, exclude, **pings))
     require_selected(results)
     if as_json:
         output.document({"schema": 1, "time": time.time(), "nodes": [_json(result) for result in results.values()]})
@@ -88,15 +80,9 @@ def command(
 
 
 async def _ping_between(
-    fleet: FleetCore,
-    where: str,
-    exclude: str,
-    count: int,
-    interval: float,
-    timeout: float,
-    bandwidth: bool,
-    as_json: bool,
+    fleet: FleetCore, where: str, exclude: str, bandwidth: bool, as_json: bool, **pings: Any
 ) -> int:
+    """`pings` are their count, interval and timeout."""
     from ...ops.network.links import MAX_MATRIX, build_table, measure_links
 
     nodes = [fleet.nodes[name].for_jobs() for name in await choose_nodes(fleet, where, exclude)]
@@ -105,7 +91,7 @@ async def _ping_between(
         return exits.NOTHING
     output.progress(f"measuring between {len(nodes)} nodes")
     async with fleet.access.hold_connections() as pool:
-        links = await measure_links(pool, nodes, count, interval, timeout, bandwidth)
+        links = await measure_links(pool, nodes, bandwidth=bandwidth, **pings)
     output.progress("")
     for link in links:
         link.address = "<vault>" if "address" in fleet.nodes[link.target].encrypted else link.address
@@ -113,7 +99,7 @@ async def _ping_between(
         entries = [asdict(link) | {"loss": link.loss, "error": link.error or None} for link in links]
         output.document({"schema": 1, "time": time.time(), "nodes": [], "links": entries})
     else:
-        for shows_bandwidth in (False, True)[: 1 + bandwidth]:
+        for shows_bandwidth in (False, True) if bandwidth else (False,):
             head, rows = build_table(links, shows_bandwidth)
             if shows_bandwidth:
                 output.data("")
@@ -133,7 +119,9 @@ def _row(result: NodePing) -> tuple[str, ...]:
 
 
 def _milliseconds(seconds: float | None) -> str:
-    return "" if seconds is None else f"{seconds * 1000:.3f} ms" if seconds < 0.1 else f"{seconds * 1000:.0f} ms"
+    if seconds is None:
+        return ""
+    return f"{seconds * 1000:.3f} ms" if seconds < 0.1 else f"{seconds * 1000:.0f} ms"
 
 
 def _json(result: NodePing) -> dict[str, Any]:

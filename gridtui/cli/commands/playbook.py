@@ -7,7 +7,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import compress
 from typing import TYPE_CHECKING, Any
@@ -22,7 +22,8 @@ from ..targets import announce_nodes, confirm_losses, confirm_nodes, require_sel
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
-    from ...playbooks import PlaybookPlan
+    from ...playbooks import Playbook, PlaybookPlan, PlaybookResult
+    from ...playbooks.artefacts import StoredRun
     from ...playbooks.guard import GuardResult
 
 
@@ -92,7 +93,7 @@ def show(context: CliContext, name: str, as_json: bool) -> int:
     return exits.OK
 
 
-def _document(playbook: Any) -> dict[str, object]:
+def _document(playbook: Playbook) -> dict[str, object]:
     return {
         "name": playbook.name,
         "path": str(playbook.path),
@@ -102,13 +103,6 @@ def _document(playbook: Any) -> dict[str, object]:
         "reboots_nodes": playbook.reboots,
         "can_be_undone": playbook.undoable,
     }
-
-
-@dataclass(frozen=True, slots=True)
-class _PlaybookDisplay:
-    json: bool
-    yes: bool
-    verbosity: int
 
 
 @subcommand(
@@ -153,9 +147,7 @@ class _PlaybookDisplay:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @as_json
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-def run_playbooks(
-    context: CliContext, where: str, exclude: str, as_json: bool, yes: bool, names: Sequence[str], **values: Any
-) -> int:
+def run_playbooks(context: CliContext, names: Sequence[str], **values: Any) -> int:
     """Run playbooks on the selected nodes. NAME is a name from `gridtui playbook list`, or a path.
 
     Before `ssh`, `firewall` or `updates` changes anything, it prints what each node will lose, and asks on a terminal.
@@ -200,30 +192,26 @@ def run_playbooks(
     limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
     plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-    return run(_run(fleet, plan, _PlaybookDisplay(as_json, yes, context.verbosity), where, exclude, limit))
+    return run(_run(fleet, plan, limit, values, context.verbosity))
 
 
 async def _run(
-    fleet: FleetCore,
-    plan: PlaybookPlan,
-    display: _PlaybookDisplay,
-    where: str,
-    exclude: str,
-    limit: set[str] | None,
+    fleet: FleetCore, plan: PlaybookPlan, limit: set[str] | None, values: dict[str, Any], verbosity: int
 ) -> int:
     from ...playbooks.model import DECLINED
     from .. import playbook_output, prompts
 
+    where, exclude = values["where"], values["exclude"]
     names = [name for name in await fleet.selector.choose(where, exclude) if limit is None or name in limit]
     require_selected(names)
     action = f"Run {'undo ' * plan.undo}{', '.join(playbook.name for playbook in plan.playbooks)} on"
     if not plan.check and not confirm_nodes(
-        fleet, names, action, is_selected=bool(where or exclude or limit), yes=display.yes
+        fleet, names, action, is_selected=bool(where or exclude or limit), yes=values["yes"]
     ):
         output.note("nothing was run")
         return exits.INTERRUPTED
-    is_brief = plan.check and not display.verbosity and all(playbook.shipped for playbook in plan.playbooks)
-    board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=display.json, is_brief=is_brief)
+    is_brief = plan.check and not verbosity and all(playbook.shipped for playbook in plan.playbooks)
+    board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=values["as_json"], is_brief=is_brief)
     interrupts = InterruptHandler("no new tasks will start, and running tasks are interrupted", board.clear)
     stop = interrupts.stop
     began, start = time.time(), time.monotonic()
@@ -240,14 +228,14 @@ async def _run(
             on_progress=board.on_progress,
             on_result=board.on_result,
             stop=stop,
-            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (display.yes or plan.check)),
+            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (values["yes"] or plan.check)),
             confirm_pause=confirm_pause if prompts.has_terminal() else None,
         )
     finally:
         ticking.cancel()
     seconds = time.monotonic() - start
     board.clear()
-    if display.json:
+    if values["as_json"]:
         playbook_output.print_json(plan, result, board.results, began, seconds)
     elif plan.diff:
         playbook_output.print_diffs(board.results, fleet.fold)
@@ -256,14 +244,14 @@ async def _run(
         return interrupts.status
     if result.error:
         output.note(f"{output.styled('error', 'red', sys.stderr)}: {result.error}")
-    if not display.json or not result.error:
-        playbook_output.print_summary(result, seconds, fleet.fold, display.verbosity)
+    if not values["as_json"] or not result.error:
+        playbook_output.print_summary(result, seconds, fleet.fold, verbosity)
     if stop.count:
         return interrupts.status
     return _exit_status(result)
 
 
-def _exit_status(result: Any) -> int:
+def _exit_status(result: PlaybookResult) -> int:
     from ...playbooks.model import NO_PLAY, PlaybookStatus
     from ...playbooks.summary import SUCCESS_STATUSES
 
@@ -390,7 +378,7 @@ def runs(context: CliContext, run_id: str, as_json: bool) -> int:
     return exits.OK
 
 
-def _run_document(stored: Any) -> dict[str, object]:
+def _run_document(stored: StoredRun) -> dict[str, object]:
     return {
         "run": stored.run,
         "folder": str(stored.folder),

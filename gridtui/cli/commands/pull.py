@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any
 
 import click
@@ -23,7 +22,7 @@ from .push import parse_options, run_transfer, transfer_options
 @click.option("--delete", is_flag=True, help="Delete local files that are no longer on the node.")
 @transfer_options
 @click.argument("paths", nargs=-1, required=True, type=click.UNPROCESSED, metavar="SRC... DEST")
-def command(context: CliContext, where: str, exclude: str, delete: bool, paths: Sequence[str], **values: Any) -> int:
+def command(context: CliContext, paths: Sequence[str], **values: Any) -> int:
     """Copy SRC from the selected nodes to DEST/<node> on this machine.
 
     A relative SRC starts at the node's home directory. Quote patterns such as `/var/log/*.log` so that the node expands them.
@@ -35,8 +34,7 @@ def command(context: CliContext, where: str, exclude: str, delete: bool, paths: 
     *sources, destination = paths
     if not sources:
         raise UsageError("pull needs at least one SRC and a DEST")
-    options, run_options = parse_options(values)
-    plan = TransferPlan(tuple(sources), destination, direction=Direction.PULL, options=replace(options, delete=delete))
+    plan = TransferPlan(tuple(sources), destination, direction=Direction.PULL, options=parse_options(values))
     fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-    return run(run_transfer(context, fleet, plan, run_options, where, exclude))
+    return run(run_transfer(context, fleet, plan, values))

@@ -6,7 +6,7 @@ import math
 import shlex
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -21,19 +21,6 @@ from ..targets import choose_nodes, confirm_nodes
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
     from ...push import TransferOptions, TransferPlan
-
-
-@dataclass(frozen=True, slots=True)
-class TransferRunOptions:
-    """Options of the whole run, as opposed to those of each transfer."""
-
-    fanout: int | None
-    timeout: float | None
-    rate: int | None
-    sftp: str
-    yes: bool
-    json: bool
-    peers: bool = False
 
 
 transfer_options = combine_options(
@@ -86,8 +73,8 @@ transfer_options = combine_options(
 """The options that push and pull share."""
 
 
-def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunOptions]:
-    """Convert the values of the shared options."""
+def parse_options(values: dict[str, Any]) -> TransferOptions:
+    """Return the options of each transfer. `run_transfer` reads those of the whole run."""
     from ...push import TIMEOUT, WAIT, TransferOptions
 
     passwords.require_sudo(values["sudo"], values["ask_become_pass"], values["become_password_fd"])
@@ -96,7 +83,8 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
         *(f"--include={pattern}" for pattern in values["include"]),
         *(f"--exclude={pattern}" for pattern in values["patterns"]),
     )
-    options = TransferOptions(
+    return TransferOptions(
+        delete=values["delete"],
         dry_run=values["dry_run"],
         rate=values["bwlimit"],
         filters=rules,
@@ -111,15 +99,6 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
         timeout=math.ceil(values["timeout"] or TIMEOUT),
         wait=WAIT if values["wait"] is None else values["wait"],
     )
-    run_options = TransferRunOptions(
-        values["fanout"],
-        values["timeout_all"],
-        values["bwlimit_all"],
-        values["sftp"],
-        values["yes"],
-        values["as_json"],
-    )
-    return options, run_options
 
 
 @subcommand(
@@ -140,15 +119,7 @@ def parse_options(values: dict[str, Any]) -> tuple[TransferOptions, TransferRunO
 @transfer_options
 @click.argument("paths", nargs=-1, required=True, type=click.UNPROCESSED, metavar="SRC... DEST")
 def command(
-    context: CliContext,
-    where: str,
-    exclude: str,
-    delete: bool,
-    yes_delete: bool,
-    allow_lockout: bool,
-    via: str,
-    paths: Sequence[str],
-    **values: Any,
+    context: CliContext, yes_delete: bool, allow_lockout: bool, via: str, paths: Sequence[str], **values: Any
 ) -> int:
     """Copy files and directories to DEST on the selected nodes with rsync.
 
@@ -162,22 +133,19 @@ def command(
     *sources, destination = paths
     if not sources:
         raise UsageError("push needs at least one SRC and a DEST")
-    options, run_options = parse_options(values)
-    run_options = replace(run_options, peers=via == "peers")
-    if run_options.peers and (run_options.fanout or run_options.rate or run_options.sftp == "only"):
+    options = replace(parse_options(values), allow_lockout=allow_lockout)
+    if via == "peers" and (values["fanout"] or values["bwlimit_all"] or values["sftp"] == "only"):
         raise UsageError("cannot combine --via peers with --fanout, --bwlimit-all or --sftp only")
-    plan = TransferPlan(
-        tuple(sources), destination, options=replace(options, delete=delete, allow_lockout=allow_lockout)
-    )
+    plan = TransferPlan(tuple(sources), destination, options=options)
     fleet = context.prompting_fleet()
     if not options.dry_run:
         fleet.access.require_writable()
-    _reject_node_in_destination(context, fleet, paths, is_selected=bool(where))
+    _reject_node_in_destination(context, fleet, paths, is_selected=bool(values["where"]))
     guard.check_sources(plan)
     if yes_delete or _confirm_delete(plan):
         plan = replace(plan, options=replace(plan.options, careful=False))
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-    return run(run_transfer(context, fleet, plan, run_options, where, exclude))
+    return run(run_transfer(context, fleet, plan, values, via_peers=via == "peers"))
 
 
 def _reject_node_in_destination(
@@ -213,17 +181,18 @@ def _confirm_delete(plan: TransferPlan) -> bool:
 
 
 async def run_transfer(
-    context: CliContext, fleet: FleetCore, plan: TransferPlan, run_options: TransferRunOptions, where: str, exclude: str
+    context: CliContext, fleet: FleetCore, plan: TransferPlan, values: dict[str, Any], *, via_peers: bool = False
 ) -> int:
     """Run a plan, show progress and results, and return the exit status."""
     from ...push import Direction, SftpMode
     from ...push.command import NODE_FIXES
     from .. import fixes, transfer_output
 
+    where, exclude = values["where"], values["exclude"]
     names = await choose_nodes(fleet, where, exclude)
     changing = plan.direction is Direction.PUSH and not plan.options.dry_run
     action = f"Push {'with --delete ' * plan.options.delete}to {plan.destination!r} on"
-    if changing and not confirm_nodes(fleet, names, action, is_selected=bool(where or exclude), yes=run_options.yes):
+    if changing and not confirm_nodes(fleet, names, action, is_selected=bool(where or exclude), yes=values["yes"]):
         output.note("nothing was transferred")
         return exits.INTERRUPTED
 
@@ -234,11 +203,11 @@ async def run_transfer(
         outcomes = await fleet.changes.push(
             plan,
             names=names,
-            fanout=run_options.fanout,
-            timeout=run_options.timeout,
-            rate=run_options.rate,
-            sftp=SftpMode(run_options.sftp),
-            via_peers=run_options.peers,
+            fanout=values["fanout"],
+            timeout=values["timeout_all"],
+            rate=values["bwlimit_all"],
+            sftp=SftpMode(values["sftp"]),
+            via_peers=via_peers,
             on_notice=board.on_note,
             on_progress=board.on_progress if board.enabled else None,
             on_result=board.on_result,
@@ -247,7 +216,7 @@ async def run_transfer(
     finally:
         board.clear()
     seconds = time.monotonic() - start
-    if run_options.json:
+    if values["as_json"]:
         transfer_output.print_json(plan, outcomes, timestamp, seconds)
     elif plan.options.dry_run:
         transfer_output.print_changes(outcomes.values(), fleet.fold)

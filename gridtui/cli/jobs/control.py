@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import Any
 
 import click
 
 from ...errors import UsageError
 from ...jobs.model import JobId, JobState
+from ...jobs.queue import Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
@@ -17,10 +18,8 @@ from .. import output
 from ..base import CliContext, as_json, combine_options, subcommand
 from . import formats, open_queue, visits
 
-if TYPE_CHECKING:
-    from ...jobs.queue import Queue
-
-
+_Change = Callable[[Queue, Sequence[JobId]], Sequence[JobId]]
+"""Changes jobs in the queue, and returns those that changed."""
 _MAX_IDS_LENGTH = 200
 """Characters of job ids to print."""
 
@@ -33,12 +32,7 @@ _job_options = combine_options(
 
 
 def _apply_change(
-    context: CliContext,
-    words: Sequence[str],
-    everything: bool,
-    as_json: bool,
-    label: str,
-    change: Callable[[Queue, Sequence[JobId]], Sequence[JobId]],
+    context: CliContext, label: str, change: _Change, words: Sequence[str], as_json: bool, everything: bool = False
 ) -> int:
     if bool(words) is everything:
         raise UsageError("specify either job ids or --all", hint="`gridtui job list` lists them")
@@ -88,12 +82,12 @@ def _format_ids(ids: Sequence[JobId]) -> str:
 
 @subcommand("cancel")
 @_job_options
-def cancel_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool) -> int:
+def cancel_command(context: CliContext, **options: Any) -> int:
     """Cancel jobs. Running jobs get SIGTERM, then SIGKILL after `jobs.grace` (default: 10 seconds). Their outputs are still fetched.
 
     ID is 12 for a whole submission, 12.7 for an array element, or a range such as 12.1-10 or 12-15.
     """
-    return _apply_change(context, words, everything, as_json, "cancelled", lambda queue, ids: queue.cancel(ids))
+    return _apply_change(context, "cancelled", Queue.cancel, **options)
 
 
 @subcommand("retry")
@@ -116,12 +110,12 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
             output.note("a retry uses the same files as before; to send your edits, submit the job again")
         return retried
 
-    return _apply_change(context, words, False, as_json, "queued", retry)
+    return _apply_change(context, "queued", retry, words, as_json)
 
 
 @subcommand("hold")
 @_job_options
-def hold_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool) -> int:
+def hold_command(context: CliContext, **options: Any) -> int:
     """Hold jobs until they are released. Running jobs are frozen and keep their memory."""
 
     def hold(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
@@ -130,14 +124,14 @@ def hold_command(context: CliContext, words: Sequence[str], everything: bool, as
         with contextlib.closing(context.fleet().jobs) as jobs:
             return jobs.hold(ids)
 
-    return _apply_change(context, words, everything, as_json, "held", hold)
+    return _apply_change(context, "held", hold, **options)
 
 
 @subcommand("release")
 @_job_options
-def release_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool) -> int:
+def release_command(context: CliContext, **options: Any) -> int:
     """Release held jobs, so that they start or resume."""
-    return _apply_change(context, words, everything, as_json, "released", lambda queue, ids: queue.release(ids))
+    return _apply_change(context, "released", Queue.release, **options)
 
 
 @subcommand("priority")
@@ -150,13 +144,7 @@ def release_command(context: CliContext, words: Sequence[str], everything: bool,
     help="Set this priority, from -1000 to 1000.",
 )
 @_job_options
-def priority_command(context: CliContext, words: Sequence[str], everything: bool, as_json: bool, priority: int) -> int:
+def priority_command(context: CliContext, priority: int, **options: Any) -> int:
     """Change the priority of submissions. Among your own jobs, higher priorities start first. An array has one priority."""
-    return _apply_change(
-        context,
-        words,
-        everything,
-        as_json,
-        f"priority set to {priority}",
-        lambda queue, ids: queue.prioritise(ids, priority),
-    )
+    label = f"priority set to {priority}"
+    return _apply_change(context, label, lambda queue, ids: queue.prioritise(ids, priority), **options)

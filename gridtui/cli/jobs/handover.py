@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import click
@@ -11,11 +12,12 @@ from ...jobs.model import JobState
 from ...jobs.summaries import format_counts
 from ...model import clean, duration
 from .. import exits, output
-from ..base import CliContext, as_json, run, subcommand
+from ..base import CliContext, as_json, run, run_and_close, subcommand
 from .visits import open_visit, warn_of_ranks
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
+    from ...jobs.replicas import Adoption
 
 _MAX_LINES = 10
 
@@ -71,27 +73,21 @@ def adopt_command(context: CliContext, queue: str, force: bool, as_json: bool) -
     fleet = context.prompting_fleet()
     fleet.jobs.on_warning = output.warning
 
-    async def adopt() -> int:
-        try:
-            result = await fleet.jobs.adopt(queue, force=force)
-            counts = fleet.jobs.counts()
-        finally:
-            await fleet.close()
-        for text in result.warnings:
-            output.warning(clean(text, 2000))
-        if result.previous:
-            output.note(clean(f"this machine's previous queue is now {result.previous}"))
-        if as_json:
-            origin = {"queue": result.queue, "replica": result.replica, "copied": result.copied}
-            output.document(
-                {"schema": 1, **origin, "counts": {state.value: counts.get(state, 0) for state in JobState}}
-            )
-        else:
-            age = duration(time.time() - result.copied)
-            output.data(
-                f"adopted the queue {result.queue} from {result.replica}, copied {age} ago: {format_counts(counts)}"
-            )
-            output.note("`gridtui job wait`, `gridtui job dispatch` or the dashboard continues it")
-        return exits.OK
+    async def adopt() -> tuple[Adoption, Mapping[JobState, int]]:
+        return await fleet.jobs.adopt(queue, force=force), fleet.jobs.counts()
 
-    return run(adopt())
+    result, counts = run_and_close(fleet, adopt())
+    for text in result.warnings:
+        output.warning(clean(text, 2000))
+    if result.previous:
+        output.note(clean(f"this machine's previous queue is now {result.previous}"))
+    if as_json:
+        origin = {"queue": result.queue, "replica": result.replica, "copied": result.copied}
+        output.document({"schema": 1, **origin, "counts": {state.value: counts.get(state, 0) for state in JobState}})
+    else:
+        age = duration(time.time() - result.copied)
+        output.data(
+            f"adopted the queue {result.queue} from {result.replica}, copied {age} ago: {format_counts(counts)}"
+        )
+        output.note("`gridtui job wait`, `gridtui job dispatch` or the dashboard continues it")
+    return exits.OK
