@@ -139,13 +139,10 @@ class _DistantPings(PingBuffer):
 
 def _find_distance(profile: NodeProfile) -> float:
     """Return the shortest round trip: to a remote site, in the server room, on the campus, or over a bad link."""
-    site = (
-        0.002 * len(profile.site)
-        if profile.site != "centre"
-        else 0.0003
-        if profile.role in ("db", "storage")
-        else 0.0015
-    )
+    if profile.site != "centre":
+        site = 0.002 * len(profile.site)
+    else:
+        site = 0.0003 if profile.role in ("db", "storage") else 0.0015
     return (0.09 if SimFault.SLOW in profile.faults else site) * (1 + profile.index % 5 / 5)
 
 
@@ -190,9 +187,9 @@ def _invent_pieces(
             if not any(since <= moment < until for since, until in gaps):
                 piece = pieces.setdefault(slot // slots, {})
                 for name, value in _read_model(machine, tier, now - moment, rng).items():
-                    (piece.get(name) or piece.setdefault(name, bytearray(slots)))[slot % slots] = codec.find_scale(
-                        name
-                    ).encode(value)
+                    if name not in piece:
+                        piece[name] = bytearray(slots)
+                    piece[name][slot % slots] = codec.find_scale(name).encode(value)
         for number, piece in pieces.items():
             yield tier.number, number * slots, *codec.pack_piece({name: bytes(codes) for name, codes in piece.items()})
 

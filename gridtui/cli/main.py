@@ -21,8 +21,12 @@ from . import exits, output
 from .base import CliContext, common_options, exit_on_signal, name_variables
 
 _UNKNOWN = 3
-_MUTE_COMMANDS = ("ack", "silence", "maintenance")
-"""Defined in `commands/alerts.py`, under their own names."""
+_SHARED_MODULES = {
+    **dict.fromkeys(("ack", "silence", "maintenance"), "alerts"),
+    **dict.fromkeys(("wake", "sleep"), "power"),
+    **dict.fromkeys(("updates", "reboot"), "updates"),
+}
+"""The modules that define these as `NAME_command`. Any other is `command` in a module of its own name."""
 
 COMMANDS = {
     "ack": "Acknowledge alerts.",
@@ -100,12 +104,8 @@ class LazyGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        module, name = ("alerts", cmd_name) if cmd_name in _MUTE_COMMANDS else (cmd_name, "command")
-        if cmd_name in ("wake", "sleep"):
-            module, name = "power", f"{cmd_name}_command"
-        elif cmd_name in ("updates", "reboot"):
-            module, name = "updates", f"{cmd_name}_command"
-        command: click.Command = getattr(importlib.import_module(f".commands.{module}", __package__), name)
+        module = importlib.import_module(f".commands.{_SHARED_MODULES.get(cmd_name, cmd_name)}", __package__)
+        command: click.Command = getattr(module, f"{cmd_name}_command" if cmd_name in _SHARED_MODULES else "command")
         name_variables(command, f"GRIDTUI_{cmd_name.upper()}")
         return command
 
@@ -117,7 +117,8 @@ class LazyGroup(click.Group):
                 output.data(ctx.get_help())
                 ctx.exit()
             args = [*args[1:], "--help"]
-        name, *_ = args = [*_GUESSES.get(args[0], args[0]).split(" "), *args[1:]]
+        args = [*_GUESSES.get(args[0], args[0]).split(" "), *args[1:]]
+        name = args[0]
         if name not in COMMANDS:
             near = difflib.get_close_matches(name, COMMANDS, 1)
             hosts = list(takewhile(lambda word: word not in COMMANDS and re.fullmatch(r"\w[\w.@:,-]*", word), args))

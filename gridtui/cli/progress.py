@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..model import clean
-from . import exits, output
+from . import output
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -145,10 +145,3 @@ def print_diff(title: str, lines: Iterable[str]) -> None:
     output.data(
         "\n".join(output.styled(line, style) if (style := _DIFF_STYLES.get(line[:1])) else line for line in lines)
     )
-
-
-def choose_exit_status(statuses: Collection[str]) -> int:
-    """Return the exit status for the nodes' status values. Unreachable takes precedence over failed."""
-    if "unreachable" in statuses:
-        return exits.UNREACHABLE
-    return exits.OK if all(status == "ok" for status in statuses) else exits.FAILED

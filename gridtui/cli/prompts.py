@@ -86,13 +86,13 @@ async def _read_line(question: str, echo: bool) -> str | None:
 
     try:
         before = termios.tcgetattr(handle)
-        without_echo = [*before]
-        without_echo[3] &= ~0 if echo else ~termios.ECHO
-        termios.tcsetattr(handle, termios.TCSAFLUSH, without_echo)
+        modes = [*before]
+        if not echo:
+            modes[3] &= ~termios.ECHO
+        termios.tcsetattr(handle, termios.TCSAFLUSH, modes)
         try:
-            os.write(
-                handle, (f"{question} " if echo else f"{question.rstrip(': ')}: ").encode(errors="surrogateescape")
-            )
+            prompt = f"{question} " if echo else f"{question.rstrip(': ')}: "
+            os.write(handle, prompt.encode(errors="surrogateescape"))
             loop.add_reader(handle, read)
             line = await ready
         finally:

@@ -184,6 +184,10 @@ def _get_folder(user: bool) -> Path:
     return (Path(base) if base.startswith("/") else Path.home() / ".config") / "systemd/user" if user else FOLDER
 
 
+def _systemctl(user: bool) -> list[str]:
+    return ["systemctl", "--user"] if user else ["systemctl"]
+
+
 def _describe_process(context: CliContext, fleet: FleetCore, args: list[str], variables: dict[str, str]) -> list[str]:
     """Return the lines that run a command with the inventory, settings and state of this invocation."""
     program, *options = invocation.build_argv(context, fleet)
@@ -311,7 +315,7 @@ def _install(
 
 def _run_copy(name: str, text: str, command: str, user: bool) -> str:
     """Run another `ExecStart=` line in a copy of a service, with its sandbox and overrides. Return why that failed, or ''."""
-    folder, systemctl = _get_folder(user), ["systemctl", *["--user"] * user]
+    folder, systemctl = _get_folder(user), _systemctl(user)
     path = folder / f"gridtui-trial-{os.getpid()}.service"
     files = sorted(map(str, (folder / f"{name}.d").glob("*.conf")))
     overrides = [_run(["cat", file], user=user) for file in files]
@@ -349,7 +353,7 @@ def _write_and_start(units: dict[str, str], user: bool = False) -> None:
     log = f"{'sudo ' if os.geteuid() and not user else ''}journalctl {'--user ' * user}-u {next(iter(units))}"
     hint = f"fix: systemctl --user daemon-reload && systemctl --user enable --now {last}" if user else f"see `{log}`"
     for args in (["daemon-reload"], ["enable", last], ["restart", last]):
-        _run(["systemctl", *["--user"] * user, *args], hint=hint, user=user)
+        _run([*_systemctl(user), *args], hint=hint, user=user)
     output.note(f"started {last} for the user {_name_user()}; log: {log}")
     if user and not _lingers():
         output.note("the unit stops when you log out; `loginctl enable-linger` keeps it running")
@@ -360,7 +364,7 @@ def _lingers() -> bool:
 
 
 def _remove(names: Sequence[str], user: bool = False) -> int:
-    folder, systemctl = _get_folder(user), ["systemctl", *["--user"] * user]
+    folder, systemctl = _get_folder(user), _systemctl(user)
     installed = [name for name in names if os.path.lexists(folder / name)]
     if not installed:
         output.note(f"{names[0]} is not installed")
@@ -393,7 +397,7 @@ def _require_own(name: str, user: bool = False) -> None:
     """Raise if a unit of this name exists, in any of systemd's directories, and gridtui did not write it."""
     path = own = _get_folder(user) / name
     if not os.path.lexists(path):
-        other = _query("systemctl", *["--user"] * user, "show", "--property=FragmentPath", "--value", name)
+        other = _query(*_systemctl(user), "show", "--property=FragmentPath", "--value", name)
         if not os.path.exists(other):
             return
         path = Path(other)
@@ -442,7 +446,7 @@ def list_installed() -> list[tuple[str, bool]]:
 def _read_service(name: str, user: bool) -> tuple[list[str], dict[str, str], str]:
     """Return the command, variables and directory of an installed service. Overrides from `systemctl edit` count."""
     argv, variables, directory = [], dict[str, str](), "/"
-    for line in _query("systemctl", *["--user"] * user, "cat", name).replace("%%", "%").splitlines():
+    for line in _query(*_systemctl(user), "cat", name).replace("%%", "%").splitlines():
         key, _, value = line.partition("=")
         with contextlib.suppress(ValueError):
             if key == "ExecStart":
@@ -475,16 +479,16 @@ def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
 
 
 def _diagnose_unit(unit: str, service: str, argv: list[str], reinstall: str, user: bool) -> tuple[bool, str, str]:
-    sudo, scope = "sudo " * bool(os.geteuid() and not user), ["--user"] * user
+    sudo = "sudo " if os.geteuid() and not user else ""
     systemctl, log = f"{sudo}systemctl{' --user' * user}", f"{sudo}journalctl{' --user' * user} -e -u {service}"
     if fault := invocation.diagnose(argv, "systemd"):
         return False, f"{service}: {fault}", reinstall
-    enabled, active = (_query("systemctl", *scope, question, unit) for question in ("is-enabled", "is-active"))
+    enabled, active = (_query(*_systemctl(user), question, unit) for question in ("is-enabled", "is-active"))
     if enabled != "enabled" or active == "inactive":
         return False, f"{unit} is {enabled or 'missing'} and {active}", f"{systemctl} enable --now {unit}"
     if active not in ("active", "reloading"):
         return False, f"{unit} is not running: {active}", log
-    if _query("systemctl", *scope, "is-failed", service) == "failed":
+    if _query(*_systemctl(user), "is-failed", service) == "failed":
         return False, f"the last run of {service} failed", log
     if user and not _lingers():
         return False, f"{unit} stops when you log out", "loginctl enable-linger"

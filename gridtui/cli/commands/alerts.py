@@ -137,7 +137,7 @@ _mute_options = combine_options(
 
 @subcommand("ack")
 @_mute_options
-def ack(context: CliContext, **options: Any) -> int:
+def ack_command(context: CliContext, **options: Any) -> int:
     """Check nodes and acknowledge their current alerts. A new or worse problem raises an alert again.
 
     Select nodes with SEL or -w. The exit status is 1 if there is nothing to acknowledge.
@@ -156,7 +156,7 @@ def ack(context: CliContext, **options: Any) -> int:
     help="End after TIME: `15m`, `2h`.",
 )
 @_mute_options
-def silence(context: CliContext, **options: Any) -> int:
+def silence_command(context: CliContext, **options: Any) -> int:
     """Silence all alerts of some nodes for a limited time. The nodes are still monitored.
 
     Select nodes with SEL or -w.
@@ -167,7 +167,7 @@ def silence(context: CliContext, **options: Any) -> int:
 @subcommand("maintenance")
 @click.option("--for", "seconds", type=_MuteDuration(), metavar="TIME", help="End after TIME.  [default: until --end]")
 @_mute_options
-def maintenance(context: CliContext, **options: Any) -> int:
+def maintenance_command(context: CliContext, **options: Any) -> int:
     """Put nodes in maintenance: they are monitored, but raise no alerts and get no jobs.
 
     Select nodes with SEL or -w. `gridtui_maintenance` in the inventory has the same effect.

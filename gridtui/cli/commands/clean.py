@@ -11,7 +11,6 @@ import click
 
 from .. import exits, output
 from ..base import CliContext, as_json, run, selection_options, subcommand
-from ..progress import choose_exit_status
 from ..targets import choose_nodes, confirm_nodes
 
 if TYPE_CHECKING:
@@ -89,4 +88,4 @@ async def _clean(
         exec_output.print_groups(gather(shown), fleet.fold)
         output.flush()
     exec_output.print_summary(list(results.values()), seconds, fleet.fold)
-    return choose_exit_status({result.status for result in results.values()})
+    return exits.choose_status({result.status for result in results.values()})

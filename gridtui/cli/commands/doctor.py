@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ..._base import libraries
-from ...errors import GridtuiError, SshError
+from ...errors import GridtuiError, PingError, SshError, StateError
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
@@ -70,13 +70,8 @@ def command(context: CliContext, as_json: bool, trial: Path | None) -> int:
     missing = any(not finding.ok and finding.needed for finding in findings)
     if as_json:
         # `mend` is the released name of `fix`.
-        output.document(
-            {
-                "schema": 1,
-                "ok": not missing,
-                "findings": [asdict(finding) | {"mend": finding.fix} for finding in findings],
-            }
-        )
+        entries = [asdict(finding) | {"mend": finding.fix} for finding in findings]
+        output.document({"schema": 1, "ok": not missing, "findings": entries})
         return exits.FAILED if missing else exits.OK
     for finding in findings:
         word, style = ("ok", "green") if finding.ok else ("MISSING", "red") if finding.needed else ("note", "yellow")
@@ -262,19 +257,15 @@ def _route(fleet: FleetCore) -> Route | None:
     from ...ssh.route import RouteCache
 
     with contextlib.suppress(GridtuiError):
-        return next(
-            (RouteCache(fleet.settings.ssh).route(node) for node in fleet.nodes.values() if not node.local), None
-        )
+        for node in fleet.nodes.values():
+            if not node.local:
+                return RouteCache(fleet.settings.ssh).route(node)
     return None
 
 
 def _check_keys(context: CliContext, route: Route | None) -> Iterator[SetupFinding]:
     folder = Path.home() / ".ssh"
-    keys = sorted(
-        path.name
-        for path in folder.glob("id_*")
-        if path.suffix != ".pub" and not path.name.endswith("-cert.pub")
-    ) if folder.is_dir() else []  # fmt: skip
+    keys = sorted(path.name for path in folder.glob("id_*") if path.suffix != ".pub")
     named = [str(path) for path in (route and route.identities) or () if path.parent != folder and path.is_file()]
     agent = (route.agent or "") if route else os.environ.get("SSH_AUTH_SOCK", "")
     reachable = bool(agent) and Path(agent).is_socket()
@@ -302,7 +293,6 @@ def _check_keys(context: CliContext, route: Route | None) -> Iterator[SetupFindi
 
 
 def _check_ping() -> SetupFinding:
-    from ...errors import PingError
     from ...model import PingMethod
     from ...ping import Pinger
 
@@ -329,7 +319,6 @@ def _check_descriptors(nodes: int) -> SetupFinding:
 
 def _check_state() -> SetupFinding:
     from ..._base.store import ensure_state_dir, filesystem
-    from ...errors import StateError
 
     try:
         path = ensure_state_dir()

@@ -76,10 +76,9 @@ def command(
     ]:
         fix = format_command(context, "du", "--sudo", "-w", fleet.fold(denied), *filter(None, [path]))
         output.note(clean(f"to see everything: {fix}"))
-    statuses = {report.status for report in reports}
     if is_stopped:
         return exits.INTERRUPTED
-    return exits.UNREACHABLE if "unreachable" in statuses else exits.FAILED if "failed" in statuses else exits.OK
+    return exits.choose_status({report.status for report in reports})
 
 
 async def _measure(

@@ -18,7 +18,6 @@ from ...model import clean
 from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
-from ..progress import choose_exit_status
 from ..targets import confirm_nodes, reject_misplaced, require_selected
 
 if TYPE_CHECKING:
@@ -210,7 +209,7 @@ async def _exec(
     else:
         _print_gathered(fleet, results, options)
     exec_output.print_summary(results, seconds, fleet.fold)
-    return interrupts.status if stop.count else choose_exit_status({result.status for result in results})
+    return interrupts.status if stop.count else exits.choose_status({result.status for result in results})
 
 
 def _print_gathered(fleet: FleetCore, results: Sequence[ExecResult], options: _ExecOptions) -> None:

@@ -6,7 +6,7 @@ import csv
 import io
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -184,7 +184,7 @@ def _format_value(metric: str, value: float) -> str:
         return f"{value * 1000:.3g} ms" if value < 1 else f"{value:.3g} s"
     if unit in ("B", "B/s"):
         return size(value) + unit[1:]
-    return f"{value:.1f}{'%' if unit == '%' else f' {unit}' if unit else ''}"
+    return f"{value:.1f}{unit}" if unit in ("%", "") else f"{value:.1f} {unit}"
 
 
 def _show_states(recording: Recording, names: Sequence[str], since: float, until: float, form: str) -> None:
@@ -257,7 +257,7 @@ def _merge_intervals(
         yield current[0], until, current[1], current[2]
 
 
-def _print_csv(head: Sequence[str], rows: Iterator[tuple[str, ...]] | Sequence[tuple[str, ...]]) -> None:
+def _print_csv(head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(head)
@@ -272,33 +272,22 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
     """Show the recording's path, size, number of nodes and period."""
     with recordings.open_recording(context, source) as recording:
         file_size = recording.path.stat().st_size
-        body = {
-            "schema": 1,
-            "file": str(recording.path),
-            "bytes": file_size,
-            "since": recording.since,
-            "until": recording.until,
-            "nodes": len(recording.nodes),
-            **dict.fromkeys(("segments", "stretches"), len(recording.spans)),
-            "exported": recording.about.get("exported"),
-        }
         if as_json:
+            body = {
+                "schema": 1,
+                "file": str(recording.path),
+                "bytes": file_size,
+                "since": recording.since,
+                "until": recording.until,
+                "nodes": len(recording.nodes),
+                **dict.fromkeys(("segments", "stretches"), len(recording.spans)),
+                "exported": recording.about.get("exported"),
+            }
             output.document(body)
-            return exits.OK
-        output.table(
-            ("FILE", "SIZE", "NODES", "SINCE", "UNTIL", "SEGMENTS"),
-            [
-                (
-                    str(recording.path),
-                    size(file_size),
-                    str(len(recording.nodes)),
-                    format_timestamp(recording.since) if recording.since else "",
-                    format_timestamp(recording.until) if recording.until else "",
-                    str(len(recording.spans)),
-                )
-            ],
-            (1, 2, 5),
-        )
+        else:
+            period = [format_timestamp(when) if when else "" for when in (recording.since, recording.until)]
+            row = (str(recording.path), size(file_size), str(len(recording.nodes)), *period, str(len(recording.spans)))
+            output.table(("FILE", "SIZE", "NODES", "SINCE", "UNTIL", "SEGMENTS"), [row], (1, 2, 5))
     return exits.OK
 
 

@@ -194,7 +194,7 @@ class _LogPrinter:
             output.document({"schema": 1, "lines": [*map(_encode, collected)], "problems": self._problems})
         elif not shown and "ready" in states:
             output.note(f"no match in {read:,} lines; read more with --lines or --since" if read else "no log lines")
-        return exits.UNREACHABLE if "unreachable" in states else exits.FAILED if "failed" in states else exits.OK
+        return exits.choose_status(states, is_ok="failed" not in states)
 
     def _format(self, line: LogLine) -> str:
         if self._json:

@@ -123,7 +123,8 @@ def command(
     }
     fixes = _PostureFixes(context, fleet.fold, locked)
     if as_json:
-        output.document(_document(reports, fixes), ascii_only=True)
+        nodes = [_node_json(report, fixes) for report in reports.values()]
+        output.document({"schema": 1, "time": time.time(), "nodes": nodes}, ascii_only=True)
     else:
         _print_reports(reports, fixes, diff)
     failed = [report for report in reports.values() if report.posture is None]
@@ -277,12 +278,8 @@ def _print_details(report: PostureReport, posture: Posture) -> None:
     output.data(f"{len(posture.passed)} checks passed{when}")
 
 
-def _document(reports: Mapping[str, PostureReport], fixes: _PostureFixes) -> dict[str, object]:
-    return {"schema": 1, "time": time.time(), "nodes": [_node_json(report, fixes) for report in reports.values()]}
-
-
 def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]:
-    posture, drift = report.posture, report.drift
+    posture = report.posture
     document: dict[str, object] = {
         "name": report.node,
         "layer": report.layer,
@@ -291,7 +288,7 @@ def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]
     }
     if posture is None:
         return {**document, "score": None, "grade": None, "findings": []}
-    document |= {
+    return document | {
         "time": posture.time,
         "score": posture.score,
         "grade": posture.grade,
@@ -305,24 +302,21 @@ def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]
         ],
         "passed": list(posture.passed),
         "ports": None if isinstance(posture.ports, Unsupported) else [_port_json(port) for port in posture.ports],
+        "drift": None if report.drift is None else _drift_json(report.drift),
     }
-    document["drift"] = (
-        None
-        if drift is None
-        else {
-            "since": drift.before,
-            "worse": list(drift.worse),
-            "appeared": [finding.id for finding in drift.appeared],
-            "fixed": [finding.id for finding in drift.resolved],
-            "mended": [finding.id for finding in drift.resolved],  # the released name of `fixed`
-            "opened": [_port_json(port) for port in drift.opened],
-            "closed": [_port_json(port) for port in drift.closed],
-            "changed": [
-                {"name": change.name, "before": change.before, "after": change.after} for change in drift.changed
-            ],
-        }
-    )
-    return document
+
+
+def _drift_json(drift: PostureDrift) -> dict[str, object]:
+    return {
+        "since": drift.before,
+        "worse": list(drift.worse),
+        "appeared": [finding.id for finding in drift.appeared],
+        "fixed": [finding.id for finding in drift.resolved],
+        "mended": [finding.id for finding in drift.resolved],  # the released name of `fixed`
+        "opened": [_port_json(port) for port in drift.opened],
+        "closed": [_port_json(port) for port in drift.closed],
+        "changed": [{"name": change.name, "before": change.before, "after": change.after} for change in drift.changed],
+    }
 
 
 def _finding_json(finding: Finding, fix: str) -> dict[str, object]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -71,12 +72,9 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, yes: b
 
     Exit status: 0 all ready, 1 failed on a node, 2 usage error, 3 no nodes selected, 4 unreachable node, 130 interrupted.
     """
-    from dataclasses import replace
-
-    settings_host_keys = values["host_keys"]
     fleet = context.prompting_fleet()
-    if settings_host_keys:
-        ssh = replace(fleet.settings.ssh, host_keys=settings_host_keys)
+    if values["host_keys"]:
+        ssh = replace(fleet.settings.ssh, host_keys=values["host_keys"])
         fleet.access.settings = replace(fleet.settings, ssh=ssh)
     if not values["dry_run"]:
         fleet.access.require_writable()

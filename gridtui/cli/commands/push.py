@@ -15,7 +15,6 @@ from ...errors import UsageError
 from .. import exits, output, passwords
 from ..base import CliContext, Duration, Rate, as_json, combine_options, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
-from ..progress import choose_exit_status
 from ..targets import choose_nodes, confirm_nodes
 
 if TYPE_CHECKING:
@@ -223,4 +222,4 @@ async def run_transfer(
     results = list(outcomes.values())
     transfer_output.print_summary(results, seconds, fleet.fold)
     fixes.print_node_fixes(context, NODE_FIXES, ((result.node, result.error) for result in results), fleet.fold)
-    return interrupts.status if interrupts.stop.count else choose_exit_status({result.status for result in results})
+    return interrupts.status if interrupts.stop.count else exits.choose_status({result.status for result in results})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
@@ -67,9 +68,8 @@ def updates_command(context: CliContext, where: str, exclude: str, as_json: bool
             _print_document([_encode_updates(report, options.security) for report in reports.values()])
         else:
             _print_updates(context, fleet, reports, options.security)
-        return _choose_status(
-            reports.values(), all(report.status == "ok" and not report.broken for report in reports.values())
-        )
+        is_ok = all(report.status == "ok" and not report.broken for report in reports.values())
+        return exits.choose_status({report.status for report in reports.values()}, is_ok=is_ok)
 
     return run(work())
 
@@ -105,7 +105,7 @@ def reboot_command(
         async def confirm(plans: Sequence[RebootResult]) -> bool:
             due = [plan.node for plan in plans if plan.is_due(when_free)]
             lines = [f"{plan.node}: {plan.describe_plan(when_free)}" for plan in plans]
-            return await dialogue.confirm(lines, f"Reboot {fleet.fold(due)}" * bool(due))
+            return await dialogue.confirm(lines, f"Reboot {fleet.fold(due)}" if due else "")
 
         results = await fleet.reboots.run(
             nodes,
@@ -148,7 +148,7 @@ class _Dialogue:
                 raise UsageError("there is no terminal to confirm this; nothing was started", hint="add --yes")
             if not await prompts.confirm_in_run(f"{question}?", self.stop):
                 return False
-        self._started = time.monotonic() * bool(question and not self._dry_run)
+        self._started = time.monotonic() if question and not self._dry_run else 0.0
         return True
 
     def on_step(self, node: str, text: str) -> None:
@@ -161,8 +161,6 @@ class _Dialogue:
         self._print(f"{result.node}: {result.describe()}")
 
     def finish(self, results: Mapping[str, Any] | None, is_ok: Any = lambda result: result.ok) -> int:
-        from collections import Counter
-
         output.progress("")
         if results is None:
             output.note("nothing was started")
@@ -173,11 +171,10 @@ class _Dialogue:
             output.note(
                 f"{len(results)} node{'s' * (len(results) > 1)} in {duration(time.monotonic() - self._started)}: {parts}"
             )
-        return (
-            self._interrupts.status
-            if self.stop.count
-            else _choose_status(results.values(), all(map(is_ok, results.values())))
-        )
+        if self.stop.count:
+            return self._interrupts.status
+        statuses = {result.status for result in results.values()}
+        return exits.choose_status(statuses, is_ok=all(map(is_ok, results.values())))
 
 
 async def _apply(fleet: FleetCore, nodes: Sequence[str], options: UpgradeOptions, dialogue: _Dialogue) -> int:
@@ -187,9 +184,8 @@ async def _apply(fleet: FleetCore, nodes: Sequence[str], options: UpgradeOptions
         lines = [f"{'  ' * (kind != 'nodes')}{text}" for kind, text in describe_plans(plans, fleet.fold)]
         due = [plan.node for plan in plans if plan.is_due]
         first = f", starting with {due[0]}" if due[1:] else ""
-        return await dialogue.confirm(
-            lines, f"Upgrade {'and reboot ' * options.reboot}{fleet.fold(due)}{first}" * bool(due)
-        )
+        action = "Upgrade and reboot" if options.reboot else "Upgrade"
+        return await dialogue.confirm(lines, f"{action} {fleet.fold(due)}{first}" if due else "")
 
     results = await fleet.updates.apply(
         nodes,
@@ -203,12 +199,6 @@ async def _apply(fleet: FleetCore, nodes: Sequence[str], options: UpgradeOptions
         documents = [_encode_result(result) for result in results.values()]
         _print_document(documents, dry_run=options.dry_run)
     return dialogue.finish(results)
-
-
-def _choose_status(results: Iterable[Any], is_ok: bool) -> int:
-    if any(result.status == "unreachable" for result in results):
-        return exits.UNREACHABLE
-    return exits.OK if is_ok else exits.FAILED
 
 
 def _print_document(nodes: Sequence[object], **fields: object) -> None:

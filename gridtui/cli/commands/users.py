@@ -69,5 +69,4 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, **valu
         output.warning(f"the uid differs between nodes: {', '.join(names)}")
     for note in dict.fromkeys(report.note for report in reports if report.note):
         output.warning(f"{fleet.fold(report.node for report in reports if report.note == note)}: {note}")
-    statuses = {report.status for report in reports}
-    return exits.UNREACHABLE if "unreachable" in statuses else exits.OK if statuses == {"ok"} else exits.FAILED
+    return exits.choose_status({report.status for report in reports})

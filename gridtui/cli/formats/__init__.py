@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-
 from ...monitor.health import CheckReport
 from . import document, nagios, prometheus, text
 
 FORMATS = ("text", "json", "nagios", "prometheus")
-
-Fold = Callable[[Iterable[str]], str]
-"""Folds node names into a node set such as `node[01-20]`."""
 
 
 def render(
     name: str,
     report: CheckReport,
     *,
-    fold: Fold = text.join_names,
+    fold: text.Fold = text.join_names,
     paint: text.Paint = text.no_colour,
     quiet: bool = False,
     changed: bool = False,

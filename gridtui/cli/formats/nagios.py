@@ -87,11 +87,10 @@ def _headline(report: CheckReport, fold: Callable[[Iterable[str]], str]) -> str:
         return _escape(text)
     groups: dict[str, list[str]] = {}
     for node in alerts:
-        why = (
-            node.layer.value
-            if node.down and node.layer
-            else ", ".join(dict.fromkeys(reason.rule for reason in node.verdict.reasons if not reason.soft))
-        )
+        if node.down and node.layer:
+            why = node.layer.value
+        else:
+            why = ", ".join(dict.fromkeys(reason.rule for reason in node.verdict.reasons if not reason.soft))
         groups.setdefault(why, []).append(node.name)
     named = ", ".join(f"{fold(names)}{f' ({why})' if why else ''}" for why, names in groups.items())
     return _escape(f"{text}: {named}")

@@ -13,6 +13,9 @@ from ...monitor.health.messages import is_recovering
 from ...monitor.reboots import describe_reboot, group_reboots
 from ..output import display_width
 
+Fold = Callable[[Iterable[str]], str]
+"""Folds node names into a node set such as `node[01-20]`."""
+
 
 def summarise(report: CheckReport) -> str:
     """Return a summary such as `1 of 3 nodes down, 2 warning` or `3 nodes up`."""
@@ -27,21 +30,16 @@ def summarise(report: CheckReport) -> str:
         parts.append(f"{counts['down']} of {_format_count(total)} down")
     parts += [f"{counts[kind]} {kind}" for kind in ("critical", "warning", "unknown") if counts[kind]]
     if parts and not counts["down"]:
-        parts[0] = f"{parts[0].replace(' ', f' of {_format_count(total)} ', 1)}"
+        parts[0] = parts[0].replace(" ", f" of {_format_count(total)} ", 1)
     if not parts:
-        parts.append(
-            f"{_format_count(counts['up'])} up"
-            if counts["up"] == total
-            else f"{counts['up']} of {_format_count(total)} up"
-        )
+        up = counts["up"]
+        parts.append(f"{_format_count(up)} up" if up == total else f"{up} of {_format_count(total)} up")
     if counts["blamed"]:
         by_controller = sum(node.verdict.blamed == CONTROLLER for node in report.nodes)
-        parts += [f"{by_controller} cut off from this machine"] if by_controller else []
-        parts += (
-            [f"{counts['blamed'] - by_controller} behind an unreachable parent"]
-            if counts["blamed"] > by_controller
-            else []
-        )
+        if by_controller:
+            parts.append(f"{by_controller} cut off from this machine")
+        if counts["blamed"] > by_controller:
+            parts.append(f"{counts['blamed'] - by_controller} behind an unreachable parent")
     if counts["maintenance"]:
         parts.append(f"{counts['maintenance']} in maintenance")
     parts += [f"{counts[kind]} {kind}" for kind in ("silenced", "acknowledged", "asleep", "rebooting") if counts[kind]]
@@ -106,7 +104,7 @@ def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tupl
     ]
 
 
-def describe_reboots(report: CheckReport, fold: Callable[[Iterable[str]], str]) -> list[tuple[str, str]]:
+def describe_reboots(report: CheckReport, fold: Fold) -> list[tuple[str, str]]:
     """Return the nodes and the text of each line."""
     return [
         (clean(fold([reboot.node for reboot in group])), describe_reboot(group[0].booted, group[0].clean))
@@ -123,7 +121,7 @@ def _keep_confirmed(node: NodeReport) -> NodeReport:
     return replace(node, verdict=replace(verdict, state=state, reasons=() if is_muted else reasons))
 
 
-def list_fixes(nodes: Iterable[NodeReport], fold: Callable[[Iterable[str]], str], accept: str = "") -> list[str]:
+def list_fixes(nodes: Iterable[NodeReport], fold: Fold, accept: str = "") -> list[str]:
     """Return one line per distinct setup fix. `accept` is the command that accepts all unknown host keys."""
     groups: dict[tuple[str, ...], list[tuple[str, list[str]]]] = {}
     for node in nodes:
@@ -183,7 +181,7 @@ def no_colour(word: str, _colour: str) -> str:
 def render(
     report: CheckReport,
     *,
-    fold: Callable[[Iterable[str]], str] = join_names,
+    fold: Fold = join_names,
     paint: Paint = no_colour,
     quiet: bool = False,
     changed: bool = False,
@@ -192,11 +190,10 @@ def render(
     """Return '' if `quiet` and the state is OK. With `changed`, list only changes since the previous run, including recoveries."""
     if quiet and report.state is State.OK:
         return ""
-    shown = (
-        [_keep_confirmed(node) for node in report.all if node.changed]
-        if changed
-        else [node for node in report.all if describe_problem(node)]
-    )
+    if changed:
+        shown = [_keep_confirmed(node) for node in report.all if node.changed]
+    else:
+        shown = [node for node in report.all if describe_problem(node)]
     if report.controller and report.controller.verdict.state is State.UNKNOWN:
         shown = shown[:1]  # the source is unavailable, which says nothing about any node
     if changed and not (shown or report.reboots):
@@ -221,7 +218,7 @@ def render(
     return "\n".join([*lines, *list_fixes(shown, fold, accept)]) + "\n"
 
 
-def _build_row(nodes: list[NodeReport], text: str, fold: Callable[[Iterable[str]], str]) -> tuple[str, str, str, str]:
+def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> tuple[str, str, str, str]:
     verdict = nodes[0].verdict
     label, colour = verdict.state.name, _COLOURS[verdict.state]
     if verdict.state is not State.OK and verdict.maintenance:

@@ -23,7 +23,7 @@ from ...jobs.summaries import (
 )
 from ...model import clean, duration, size
 from .. import exits, output
-from ..base import CliContext, as_json, run, subcommand
+from ..base import CliContext, as_json, format_timestamp, run, subcommand
 from . import formats, open_queue, visits
 from .fetch import describe_remaining_files, format_fetch_hint
 
@@ -100,7 +100,9 @@ def _list_inputs(spec: Spec) -> list[dict[str, object]] | None:
     """List the input files; None if they have no snapshot."""
     from ...jobs.staging import snapshots
 
-    files = snapshots.list_files(spec.snapshot) if spec.snapshot else None if spec.inputs else []
+    if not spec.snapshot:
+        return None if spec.inputs else []
+    files = snapshots.list_files(spec.snapshot)
     return None if files is None else [{"name": file.name, "size": file.size, "sha256": file.digest} for file in files]
 
 
@@ -132,7 +134,7 @@ def _print_summary(
         ("options", clean(format_options(spec.engine_options))),
         ("node", clean(format_place(job)) if job else ""),
         ("item", clean(job.item) if job else ""),
-        ("submitted", f"{_format_time(submission.submitted)} by {clean(submission.user)}"),
+        ("submitted", f"{format_timestamp(submission.submitted)} by {clean(submission.user)}"),
         ("waited", formats.format_wait_time(job, attempts[0] if attempts else None) if job else ""),
         (
             "took",
@@ -219,7 +221,7 @@ def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
                 str(attempt.key.attempt),
                 ",".join((attempt.node, *attempt.peers)),
                 format_engine(attempt) or attempt.engine,
-                _format_time(attempt.placed),
+                format_timestamp(attempt.placed),
                 formats.format_run_time(attempt.started, attempt.ended, time.time(), over=attempt.ended is not None),
                 "" if attempt.cpu is None else duration(attempt.cpu),
                 "" if attempt.memory is None else size(attempt.memory),
@@ -270,10 +272,6 @@ def _print_elements(submission: SubmissionProgress, jobs: Sequence[Job]) -> None
     )
     if len(notable) > _MAX_ROWS:
         output.note(f"and {len(notable) - _MAX_ROWS:,} more: gridtui job list {submission.number} --elements")
-
-
-def _format_time(moment: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(moment))
 
 
 @subcommand("explain")

@@ -61,19 +61,15 @@ async def _print_interruptibly(
     fleet: FleetCore, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool
 ) -> int:
     task = asyncio.create_task(_print_logs(fleet, ids, attempt, follow, raw))
+    jobs = fleet.jobs
     # Only a dispatcher learns that a node has started or ended the job.
-    must_dispatch = (
-        follow and ids[0].number in fleet.jobs._queue.handovers.read() and not fleet.settings.guard.read_only
-    )
-    tasks: list[asyncio.Task[object]] = [task, *([asyncio.create_task(fleet.jobs.wait(ids))] if must_dispatch else [])]
-    if (
-        follow
-        and not must_dispatch
-        and not fleet.jobs.dispatcher_info()
-        and fleet.jobs._queue.count_waiting(ids[0].number)
-    ):
+    must_dispatch = follow and ids[0].number in jobs._queue.handovers.read() and not fleet.settings.guard.read_only
+    tasks: list[asyncio.Task[object]] = [task]
+    if must_dispatch:
+        tasks.append(asyncio.create_task(jobs.wait(ids)))
+    elif follow and not jobs.dispatcher_info() and jobs._queue.count_waiting(ids[0].number):
         output.note(f"no dispatcher is running, so waiting jobs do not start; run gridtui job wait {ids[0]}")
-    pause_dispatcher_on_suspend(fleet.jobs)
+    pause_dispatcher_on_suspend(jobs)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, task.cancel)

@@ -70,17 +70,10 @@ def list_command(
             submissions = [
                 submission for submission in submissions if any(submission.counts.get(state) for state in wanted)
             ]
-        single = {
-            job.id.number: job
-            for job in _select_jobs(queue, [submission for submission in submissions if not submission.array], (), "")
-        }
+        singles = _select_jobs(queue, [submission for submission in submissions if not submission.array], (), "")
+        rows = {job.id.number: _job_row(job, reasons) for job in singles}
         _print_table(
-            [
-                _job_row(single[submission.number], reasons)
-                if submission.number in single
-                else _array_row(queue, submission, reasons)
-                for submission in submissions
-            ]
+            [rows.get(submission.number) or _array_row(queue, submission, reasons) for submission in submissions]
         )
     return exits.OK
 

@@ -124,14 +124,13 @@ def resolve_sbatch_options(fleet: FleetCore, submissions: Sequence[Submission]) 
     from ...jobs.dispatch.routing import EngineRouter
 
     given, router = click.get_current_context().meta.get(_SBATCH, ()), EngineRouter(fleet.job_view)
-    return [
-        replace(submission, sbatch=(*submission.sbatch, *given)).for_engine(
-            router.engine_for(submission.spec), output.warning
-        )
-        if submission.sbatch or given
-        else submission
-        for submission in submissions
-    ]
+    resolved = []
+    for submission in submissions:
+        if sbatch := (*submission.sbatch, *given):
+            engine = router.engine_for(submission.spec)
+            submission = replace(submission, sbatch=sbatch).for_engine(engine, output.warning)
+        resolved.append(submission)
+    return resolved
 
 
 def _fields_to_args(fields: Iterable[tuple[int, str, str]]) -> list[str]:
@@ -260,10 +259,8 @@ def _reject_job_options(ctx: click.Context, args: Sequence[str]) -> None:
 def _override_engine(submission: Submission, values: Mapping[str, Any]) -> Submission:
     """Apply `--engine` and `--engine-option` to a job of a file."""
     options = {**submission.spec.engine_options, **dict(values["engine_options"])}
-    return replace(
-        submission,
-        spec=replace(submission.spec, engine=values["engine"] or submission.spec.engine, engine_options=options),
-    )
+    engine = values["engine"] or submission.spec.engine
+    return replace(submission, spec=replace(submission.spec, engine=engine, engine_options=options))
 
 
 def _read_job_file(file: str) -> list[Submission]:
@@ -288,11 +285,8 @@ def _read_stdin(limit: int) -> bytes:
 
 
 def _warn_if_normalised(submissions: Sequence[Submission]) -> None:
-    converted = [
-        submission.spec
-        for submission in submissions
-        if script.normalise_text(submission.spec.command) != submission.spec.command
-    ]
+    specs = [submission.spec for submission in submissions]
+    converted = [spec for spec in specs if script.normalise_text(spec.command) != spec.command]
     names = dict.fromkeys(spec.name or "the command" for spec in converted)
     if names:
         listed = ", ".join(list(names)[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
@@ -390,11 +384,10 @@ async def _submit(
 
 
 async def install_requirements(fleet: FleetCore, submissions: Sequence[Submission]) -> Sequence[Submission]:
-    if not any(submission.requirements for submission in submissions):
+    specs = [submission.spec for submission in submissions if submission.requirements]
+    if not specs:
         return submissions
-    if any(
-        submission.requirements and fleet.jobs.engine_for(submission.spec) == "kubernetes" for submission in submissions
-    ):
+    if any(fleet.jobs.engine_for(spec) == "kubernetes" for spec in specs):
         raise UsageError("cannot install requirements with kubernetes", hint="use an --image that has the packages")
     output.progress("installing Python packages on nodes")
     try:

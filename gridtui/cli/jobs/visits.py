@@ -109,11 +109,8 @@ async def collect_project(fleet: FleetCore, project: str) -> None:
     """Fetch the finished jobs of a project, so that the next snapshot has their files."""
     queue = fleet.jobs._queue
     attempts = [placed.attempt for placed in queue.placed()]
-    if numbers := {
-        number
-        for number in {attempt.key.id.number for attempt in attempts}
-        if project in (queue.spec(number).project, queue.spec(number)._root)
-    }:
+    specs = {number: queue.spec(number) for number in {attempt.key.id.number for attempt in attempts}}
+    if numbers := {number for number, spec in specs.items() if project in (spec.project, spec._root)}:
         async with open_visit(fleet, "collecting finished jobs") as visit:
             silent = await visit.collect(numbers)
         if silent := silent & {attempt.node for attempt in attempts if attempt.key.id.number in numbers}:
