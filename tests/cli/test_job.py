@@ -551,3 +551,8 @@ def test_a_licence_that_the_settings_do_not_have(inside: Inside) -> None:
     done = inside.run("-c", "config.toml", "job", "submit", "--licence", "matlb=2", "--", "true")
     assert (done.status, done.stderr) == (2, "error: unknown licence `matlb`; did you mean `matlab`?\n")
     assert inside.run("-c", "config.toml", "job", "submit", "--licence", "matlab=2", "--", "true").status == 0
+
+
+def test_an_idle_option_of_zero_makes_an_idle_job(inside: Inside) -> None:
+    number = submitted(inside, "--idle-freeze", "0", "--", "true")
+    assert inside.run("job", "show", number, "--json").json["spec"]["idle"] is not None

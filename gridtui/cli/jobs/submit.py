@@ -303,7 +303,7 @@ def build_from_options(args: Sequence[str], values: dict[str, Any]) -> Submissio
             given[field.value] = dict(given[field.value])
     given["after"] = tuple(dependency for several in given["after"] for dependency in several)
     given["name"] = given["name"] or suggested
-    if only_idle or any(value not in (None, False) for value in details.values()):
+    if only_idle or any(value is not None and value is not False for value in details.values()):  # 0 equals False
         given["idle"] = build_idle(details)
     if each is not None:
         given["each"] = _read_each(each)
