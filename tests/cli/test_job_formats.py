@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from types import SimpleNamespace
 
 import pytest
 
-from gridtui.cli.jobs import formats
+from gridtui.cli.jobs import formats, wait
+from gridtui.jobs import JobState
 from gridtui.jobs.model import (
     Attempt,
     AttemptKey,
@@ -79,3 +81,9 @@ def test_list_shows_wait_reasons_and_usage(program: Program, monkeypatch: pytest
     assert f"two: exit status 1; retry at {at}" in program.run("job", "list", "--elements").stdout
     for job in program.run("job", "list", "--json").json["jobs"]:
         assert (job["cpu"], job["memory"], job["waited"]) == (2.5, 7, pytest.approx(30))
+
+
+def test_the_summary_tells_how_long_the_jobs_took(capsys):
+    done = {"state": JobState.SUCCEEDED, "submitted": 1000.0}
+    wait.print_summary([SimpleNamespace(**done, ended=1060.0), SimpleNamespace(**done, ended=8200.0)])
+    assert capsys.readouterr().err == "2 jobs in 2 h: 2 succeeded\n"

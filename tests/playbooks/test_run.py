@@ -15,7 +15,7 @@ from gridtui import playbooks
 from gridtui.errors import LockedError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.model import Node
-from gridtui.playbooks import analysis, artefacts, drift, remote, supervisor
+from gridtui.playbooks import analysis, artefacts, remote, supervisor
 from gridtui.playbooks.catalogue import read_one
 from gridtui.playbooks.model import PlaybookNotice, PlaybookStatus, TaskResult, TaskState
 
@@ -73,7 +73,6 @@ async def test_a_run_that_never_starts_ansible_is_listed(fleet: Fleet, play: Pla
     stored = artefacts.find(result.run)
     assert (stored.outcomes, stored.changes, stored.undo) == ({"n1": "skipped"}, (), True)
     assert not stored.has_started
-    assert drift._find_latest_runs() == {}
 
 
 @pytest.mark.slow

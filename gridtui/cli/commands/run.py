@@ -276,7 +276,7 @@ async def _follow(
         output.warning("control characters in the output were replaced; --raw keeps them")
     failed = [job for job in ended if job.state is not JobState.SUCCEEDED]
     if len(ended) > 1 and failed:
-        wait.print_summary(ended, max(job.ended or 0.0 for job in ended) - ended[0].submitted)
+        wait.print_summary(ended)
     elif failed and failed[0].why not in (f"exit status {failed[0].exit}", "cancelled" if signals else ""):
         note(clean(f"job {failed[0].id} {failed[0].state}: {failed[0].why.removeprefix('cancelled; ')}"))
     wait.print_leftovers(ended, leftovers)

@@ -57,7 +57,6 @@ async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool
     interrupts = InterruptHandler(message, board.clear)
     stop = interrupts.stop
     pause_dispatcher_on_suspend(fleet.jobs)
-    started = time.monotonic()
 
     printer = LivePrinter(sys.stderr)
 
@@ -100,7 +99,7 @@ async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool
         unfetched = [describe_remaining_files(attempt) for attempt in leftovers if attempt.kept]
         document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
         output.document(document, ascii_only=True)
-    print_summary(jobs, time.monotonic() - started)
+    print_summary(jobs)
     _print_earlier(recent, {job.id.number for job in jobs})
     print_leftovers(jobs, leftovers)
     if stop.count and any(job.state not in ENDED for job in jobs):
@@ -108,8 +107,10 @@ async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool
     return exits.OK if all(job.state is JobState.SUCCEEDED for job in jobs) else exits.FAILED
 
 
-def print_summary(jobs: Sequence[Job], seconds: float) -> None:
-    """Print the totals and the grouped failures to standard error."""
+def print_summary(jobs: Sequence[Job]) -> None:
+    """Print the totals, the time from the first submission to the last end, and the grouped failures to standard error."""
+    now = time.time()
+    seconds = max(job.ended or now for job in jobs) - min(job.submitted for job in jobs) if jobs else 0.0
     counts = Counter(job.state for job in jobs)
     total = f"{len(jobs):,} job{'' if len(jobs) == 1 else 's'}"
     output.note(f"{total} in {duration(seconds)}: {format_counts(counts) or 'nothing to wait for'}")
