@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import pytest
 
 from gridtui.cli.jobs import formats, wait
-from gridtui.jobs import JobState
 from gridtui.jobs.model import (
     Attempt,
     AttemptKey,

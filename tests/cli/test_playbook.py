@@ -100,7 +100,7 @@ def test_dry_run_repeat_and_stored_runs(program: Program, inventory: Path, own: 
     assert again.status == 0, again
     assert "1 node in" in again.stderr and ": 1 ok" in again.stderr
     runs = program.run("playbook", "runs", "--json").json["runs"]
-    assert [run["check"] for run in runs] == [True, False, False]
+    assert [(run["check"], run["undo"]) for run in runs] == [(True, False), (False, False), (False, False)]
     one = program.run("playbook", "runs", runs[1]["run"])
     assert one.status == 0 and "changed" in one.stdout
 

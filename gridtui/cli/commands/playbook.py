@@ -368,7 +368,7 @@ def runs(context: CliContext, run_id: str, as_json: bool) -> int:
         (
             stored.run,
             time.strftime("%Y-%m-%d %H:%M", time.localtime(stored.time)),
-            ",".join(stored.playbooks) + (" (check)" if stored.check else ""),
+            ",".join(stored.playbooks) + (" (undo)" if stored.undo else "") + (" (check)" if stored.check else ""),
             fold(stored.nodes),
             _format_statuses(stored.outcomes),
         )
@@ -386,6 +386,7 @@ def _run_document(stored: StoredRun) -> dict[str, object]:
         "playbooks": list(stored.playbooks),
         "nodes": list(stored.nodes),
         "check": stored.check,
+        "undo": stored.undo,
         "outcomes": None if stored.outcomes is None else dict(stored.outcomes),
     }
 

@@ -177,6 +177,7 @@ types:
     time: time
     playbooks, nodes: string[]
     check: boolean; A dry run.
+    undo: boolean
     outcomes: playbook_status{}?; By node. Null if the run is active or was killed.
   playbook_runs:
     schema: version
