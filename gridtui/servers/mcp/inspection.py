@@ -47,10 +47,9 @@ async def _query(
 
 
 def _summarise(entries: dict[str, Sequence[E]]) -> Findings[E]:
-    statuses = {name: "failed" if any(entry.error for entry in found) else "read" for name, found in entries.items()}
-    return Findings(
-        count_statuses(statuses), fold_entries((name, entry) for name in entries for entry in entries[name])
-    )
+    statuses = {name: "failed" if any(entry.error for entry in entries[name]) else "read" for name in entries}
+    pairs = ((name, entry) for name in entries for entry in entries[name])
+    return Findings(count_statuses(statuses), fold_entries(pairs))
 
 
 class ProcessArguments(Arguments):
@@ -72,7 +71,7 @@ async def processes(access: AgentAccess, arguments: ProcessArguments) -> Finding
     """List the processes that use the most CPU or memory. Their arguments are left out: they may hold secrets."""
 
     async def read(connection: Connection) -> Iterable[ProcessEntry]:
-        found = await list_processes(connection, MAX_PROCESSES)
+        running = await list_processes(connection, MAX_PROCESSES)
         return (
             ProcessEntry(
                 pid=process.pid,
@@ -82,7 +81,7 @@ async def processes(access: AgentAccess, arguments: ProcessArguments) -> Finding
                 cpu=f"{process.cpu:.0f} %",
                 memory=size(process.memory),
             )
-            for process in sorted(found, key=lambda other: -getattr(other, arguments.sort))[: arguments.count]
+            for process in sorted(running, key=lambda process: -getattr(process, arguments.sort))[: arguments.count]
         )
 
     return await _query(access, arguments.where, ProcessEntry, read)
@@ -111,7 +110,7 @@ async def unit_status(access: AgentAccess, arguments: UnitArguments) -> Findings
         reply = await connection.run(
             f"exec {portable(services.SCRIPT, *words)}", timeout=QUERY_TIMEOUT, limit=services.LIMIT
         )
-        found = [services.parse_show(reply.stdout)] if arguments.unit else services.parse_list(reply.stdout)
+        units = [services.parse_show(reply.stdout)] if arguments.unit else services.parse_list(reply.stdout)
         return (
             UnitEntry(
                 unit=service.name,
@@ -122,7 +121,7 @@ async def unit_status(access: AgentAccess, arguments: UnitArguments) -> Findings
                 restarts=service.restarts or 0,
                 memory=size(service.memory) if service.memory else "",
             )
-            for service in found
+            for service in units
             if arguments.unit or service.state == "failed"
         )
 
@@ -142,14 +141,13 @@ class DiskEntry(QueryEntry):
 async def disk_usage(access: AgentAccess, arguments: Selected) -> Findings[DiskEntry]:
     """Read the size and use of local file systems, fullest first."""
     entries: dict[str, Sequence[DiskEntry]] = {}
-    for name, exam in (
-        await access.fleet.selector.examine(names=await access.choose(arguments.where), max_runtime=MAX_RUNTIME)
-    ).items():
-        found = exam.sample.parts.get("filesystems") if exam and exam.sample else None
-        if isinstance(found, tuple):
-            entries[name] = [_describe_disk(disk) for disk in sorted(found, key=lambda item: -item.percent)]
+    exams = await access.fleet.selector.examine(names=await access.choose(arguments.where), max_runtime=MAX_RUNTIME)
+    for name, exam in exams.items():
+        disks = exam.sample.parts.get("filesystems") if exam and exam.sample else None
+        if isinstance(disks, tuple):
+            entries[name] = [_describe_disk(disk) for disk in sorted(disks, key=lambda disk: -disk.percent)]
         else:
-            entries[name] = [DiskEntry(error=found.why if found else (exam and exam.reach.error) or "no reply in time")]
+            entries[name] = [DiskEntry(error=disks.why if disks else (exam and exam.reach.error) or "no reply in time")]
     return _summarise(entries)
 
 

@@ -159,23 +159,22 @@ async def facts(access: AgentAccess, arguments: Selected) -> Findings[NodeFacts]
     """Read the operating system, hardware and capabilities of nodes."""
     access.validate(arguments.where)
     entries = {}
-    for name, exam in (
-        await access.fleet.queries.facts(arguments.where, access.hidden, max_runtime=MAX_RUNTIME)
-    ).items():
-        if exam is None or (found := exam.facts) is None:
+    exams = await access.fleet.queries.facts(arguments.where, access.hidden, max_runtime=MAX_RUNTIME)
+    for name, exam in exams.items():
+        if exam is None or (machine := exam.facts) is None:
             error = exam.reach.error.removeprefix(f"{name}: ") if exam else "not reached in time"
             entries[name] = NodeFacts(error=error or "no facts")
             continue
         entries[name] = NodeFacts(
-            os=found.os_name or found.os,
-            kernel=found.kernel,
-            arch=found.arch,
-            virtualisation=found.virt,
-            cpu=found.cpu_model,
-            cpus=found.cpus,
-            memory=size(found.memory) if found.memory else "",
-            gpus=found.gpus,
-            capabilities=tuple(sorted(found.capabilities)),
+            os=machine.os_name or machine.os,
+            kernel=machine.kernel,
+            arch=machine.arch,
+            virtualisation=machine.virt,
+            cpu=machine.cpu_model,
+            cpus=machine.cpus,
+            memory=size(machine.memory) if machine.memory else "",
+            gpus=machine.gpus,
+            capabilities=tuple(sorted(machine.capabilities)),
         )
     summary = count_statuses({name: "failed" if entry.error else "ok" for name, entry in entries.items()})
     return Findings(summary or "no node matches", fold_entries(entries.items()))
@@ -235,24 +234,24 @@ async def posture(access: AgentAccess, arguments: PostureArguments) -> Findings[
     """Audit the security of nodes: a grade from A to F, and each finding with its fix. Worst first."""
     every = 0.0 if arguments.fresh else access.fleet.settings.posture.every
     reports = await access.fleet.queries.posture(names=await access.choose(arguments.where), every=every)
-    found: list[tuple[int, str, PostureFinding]] = []
+    rows: list[tuple[int, str, PostureFinding]] = []
     first: dict[str, PostureFinding] = {}
     grades = {}
     for name, report in reports.items():
         scan = report.posture
         grades[name] = f"grade {scan.grade}" if scan and scan.grade else "not graded"
         if report.error:
-            found.append((0, name, PostureFinding(severity="error", title=report.error.removeprefix(f"{name}: "))))
+            rows.append((0, name, PostureFinding(severity="error", title=report.error.removeprefix(f"{name}: "))))
         for finding in scan.counted if scan else ():
             fix = f"playbook {finding.playbook}" if finding.playbook else finding.advice
             values = {"severity": finding.severity.word, "title": finding.title, "evidence": finding.seen, "fix": fix}
-            found.append((-finding.severity, name, first.setdefault(finding.id, PostureFinding.model_validate(values))))
-    found.sort(key=lambda row: row[0])
+            rows.append((-finding.severity, name, first.setdefault(finding.id, PostureFinding.model_validate(values))))
+    rows.sort(key=lambda row: row[0])
     summary = count_statuses(grades)
     if scans := [report.posture for report in reports.values() if report.posture]:
         summary += f"; oldest scan: {format_time(min(scan.time for scan in scans))}"
         summary += f"; at least {min(scan.confidence for scan in scans)} % of the checks could run"
-    return Findings(summary, fold_entries(row[1:] for row in found))
+    return Findings(summary, fold_entries(row[1:] for row in rows))
 
 
 class LogArguments(Arguments):

@@ -64,16 +64,16 @@ def find_secrets(inventory: Inventory, warn: Callable[[str], None]) -> set[str]:
         elif (secret or "PRIVATE KEY-----" in str(value)) and not isinstance(value, bool | None):
             yield str(value)
 
-    found: set[str] = set()
+    secrets: set[str] = set()
     for node in inventory.nodes.values():
-        found.update(walk([node.vars, node.labels], False))
-        found.update(walk([getattr(node, field, None) for field in node.encrypted], True))
+        secrets.update(walk([node.vars, node.labels], False))
+        secrets.update(walk([getattr(node, field, None) for field in node.encrypted], True))
     for path in vault.list_encrypted_files(inventory.sources):
         for text in walk(documents.VaultValue(path.read_text("utf-8", "replace")), True):
             try:
-                found.update(walk(documents.parse_yaml(text, path, lambda _: None), True))
+                secrets.update(walk(documents.parse_yaml(text, path, lambda _: None), True))
             except GridtuiError:  # the reason could quote the decrypted text
                 problems.add(f"{path} is not valid YAML")
     for problem in sorted(problems):
         warn(f"cannot mask vault values in the output of nodes: {problem}")
-    return found
+    return secrets
