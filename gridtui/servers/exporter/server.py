@@ -105,10 +105,8 @@ class FleetExporter(Collector):
     def _select(self) -> list[str]:
         """Return the selected names, or the previous ones if a reload removed a name that the selection uses."""
         try:
-            self._names, self._selection_error = (
-                self._selection.resolve(self._fleet.inventory, self._fleet.live.status),
-                "",
-            )
+            self._names = self._selection.resolve(self._fleet.inventory, self._fleet.live.status)
+            self._selection_error = ""
         except SelectionError as error:
             if str(error) != self._selection_error:
                 self._selection_error = str(error)

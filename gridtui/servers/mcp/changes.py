@@ -166,22 +166,17 @@ def _scan_source(root: Path, source: str) -> tuple[str, dict[str, tuple[int, int
     except OSError as error:
         raise UsageError(f"cannot push {source}: {error.strerror}") from None
     contents = source.endswith(("/", "/.")) or source == "."
-    return f"{path}{'/' * contents}", {
-        name: (stat.st_ino, stat.st_size, stat.st_ctime_ns) for name, stat in stats.items()
-    }
+    versions = {name: (stat.st_ino, stat.st_size, stat.st_ctime_ns) for name, stat in stats.items()}
+    return f"{path}/" if contents else str(path), versions
 
 
 def _report_transfers(results: Mapping[str, TransferResult]) -> Findings[Transfer]:
-    entries = fold_entries(
-        (
-            name,
-            Transfer(
-                status=result.status, files=result.files, changes=excerpt("\n".join(result.changes)), error=result.error
-            ),
-        )
-        for name, result in sorted(results.items(), key=lambda pair: pair[1].ok)
-    )
-    return Findings(count_statuses({name: result.status for name, result in results.items()}), entries)
+    entries = {}
+    for name, result in sorted(results.items(), key=lambda pair: pair[1].ok):
+        changes = excerpt("\n".join(result.changes))
+        entries[name] = Transfer(status=result.status, files=result.files, changes=changes, error=result.error)
+    summary = count_statuses({name: result.status for name, result in results.items()})
+    return Findings(summary, fold_entries(entries.items()))
 
 
 TOOLS = (Tool(exec, "exec"), Tool(push, "push"))

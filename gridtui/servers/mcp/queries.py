@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections.abc import Iterable, Iterator
 from contextlib import aclosing
 from pathlib import Path
 from typing import Literal
@@ -12,7 +13,7 @@ from typing import Literal
 from pydantic import Field
 
 from ...errors import UsageError
-from ...events import MessageLogged, NodeRebooted, VerdictChanged
+from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
 from ...fleet.gpus import drop_arguments, format_holder, read_board
 from ...model import State, Verdict, amounts, size
 from ...model.metrics import METRICS
@@ -62,9 +63,8 @@ async def list_nodes(access: AgentAccess, arguments: Selected) -> Findings[NodeS
         )
 
     names = await access.choose(arguments.where)
-    return Findings(
-        count_statuses(dict.fromkeys(names, "nodes")), fold_entries((name, describe(name)) for name in names)
-    )
+    entries = fold_entries((name, describe(name)) for name in names)
+    return Findings(count_statuses(dict.fromkeys(names, "nodes")), entries)
 
 
 class Health(NodeEntry):
@@ -78,9 +78,7 @@ async def check(access: AgentAccess, arguments: Selected) -> Findings[Health]:
     report = await _check(access, arguments.where)
     counts = ", ".join(f"{count} {kind}" for kind, count in report.counts.items() if count)
     ordered = sorted(report.all, key=lambda node: _WORST_FIRST.index(node.verdict.state))
-    return Findings(
-        f"{report.state.name}: {counts}", fold_entries((report.name, _describe(report)) for report in ordered)
-    )
+    return Findings(f"{report.state.name}: {counts}", fold_entries((node.name, _describe(node)) for node in ordered))
 
 
 async def _check(access: AgentAccess, where: str) -> CheckReport:
@@ -137,9 +135,9 @@ async def explain(access: AgentAccess, arguments: OneNode) -> Findings[Explanati
 
 def _format_metric(name: str, value: float) -> str:
     unit = METRICS[name].unit if name in METRICS else ""
-    return (
-        size(value) + unit[1:] if unit in ("B", "B/s") else f"{round(value, 4 if value < 1 else 1):.12g} {unit}".strip()
-    )
+    if unit in ("B", "B/s"):
+        return size(value) + unit.removeprefix("B")
+    return f"{round(value, 4 if value < 1 else 1):.12g} {unit}".strip()
 
 
 class NodeFacts(NodeEntry):
@@ -323,39 +321,40 @@ async def history(access: AgentAccess, arguments: HistoryArguments) -> Findings[
 
 
 def _read_history(path: Path, names: list[str], since: float, metric: str) -> Findings[HistoryEntry]:
-    rows: list[tuple[float, str, HistoryEntry]] = []
     with Recording.open(path) as recording:
         since, until = max(since, recording.since), time.time()
         missing = sum(end - begin for begin, end in recording.gaps(since, until))
         if metric:
-            for name in filter(recording.nodes.__contains__, names):
-                series = recording.series(name, metric, since, until, (until - since) / 500)
-                if known := {at: value for at, value in enumerate(series.values) if math.isfinite(value)}:
-                    values, peak = list(known.values()), max(known, key=known.__getitem__)
-                    parts = {
-                        "min": min(values),
-                        "mean": sum(values) / len(values),
-                        "max": known[peak],
-                        "last": values[-1],
-                    }
-                    text = ", ".join(f"{key} {_format_metric(metric, value)}" for key, value in parts.items())
-                    when = format_time(series.start + peak * series.step)
-                    rows.append((known[peak], name, HistoryEntry(time=when, text=text)))
-        for event in () if metric else recording.events(since, until, names):
-            if isinstance(event, VerdictChanged):
-                text = "; ".join(
-                    [f"{event.before.state.name} → {event.after.state.name}", *_list_problems(event.after)]
-                )
-            elif isinstance(event, MessageLogged | NodeRebooted):
-                text = event.text if isinstance(event, MessageLogged) else "rebooted"
-            else:
-                continue
-            rows.append(
-                (event.time, event.node or "", HistoryEntry(time=format_time(event.time // 60 * 60), text=text))
-            )
+            rows = list(_summarise_metric(recording, names, metric, since, until))
+        else:
+            rows = list(_describe_events(recording.events(since, until, names)))
     rows.sort(key=lambda row: -row[0])
     summary = f"{len(rows)} {'nodes with values' if metric else 'events'} since {format_time(since)}"
     return Findings(f"{summary}; not recorded: {missing:.0f} s", fold_entries(row[1:] for row in rows))
+
+
+def _summarise_metric(
+    recording: Recording, names: list[str], metric: str, since: float, until: float
+) -> Iterator[tuple[float, str, HistoryEntry]]:
+    for name in filter(recording.nodes.__contains__, names):
+        series = recording.series(name, metric, since, until, (until - since) / 500)
+        if values := [value for value in series.values if math.isfinite(value)]:
+            peak = max(values)
+            parts = {"min": min(values), "mean": sum(values) / len(values), "max": peak, "last": values[-1]}
+            text = ", ".join(f"{key} {_format_metric(metric, value)}" for key, value in parts.items())
+            when = format_time(series.start + series.values.index(peak) * series.step)
+            yield peak, name, HistoryEntry(time=when, text=text)
+
+
+def _describe_events(events: Iterable[Event]) -> Iterator[tuple[float, str, HistoryEntry]]:
+    for event in events:
+        if isinstance(event, VerdictChanged):
+            text = "; ".join([f"{event.before.state.name} → {event.after.state.name}", *_list_problems(event.after)])
+        elif isinstance(event, MessageLogged | NodeRebooted):
+            text = event.text if isinstance(event, MessageLogged) else "rebooted"
+        else:
+            continue
+        yield event.time, event.node or "", HistoryEntry(time=format_time(event.time // 60 * 60), text=text)
 
 
 class PlaybookArguments(Arguments):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -26,7 +27,6 @@ from ...monitor.rejections import PAUSES, LoginBackoff
 from ...monitor.state import MonitoredNode, get_eager_metrics
 
 if TYPE_CHECKING:
-    from ...fleet.core import FleetCore
     from ...monitor import Monitor
 
 MAX_DIRECT = 50
@@ -206,14 +206,8 @@ class LiveChecks:
         """Run the posture queries that are due. Checks do not wait for them."""
         fleet, started = self._fleet, time.time()
         names = [name for name in fleet.nodes if fleet.live.status(name).reach.up]
-        posture = await asyncio.to_thread(
-            plan_posture,
-            fleet.access,
-            replace(self._get_state("", "").state, posture=self._posture),
-            names,
-            None,
-            self._on_error,
-        )
+        state = replace(self._get_state("", "").state, posture=self._posture)
+        posture = await asyncio.to_thread(plan_posture, fleet.access, state, names, None, self._on_error)
         if posture:
             queries = posture.build_queries()
             exams = await fleet.selector.examine(
@@ -252,6 +246,6 @@ def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination
         return _Observed(node, watch.reach, watch.trips(), sample, watch.facts, via=watch.route)
     recent = ping.RoundTripRing(PING_COUNT)
     for rtt in watch.ring.newest(PING_COUNT):
-        if rtt == rtt:
-            recent.add(None if rtt == float("inf") else rtt)
+        if not math.isnan(rtt):
+            recent.add(None if rtt == math.inf else rtt)
     return _Observed(node, watch.reach, recent.trips(watch.method), setup_error=watch.setup_error, via=watch.route)

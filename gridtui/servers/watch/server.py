@@ -148,7 +148,10 @@ class WatchServer:
         def report(text: str, alarm: bool = False) -> None:
             if self._reported.get(role) != text:
                 self._reported[role] = text
-                self.fleet.access.alarm(None, text) if alarm else self.log(text)
+                if alarm:
+                    self.fleet.access.alarm(None, text)
+                else:
+                    self.log(text)
                 notify_systemd(f"STATUS={clean('; '.join(['monitoring', *self._reported.values()]), 1000)}")
 
         while True:
@@ -182,9 +185,8 @@ class WatchServer:
 
         # Its warnings are about policies, which the notifier reports too.
         metrics = FleetExporter(self.fleet, combine_selections("", "", self.fleet.inventory), lambda text: None)
-        async with metrics.listen(
-            *exporter.ADDRESS, hint="stop the program that uses it, such as `gridtui export`"
-        ) as url:
+        hint = "stop the program that uses it, such as `gridtui export`"
+        async with metrics.listen(*exporter.ADDRESS, hint=hint) as url:
             report(f"exporting metrics at {url}")
             await asyncio.Future()
 
