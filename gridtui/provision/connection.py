@@ -6,7 +6,6 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Self
 
 import paramiko
@@ -29,27 +28,15 @@ _POLL_INTERVAL = 0.5
 """Seconds between checks that the connection is alive."""
 CHANNEL_TIMEOUT = 10.0
 """Seconds for a channel to open, and for an exit status after the end of output."""
+TRANSPORT_ERRORS = (paramiko.SSHException, EOFError, OSError)
 
 
-@dataclass(frozen=True, slots=True)
-class PromptReaction:
-    """The reaction to a chunk of standard error, which may hold a password prompt."""
-
-    rest: bytes = b""
-    """The part that is the command's own output."""
-    write: bytes = b""
-    """Bytes for standard input."""
-    end: bool = False
-    """Close standard input and stop calling the handler."""
-
-
-StderrHandler = Callable[[bytes], PromptReaction]
+StderrHandler = Callable[[paramiko.Channel, bytes], bytes]
+"""Answers a password prompt in a chunk of standard error, and returns the part that is the command's own output."""
 
 
 def run_command(
-    transport: paramiko.Transport,
-    wire: LimitedStream,
-    where: str,
+    contact: LoginConnection,
     command: str,
     *,
     input: bytes = b"",
@@ -62,19 +49,19 @@ def run_command(
     With `on_stderr`, standard input stays open until the handler closes it.
     """
     until = time.monotonic() + timeout
-    wire.budget = limit * FLOOD + _WINDOW
+    contact.wire.budget = limit * FLOOD + _WINDOW
     try:
-        channel = transport.open_session(timeout=min(CHANNEL_TIMEOUT, timeout))
-    except (paramiko.SSHException, EOFError, OSError) as error:
-        if not transport.is_active():
-            raise _connection_lost(where, error) from None
-        raise ShellError(f"{where}: cannot open a channel: {clean(str(error), 200)}") from None
+        channel = contact.transport.open_session(timeout=min(CHANNEL_TIMEOUT, timeout))
+    except TRANSPORT_ERRORS as error:
+        if not contact.is_open:
+            raise _connection_lost(contact.where, error) from None
+        raise ShellError(f"{contact.where}: cannot open a channel: {clean(str(error), 200)}") from None
     try:
-        return _RunningCommand(channel, transport, where, limit, on_stderr).finish(command, input, until, timeout)
-    except (paramiko.SSHException, EOFError, OSError) as error:
-        raise _connection_lost(where, error) from None
+        return _RunningCommand(channel, contact, limit, on_stderr).finish(command, input, until, timeout)
+    except TRANSPORT_ERRORS as error:
+        raise _connection_lost(contact.where, error) from None
     finally:
-        with suppress(paramiko.SSHException, EOFError, OSError):
+        with suppress(*TRANSPORT_ERRORS):
             channel.close()
 
 
@@ -106,14 +93,9 @@ class _OutputEvent(threading.Event):
 
 class _RunningCommand:
     def __init__(
-        self,
-        channel: paramiko.Channel,
-        transport: paramiko.Transport,
-        where: str,
-        limit: int,
-        on_stderr: StderrHandler | None,
+        self, channel: paramiko.Channel, contact: LoginConnection, limit: int, on_stderr: StderrHandler | None
     ) -> None:
-        self._channel, self._transport, self._where, self._limit = channel, transport, where, limit
+        self._channel, self._contact, self._limit = channel, contact, limit
         self._on_stderr = on_stderr
         self._parts: dict[str, bytearray] = {"out": bytearray(), "err": bytearray()}
         self._cuts = {"out": preamble.PreambleFilter(), "err": preamble.PreambleFilter()}
@@ -137,17 +119,16 @@ class _RunningCommand:
             self._read()
             if self._flooded:
                 break
-            if not self._transport.is_active():
+            if not self._contact.is_open:
                 raise EOFError("closed by the node, or no response")
         self._read()
         for name, cut in self._cuts.items():
             self._append(name, cut.end())
         # A flooding command is still running, so do not wait for its status.
-        status = (
-            channel.exit_status
-            if self._flooded
-            else _wait_for_status(channel, max(0.1, min(CHANNEL_TIMEOUT, until - time.monotonic())))
-        )
+        if self._flooded:
+            status = channel.exit_status
+        else:
+            status = _wait_for_status(channel, max(0.1, min(CHANNEL_TIMEOUT, until - time.monotonic())))
         out, err = bytes(self._parts["out"]), bytes(self._parts["err"])
         return Completed(status, out, err, truncated=self._truncated)
 
@@ -163,13 +144,7 @@ class _RunningCommand:
         while channel.recv_stderr_ready() and not self._flooded:
             data = self._cuts["err"].feed(channel.recv_stderr(_CHUNK))
             if self._on_stderr:
-                reaction = self._on_stderr(data)
-                data = reaction.rest
-                if reaction.write:
-                    channel.sendall(reaction.write)
-                if reaction.end:
-                    self._on_stderr = None
-                    channel.shutdown_write()
+                data = self._on_stderr(channel, data)
             self._append("err", data)
 
     def _append(self, name: str, data: bytes) -> None:
@@ -180,7 +155,7 @@ class _RunningCommand:
 
     def _timeout_error(self, command: str, timeout: float) -> ShellError:
         return ShellError(
-            f"{self._where}: command timed out after {timeout:g} s",
+            f"{self._contact.where}: command timed out after {timeout:g} s",
             evidence=Evidence(command=clean(command, 200), stderr=clean(bytes(self._parts["err"][-1000:]))),
         )
 
@@ -217,13 +192,7 @@ def await_line(
         while channel.recv_stderr_ready() and time.monotonic() < until:
             data = cut.feed(channel.recv_stderr(_CHUNK))
             if on_stderr:
-                reaction = on_stderr(data)
-                data = reaction.rest
-                if reaction.write:
-                    channel.sendall(reaction.write)
-                if reaction.end:
-                    on_stderr = None
-                    channel.shutdown_write()
+                data = on_stderr(channel, data)
             err = (err + data)[-_CHUNK:]
         if line in out:
             return True, err, -1
@@ -269,7 +238,7 @@ class LoginConnection:
 
         Raises ConnectionLost, or ShellError if no channel opens or `timeout` seconds pass.
         """
-        return run_command(self.transport, self.wire, self.where, command, input=input, timeout=timeout, limit=limit)
+        return run_command(self, command, input=input, timeout=timeout, limit=limit)
 
     def close(self) -> None:
         """Close the connection and its unshared jump hosts. Idempotent."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable
 from contextlib import suppress
 
 import paramiko
@@ -18,7 +17,7 @@ from ..model import clean
 from ..ssh import portable, quote
 from ..ssh.connection import Completed
 from . import connection
-from .connection import LoginConnection, PromptReaction
+from .connection import TRANSPORT_ERRORS, LoginConnection, StderrHandler
 from .password import Password, PasswordUnavailable
 
 _HELD = b"held\n"
@@ -82,47 +81,46 @@ class RootShell:
         if not self.method:
             return self.contact.run(f"exec {portable(text)}", input=input, timeout=timeout, limit=limit)
         handshake = SuHandshake() if self.method == "su" else SudoHandshake()
-        on_stderr = self._make_handler(handshake, input, end=True)
+        command, on_stderr = handshake.script(text), self._make_handler(handshake, input, end=True)
         try:
-            done = connection.run_command(
-                self.contact.transport,
-                self.contact.wire,
-                self.contact.where,
-                handshake.script(text),
-                timeout=timeout,
-                limit=limit,
-                on_stderr=on_stderr,
-            )
+            done = connection.run_command(self.contact, command, timeout=timeout, limit=limit, on_stderr=on_stderr)
         except GridtuiError:
             self.secret.abandon(self.contact.node)
             raise
         self._check_started(handshake, done.exit_status)
         return done
 
-    def _make_handler(self, handshake: SudoHandshake, input: bytes, *, end: bool) -> Callable[[bytes], PromptReaction]:
-        """Return a handler that answers the password prompt and then sends `input`."""
-        started = False
+    def _make_handler(self, handshake: SudoHandshake, input: bytes, *, end: bool) -> StderrHandler:
+        """Return a handler that answers the password prompt and then sends `input`. With `end`, it then closes the input."""
+        is_finished = False
 
-        def on_stderr(data: bytes) -> PromptReaction:
-            nonlocal started
+        def on_stderr(channel: paramiko.Channel, data: bytes) -> bytes:
+            nonlocal is_finished
+            if is_finished:
+                return data
             rest = handshake.feed(data)
             if handshake.stage is SudoStage.ASKED:
                 try:
                     text = self.secret.take(self.contact.node)
                 except PasswordUnavailable as error:
                     self._refused = str(error)
-                    return PromptReaction(end=True)
-                handshake.stage = SudoStage.ANSWERED
-                self.asked = True
-                return PromptReaction(write=text.encode() + b"\n")
-            if handshake.stage is SudoStage.WRONG:
-                return PromptReaction(end=True)
-            if handshake.stage is SudoStage.STARTED and not started:
-                started = True
+                    is_finished = True
+                    channel.shutdown_write()
+                else:
+                    handshake.stage = SudoStage.ANSWERED
+                    self.asked = True
+                    channel.sendall(text.encode() + b"\n")
+            elif handshake.stage is SudoStage.WRONG:
+                is_finished = True
+                channel.shutdown_write()
+            elif handshake.stage is SudoStage.STARTED:
+                is_finished = True
                 if self.asked:
                     self.secret.accepted(self.contact.node)
-                return PromptReaction(rest, input, end=end)
-            return PromptReaction(rest)
+                channel.sendall(input)
+                if end:
+                    channel.shutdown_write()
+            return rest
 
         return on_stderr
 
@@ -157,14 +155,14 @@ class RootShell:
         try:
             self._held = held = contact.transport.open_session(timeout=connection.CHANNEL_TIMEOUT)
             acquired, error, status = connection.await_line(held, command, _HELD, _LOCK_WAIT, on_stderr)
-        except (paramiko.SSHException, EOFError, OSError) as problem:
+        except TRANSPORT_ERRORS as problem:
             self.secret.abandon(contact.node)
             raise ShellError(f"{contact.where}: cannot open a channel: {clean(str(problem), 200)}") from None
         if acquired:
             if self.asked:  # the start marker is on the other stream and may arrive later
                 self.secret.accepted(contact.node)
             return
-        with suppress(paramiko.SSHException, EOFError, OSError):
+        with suppress(*TRANSPORT_ERRORS):
             held.close()
         if handshake:
             self._check_started(handshake, status)
