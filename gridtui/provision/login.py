@@ -63,13 +63,11 @@ class JumpHosts:
                 raise error.with_traceback(None)
             try:
                 route = RouteCache(settings).route(via)
-                self._open[name] = contact = FirstLoginAttempt(via, route, settings, self, chain).login(
-                    None, Password()
-                )
+                self._open[name] = FirstLoginAttempt(via, route, settings, self, chain).login(None, Password())
             except SshError as error:
                 self._failed[name] = error
                 raise
-            return contact
+            return self._open[name]
 
     def opened(self) -> list[LoginConnection]:
         """Return the open connections, nearest to the node first."""
@@ -100,7 +98,6 @@ class FirstLoginAttempt:
     def fetch_host_key(self) -> PresentedHostKey:
         try:
             self._handshake(self._route.algorithms.get("hostkeyalgorithms", ()))
-            assert self._transport is not None
             return self._read_host_key()
         except Exception as error:
             raise self._translate_error(error) from error
@@ -177,29 +174,25 @@ class FirstLoginAttempt:
 
     def _dial(self) -> LimitedStream:
         route = self._route
+        host, port = route.endpoint.host, route.endpoint.port
         if route.jump:
             if len(self._chain) > MAX_JUMPS:
                 raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
             via = build_jump_node(route.jump[-1], route.jump[:-1], self._node)
             if control := shared.find_for(via, self._settings):
-                return open_proxy_command(
-                    shared.build_tunnel_command(control, route.endpoint.host, route.endpoint.port)
-                )
+                return open_proxy_command(shared.build_tunnel_command(control, host, port))
             try:
                 jump_host = self._jumps.to(via, self._settings, self._chain)
             except SshError as error:
                 raise type(error)(f"{via.name}: {error.message}", hint=error.hint, evidence=error.evidence) from error
             stream = jump_host.transport.open_channel(
-                "direct-tcpip",
-                (route.endpoint.host, route.endpoint.port),
-                ("127.0.0.1", 0),
-                timeout=route.connect_timeout,
+                "direct-tcpip", (host, port), ("127.0.0.1", 0), timeout=route.connect_timeout
             )
             jump_host.wire.budget = 1 << 62  # each tunnelled connection has its own budget
             return LimitedStream(stream)
         if route.proxy_command:
             return open_proxy_command(route.proxy_command)
-        return open_tcp(route.endpoint.host, route.endpoint.port, route.connect_timeout)
+        return open_tcp(host, port, route.connect_timeout)
 
     def _read_host_key(self) -> PresentedHostKey:
         assert self._transport is not None
@@ -257,9 +250,9 @@ class FirstLoginAttempt:
                 more = transport.auth_interactive(user, PromptResponder(text).answer)
         except UnexpectedPrompt as error:
             secret.abandon(self._route.name)
-            raise (
-                _expired_error(self._route) if error.expired else LoginError(f"{self._route.where}: {error}")
-            ) from None
+            if error.expired:
+                raise _expired_error(self._route) from None
+            raise LoginError(f"{self._route.where}: {error}") from None
         except paramiko.AuthenticationException as error:
             if isinstance(error, paramiko.BadAuthenticationType) or self._is_disconnect(error):
                 secret.abandon(self._route.name)

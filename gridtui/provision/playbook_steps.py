@@ -58,15 +58,15 @@ class PlaybookSteps:
                     node_run.finish_step(name, StepState.OK, "already applied")
                 else:
                     node_run.pending.append(name)
-        while not self._stop.count and (
-            current := _choose_next([provisioning.pending for provisioning in node_runs if not provisioning.outcome])
-        ):
+        while not self._stop.count:
+            active = [node_run for node_run in node_runs if not node_run.outcome]
+            if not (current := _choose_next([node_run.pending for node_run in active])):
+                break
             groups: dict[str, list[NodeProvisioning]] = {}
-            for node_run in node_runs:
-                if not node_run.outcome and node_run.pending[:1] == [current]:
-                    groups.setdefault(f"{self._build_variables(node_run)!r} {_needs_password(node_run)}", []).append(
-                        node_run
-                    )
+            for node_run in active:
+                if node_run.pending[:1] == [current]:
+                    key = f"{self._build_variables(node_run)!r} {_needs_password(node_run)}"
+                    groups.setdefault(key, []).append(node_run)
             for group in groups.values():
                 await self._run_playbook(current, group)
         for node_run in node_runs:
@@ -87,7 +87,7 @@ class PlaybookSteps:
         pending = [self._playbooks[name] for name in profile.playbooks if not self.is_applied(node_run, name)]
         for playbook in pending:
             pauses.check_questions(playbook, profile.vars, can_ask=False)
-        variables = {**node_run.node.vars, **profile.vars}
+        variables = node_run.variables
         if roles := losses.select_roles(pending, variables):
             done = session.root.run(losses.build_script(roles, variables))
             if "firewall" in roles and (other := losses.find_other_firewall(variables, done.stdout)):
@@ -106,10 +106,10 @@ class PlaybookSteps:
     def report_dry_run(self, node_run: NodeProvisioning) -> None:
         self._report_left_out(node_run)
         for name in node_run.playbooks:
-            done = self.is_applied(node_run, name)
-            node_run.finish_step(
-                name, StepState.OK if done else StepState.WOULD, "already applied" if done else "would run"
-            )
+            if self.is_applied(node_run, name):
+                node_run.finish_step(name, StepState.OK, "already applied")
+            else:
+                node_run.finish_step(name, StepState.WOULD, "would run")
 
     def _report_left_out(self, node_run: NodeProvisioning) -> None:
         for name, reason in node_run.left_out.items():
@@ -147,24 +147,21 @@ class PlaybookSteps:
         asked, method = _needs_password(node_runs[0]), _become_method(node_runs[0])
         playbook = self._playbooks[name]
         confirm_via_su = method == "su" and playbook.cuts
+        has_canary = playbook.cuts and len(node_runs) > MAX_WITHOUT_CANARY and not confirm_via_su
         plan = playbooks.PlaybookPlan(
             (playbook,),
-            batches=BATCHES
-            if playbook.cuts and len(node_runs) > MAX_WITHOUT_CANARY and not confirm_via_su
-            else ("100%",),
+            batches=BATCHES if has_canary else ("100%",),
             window=WINDOW if confirm_via_su else playbooks.WINDOW,
             confirm=not confirm_via_su,
             skip_matching=False,  # already decided: after --again or a failed check the playbook must run
             extra=self._build_variables(node_runs[0]),
             become_password=asked,
         )
+        # The method decides whether the password can be verified with sudo.
+        become = {"ansible_become_method": method or "sudo"}
         run = playbooks.PlaybookRun(
             plan,
-            # The method decides whether the password can be verified with sudo.
-            [
-                replace(provisioning.node, vars={**provisioning.node.vars, "ansible_become_method": method or "sudo"})
-                for provisioning in node_runs
-            ],
+            [replace(node_run.node, vars={**node_run.node.vars, **become}) for node_run in node_runs],
             self._sources,
             self._settings,
             self._hold_pool,
@@ -180,12 +177,11 @@ class PlaybookSteps:
             for node_run in node_runs:
                 node_run.fail(name, error, time.monotonic() - started)
             return
-        errors = (
-            await asyncio.gather(*(self._confirm(node_run, result) for node_run in node_runs)) if confirm_via_su else []
-        )
-        for node_run, problem in zip(node_runs, errors, strict=False):
-            if problem:
-                node_run.fail(name, problem, time.monotonic() - started)
+        if confirm_via_su:
+            errors = await asyncio.gather(*(self._confirm(node_run, result) for node_run in node_runs))
+            for node_run, problem in zip(node_runs, errors, strict=True):
+                if problem:
+                    node_run.fail(name, problem, time.monotonic() - started)
         for node_run in node_runs:
             if not node_run.outcome:
                 self._record_result(node_run, name, result, time.monotonic() - started)
@@ -233,7 +229,7 @@ class PlaybookSteps:
         assert key
         # Ansible evaluates these as templates, so they must not contain text from a node.
         login = {"ansible_user": node_run.node.user or session.root.contact.user}
-        if "ansible_ssh_user" in {**node_run.node.vars, **node_run.profile.vars}:  # it would win over ansible_user
+        if "ansible_ssh_user" in node_run.variables:  # it would win over ansible_user
             login["ansible_ssh_user"] = login["ansible_user"]
         if self._plan.key:
             login["ansible_ssh_private_key_file"] = self._plan.identity
@@ -249,8 +245,7 @@ class PlaybookSteps:
 
     def _digest(self, node_run: NodeProvisioning, name: str) -> str:
         key = node_run.key.without_comment if node_run.key else ""
-        variables = {**node_run.node.vars, **node_run.profile.vars}
-        return state.digest_playbook(self._playbooks[name].path, variables, (key, node_run.grid_user))
+        return state.digest_playbook(self._playbooks[name].path, node_run.variables, (key, node_run.grid_user))
 
     @asynccontextmanager
     async def _hold_pool(self) -> AsyncIterator[Pool]:

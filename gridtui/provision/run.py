@@ -163,12 +163,12 @@ class ProvisionRun:
             node_run.node = replace(node_run.node, identity=self._plan.identity or node_run.node.identity)
             node_run.key = keys.find_key(route, self._plan.key)
 
-    def _first_user(self, node_run: NodeProvisioning, inventory_user: str) -> str | None:
+    def _first_user(self, node_run: NodeProvisioning, inventory_user: str) -> str:
         """Return `--user`, or the previous run's login if the inventory names the grid user."""
         if self._plan.user:
             return self._plan.user
         assert node_run.record
-        return node_run.record.user or None if inventory_user == node_run.grid_user else None
+        return node_run.record.user if inventory_user == node_run.grid_user else ""
 
     def _inspect(self, node_run: NodeProvisioning) -> None:
         """Log in, and check everything that can be checked without a change. Blocks."""
@@ -239,9 +239,8 @@ class ProvisionRun:
         node = replace(node_run.node, user=node_run.grid_user)
         try:
             async with Pool(replace(self._settings.ssh, host_keys="strict"), ask=self._ask, fresh=True) as pool:
-                done = await (await pool.connect(node)).run(
-                    scripts.build_check_command(checks), timeout=_READY_TIMEOUT, limit=65536
-                )
+                connection = await pool.connect(node)
+                done = await connection.run(scripts.build_check_command(checks), timeout=_READY_TIMEOUT, limit=65536)
             _raise_if_failed(node_run, scripts.parse_failed_checks(checks, done.stdout))
         except SshError as error:
             node_run.forget(["base"])
@@ -311,5 +310,5 @@ def _grid_user(node: Node) -> str:
 
 
 def _named_python(node_run: NodeProvisioning) -> str:
-    value = {**node_run.node.vars, **node_run.profile.vars}.get("ansible_python_interpreter")
+    value = node_run.variables.get("ansible_python_interpreter")
     return value if isinstance(value, str) and not value.startswith("auto") and "{" not in value else ""

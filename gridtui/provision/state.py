@@ -189,6 +189,10 @@ class NodeProvisioning:
     """Why playbooks of the profile do not run on this node."""
 
     @property
+    def variables(self) -> dict[str, Any]:
+        return {**self.node.vars, **self.profile.vars}
+
+    @property
     def playbooks(self) -> list[str]:
         return [name for name in self.profile.playbooks if name not in self.left_out]
 
@@ -203,11 +207,12 @@ class NodeProvisioning:
 
     def fail(self, step: str, error: GridtuiError, seconds: float = 0.0) -> None:
         """Finish the step and the node with an error."""
-        unreachable = isinstance(error, SshError) and not isinstance(error, StepError)
-        self.finish_step(step, StepState.UNREACHABLE if unreachable else StepState.FAILED, str(error), seconds)
-        layer = error.layer if unreachable and isinstance(error, SshError) else None
-        status = ProvisionStatus.UNREACHABLE if unreachable else ProvisionStatus.FAILED
-        self.finish(status, f"{step}: {error}", error.evidence.stderr, layer)
+        if isinstance(error, SshError) and not isinstance(error, StepError):
+            self.finish_step(step, StepState.UNREACHABLE, str(error), seconds)
+            self.finish(ProvisionStatus.UNREACHABLE, f"{step}: {error}", error.evidence.stderr, error.layer)
+        else:
+            self.finish_step(step, StepState.FAILED, str(error), seconds)
+            self.finish(ProvisionStatus.FAILED, f"{step}: {error}", error.evidence.stderr)
 
     def cancel(self) -> None:
         if self.steps:
@@ -217,9 +222,8 @@ class NodeProvisioning:
 
     def succeed(self) -> None:
         changed = any(step.state is StepState.CHANGED for step in self.steps)
-        self.finish(
-            ProvisionStatus.PLANNED if self.dry_run else ProvisionStatus.CHANGED if changed else ProvisionStatus.OK
-        )
+        status = ProvisionStatus.CHANGED if changed else ProvisionStatus.OK
+        self.finish(ProvisionStatus.PLANNED if self.dry_run else status)
 
     def finish(self, status: ProvisionStatus, error: str = "", evidence: str = "", layer: str | None = None) -> None:
         """Set and report the outcome, unless the node already has one."""

@@ -63,12 +63,23 @@ class BootstrapSession:
     python: str = ""
     """`ansible_python_interpreter`; empty where Ansible discovers it."""
 
+    def connect(self, password: Password | None = None) -> LoginConnection:
+        """Open another connection, with the key or else the password. Raises SshError."""
+        return connect(self.node, password=password, key=self.key, settings=self.settings, jumps=self.jumps)
+
+    def inspect(self) -> Completed:
+        """Update `info`, and return the node's reply. Raises SshError."""
+        assert self.contact
+        done = self.contact.run(scripts.build_inspect_command(self.python), timeout=30.0, limit=65536)
+        self.info = scripts.parse_node_info(done.stdout)
+        return done
+
     def reconnect(self) -> LoginConnection:
         """Return the connection, reconnecting with the key if it was lost. Raises SshError."""
         if self.contact is None or not self.contact.is_open:
             if self.contact:
                 self.contact.close()
-            self.contact = connect(self.node, key=self.key, settings=self.settings, jumps=self.jumps)
+            self.contact = self.connect()
             if self.root:
                 self.root.contact = self.contact
         return self.contact
@@ -81,11 +92,8 @@ class BootstrapSession:
 
 def log_in(session: BootstrapSession) -> StepResult:
     """Log in and inspect the node."""
-    contact = session.contact = connect(
-        session.node, password=session.plan.password, key=session.key, settings=session.settings, jumps=session.jumps
-    )
-    done = contact.run(scripts.build_inspect_command(session.python), timeout=30.0, limit=65536)
-    session.info = scripts.parse_node_info(done.stdout)
+    contact = session.contact = session.connect(session.plan.password)
+    done = session.inspect()
     if session.info.uid < 0:
         if EXPIRED.search(clean(done.stderr, 2000)):
             raise LoginError(
@@ -95,11 +103,9 @@ def log_in(session: BootstrapSession) -> StepResult:
             )
         refusal = refusals.explain_session(done.stdout, done.stderr, done.exit_status)
         raise StepError(f"{contact.where}: {refusal.text}", hint=refusal.hint, evidence=_evidence(done))
-    how = (
-        f"as {session.info.user or contact.user} with the {contact.auth_method}"
-        if contact.auth_method != "none"
-        else "without authentication"
-    )
+    how = f"as {session.info.user or contact.user} with the {contact.auth_method}"
+    if contact.auth_method == "none":
+        how = "without authentication"
     return StepResult(text=f"{how}; pinned {contact.pinned}" if contact.pinned else how)
 
 
@@ -120,10 +126,7 @@ def install_key(session: BootstrapSession) -> StepResult:
     except ShellError as error:
         raise StepError(error.message, hint=error.hint, evidence=error.evidence) from None
     try:
-        with connect(
-            session.node, password=Password(), key=session.key, settings=session.settings, jumps=session.jumps
-        ):
-            pass
+        session.connect().close()
     except LoginError as error:
         raise LoginError(
             f"{session.contact.where}: the key is in ~/.ssh/authorized_keys, but sshd rejects it: {error.message}",
@@ -171,7 +174,6 @@ def _become_root(session: BootstrapSession) -> StepResult:
 
 def install_python(session: BootstrapSession) -> StepResult:
     """Install Python with the node's package manager if Ansible would find no usable version."""
-    assert session.contact
     assert session.root
     if session.info.usable_python:
         return StepResult(text=_version(session.info))
@@ -183,9 +185,7 @@ def install_python(session: BootstrapSession) -> StepResult:
     session.on_progress("installing python3")
     done = session.root.run(required.install_script, timeout=INSTALL_TIMEOUT, limit=1 << 18)
     _raise_on_failure(done, session, "cannot install python3")
-    session.info = scripts.parse_node_info(
-        session.contact.run(scripts.build_inspect_command(session.python), timeout=30.0, limit=65536).stdout
-    )
+    session.inspect()
     if not session.info.usable_python:
         raise _unusable_python(session, _evidence(done))
     return StepResult(True, _version(session.info))
@@ -235,17 +235,13 @@ def confirm_change(session: BootstrapSession, change: str) -> GridtuiError | Non
     assert session.root
     script = f"[ -x {GUARD} ] || exit 0; {GUARD} status | grep -qF {quote(f'{change} ')} || exit 0; exec {GUARD} confirm {quote(change)}"
     try:
-        with connect(session.node, key=session.key, settings=session.settings, jumps=session.jumps) as fresh:
-            done = RootShell(fresh, session.root.method, session.root.secret).run(
-                script, timeout=_CONFIRM_TIMEOUT, limit=65536
-            )
-            if done.exit_status:
-                reason = scripts.last_line(done.stderr) or f"exit status {done.exit_status}"
-                return StepError(
-                    f"{fresh.where}: cannot confirm the change: {reason}",
-                    hint="the node will roll back automatically",
-                    evidence=_evidence(done),
-                )
+        with session.connect() as fresh:
+            root = RootShell(fresh, session.root.method, session.root.secret)
+            done = root.run(script, timeout=_CONFIRM_TIMEOUT, limit=65536)
     except GridtuiError as error:
         return error
-    return None
+    if not done.exit_status:
+        return None
+    reason = scripts.last_line(done.stderr) or f"exit status {done.exit_status}"
+    text = f"{fresh.where}: cannot confirm the change: {reason}"
+    return StepError(text, hint="the node will roll back automatically", evidence=_evidence(done))
