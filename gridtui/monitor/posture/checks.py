@@ -1,11 +1,13 @@
 """The logic of each posture check. Weights and fixes are in `findings`.
 
 A check returns one line of evidence if it fails, '' if it passes, `Unsupported` if data is missing, or `NotApplicable` if it does not apply.
+`_require` ends a check with one of the last two, so call checks through `run_check`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
+from typing import TypeVar
 
 from ...model import Unsupported, duration
 from ...model.metrics import MAX_LISTS_AGE
@@ -50,6 +52,28 @@ OLD = ("hmac-sha1", "umac-64", "ssh-rsa")
 """Deprecated algorithms: SHA-1 and 64-bit tags."""
 
 
+Part = TypeVar("Part")
+
+
+class _MissingPart(Exception):
+    def __init__(self, result: Unsupported | NotApplicable) -> None:
+        self.result = result
+
+
+def _require(part: Part | Unsupported | NotApplicable) -> Part:
+    """Return a part of a scan. If the node has none, the reason becomes the result of the check."""
+    if isinstance(part, Unsupported | NotApplicable):
+        raise _MissingPart(part)
+    return part
+
+
+def run_check(check: Callable[[Scan], CheckResult], scan: Scan) -> CheckResult:
+    try:
+        return check(scan)
+    except _MissingPart as missing:
+        return missing.result
+
+
 def _join_names(names: Iterable[str]) -> str:
     listed = list(names)
     rest = len(listed) - MAX_NAMES
@@ -60,98 +84,75 @@ def _join_names(names: Iterable[str]) -> str:
 
 
 def empty_passwords(scan: Scan) -> CheckResult:
-    part = scan.accounts
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.accounts)
     if part.empty:
         return _join_names(part.empty)
     return "" if part.shadow else Unsupported(NEEDS_ROOT)
 
 
 def other_roots(scan: Scan) -> CheckResult:
-    part = scan.accounts
-    return part if isinstance(part, Unsupported) else _join_names(name for name in part.roots if name != "root")
+    return _join_names(name for name in _require(scan.accounts).roots if name != "root")
 
 
 def sudo_everything(scan: Scan) -> CheckResult:
-    part = scan.sudo
-    return part if isinstance(part, Unsupported) else "; ".join(part[:MAX_NAMES])
+    return "; ".join(_require(scan.sudo)[:MAX_NAMES])
 
 
 def writable(scan: Scan) -> CheckResult:
-    part = scan.writable
-    return part if isinstance(part, Unsupported) else _join_names(part)
+    return _join_names(_require(scan.writable))
 
 
 # ---- sshd ----
 
 
-def _sshd(scan: Scan, *keywords: str) -> Sshd | Unsupported | NotApplicable:
-    """Return the sshd settings if all `keywords` are known."""
-    part = scan.sshd
-    if isinstance(part, Sshd):
-        for keyword in keywords:
-            if keyword not in part.settings:
-                return Unsupported("cannot be determined from sshd_config" if scan.privileged else NEEDS_ROOT)
-    return part
+def _require_sshd(scan: Scan, *keywords: str) -> Mapping[str, str]:
+    """Return the sshd settings, or end the check unless all `keywords` are known."""
+    settings = _require(scan.sshd).settings
+    if any(keyword not in settings for keyword in keywords):
+        raise _MissingPart(Unsupported("cannot be determined from sshd_config" if scan.privileged else NEEDS_ROOT))
+    return settings
 
 
-def ssh_password(scan: Scan) -> CheckResult:
-    part = _sshd(scan, "passwordauthentication", "kbdinteractiveauthentication", "usepam", "authenticationmethods")
-    if not isinstance(part, Sshd):
-        return part
-    return _password_methods(part)
-
-
-def _password_methods(part: Sshd) -> str:
-    values = part.settings
-    methods = values["authenticationmethods"].split()
+def ssh_password(scan: Scan) -> str:
+    keywords = ("passwordauthentication", "kbdinteractiveauthentication", "usepam", "authenticationmethods")
+    settings = _require_sshd(scan, *keywords)
+    methods = settings["authenticationmethods"].split()
     if methods and methods != ["any"] and all("publickey" in method or "hostbased" in method for method in methods):
         return ""  # a key is required in addition to the password
     enabled = []
-    if values["passwordauthentication"] == "yes":
+    if settings["passwordauthentication"] == "yes":
         enabled.append("PasswordAuthentication yes")
-    if values["kbdinteractiveauthentication"] == "yes" and values["usepam"] == "yes":
+    if settings["kbdinteractiveauthentication"] == "yes" and settings["usepam"] == "yes":
         enabled.append("KbdInteractiveAuthentication yes with UsePAM yes")
     return ", ".join(enabled)
 
 
 def ssh_root_password(scan: Scan) -> CheckResult:
-    part = _sshd(scan, "permitrootlogin")
-    if not isinstance(part, Sshd):
-        return part
-    if part.settings["permitrootlogin"] != "yes":
+    settings = _require_sshd(scan, "permitrootlogin")
+    if settings["permitrootlogin"] != "yes":
         return ""
     allowed = ssh_password(scan)
-    return f"PermitRootLogin yes, {allowed}" if isinstance(allowed, str) and allowed else allowed
+    return f"PermitRootLogin yes, {allowed}" if allowed else ""
 
 
 def ssh_empty_password(scan: Scan) -> CheckResult:
-    part = _sshd(scan, "permitemptypasswords")
-    if not isinstance(part, Sshd):
-        return part
-    return "PermitEmptyPasswords yes" if part.settings["permitemptypasswords"] == "yes" else ""
+    settings = _require_sshd(scan, "permitemptypasswords")
+    return "PermitEmptyPasswords yes" if settings["permitemptypasswords"] == "yes" else ""
 
 
 def ssh_open(scan: Scan) -> CheckResult:
-    part = _sshd(scan, "allowusers", "allowgroups")
-    if not isinstance(part, Sshd):
-        return part
-    return "" if part.settings["allowusers"] or part.settings["allowgroups"] else "neither AllowGroups nor AllowUsers"
+    settings = _require_sshd(scan, "allowusers", "allowgroups")
+    return "" if settings["allowusers"] or settings["allowgroups"] else "neither AllowGroups nor AllowUsers"
 
 
 def ssh_x11(scan: Scan) -> CheckResult:
-    part = _sshd(scan, "x11forwarding")
-    if not isinstance(part, Sshd):
-        return part
-    return "X11Forwarding yes" if part.settings["x11forwarding"] == "yes" else ""
+    settings = _require_sshd(scan, "x11forwarding")
+    return "X11Forwarding yes" if settings["x11forwarding"] == "yes" else ""
 
 
-def _algorithms(scan: Scan) -> list[str] | Unsupported | NotApplicable:
-    part = _sshd(scan, "ciphers", "macs", "kexalgorithms")
-    if not isinstance(part, Sshd):
-        return part
-    lists = (part.settings.get(name, "") for name in ("ciphers", "macs", "kexalgorithms", "hostkeyalgorithms"))
+def _algorithms(scan: Scan) -> list[str]:
+    settings = _require_sshd(scan, "ciphers", "macs", "kexalgorithms")
+    lists = (settings.get(name, "") for name in ("ciphers", "macs", "kexalgorithms", "hostkeyalgorithms"))
     return [name for text in lists for name in text.split(",") if name]
 
 
@@ -160,15 +161,11 @@ def _broken(name: str) -> bool:
 
 
 def ssh_weak(scan: Scan) -> CheckResult:
-    algorithms = _algorithms(scan)
-    return _join_names(name for name in algorithms if _broken(name)) if isinstance(algorithms, list) else algorithms
+    return _join_names(name for name in _algorithms(scan) if _broken(name))
 
 
 def ssh_old(scan: Scan) -> CheckResult:
-    algorithms = _algorithms(scan)
-    if not isinstance(algorithms, list):
-        return algorithms
-    return _join_names(name for name in algorithms if not _broken(name) and name.startswith(OLD))
+    return _join_names(name for name in _algorithms(scan) if not _broken(name) and name.startswith(OLD))
 
 
 # ---- network ----
@@ -211,55 +208,37 @@ def _unfiltered(scan: Scan) -> list[ListeningPort] | Unsupported:
 
 
 def dangerous_ports(scan: Scan) -> CheckResult:
-    ports = _network_ports(scan)
-    if isinstance(ports, Unsupported):
-        return ports
+    ports = _require(_network_ports(scan))
     if not any((port.protocol, port.port) in DANGEROUS for port in (*ports, *(scan.published or ()))):
         return ""
-    unfiltered = _unfiltered(scan)
-    if isinstance(unfiltered, Unsupported):
-        return unfiltered
-    names = {port: DANGEROUS.get((port.protocol, port.port)) for port in unfiltered}
+    names = {port: DANGEROUS.get((port.protocol, port.port)) for port in _require(_unfiltered(scan))}
     return _join_names(f"{name} at {port}" for port, name in names.items() if name)
 
 
 def unfiltered_ports(scan: Scan) -> CheckResult:
-    ports = _unfiltered(scan)
-    return ports if isinstance(ports, Unsupported) else _join_names(map(str, ports))
+    return _join_names(map(str, _require(_unfiltered(scan))))
 
 
 def no_firewall(scan: Scan) -> CheckResult:
-    part = scan.firewall
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.firewall)
     return "" if part.drops4 else "no input chain ends in drop or reject"
 
 
 def no_firewall6(scan: Scan) -> CheckResult:
-    part = scan.firewall
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.firewall)
     if not part.drops4 or part.drops6:
         return ""
-    ports = _network_ports(scan)
-    if isinstance(ports, Unsupported):
-        return ports
-    if isinstance(scan.ports, Unsupported) or not any(
-        port.public and (":" in port.address or port.address == "*") for port in scan.ports
-    ):
+    if not any(port.public and (":" in port.address or port.address == "*") for port in _require(scan.ports)):
         return ""
     return f"{part.by} does not filter IPv6"
 
 
 def exposed_services(scan: Scan) -> CheckResult:
-    services = scan.services
-    if isinstance(services, Unsupported | NotApplicable):
-        return services
-    if isinstance(scan.ports, Unsupported):
-        return scan.ports
-    reached = {port.unit for port in scan.ports if port.public and port.unit.endswith(".service")}
+    services = _require(scan.services)
+    ports = _require(scan.ports)
+    reached = {port.unit for port in ports if port.public and port.unit.endswith(".service")}
     # Without root, other users' processes and their units are hidden.
-    if not scan.privileged and any(port.public and not port.process for port in scan.ports):
+    if not scan.privileged and any(port.public and not port.process for port in ports):
         return Unsupported(NEEDS_ROOT)
     # sshd needs full privileges by design.
     exposed = [service for service in services.units if service.unit in reached - SSHD and service.exposure >= EXPOSED]
@@ -270,9 +249,7 @@ def exposed_services(scan: Scan) -> CheckResult:
 
 
 def pending_updates(scan: Scan) -> CheckResult:
-    part = scan.updates
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.updates)
     if not part.security:
         # Without a security source, an empty list proves nothing.
         return "" if part.source else Unsupported("no source of security updates")
@@ -280,74 +257,58 @@ def pending_updates(scan: Scan) -> CheckResult:
 
 
 def no_source(scan: Scan) -> CheckResult:
-    part = scan.updates
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.updates)
     return "" if part.source else "no package list is from a suite for security updates"
 
 
 def old_lists(scan: Scan) -> CheckResult:
-    part = scan.updates
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.updates)
     if part.age is None:
         return Unsupported("unknown age of package lists")
     return f"fetched {duration(part.age)} ago" if part.age > STALE else ""
 
 
 def manual_updates(scan: Scan) -> CheckResult:
-    part = scan.automatic
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.automatic)
     return "" if part.on else part.how
 
 
 def reboot_due(scan: Scan) -> CheckResult:
-    part = scan.reboot
-    return part if isinstance(part, Unsupported) else part.why if part.required else ""
+    part = _require(scan.reboot)
+    return part.why if part.required else ""
 
 
 # ---- clock, intrusion detection and access control ----
 
 
 def clock(scan: Scan) -> CheckResult:
-    part = scan.clock
-    if isinstance(part, Unsupported | NotApplicable):
-        return part
+    part = _require(scan.clock)
     return "" if part.synchronised else part.how
 
 
 def no_detection(scan: Scan) -> CheckResult:
-    part = scan.detection
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.detection)
     return "" if part.there else "no intrusion detection has reported"
 
 
 def changed_files(scan: Scan) -> CheckResult:
-    part = scan.detection
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.detection)
     if not part.there:
         return NotApplicable("no intrusion detection")
     if part.baseline in ("changed", "missing"):
         return f"the baseline itself is {part.baseline}"
-    return (
-        f"{part.changed} changed" if part.changed else "" if part.changed is not None else Unsupported("never compared")
-    )
+    if part.changed is None:
+        return Unsupported("never compared")
+    return f"{part.changed} changed" if part.changed else ""
 
 
 def no_mandatory(scan: Scan) -> CheckResult:
-    part = scan.mandatory
-    if isinstance(part, Unsupported | NotApplicable):
-        return part
+    part = _require(scan.mandatory)
     return "" if part.kind else "no active security module"
 
 
 def permissive(scan: Scan) -> CheckResult:
-    part = scan.mandatory
-    if isinstance(part, Unsupported | NotApplicable):
-        return part
+    part = _require(scan.mandatory)
     if part.kind != "selinux":
         return NotApplicable("no SELinux")
     return "permissive" if part.mode == "permissive" else ""
@@ -358,9 +319,7 @@ def permissive(scan: Scan) -> CheckResult:
 
 def _settings(scan: Scan, bad: dict[str, tuple[str, ...]], also: Iterable[str] = ()) -> CheckResult:
     """List the sysctls that have a `bad` value. Those missing from this kernel are skipped."""
-    part = scan.sysctls
-    if isinstance(part, Unsupported):
-        return part
+    part = _require(scan.sysctls)
     known = [name for name in bad if name in part]
     if not known:
         return NOT_REPORTED

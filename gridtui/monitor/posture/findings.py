@@ -105,7 +105,7 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
     passed: list[str] = []
     known = applies = 0
     for check in CHECKS:
-        result = check.evaluate(scan)
+        result = checks.run_check(check.evaluate, scan)
         if isinstance(result, NotApplicable):
             continue
         applies += check.weight
