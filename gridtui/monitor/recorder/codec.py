@@ -283,8 +283,7 @@ def unpack_journal(
             (start, {clean(name): bytes.fromhex(codes) for name, codes in series.items() if is_wanted(name, wanted)})
             for start, series in own
         )
-        return {name: content[index * COUNT + at :: width] for at, name in metrics} | dict(
-            merge_pieces(pieces, first, slots)
-        )
+        columns = {name: content[index * COUNT + at :: width] for at, name in metrics}
+        return {**columns, **merge_pieces(pieces, first, slots)}
 
     return read_node

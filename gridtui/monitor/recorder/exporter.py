@@ -155,19 +155,16 @@ def _copy(
             for time, (verdict, reach) in states:
                 body = serialiser.encode_state(verdict, reach)
                 if redactor:
-                    body = redactor.redact_event(serialiser.RowKind.STATE, serialiser.loads(body))
-                cursor.execute(
-                    _INSERT_EVENT, (max(time, since), recording.get_node_id(name), int(serialiser.RowKind.STATE), body)
-                )
+                    body = redactor.redact_event(RowKind.STATE, serialiser.loads(body))
+                cursor.execute(_INSERT_EVENT, (max(time, since), recording.get_node_id(name), int(RowKind.STATE), body))
         rows = source.rows(
             "SELECT time, node, kind, body FROM happened WHERE time > ? AND time <= ? ORDER BY time, id", (since, until)
         )
         for time, node, kind, body in rows:
             if node is None or node in numbers:
-                cursor.execute(
-                    _INSERT_EVENT,
-                    (time, node, kind, redactor.redact_event(kind, serialiser.loads(body)) if redactor else body),
-                )
+                if redactor:
+                    body = redactor.redact_event(kind, serialiser.loads(body))
+                cursor.execute(_INSERT_EVENT, (time, node, kind, body))
     for tier in TIERS:
         for first, slots in _iter_windows(recording, tier, since, until):
             for at in range(0, len(names), NODES_PER_CHUNK):

@@ -248,9 +248,8 @@ class Recorder:
         encoded, objects = {}, {}
         async for name in self._iter_names():
             encoded[name] = codec.encode(self._source.read_values(name))
-            if encoded[name][codec.INDEX["mem"]] and (
-                sample := self._source.status(name).sample
-            ):  # else the sample is old
+            is_current = encoded[name][codec.INDEX["mem"]] != 0
+            if is_current and (sample := self._source.status(name).sample):
                 objects[name] = codec.encode_objects(measure_objects(sample.parts))
         if not self._batch.slots:
             self._batch.start = slot

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import math
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
 from operator import itemgetter
@@ -36,16 +36,17 @@ from .schema import (
     get_longest_pause,
     tier_for,
 )
+from .serialiser import RowKind
 from .writer import unpack_node_ids
 
 NOMINAL_PINGS = 200
 """Expresses a recorded loss, which has a resolution of 0.5 %, as a count of pings."""
-_STATES = f"kind IN ({int(serialiser.RowKind.CHANGED)}, {int(serialiser.RowKind.STATE)})"
-
-_REBOOTED = int(serialiser.RowKind.REBOOTED)
+_STATES = f"kind IN ({RowKind.CHANGED:d}, {RowKind.STATE:d})"
+_EVENTS = f"kind <> {RowKind.STATE:d}"
+_REBOOTED = int(RowKind.REBOOTED)
 _IS_ALARM = f"""kind = {_REBOOTED}
-    OR kind = {int(serialiser.RowKind.NOTED)} AND body LIKE '%"alarm":1}}'
-    OR kind = {int(serialiser.RowKind.CHANGED)} AND (body LIKE '{{"v":{{"s":1,%' OR body LIKE '{{"v":{{"s":2,%')
+    OR kind = {RowKind.NOTED:d} AND body LIKE '%"alarm":1}}'
+    OR kind = {RowKind.CHANGED:d} AND (body LIKE '{{"v":{{"s":1,%' OR body LIKE '{{"v":{{"s":2,%')
         AND instr(body, '"b":') = 0 AND instr(body, '"m":1') = 0 AND instr(body, '"u":') = 0"""
 _PRESENCE = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":[01],*' THEN NULL ELSE body END FROM happened
     WHERE node = ?1 AND time < ?3 AND {_STATES} AND time >= coalesce(
@@ -316,39 +317,30 @@ class Recording:
     ) -> Iterator[tuple[int, Event]]:
         """Like `events`, with each event's increasing id. Only ids above `after` are included."""
         wanted = None if names is None else {self._ids[name] for name in names if name in self._ids}
+        condition = f"time >= ? AND time <= ? AND id > ? AND {_EVENTS} ORDER BY time, id"
+        yield from self._select_events(condition, (since, until, after), wanted)
+
+    def _select_events(
+        self, condition: str, values: Sequence[float], node_ids: Container[int] | None = None
+    ) -> Iterator[tuple[int, Event]]:
+        """Yield the id and event of each row that meets an SQL condition."""
+        sql = f"SELECT id, time, node, kind, body FROM happened WHERE {condition}"  # noqa: S608 - constants only
         with self._translate_errors():
-            rows = self.database.rows(
-                f"SELECT id, time, node, kind, body FROM happened WHERE time >= ? AND time <= ? AND id > ? AND kind <> {int(serialiser.RowKind.STATE)} ORDER BY time, id",  # noqa: S608 - constants only
-                (since, until, after),
-            )
-            for number, time, node, kind, body in rows:
-                if wanted is not None and node not in wanted:
-                    continue
-                if event := serialiser.read_event(
-                    int(kind), float(time), self._names.get(node), serialiser.loads(body)
-                ):
-                    yield int(number), event
+            for number, time, node, kind, body in self.database.rows(sql, values):
+                if node_ids is None or node in node_ids:
+                    event = serialiser.read_event(int(kind), float(time), self._names.get(node), serialiser.loads(body))
+                    if event:
+                        yield int(number), event
 
     def newest(self, until: float, count: int) -> list[Event]:
         """Return the last `count` events up to `until`, oldest first."""
-        with self._translate_errors():
-            rows = self.database.rows(
-                f"SELECT time, node, kind, body FROM happened WHERE time <= ? AND kind <> {int(serialiser.RowKind.STATE)} ORDER BY time DESC, id DESC LIMIT ?",  # noqa: S608 - our own words
-                (until, count),
-            )
-            events = (
-                serialiser.read_event(int(kind), float(time), self._names.get(node), serialiser.loads(body))
-                for time, node, kind, body in reversed(rows)
-            )
-            return [event for event in events if event]
+        condition = f"time <= ? AND {_EVENTS} ORDER BY time DESC, id DESC LIMIT ?"
+        return [event for _, event in self._select_events(condition, (until, count))][::-1]
 
     def next_event(self, time: float) -> float:
         """Return the time of the next event, or infinity."""
         with self._translate_errors():
-            earliest = self.database.value(
-                f"SELECT min(time) FROM happened WHERE time > ? AND kind <> {int(serialiser.RowKind.STATE)}",  # noqa: S608
-                (time,),
-            )
+            earliest = self.database.value(f"SELECT min(time) FROM happened WHERE time > ? AND {_EVENTS}", (time,))  # noqa: S608
             return math.inf if earliest is None else float(earliest)
 
     def alarms(self) -> list[float]:
@@ -369,17 +361,10 @@ class Recording:
 
     def list_reboots(self, since: float) -> list[Event]:
         """Return the reboots that were noticed after a time."""
-        with self._translate_errors():
-            rows = self.database.rows(f"SELECT id FROM happened WHERE time >= ? AND kind = {_REBOOTED}", (since,))  # noqa: S608
-            return [event for (number,) in rows if (event := self.find_event(number))]
+        return [event for _, event in self._select_events(f"time >= ? AND kind = {_REBOOTED}", (since,))]
 
     def find_event(self, number: int) -> Event | None:
-        with self._translate_errors():
-            for time, node, kind, body in self.database.rows(
-                "SELECT time, node, kind, body FROM happened WHERE id = ?", (number,)
-            ):
-                return serialiser.read_event(int(kind), float(time), self._names.get(node), serialiser.loads(body))
-        return None
+        return next((event for _, event in self._select_events("id = ?", (number,))), None)
 
     def list_presence(self, name: str, since: float, until: float) -> list[tuple[float, Presence]]:
         """Return a node's presence at `since`, followed by its changes. Parses only the rows that may mean an outage."""
@@ -508,9 +493,7 @@ class RecordingSlice:
         verdict, reach = snapshot
         metrics = self.metrics(name, time)
         trips = _build_round_trips(metrics, reach.method)
-        sample = (
-            Sample(name, time, metrics=metrics) if any(metric not in ("rtt", "loss") for metric in metrics) else None
-        )
+        sample = Sample(name, time, metrics=metrics) if metrics.keys() - {"rtt", "loss"} else None
         if sample is not None and reach.pending:
             reach = Reach(time, method=reach.method)  # it answered after the snapshot
         return Status(node, reach, trips, verdict, sample, self._facts.get(name))

@@ -143,9 +143,10 @@ def _list_slots(window: Window, step: int, start: int) -> list[tuple[int, int, i
     ratio, slots = window.step / step, []
     for at in range(window.length):
         since, until = (window.first + at) * ratio, (window.first + at + 1) * ratio
-        low, high = (
-            (math.floor(since), math.ceil(until)) if ratio < 1 else (math.ceil(since - 0.5), math.ceil(until - 0.5))
-        )
+        if ratio < 1:
+            low, high = math.floor(since), math.ceil(until)
+        else:
+            low, high = math.ceil(since - 0.5), math.ceil(until - 0.5)
         slots.append((at, max(0, low - start), max(0, high - start)))
     return slots
 
@@ -191,7 +192,8 @@ class _Buckets:
                 until = now if index == len(times) and 0 < now - time <= patience else time
                 low, high = math.ceil(since / step - 0.5) - first, math.ceil(until / step - 0.5) - first
                 if low == high:  # no bucket has its middle in this time
-                    high = (low := math.floor((since + until) / 2 / step) - first) + 1
+                    low = math.floor((since + until) / 2 / step) - first
+                    high = low + 1
                 for at in range(low, high):
                     if 0 <= at < length:
                         sums[at] += value * interval

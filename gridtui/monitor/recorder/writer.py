@@ -171,15 +171,8 @@ class RecordingWriter:
                 time, node, kind, body = row
                 rows.append((time, self._ids.get(node) if node else None, int(kind), self.span, body))
         for time, name, (verdict, reach) in batch.states:
-            rows.append(
-                (
-                    time,
-                    self._ids[name],
-                    int(serialiser.RowKind.STATE),
-                    self.span,
-                    serialiser.encode_state(verdict, reach),
-                )
-            )
+            body = serialiser.encode_state(verdict, reach)
+            rows.append((time, self._ids[name], int(serialiser.RowKind.STATE), self.span, body))
         with self.database.write() as cursor:
             if batch.slots:
                 objects = [{self._ids[name]: codes for name, codes in slot.items()} for slot in batch.objects]
