@@ -69,6 +69,6 @@ def diagnose(report: CheckReport, fold: Callable[[Iterable[str]], str]) -> Itera
         if not node.up:
             groups.setdefault(("not checked", "gridtui check"), []).append(node.name)
     for (text, fix), names in groups.items():
-        yield False, f"{fold(names)}: {text}", fix + shlex.quote(fold(names)) * (fix == PLAYBOOK)
+        yield False, f"{fold(names)}: {text}", fix + shlex.quote(fold(names)) if fix == PLAYBOOK else fix
     if not groups:
         yield True, "none", ""

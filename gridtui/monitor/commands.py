@@ -110,10 +110,8 @@ class _Memory:
             values = {clean(name): float(value) for name, value in entry["values"].items()}
             spots = tuple(BlindSpot(*(clean(text, 500) for text in spot)) for spot in entry.get("blind_spots", ()))
             sources = {clean(name): clean(source) for name, source in entry.get("sources", {}).items()}
-            stamp, is_measured = (
-                str(entry.get("stamp", "")),
-                bool(entry.get("is_measured", entry["readings"] is not None)),
-            )
+            stamp = str(entry.get("stamp", ""))
+            is_measured = bool(entry.get("is_measured", entry["readings"] is not None))
             return Result(float(entry["time"]), readings, values, spots, sources, stamp, is_measured)
 
         try:
@@ -342,8 +340,11 @@ class NodeCommands:
         total, by_jobs = memory.oom or (counters.total, counters.by_jobs)
         new = counters.total - total - max(0, counters.by_jobs - by_jobs)
         # A job's counter is read later, and may be ahead of the total.
-        memory.oom = counters.total - min(0, new) * (counters.by_jobs > by_jobs), counters.by_jobs
-        memory.kills = [kill for kill in memory.kills if 0 <= now - kill[0] < OOM_WINDOW] + [(now, new)] * (new > 0)
+        ahead = max(0, -new) if counters.by_jobs > by_jobs else 0
+        memory.oom = counters.total + ahead, counters.by_jobs
+        memory.kills = [kill for kill in memory.kills if 0 <= now - kill[0] < OOM_WINDOW]
+        if new > 0:
+            memory.kills.append((now, new))
         count = sum(count for _, count in memory.kills)
         return Reading(float(count), f"out of memory: the kernel killed {count} process{'es' * (count != 1)}")
 
@@ -444,10 +445,8 @@ def _describe_failure(check: CustomCheck, text: str) -> Result:
 
 
 async def _run_check(check: CustomCheck, connection: Connection) -> Result:
-    script, started = (
-        commands.build_input("plugin", f"{check.timeout:g}", check.command, sudo=check.sudo),
-        time.monotonic(),
-    )
+    script = commands.build_input("plugin", f"{check.timeout:g}", check.command, sudo=check.sudo)
+    started = time.monotonic()
     late = _describe_failure(check, f"did not finish within {duration(check.timeout)}")
     try:
         done = await connection.run(commands.SHELL, input=script, timeout=check.timeout + 5, limit=1 << 16)

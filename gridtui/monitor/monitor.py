@@ -327,7 +327,8 @@ class Monitor:
     def _emit_change(self, watch: MonitoredNode, before: Verdict) -> None:
         """Readers get every verdict. The log gets a first one only if it differs from the remembered one."""
         event = VerdictChanged(time.time(), watch.node.name, before, watch.published)
-        last = before if before.known else watch.remembered.health.verdict if watch.remembered else None
+        remembered = watch.remembered.health.verdict if watch.remembered else None
+        last = before if before.known else remembered
         if is_logged(last, event.after):
             self.bus.record(replace(event, before=last or before))
         else:
@@ -374,10 +375,8 @@ class Monitor:
         lost = lost or shortage.find_shortages(down, len(remote))
         clock = next((watch.rules.metrics.get("clock") for watch in remote), None)
         outages = sorted({self.source_problem, *(watch.outage for watch in self._watchers.values())} - {""})
-        before, self.controller = (
-            self.controller,
-            health.evaluate_controller(lost, self.skew, clock, time.time(), self.controller, outages),
-        )
+        before = self.controller
+        self.controller = health.evaluate_controller(lost, self.skew, clock, time.time(), before, outages)
         cut_off = frozenset(name for names in lost.values() for name in names)
         if health.has_changed(before, self.controller):
             self.emit(describe_controller(self.controller, time.time()))
@@ -390,10 +389,8 @@ class Monitor:
         since, routes = self._suspect_cache
         if now - since > SUSPECT_CACHE_TIME:
             nodes = [watch for watch in self._watchers.values() if watch.route is not None]
-            every, quiet = (
-                Counter(watch.route for watch in nodes),
-                Counter(watch.route for watch in nodes if not watch.answering),
-            )
+            every = Counter(watch.route for watch in nodes)
+            quiet = Counter(watch.route for watch in nodes if not watch.answering)
             routes = frozenset(
                 route for route, count in quiet.items() if count >= health.MIN_NODES and 2 * count > every[route]
             )
@@ -449,9 +446,8 @@ class Monitor:
             before, self._beat_at = self._beat_at, time.time()
             if (late := self._beat_at - before - HEARTBEAT) > SUSPEND_THRESHOLD:
                 self._resumed_at = self._beat_at
-                self.emit(
-                    MessageLogged(time.time(), None, f"this machine slept or its clock jumped by {duration(late)}")
-                )
+                text = f"this machine slept or its clock jumped by {duration(late)}"
+                self.emit(MessageLogged(time.time(), None, text))
                 for watch in self._watchers.values():
                     watch.history.set_presence(Presence.UNSEEN, before)
                     _note_presence(watch)

@@ -188,11 +188,11 @@ class MuteStore:
         for (name, key), when in ended.items():
             if node := self.nodes.get(name):
                 places.setdefault((name, rules.get_location(node)), {})[key] = when
-        self._change(
-            lambda known: [
-                part for mute in known for part in rules.mark_ended(mute, places.get((mute.node, mute.place), {}))
-            ]
-        )
+
+        def edit(known: Sequence[Mute]) -> list[Mute]:
+            return [part for mute in known for part in rules.mark_ended(mute, places.get((mute.node, mute.place), {}))]
+
+        self._change(edit)
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
@@ -230,13 +230,9 @@ class MuteStore:
 
     def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
         """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`, and since when. Call it regularly."""
-        since = {
-            (verdict.node, key): min(
-                now, self._resolved_since.get((verdict.node, key), now)
-            )  # the clock may be set back
-            for verdict in verdicts
-            for key in self.find_resolved(verdict)
-        }
+        problems = [(verdict.node, key) for verdict in verdicts for key in self.find_resolved(verdict)]
+        # The clock may be set back.
+        since = {problem: min(now, self._resolved_since.get(problem, now)) for problem in problems}
         self._resolved_since = {problem: when for problem, when in since.items() if now - when < RESOLVE_DELAY}
         return {problem: when for problem, when in since.items() if problem not in self._resolved_since}
 

@@ -152,25 +152,19 @@ class MachineStore:
     def remember(self, observed: Iterable[tuple[Node, Facts | None]]) -> None:
         """Store the facts that have changed. Blocks."""
         self.refresh()
-        described = (
-            (
-                node,
-                {
+        changes = []
+        for node, facts in observed:
+            if facts and facts.interfaces:
+                values = {
                     "interfaces": _hide_addresses(node, facts.interfaces),
                     "cards": facts.extra.get("network.cards", ""),
                     "cpus": facts.cpus,
                     "memory": facts.memory,
                     "gpus": len(facts.gpus),
-                },
-            )
-            for node, facts in observed
-            if facts and facts.interfaces
-        )
-        self.update(
-            (node, values)
-            for node, values in described
-            if any(getattr(self.get(node), name) != value for name, value in values.items())
-        )
+                }
+                if any(getattr(self.get(node), name) != value for name, value in values.items()):
+                    changes.append((node, values))
+        self.update(changes)
 
     def remember_interfaces(self, node: Node, listing: bytes) -> Machine:
         """Store and return what the result of `read_listing` says. Blocks."""
@@ -196,9 +190,9 @@ def _build_key(node: Node) -> str:
 
 def _list_entries(document: Any) -> dict[str, dict[str, Any]]:
     entries = document.get("nodes") if isinstance(document, dict) else None
-    return (
-        {key: entry for key, entry in entries.items() if isinstance(entry, dict)} if isinstance(entries, dict) else {}
-    )
+    if not isinstance(entries, dict):
+        return {}
+    return {key: entry for key, entry in entries.items() if isinstance(entry, dict)}
 
 
 def _decode(entry: Mapping[str, Any]) -> Machine:

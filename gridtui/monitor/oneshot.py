@@ -145,9 +145,9 @@ async def examine(
     started = time.monotonic()
     now = time.time()
     ring = ping.RoundTripRing(PING_COUNT)
-    if node.local:
-        method, target, echoes = PingMethod.LOCAL, "", None
-    else:
+    method = PingMethod.LOCAL if node.local else PingMethod.SSH
+    target, echoes = "", None
+    if not node.local:
         try:
             endpoint = await pool.locate(node)
             # A node behind a gateway cannot be pinged; the login shows whether it is up.
@@ -161,14 +161,9 @@ async def examine(
             )
         if node.ping_only and pinger:
             return await _examine_by_ping(node, pinger, target, endpoint.port, timeout, turn)
-        method = pinger.method if target and pinger else PingMethod.SSH
-        echoes = (
-            asyncio.create_task(
-                _send_pings(pinger, target, endpoint.port, timeout, ring, turn * PING_COUNT / ping.PACE)
-            )
-            if target and pinger
-            else None
-        )
+        if target and pinger:
+            method, begin = pinger.method, turn * PING_COUNT / ping.PACE
+            echoes = asyncio.create_task(_send_pings(pinger, target, endpoint.port, timeout, ring, begin))
     try:
         exam, ssh_error = await _query_node(node, pool, counters, sample, facts, also, until, rules)
         if echoes:
@@ -195,13 +190,10 @@ async def _examine_by_ping(
         if ring.trips(pinger.method).received == PING_COUNT:
             break
     trips, reach = ring.trips(pinger.method), Reach(time.time(), method=pinger.method)
-    if not trips.received:
-        is_blind = pinger.method is PingMethod.TCP
-        reach = (
-            replace(reach, error=NO_ICMP, pending=True)
-            if is_blind
-            else replace(reach, failed=Layer.ICMP, error=NO_PING_REPLY)
-        )
+    if not trips.received and pinger.method is PingMethod.TCP:
+        reach = replace(reach, error=NO_ICMP, pending=True)
+    elif not trips.received:
+        reach = replace(reach, failed=Layer.ICMP, error=NO_PING_REPLY)
     return Examination(node, reach, trips, seconds=time.monotonic() - started, address=host)
 
 
@@ -230,9 +222,9 @@ async def _query_node(
     try:
         connection = await pool.connect(node)
         try:
-            node_facts = (
-                await read_facts(node, connection, _choose_timeout(SAMPLE_TIMEOUT * 2, until), pool) if facts else None
-            )
+            node_facts = None
+            if facts:
+                node_facts = await read_facts(node, connection, _choose_timeout(SAMPLE_TIMEOUT * 2, until), pool)
             latest, after = await _take_sample(node, connection, counters, until) if sample else (None, None)
             if latest and isinstance(queries := latest.parts.get("queries"), Queries):
                 pool.note_home(node, queries.home.source, queries.home.address)

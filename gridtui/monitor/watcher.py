@@ -110,13 +110,10 @@ class NodeWatcher(MonitoredNode):
         """Cached until reachability changes."""
         if self._route_reach is not self.reach:
             self._route_reach = self.reach
-            self._route = (
-                health.NO_DNS
-                if self._dns_failed
-                else ping.find_source_address(self._address)
-                if self._address
-                else None
-            )
+            if self._dns_failed:
+                self._route = health.NO_DNS
+            else:
+                self._route = ping.find_source_address(self._address) if self._address else None
         return self._route
 
     @property
@@ -126,6 +123,9 @@ class NodeWatcher(MonitoredNode):
     @property
     def connection(self) -> Connection | None:
         return self._connection
+
+    def log(self, text: str, alarm: bool = False) -> None:
+        self._host.emit(MessageLogged(time.time(), self.node.name, text, alarm))
 
     # ---- main task ----
 
@@ -272,9 +272,8 @@ class NodeWatcher(MonitoredNode):
         if isinstance(error, InteractiveLoginError) or (isinstance(error, HostKeyUnknown) and error.new_key):
             self._mark_needs_login(error)
         elif confirmed or not error.retry:
-            self.mark_down(
-                find_failed_layer(error, self.method, self._pings_lost >= 2), str(error), as_setup_error(error)
-            )
+            layer = find_failed_layer(error, self.method, self._pings_lost >= 2)
+            self.mark_down(layer, str(error), as_setup_error(error))
         if not error.retry:  # the pool only looks whether a master has been opened
             await self._wait(PROBE_PAUSE if isinstance(error, InteractiveLoginError) else None)
 
@@ -301,7 +300,7 @@ class NodeWatcher(MonitoredNode):
                     text = str(error)
                     if channel.hung_probes:
                         text += f"; continuing without {', '.join(sorted(channel.hung_probes))}"
-                    self._host.emit(MessageLogged(time.time(), self.node.name, text, alarm=True))
+                    self.log(text, alarm=True)
                     if not channel.hung_probes:
                         self.mark_down(Layer.SHELL, text)
                         await self._wait(PROBE_PAUSE, connection)
@@ -319,16 +318,14 @@ class NodeWatcher(MonitoredNode):
         try:
             facts = await read_facts(self.node, connection, FACTS_TIMEOUT, self._pool)
         except SshError as error:
-            self._host.emit(MessageLogged(time.time(), self.node.name, f"cannot read facts: {error}"))
+            self.log(f"cannot read facts: {error}")
             return
         self.set_facts(facts)
         reported = ATTESTED
         while "attestation" in facts.extra or "tpm2-tools" in facts.capabilities:  # it may be enrolled later
             if (text := facts.extra.get("attestation", ATTESTED)) != reported:
                 reported = text
-                self._host.emit(
-                    MessageLogged(time.time(), self.node.name, f"attestation: {text}", alarm=text != ATTESTED)
-                )
+                self.log(f"attestation: {text}", alarm=text != ATTESTED)
             await asyncio.sleep(ATTEST_INTERVAL)
             if (facts := await _attest(facts, self.node, connection, self._pool)) != self.facts:
                 self.set_facts(facts)
@@ -468,7 +465,7 @@ class SshSource:
             except PingError as error:
                 host.emit(MessageLogged(time.time(), None, str(error)))
         watch = NodeWatcher(node, rules, host, self._pool, self._pinger, self._batch)
-        task = asyncio.create_task(self._run(watch, host))
+        task = asyncio.create_task(self._run(watch))
         self._runs[node.name] = watch, task
         self._tasks.add(task)
         self._batch.enabled = len(self._runs) >= MIN_BATCH_NODES
@@ -492,14 +489,13 @@ class SshSource:
             self._pinger.close()
             self._pinger = None
 
-    async def _run(self, watch: NodeWatcher, host: NodeHost) -> None:
+    async def _run(self, watch: NodeWatcher) -> None:
         # Stagger the starts, so that a thousand nodes are not resolved in one loop iteration.
         await asyncio.sleep(random.random() * len(self._runs) / 500)  # noqa: S311
         try:
             await watch.run()
         except Exception as error:
-            text = f"internal error: {type(error).__name__}: {error}"
-            host.emit(MessageLogged(time.time(), watch.node.name, text, alarm=True))
+            watch.log(f"internal error: {type(error).__name__}: {error}", alarm=True)
             raise
 
 

@@ -91,9 +91,8 @@ def evaluate_quote(name: str, output: bytes, nonce: bytes, enrol: bool) -> Attes
         return Attestation(name, status, why, now.key, tuple(differences))
 
     if before and before.key != now.key:
-        return conclude(
-            AttestationStatus.INVALID, f"another TPM answered; if it was replaced: gridtui attest --forget -w {name}"
-        )
+        why = f"another TPM answered; if it was replaced: gridtui attest --forget -w {name}"
+        return conclude(AttestationStatus.INVALID, why)
     changed = [pcr for pcr in values if before and before.values.get(pcr) != values[pcr]]
     for pcr in changed:
         differences += explain_difference(pcr, before.events.get(pcr) if before else None, now.events.get(pcr))
@@ -101,13 +100,11 @@ def evaluate_quote(name: str, output: bytes, nonce: bytes, enrol: bool) -> Attes
         if twin := baselines.store_baseline(name, now):
             return conclude(AttestationStatus.INVALID, f"this TPM is already enrolled as {twin}")
         is_blank = not int(values[0], 16) and not int(values[4], 16)
-        return conclude(
-            AttestationStatus.ENROLLED, "the firmware measures nothing, so only the key is checked" if is_blank else ""
-        )
+        why = "the firmware measures nothing, so only the key is checked" if is_blank else ""
+        return conclude(AttestationStatus.ENROLLED, why)
     if before is None:
-        return conclude(
-            AttestationStatus.NOT_ENROLLED, f"if you trust its current state: gridtui attest --enrol -w {name}"
-        )
+        why = f"if you trust its current state: gridtui attest --enrol -w {name}"
+        return conclude(AttestationStatus.NOT_ENROLLED, why)
     if changed:
         return conclude(AttestationStatus.CHANGED, f"other boot measurements in PCR {', '.join(map(str, changed))}")
     return conclude(AttestationStatus.ATTESTED)

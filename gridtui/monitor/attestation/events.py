@@ -138,10 +138,8 @@ def explain_difference(pcr: int, before: Sequence[BootEvent] | None, after: Sequ
     lines = []
     for operation, old_start, old_end, new_start, new_end in matcher.get_opcodes():
         if operation != "equal":
-            old, new = (
-                [event.text for event in before[old_start:old_end]],
-                [event.text for event in after[new_start:new_end]],
-            )
+            old = [event.text for event in before[old_start:old_end]]
+            new = [event.text for event in after[new_start:new_end]]
             if len(old) == len(new):  # earlier releases stored tagged events without their description
                 old = [now if was == "event 0x6" else was for was, now in zip(old, new, strict=True)]
             lines += [f"removed {text}" for text in old if text not in new]

@@ -64,9 +64,8 @@ def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, An
         case "reboot":
             return "a reboot is required"
         case "packages.broken":
-            names = _join_names(getattr(parts.get("packages"), "broken", None) or ()) or _pluralise(
-                value, "package", "packages"
-            )
+            broken = getattr(parts.get("packages"), "broken", None) or ()
+            names = _join_names(broken) or _pluralise(value, "package", "packages")
             return f"dpkg has left {names} unconfigured; fix: gridtui updates --apply"
         case "updates" | "updates.security":
             return f"{shown} {'security ' * (metric != 'updates')}update{'s' * (value != 1)} pending"

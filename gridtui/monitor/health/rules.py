@@ -59,11 +59,10 @@ class Range:
             if end < 0:
                 raise _range_error(text, f"it means 0:{head}, whose end is below 0; write ~:{head}")
             return cls(0.0, end, inside)
-        if head:
-            start = -math.inf if head == "~" else _parse_number(head, unit, text)
-        else:
+        if not head:
             # The guidelines allow omitting `start:`, but not only `start`.
             raise _range_error(text, f"missing start; write 0:{tail} or ~:{tail}")
+        start = -math.inf if head == "~" else _parse_number(head, unit, text)
         if tail == "~":
             raise _range_error(text, "`~` is minus infinity; leave the end empty for infinity")
         end = _parse_number(tail, unit, text) if tail else math.inf

@@ -126,7 +126,7 @@ class HealthState:
         state = _read_state(document.get("state"))
         if state is None or since is None or time is None:
             return cls.blank(node)
-        levels, limits = document.get("levels"), document.get("limits")
+        levels, limits = _read_dict(document.get("levels")), _read_dict(document.get("limits"))
         verdict = Verdict(
             node=node,
             state=state,
@@ -146,13 +146,9 @@ class HealthState:
             # Older versions did not write `setup`.
             reach=_read_rule(document.get("reach"), setup=document.get("layer") == Layer.LOGIN) or INACTIVE,
             probe=_read_rule(document.get("probe")) or INACTIVE,
-            levels=MappingProxyType(_read_levels(levels) if isinstance(levels, dict) else {}),
+            levels=MappingProxyType(_read_levels(levels)),
             history=_read_history(document.get("history")),
-            limits=(
-                {str(name): text for name, text in limits.items() if isinstance(text, str)}
-                if isinstance(limits, dict)
-                else {}
-            ),
+            limits={str(name): text for name, text in limits.items() if isinstance(text, str)},
         )
 
 
@@ -270,6 +266,10 @@ def read_number(item: Any) -> float | None:
     except OverflowError:
         return None
     return number if math.isfinite(number) else None
+
+
+def _read_dict(item: Any) -> dict[str, Any]:
+    return item if isinstance(item, dict) else {}
 
 
 def _read_text(item: Any) -> str:

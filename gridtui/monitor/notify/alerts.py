@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -89,19 +90,18 @@ def find_problems(
     Policies and the controller depend on which nodes are looked at, so each `selection` has its own.
     """
     suffix = f" ({clean(selection, 100)})" if selection else ""
-    covered, behind = find_covered(policies, verdicts), dict[str, int]()
-    for verdict in verdicts.values():
-        if verdict.blamed:
-            behind[verdict.blamed] = behind.get(verdict.blamed, 0) + 1
+    covered = find_covered(policies, verdicts)
+    behind = Counter(verdict.blamed for verdict in verdicts.values() if verdict.blamed)
     problems, fine, doubtful = [], set[Key](), set[Key]()
     for name, verdict in verdicts.items():
-        subject, muted = name + suffix * (name == CONTROLLER), verdict.maintenance or verdict.mute is not None
+        subject = name + suffix if name == CONTROLLER else name
+        muted = verdict.maintenance or verdict.mute is not None
         for reason in verdict.reasons:
             if not (reason.soft or verdict.blamed or (name, reason.key) in covered):
                 problem = Problem(subject, reason.rule, reason.state, reason.text, reason.since, object=reason.object)
                 problem.muted = muted or reason.key in verdict.acknowledged
-                problem.behind = behind.get(name, 0) * (reason.rule == REACH)
-                problem.closed = "no longer measured" * reason.text.startswith(NOT_MEASURED)
+                problem.behind = behind[name] if reason.rule == REACH else 0
+                problem.closed = "no longer measured" if reason.text.startswith(NOT_MEASURED) else ""
                 problems.append(problem)
                 if is_recovering(reason):
                     doubtful.add(problem.key)
@@ -209,13 +209,10 @@ def compose(
     """Build one message, with one line per cause and per event, worst first. The title only says what it is about."""
     groups: dict[tuple[object, ...], list[Problem]] = {}
     for problem in problems:
-        cause = (
-            problem.subject
-            if " " in problem.subject
-            else generalise_error(problem.text, problem.subject)
-            if problem.rule == REACH
-            else ""
-        )
+        if " " in problem.subject:
+            cause = problem.subject
+        else:
+            cause = generalise_error(problem.text, problem.subject) if problem.rule == REACH else ""
         ending = problem.resolved and (problem.closed or True)
         groups.setdefault((ending, problem.state, problem.key[1], cause, problem.earlier), []).append(problem)
     lines = [*map(_describe, groups.values())]
@@ -225,7 +222,8 @@ def compose(
     more = f" (+{len(texts) - 1} more)" if len(texts) > 1 else ""
     if len(texts) > MAX_LINES:
         texts[MAX_LINES:] = [f"and {len(texts) - MAX_LINES} more; see `gridtui alerts` and `gridtui job list`"]
-    footer = f"{note} " * bool(note) + time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(now))
+    when = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(now))
+    footer = f"{note} {when}" if note else when
     return Message(title + more, "\n".join([*texts, "", footer]), worst(*(line[0] for line in lines)), now)
 
 
@@ -233,10 +231,13 @@ def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:
     """Return the state, title and line."""
     first = group[0]
     subject = first.subject if len(group) == 1 else f"{len(group)} nodes"
-    word = first.state.name if not first.resolved else "CLOSED" if first.closed else "RESOLVED"
+    ending = "CLOSED" if first.closed else "RESOLVED"
+    word = ending if first.resolved else first.state.name
     topic = "down" if first.rule == REACH and " " not in first.subject else f"{first.rule} {first.object}".strip()
-    title = f"{word} {subject}" + f" ({topic})" * bool(topic)
-    text = clean(first.text, 800) + " (and similar)" * any(problem.text != first.text for problem in group)
+    title = f"{word} {subject} ({topic})" if topic else f"{word} {subject}"
+    text = clean(first.text, 800)
+    if any(problem.text != first.text for problem in group):
+        text += " (and similar)"
     if len(group) > 1:
         text += f"; nodes: {_fold(problem.subject for problem in group)}"
     if first.resolved:
@@ -248,8 +249,8 @@ def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:
     if first.earlier:
         lasted = duration(max(problem.earlier_seconds for problem in group))
         text += f"; it ended and came back {'once' if first.earlier == 1 else f'{first.earlier} times'}, after {lasted} in total"
-    verb = ":" if not text.startswith("down: ") else " is" if len(group) == 1 else " are"
-    return first.state, title, f"{word} {subject}{verb} {text}"
+    verb = " is" if len(group) == 1 else " are"
+    return first.state, title, f"{word} {subject}{verb if text.startswith('down: ') else ':'} {text}"
 
 
 def describe_reboots(reboots: Iterable[Reboot]) -> list[tuple[State, str]]:

@@ -72,9 +72,8 @@ def add_report(
     outbox: Outbox, inventory: Inventory, report: CheckReport, selection: str = "", thresholds: Sequence[str] = ()
 ) -> list[Message]:
     """Track the result of a check. With `thresholds` of its own (`METRIC=RANGE`), it has its own problems."""
-    verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)} | {
-        node_report.name: node_report.verdict for node_report in report.all
-    }
+    verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)}
+    verdicts |= {node.name: node.verdict for node in report.all}
     scope, own = _scope(inventory), {re.split("[:=]", text)[0].strip() for text in thresholds}
     with ExitStack() as stack:
         try:

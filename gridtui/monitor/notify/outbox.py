@@ -152,11 +152,8 @@ class Outbox:
             state.events += alerts.describe_reboots(take_unreported(state.reboots, findings.reboots, now))
             messages = self._announce(state, known, now)
             overdue = alerts.list_overdue(known, findings, now - self.settings.escalate_after)
-            if (
-                overdue
-                and any(service.tag == ESCALATION for service in self.services)
-                and not self._is_quiet(now, True)
-            ):
+            can_escalate = any(service.tag == ESCALATION for service in self.services)
+            if overdue and can_escalate and not self._is_quiet(now, True):
                 prefix = f"Not acknowledged for {duration(self.settings.escalate_after)}: "
                 messages.append(self._queue(state, alerts.compose(overdue, (), now, prefix), ESCALATION))
                 for problem in overdue:
@@ -181,9 +178,8 @@ class Outbox:
             return []
         state.sent = [(at, urgent) for at, urgent in state.sent if 0 <= now - at < self.settings.period]
         critical = any(problem.state is State.CRITICAL and not problem.resolved for problem in unsent_changes)
-        counted = [
-            at for at, urgent in state.sent if urgent or not critical
-        ]  # warnings must not delay a critical alert
+        # Warnings must not delay a critical alert.
+        counted = [at for at, urgent in state.sent if urgent or not critical]
         events, limit = state.events, self.settings.limit
         if len(counted) >= limit and not send_now:
             unsent_changes, events = alerts.list_urgent(known), []
@@ -262,9 +258,8 @@ class Outbox:
             state.messages = [message for message in state.messages if self.list_receivers(message)]
 
     def is_failing(self) -> bool:
-        return bool(self.services) and not self.read().failures.keys().isdisjoint(
-            service.id for service in self.services
-        )
+        ids = {service.id for service in self.services}
+        return bool(ids) and not ids.isdisjoint(self.read().failures)
 
     def ping(self, tag: str) -> list[str]:
         """Request the heartbeat URLs of one tag, and return the errors."""
