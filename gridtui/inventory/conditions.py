@@ -10,7 +10,7 @@ import fnmatch
 import operator
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
 
@@ -32,12 +32,16 @@ class RequiredData(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """`field op value` as written; `position` is its offset in the selection."""
+    """`field op value` as written; `position` is its offset in `selection`."""
 
     field: str
     op: str
     value: str
     position: int
+    selection: str
+
+    def build_error(self, message: str, hint: str = "") -> SelectionError:
+        return SelectionError(message, text=self.selection, position=self.position, hint=hint)
 
 
 NodePredicate = Callable[[str, Status | None], bool]
@@ -69,10 +73,10 @@ def required_data(condition: Condition) -> frozenset[RequiredData]:
     return frozenset({RequiredData.FACTS}) if is_live(field) else frozenset()
 
 
-def check(condition: Condition, text: str) -> None:
+def check(condition: Condition) -> None:
     """Validate a condition as far as possible without an inventory. Raises SelectionError."""
     if condition.field in METRICS or condition.field in FACTS:
-        compile_live(condition, text)
+        compile_live(condition)
 
 
 def is_live(field: str) -> bool:
@@ -80,10 +84,10 @@ def is_live(field: str) -> bool:
     return field in METRICS or field == ATTESTED or (field in FACTS and field != "name")
 
 
-def select_static(condition: Condition, text: str, nodes: Mapping[str, Node]) -> frozenset[str]:
+def select_static(condition: Condition, nodes: Mapping[str, Node]) -> frozenset[str]:
     """Return the nodes that match a condition on `name` or a label. Raises SelectionError for an unknown field."""
     if condition.field == "name":
-        test = _text_test(condition, text)
+        test = _text_test(condition)
         return frozenset(name for name in nodes if test(name))
     field = condition.field
     carriers = {name: value for name, node in nodes.items() if (value := node.labels.get(field)) is not None}
@@ -92,42 +96,42 @@ def select_static(condition: Condition, text: str, nodes: Mapping[str, Node]) ->
         known = [*METRICS, *FACTS, *sorted(labels)]
         near = difflib.get_close_matches(field, known, 1)
         hint = f"did you mean {near[0]}?" if near else "use a metric, a fact or a label"
-        raise _error(condition, text, f"unknown field `{clean(field, 40)}`", hint)
+        raise condition.build_error(f"unknown field `{clean(field, 40)}`", hint)
     if condition.op in ("<", "<=", ">", ">="):
-        wanted = _parse_quantity(condition, text)
+        wanted = _parse_quantity(condition)
         compare = _ORDER[condition.op]
         return frozenset(
             name
             for name, value in carriers.items()
             if (number := amounts.parse_number(value)) is not None and compare(number, wanted)
         )
-    test = _text_test(condition, text)
+    test = _text_test(condition)
     return frozenset(name for name, value in carriers.items() if test(value))
 
 
-def compile_live(condition: Condition, text: str) -> NodePredicate:
+def compile_live(condition: Condition) -> NodePredicate:
     """Compile a condition on a metric, state or fact. Raises SelectionError."""
     field = condition.field
     if field in METRICS:
-        return _compile_metric(condition, text)
+        return _compile_metric(condition)
     if field == "state":
-        return _compile_state(condition, text)
+        return _compile_state(condition)
     if field == "layer":
-        return _compile_layer(condition, text)
+        return _compile_layer(condition)
     if field == ATTESTED:
-        return _compile_attested(condition, text)
+        return _compile_attested(condition)
     if field in ("cpus", "cores"):
-        return _compile_number(condition, text)
+        return _compile_number(condition)
     if field in ("has", "gpu.name"):
-        return _compile_list(condition, text)
+        return _compile_list(condition)
     if condition.op in ("<", "<=", ">", ">="):
-        return _compile_version(condition, text)
-    return _compile_text(condition, text)
+        return _compile_version(condition)
+    return _compile_text(condition)
 
 
-def _compile_metric(condition: Condition, text: str) -> NodePredicate:
+def _compile_metric(condition: Condition) -> NodePredicate:
     name = condition.field
-    wanted = _parse_quantity(condition, text, METRICS[name].unit)
+    wanted = _parse_quantity(condition, METRICS[name].unit)
     compare = _ORDER[condition.op]
     if name in MEASURED_BY_MONITOR:
         read = _TRIPS[name]
@@ -158,8 +162,8 @@ _TRIPS: Mapping[str, Callable[[Status], float | None]] = {
 }
 
 
-def _compile_state(condition: Condition, text: str) -> NodePredicate:
-    word, equal = _parse_choice(condition, text, _STATE_NAMES)
+def _compile_state(condition: Condition) -> NodePredicate:
+    word, equal = _parse_choice(condition, _STATE_NAMES)
     if word == "maintenance":
         return lambda _, status: status is not None and (status.node.maintenance or status.verdict.maintenance) is equal
     if word == "up":
@@ -174,26 +178,26 @@ def _compile_state(condition: Condition, text: str) -> NodePredicate:
     return lambda _, status: status is not None and (status.verdict.state is wanted) is equal
 
 
-def _compile_layer(condition: Condition, text: str) -> NodePredicate:
-    word, equal = _parse_choice(condition, text, [layer.value for layer in Layer])
+def _compile_layer(condition: Condition) -> NodePredicate:
+    word, equal = _parse_choice(condition, [layer.value for layer in Layer])
     wanted = Layer(word)
     return lambda _, status: (
         status is not None and status.reach.failed is not None and (status.reach.failed is wanted) is equal
     )
 
 
-def _compile_attested(condition: Condition, text: str) -> NodePredicate:
-    word, equal = _parse_choice(condition, text, ("true", "false", "yes", "no"))
+def _compile_attested(condition: Condition) -> NodePredicate:
+    word, equal = _parse_choice(condition, ("true", "false", "yes", "no"))
     wanted = (word in ("true", "yes")) is equal
-    return lambda _, status: (
-        status is not None
-        and wanted
-        is (status.reach.up and status.facts is not None and status.facts.extra.get("attestation") == ATTESTED)
-    )
+
+    def is_attested(status: Status) -> bool:
+        return status.reach.up and status.facts is not None and status.facts.extra.get("attestation") == ATTESTED
+
+    return lambda _, status: status is not None and is_attested(status) is wanted
 
 
-def _compile_number(condition: Condition, text: str) -> NodePredicate:
-    wanted, compare = _parse_quantity(condition, text), _ORDER[condition.op]
+def _compile_number(condition: Condition) -> NodePredicate:
+    wanted, compare = _parse_quantity(condition), _ORDER[condition.op]
     read: Callable[[Facts], int] = operator.attrgetter(condition.field)
 
     def test(_: str, status: Status | None) -> bool:
@@ -203,13 +207,11 @@ def _compile_number(condition: Condition, text: str) -> NodePredicate:
     return test
 
 
-def _compile_list(condition: Condition, text: str) -> NodePredicate:
+def _compile_list(condition: Condition) -> NodePredicate:
     if condition.op not in ("=", "!=", "~"):
-        raise _text_operator_error(condition, text)
+        raise _text_operator_error(condition)
     equal = condition.op != "!="
-    matches = _text_test(
-        Condition(condition.field, "~" if condition.op == "~" else "=", condition.value, condition.position), text, True
-    )
+    matches = _text_test(condition if equal else replace(condition, op="="), True)
     gpus = condition.field == "gpu.name"
 
     def test(_: str, status: Status | None) -> bool:
@@ -223,8 +225,8 @@ def _compile_list(condition: Condition, text: str) -> NodePredicate:
     return test
 
 
-def _compile_text(condition: Condition, text: str) -> NodePredicate:
-    matches = _text_test(condition, text, True)
+def _compile_text(condition: Condition) -> NodePredicate:
+    matches = _text_test(condition, True)
     read = _fact_reader(condition.field)
 
     def test(_: str, status: Status | None) -> bool:
@@ -234,12 +236,12 @@ def _compile_text(condition: Condition, text: str) -> NodePredicate:
     return test
 
 
-def _compile_version(condition: Condition, text: str) -> NodePredicate:
+def _compile_version(condition: Condition) -> NodePredicate:
     if condition.field not in ("os.version", "kernel"):
-        raise _text_operator_error(condition, text)
+        raise _text_operator_error(condition)
     wanted, compare, read = _parse_version(condition.value), _ORDER[condition.op], _fact_reader(condition.field)
     if not wanted:
-        raise _error(condition, text, f"invalid version `{clean(condition.value, 40)}`", "try 12 or 6.1")
+        raise condition.build_error(f"invalid version `{clean(condition.value, 40)}`", "try 12 or 6.1")
 
     def test(_: str, status: Status | None) -> bool:
         value = _parse_version(read(status.facts)) if status is not None and status.facts is not None else ()
@@ -258,51 +260,45 @@ def _parse_version(text: str) -> tuple[int, ...]:
     return tuple(int(part) for part in match[1].split(".")) if match else ()
 
 
-def _text_test(condition: Condition, text: str, any_case: bool = False) -> Callable[[str], bool]:
+def _text_test(condition: Condition, any_case: bool = False) -> Callable[[str], bool]:
     """`=` matches a glob; `~` searches for a regular expression."""
     flags = re.IGNORECASE if any_case else 0
     if condition.op in ("<", "<=", ">", ">="):
-        raise _text_operator_error(condition, text)
+        raise _text_operator_error(condition)
     try:
         if condition.op == "~":
             search = re.compile(condition.value, flags).search
             return lambda value: search(value) is not None
         match = re.compile(fnmatch.translate(condition.value), flags).match
     except (re.error, RecursionError, OverflowError) as error:
-        raise _error(condition, text, f"invalid regular expression `{clean(condition.value, 60)}`: {error}") from None
+        raise condition.build_error(f"invalid regular expression `{clean(condition.value, 60)}`: {error}") from None
     equal = condition.op == "="
     return lambda value: (match(value) is not None) is equal
 
 
-def _parse_choice(condition: Condition, text: str, choices: Sequence[str]) -> tuple[str, bool]:
+def _parse_choice(condition: Condition, choices: Sequence[str]) -> tuple[str, bool]:
     """Return the value, and whether the operator is `=` rather than `!=`."""
     if condition.op not in ("=", "!="):
-        raise _error(
-            condition, text, f"invalid operator `{condition.op}` for {condition.field}", "compare with = or !="
-        )
+        raise condition.build_error(f"invalid operator `{condition.op}` for {condition.field}", "compare with = or !=")
     if condition.value not in choices:
         near = difflib.get_close_matches(condition.value, choices, 1)
         hint = f"did you mean {near[0]}?" if near else f"use one of {', '.join(choices)}"
-        raise _error(condition, text, f"unknown {condition.field} `{clean(condition.value, 40)}`", hint)
+        raise condition.build_error(f"unknown {condition.field} `{clean(condition.value, 40)}`", hint)
     return condition.value, condition.op == "="
 
 
-def _text_operator_error(condition: Condition, text: str) -> SelectionError:
+def _text_operator_error(condition: Condition) -> SelectionError:
     message = f"invalid operator `{condition.op}`: {condition.field} is text"
-    return _error(condition, text, message, "compare with =, != or ~")
+    return condition.build_error(message, "compare with =, != or ~")
 
 
-def _parse_quantity(condition: Condition, text: str, unit: Unit = "") -> float:
+def _parse_quantity(condition: Condition, unit: Unit = "") -> float:
     value, name = condition.value, condition.field
     if condition.op == "~":
-        raise _error(condition, text, f"{name} is a number, but `~` only matches text", "compare with = != < <= > >=")
+        raise condition.build_error(f"{name} is a number, but `~` only matches text", "compare with = != < <= > >=")
     try:
         if name == "reboot" and value.isalpha():
             return float(amounts.parse_bool(value))
         return amounts.parse_quantity(value, unit)
     except UsageError as error:
-        raise _error(condition, text, f"{clean(name, 40)}: {error.message}", error.hint) from None
-
-
-def _error(condition: Condition, text: str, message: str, hint: str = "") -> SelectionError:
-    return SelectionError(message, text=text, position=condition.position, hint=hint)
+        raise condition.build_error(f"{clean(name, 40)}: {error.message}", error.hint) from None

@@ -37,6 +37,7 @@ _UNIT = re.compile(r"\s+[A-Za-zµμ°%/]+(?=\s*(?:[,&!^)]|$))")
 class _NodeSet:
     text: str
     position: int
+    selection: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,16 +70,14 @@ class Selection:
 
     def bind(self, inventory: Inventory) -> NodeMatcher:
         """Resolve names, groups and labels once. Raises SelectionError for unknown ones."""
-        compiled = _compile(self._root, self.text, inventory)
+        compiled = _compile(self._root, inventory)
         if self._exclude is not None:
             exclude = self._exclude.bind(inventory)
             if isinstance(compiled, frozenset) and exclude.static is not None:
                 compiled = compiled - exclude.static
             else:
                 compiled = _combine_pair(_as_predicate(compiled), "!", exclude.matches)
-        if isinstance(compiled, frozenset):
-            return NodeMatcher(inventory, compiled, None)
-        return NodeMatcher(inventory, None, compiled)
+        return NodeMatcher(inventory, compiled if isinstance(compiled, frozenset) else None, _as_predicate(compiled))
 
     def resolve(self, inventory: Inventory, status: Callable[[str], Status | None] = lambda _: None) -> list[str]:
         """Return the selected names in inventory order. `status` returns a node's current status. Raises SelectionError."""
@@ -97,7 +96,7 @@ class Selection:
         return Selection(self.text, self.needs | exclude.needs, self._root, exclude, self.fields | exclude.fields)
 
     def _bounds(self, inventory: Inventory) -> _Bounds:
-        bounds = _bounds(self._root, self.text, inventory)
+        bounds = _bounds(self._root, inventory)
         return bounds if self._exclude is None else _join("!", bounds, self._exclude._bounds(inventory))
 
 
@@ -108,18 +107,13 @@ class NodeMatcher:
     inventory: Inventory
     static: frozenset[str] | None
     """The selected names, if the selection needs no live data."""
-    _test: NodePredicate | None
-
-    def matches(self, name: str, status: Status | None) -> bool:
-        return name in self.static if self.static is not None else self._test is not None and self._test(name, status)
+    matches: NodePredicate
 
     def names(self, status: Callable[[str], Status | None]) -> list[str]:
         """The selected names, in the inventory's order."""
         if self.static is not None:
             return [name for name in self.inventory.nodes if name in self.static]
-        test = self._test
-        assert test is not None
-        return [name for name in self.inventory.nodes if test(name, status(name))]
+        return [name for name in self.inventory.nodes if self.matches(name, status(name))]
 
 
 def select(text: str, inventory: Inventory | None = None) -> Selection:
@@ -135,7 +129,7 @@ def select(text: str, inventory: Inventory | None = None) -> Selection:
     tests = [test for test in parser.conditions if not (inventory and _is_label(test.field, inventory))]
     for condition in tests:
         if condition.field not in YIELD_TO_LABELS:  # `bind` checks these
-            conditions.check(condition, text)
+            conditions.check(condition)
     needs = frozenset(need for condition in tests for need in conditions.required_data(condition))
     parsed = Selection(text, needs, root, fields=frozenset(condition.field for condition in tests))
     if inventory is not None:
@@ -190,15 +184,15 @@ class _SelectionParser:
         if match := _CONDITION.match(self.text, self.position):
             start = self.position
             self.position = match.end()
-            condition = Condition(match[1], match[2], self.value() + self.unit(match[1]), start)
+            condition = Condition(match[1], match[2], self.value() + self.unit(match[1]), start, self.text)
             self.conditions.append(condition)
             return condition
         start = self.position
         if char in "\"'=<>~|;":
             raise self.build_error(f"`{char}` cannot begin a node set or a condition")
         if (word := self.read_word()) == ATTESTED:
-            self.conditions.append(Condition(word, "=", "true", start))
-        return _NodeSet(word, start)
+            self.conditions.append(Condition(word, "=", "true", start, self.text))
+        return _NodeSet(word, start, self.text)
 
     def value(self) -> str:
         char = self.text[self.position : self.position + 1]
@@ -254,31 +248,31 @@ def _is_label(field: str, inventory: Inventory) -> bool:
     return field in (ATTESTED, *YIELD_TO_LABELS) and any(field in node.labels for node in inventory.nodes.values())
 
 
-def _compile(operand: _Operand, text: str, inventory: Inventory) -> _Compiled:
+def _compile(operand: _Operand, inventory: Inventory) -> _Compiled:
     if isinstance(operand, _NodeSet):
         if operand.text == ATTESTED and ATTESTED not in inventory.nodes:
-            return conditions.compile_live(Condition(ATTESTED, "=", "true", operand.position), text)
-        return _look_up(operand, text, inventory)
+            return conditions.compile_live(Condition(ATTESTED, "=", "true", operand.position, operand.selection))
+        return _look_up(operand, inventory)
     if isinstance(operand, Condition):
         if conditions.is_live(operand.field) and not _is_label(operand.field, inventory):
-            return conditions.compile_live(operand, text)
-        return conditions.select_static(operand, text, inventory.nodes)
+            return conditions.compile_live(operand)
+        return conditions.select_static(operand, inventory.nodes)
     if isinstance(operand, _Not):
-        inner = _compile(operand.operand, text, inventory)
+        inner = _compile(operand.operand, inventory)
         if isinstance(inner, frozenset):
             return frozenset(inventory.nodes) - inner
         return lambda name, status: not inner(name, status)
-    return _compile_chain(operand, text, inventory)
+    return _compile_chain(operand, inventory)
 
 
-def _compile_chain(chain: _Chain, text: str, inventory: Inventory) -> _Compiled:
+def _compile_chain(chain: _Chain, inventory: Inventory) -> _Compiled:
     """Use set operations up to the first live condition, then a list of steps: nested closures would overflow on long chains."""
-    result = _compile(chain.first, text, inventory)
+    result = _compile(chain.first, inventory)
     gathered = set(result) if isinstance(result, frozenset) else set()
     steps: list[tuple[str, NodePredicate]] = []
     live = None if isinstance(result, frozenset) else result
     for op, operand in chain.rest:
-        right = _compile(operand, text, inventory)
+        right = _compile(operand, inventory)
         if live is None and isinstance(right, frozenset):
             _UPDATE[op](gathered, right)
         else:
@@ -290,27 +284,26 @@ def _compile_chain(chain: _Chain, text: str, inventory: Inventory) -> _Compiled:
 
 
 _UPDATE: Mapping[str, Callable[[set[str], frozenset[str]], None]] = {
-    ",": lambda left, right: left.update(right),
-    "&": lambda left, right: left.intersection_update(right),
-    "!": lambda left, right: left.difference_update(right),
-    "^": lambda left, right: left.symmetric_difference_update(right),
+    ",": set.update,
+    "&": set.intersection_update,
+    "!": set.difference_update,
+    "^": set.symmetric_difference_update,
 }
 
 
-def _bounds(operand: _Operand, text: str, inventory: Inventory) -> _Bounds:
+def _bounds(operand: _Operand, inventory: Inventory) -> _Bounds:
     if isinstance(operand, _Not):
-        lower, upper = _bounds(operand.operand, text, inventory)
+        lower, upper = _bounds(operand.operand, inventory)
         return frozenset(inventory.nodes) - upper, frozenset(inventory.nodes) - lower
+    compiled = _compile(operand, inventory)
+    if isinstance(compiled, frozenset):
+        return compiled, compiled
     if isinstance(operand, _Chain):
-        compiled = _compile(operand, text, inventory)
-        if isinstance(compiled, frozenset):
-            return compiled, compiled
-        bounds = _bounds(operand.first, text, inventory)
+        bounds = _bounds(operand.first, inventory)
         for op, right in operand.rest:
-            bounds = _join(op, bounds, _bounds(right, text, inventory))
+            bounds = _join(op, bounds, _bounds(right, inventory))
         return bounds
-    compiled = _compile(operand, text, inventory)
-    return (compiled, compiled) if isinstance(compiled, frozenset) else (frozenset(), frozenset(inventory.nodes))
+    return frozenset(), frozenset(inventory.nodes)
 
 
 def _join(op: str, left: _Bounds, right: _Bounds) -> _Bounds:
@@ -356,9 +349,9 @@ def _as_predicate(compiled: _Compiled) -> NodePredicate:
     return compiled
 
 
-def _look_up(operand: _NodeSet, text: str, inventory: Inventory) -> frozenset[str]:
+def _look_up(operand: _NodeSet, inventory: Inventory) -> frozenset[str]:
     def build_error(message: str, hint: str = "") -> SelectionError:
-        return SelectionError(message, text=text, position=operand.position, hint=hint)
+        return SelectionError(message, text=operand.selection, position=operand.position, hint=hint)
 
     groups = operand.text.startswith("@")
     try:
