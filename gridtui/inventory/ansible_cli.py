@@ -90,12 +90,9 @@ def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, s
                 f"ansible-inventory failed: {reason or inside}", file=str(source), hint="see -v", evidence=evidence
             )
     if done.returncode:
-        reported = next(
-            (line for line in lines if line.startswith(("[ERROR]", "ERROR!"))), lines[-1] if lines else "no message"
-        )
-        raise InventoryError(
-            f"ansible-inventory failed: {clean(reported, 300)}", file=named, hint="see -v", evidence=evidence
-        )
+        errors = [line for line in lines if line.startswith(("[ERROR]", "ERROR!"))] or lines[-1:] or ["no message"]
+        message = f"ansible-inventory failed: {clean(errors[0], 300)}"
+        raise InventoryError(message, file=named, hint="see -v", evidence=evidence)
     try:
         data = documents.parse_ansible_json(done.stdout.decode("utf-8"))
     except (ValueError, RecursionError):

@@ -134,9 +134,7 @@ class _TemplateRun:
         self._renamed = {name for name in known if name.startswith("ansible_") or name.endswith(("_dir", "_file"))}
         self._unknown_facts = any(name.startswith("ansible_") for name in names - known)
         self._secret = any(map(is_secret, known))
-        inside = {name: host for name, host in hosts.items() if shared_names} or {
-            name: hosts[name] for name, _ in requests
-        }
+        inside = hosts if shared_names else {name: hosts[name] for name, _ in requests}
         variables = {name: self._export_variables(host, known, names - set_controller) for name, host in inside.items()}
         for index, (name, variable) in enumerate(requests):
             own = variables[name]
@@ -202,14 +200,10 @@ class _TemplateRun:
         plays = []
         if independent:
             batches = [independent[at : at + _BATCH] for at in range(0, len(independent), _BATCH)]
-            first = _build_task(batch + "{{ all | to_json }}", batches, "batch {{ item[0][0] }}") | {
-                "register": f"{_PREFIX}batches"
-            }
-            plays.append(
-                _build_play(
-                    ["localhost"], first, _build_task(f"{{{{ {value.format('item')} }}}}", failed, "{{ item[0] }}")
-                )
-            )
+            first = _build_task(batch + "{{ all | to_json }}", batches, "batch {{ item[0][0] }}")
+            first["register"] = f"{_PREFIX}batches"
+            retry = _build_task(f"{{{{ {value.format('item')} }}}}", failed, "{{ item[0] }}")
+            plays.append(_build_play(["localhost"], first, retry))
         if others:
             message = f"{{{{ lookup('vars', {template}item) }}}}"
             plays.append(_build_play(others, _build_task(message, f"{{{{ {_PREFIX}templates }}}}", "{{ item }}")))
@@ -222,12 +216,10 @@ class _TemplateRun:
         """Return the results in request order."""
         inventory = json.dumps(self._inventory, default=str)
         playbook = json.dumps(self._build_playbook())
-        key = hashlib.sha256(
-            "\0".join([inventory, playbook, *_describe_installation()]).encode("utf-8", "surrogateescape")
-        ).hexdigest()
-        cacheable = (
-            self._pure and not self._decrypted and not self._secret and not (self._unknown_facts and _caches_facts())
-        )
+        inputs = "\0".join([inventory, playbook, *_describe_installation()])
+        key = hashlib.sha256(inputs.encode("utf-8", "surrogateescape")).hexdigest()
+        has_secrets = self._decrypted or self._secret
+        cacheable = self._pure and not has_secrets and not (self._unknown_facts and _caches_facts())
         cache = _read_cache() if cacheable else {}
         results = cache.get(key)
         if not isinstance(results, list) or len(results) != len(self._requests):

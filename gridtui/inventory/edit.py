@@ -159,10 +159,8 @@ def plan_removal(inventory: Inventory, names: Sequence[str]) -> InventoryPatch:
     with _open_draft(inventory, names) as draft:
         for node in draft.before.inventory.nodes.values():
             if node.parent in names and node.name not in names:
-                message = f"cannot remove the gateway of {node.name}"
-                raise draft.before.tree.locator.build_error(
-                    message, draft.before.locate(node.name, "gridtui_parent"), ""
-                )
+                place = draft.before.locate(node.name, "gridtui_parent")
+                raise draft.before.tree.locator.build_error(f"cannot remove the gateway of {node.name}", place, "")
         for name in names:
             while mentions := draft.find(name):
                 draft.require_single(mentions[-1], name).editor.remove_host(mentions[-1])
@@ -279,14 +277,8 @@ class InventoryDraft:
         ]
 
     def list_vars_files(self, name: str) -> list[Path]:
-        return sorted(
-            {
-                place.file
-                for folder in self.before.host_vars
-                for (host, _), place in folder.places.items()
-                if host == name
-            }
-        )
+        places = (item for folder in self.before.host_vars for item in folder.places.items())
+        return sorted({place.file for (host, _), place in places if host == name})
 
     def require_single(self, mention: Mention, name: str) -> Mention:
         if _is_range(mention):
@@ -321,9 +313,8 @@ class InventoryDraft:
                 mention.editor.move_host(mention, "ungrouped")
         for group in groups or ["ungrouped"]:
             if not any(mention.group == group or not groups for mention in self.find(name)):
-                next((editor for editor in self._files if group in editor.groups()), self._files[0]).add_host(
-                    group, name
-                )
+                editor = next((editor for editor in self._files if group in editor.groups()), self._files[0])
+                editor.add_host(group, name)
 
     # ---- variables ----
 

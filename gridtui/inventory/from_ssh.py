@@ -81,12 +81,11 @@ def list_aliases(config: str = "") -> dict[str, str]:
     """Return `user@host` for each machine in the file that `ssh.config` names. Connects to none. Raises InventoryError."""
     file = Path(config or "~/.ssh/config").expanduser()
     hosts = _from_config(file).hosts if config != "none" and file.exists() else {}
-    return {
-        alias: f"{own.get('ansible_user', '')}@{own.get('ansible_host', alias)}:{own.get('ansible_port', '')}".strip(
-            "@:"
-        )
-        for alias, own in hosts.items()
-    }
+    targets = {}
+    for alias, variables in hosts.items():
+        user, port = variables.get("ansible_user", ""), variables.get("ansible_port", "")
+        targets[alias] = f"{user}@{variables.get('ansible_host', alias)}:{port}".strip("@:")
+    return targets
 
 
 def _from_config(file: Path) -> _ImportedHosts:

@@ -32,7 +32,9 @@ def find_host_list(sources: Iterable[Path | str]) -> str:
     for path in filter(is_host_list, map(Path, sources)):
         for name, own in (files.read_json(path) or {}).get("all", {}).get("hosts", {}).items():
             host, user, port = own.get("ansible_host", name), own.get("ansible_user"), own.get("ansible_port")
-            words.append(f"{user}@" * bool(user) + (f"[{host}]" if ":" in host else host) + f":{port}" * bool(port))
+            word = f"[{host}]" if ":" in host else host
+            word = f"{user}@{word}" if user else word
+            words.append(f"{word}:{port}" if port else word)
     return "".join(f"{word}," for word in sorted(words))
 
 
@@ -67,9 +69,8 @@ def _parse(source: str) -> dict[str, dict[str, object]]:
         raise refuse("the list has no hosts")
     counts, hosts = Counter(host for _, host, _ in set(logins)), {}
     for user, host, port in logins:
-        name = (
-            host if counts[host] == 1 else re.sub(r"[@\\$]", "-", "-".join(map(str, filter(None, (user, host, port)))))
-        )
+        login = "-".join(str(part) for part in (user, host, port) if part)
+        name = host if counts[host] == 1 else re.sub(r"[@\\$]", "-", login)
         variables = {"ansible_host": name != host and host, "ansible_user": user, "ansible_port": port}
         hosts[name] = {key: value for key, value in variables.items() if value}
     return hosts

@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -28,7 +29,7 @@ from .yaml_file import filter_variables
 SUFFIXES = ("", ".yml", ".yaml", ".json")
 
 
-@dataclass(slots=True)
+@dataclass
 class VarsDirectory:
     """A `group_vars` or `host_vars` directory. It is listed once, which saves 20,000 stat calls for 5,000 hosts.
 
@@ -40,12 +41,11 @@ class VarsDirectory:
     vault: Vault
     places: dict[tuple[str, str], SourceLocation] = field(default_factory=dict)
     """Name and variable to the file that set it last."""
-    _entries: frozenset[str] | None = None
     _known: dict[str, dict[str, Any]] = field(default_factory=dict)
 
     def read(self, name: str) -> dict[str, Any]:
         """Return the variables of a host or group. Errors are reported to the tree."""
-        if not self._names():
+        if not self._names:
             return {}
         if name not in self._known:
             self._known[name] = self._read(name)
@@ -55,7 +55,7 @@ class VarsDirectory:
         result: dict[str, Any] = {}
         if "/" in name:
             return result
-        first = next((name + suffix for suffix in SUFFIXES if name + suffix in self._names()), None)
+        first = next((name + suffix for suffix in SUFFIXES if name + suffix in self._names), None)
         if first is None:
             return result
         path = self.folder / first
@@ -76,16 +76,15 @@ class VarsDirectory:
             result.update(variables)
         return result
 
+    @cached_property
     def _names(self) -> frozenset[str]:
-        if self._entries is None:
-            try:
-                self._entries = frozenset(os.listdir(self.folder))
-            except (FileNotFoundError, NotADirectoryError):
-                self._entries = frozenset()
-            except OSError as error:
-                self.tree.fail(f"cannot be read: {error.strerror}", SourceLocation(self.folder), "")
-                self._entries = frozenset()
-        return self._entries
+        try:
+            return frozenset(os.listdir(self.folder))
+        except (FileNotFoundError, NotADirectoryError):
+            return frozenset()
+        except OSError as error:
+            self.tree.fail(f"cannot be read: {error.strerror}", SourceLocation(self.folder), "")
+            return frozenset()
 
     def _files(self, folder: Path) -> list[Path]:
         paths: list[Path] = []
@@ -220,9 +219,7 @@ def _find_vars_directories(
     sources: Sequence[Path], tree: InventoryTree, name: str, vault: Vault
 ) -> list[VarsDirectory]:
     beside = list_vars_directories(sources, name)
-    directories: dict[Path, VarsDirectory] = {}
-    for folder in beside:
-        directories.setdefault(folder, VarsDirectory(folder, tree, vault))
+    directories = {folder: VarsDirectory(folder, tree, vault) for folder in beside}
     return [directories[folder] for folder in beside]
 
 

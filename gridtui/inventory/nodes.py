@@ -54,11 +54,8 @@ def parse_ssh_args(text: str) -> tuple[dict[str, str], list[str]]:
     """Return the ssh options by lower-case keyword, and the unsupported arguments. The first value wins. Raises ValueError."""
     options: dict[str, str] = {}
     unknown: list[str] = []
-    words = shlex.split(text)
-    index = 0
-    while index < len(words):
-        word = words[index]
-        index += 1
+    words = iter(shlex.split(text))
+    for word in words:
         if len(word) < 2 or word[0] != "-":
             unknown.append(word)
             continue
@@ -70,13 +67,10 @@ def parse_ssh_args(text: str) -> tuple[dict[str, str], list[str]]:
             elif letter in _SILENT:
                 continue
             elif letter == "o" or letter in _KEYWORDS or letter in _IGNORED_WITH_VALUE:
-                value, letters = letters, ""
-                if not value:
-                    if index == len(words):
-                        unknown.append(f"-{letter}")
-                        break
-                    value = words[index]
-                    index += 1
+                value, letters = letters or next(words, None), ""
+                if value is None:
+                    unknown.append(f"-{letter}")
+                    break
                 if letter == "o":
                     if match := _KEYWORD.fullmatch(value.strip()):
                         options.setdefault(match[1].lower(), match[2].strip())
@@ -202,15 +196,13 @@ def build(
         identity = options.get("identityfile")
     login, _, address = (_read_address(effective, fail) or "").rpartition("@")  # ssh accepts `root@192.0.2.1`
     local = _read_connection(effective, fail, warn) == "local"
+    port = _read_port(effective, options, first, fail)
+    user = first.get("user") or _read_text(effective, ("ansible_ssh_user", "ansible_user"), fail)
     return Node(
         name=name,
         address=address or name,
-        port=_read_port(effective, options, first, fail),
-        user=first.get("user")
-        or _read_text(effective, ("ansible_ssh_user", "ansible_user"), fail)
-        or options.get("user")
-        or login
-        or None,
+        port=port,
+        user=user or options.get("user") or login or None,
         local=local,
         identity=os.path.expanduser(identity) if identity else None,
         ssh_options=MappingProxyType(options) if options else NOTHING,
@@ -262,11 +254,8 @@ def check_parents(nodes: Mapping[str, Node], fail: Callable[[str, str, str], Non
             continue
         near = difflib.get_close_matches(node.parent, nodes, 1)
         hint = f"did you mean {near[0]}?" if near else ""
-        fail(
-            node.name,
-            f"gridtui_parent of {node.name} is `{clean(node.parent, 80)}`, which is not a node in this inventory",
-            hint,
-        )
+        message = f"gridtui_parent of {node.name} is `{clean(node.parent, 80)}`, which is not a node in this inventory"
+        fail(node.name, message, hint)
     done: set[str] = set()
     for start in nodes:
         path: dict[str, None] = {}
@@ -312,17 +301,15 @@ def _read_text(variables: Mapping[str, Any], names: tuple[str, ...], fail: OnErr
 def _read_address(variables: Mapping[str, Any], fail: OnError) -> str | None:
     names = ("ansible_ssh_host", "ansible_host")
     address = _read_text(variables, names, fail)
-    if address is not None and (any(char.isspace() for char in address) or not address.strip()):
-        name, _ = _first(variables, names)
+    if address is None:
+        return None
+    name, _ = _first(variables, names)
+    if any(char.isspace() for char in address):
         fail(name, f"{name} is {quote_value(address)}; an address must not contain spaces", "")
         return None
-    if address is not None and (match := re.fullmatch(r"([^:]+):([0-9]+)", address)):
-        name, _ = _first(variables, names)
-        fail(
-            name,
-            f"{name} is {quote_value(address)}; the port needs its own variable",
-            f"write {match[1]} there, and {match[2]} as ansible_port",
-        )
+    if match := re.fullmatch(r"([^:]+):([0-9]+)", address):
+        hint = f"write {match[1]} there, and {match[2]} as ansible_port"
+        fail(name, f"{name} is {quote_value(address)}; the port needs its own variable", hint)
         return None
     return address
 

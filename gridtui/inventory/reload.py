@@ -64,9 +64,10 @@ class InventoryWatch:
                 reloaded = time.monotonic()
                 if get_inventory().dynamic:  # a script may write its cache beside itself
                     await asyncio.to_thread(self.skip)
-            await (
-                wait_for_tick(IDLE_POLLS * self.interval) if self._seen == self._known else asyncio.sleep(self.interval)
-            )
+            if self._seen == self._known:
+                await wait_for_tick(IDLE_POLLS * self.interval)
+            else:
+                await asyncio.sleep(self.interval)
 
     def poll(self, sources: tuple[Path, ...]) -> bool:
         """Whether files have changed, and have since stopped changing. Reports each change once."""

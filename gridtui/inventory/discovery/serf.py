@@ -120,9 +120,8 @@ def _ask_members(nodes: Sequence[Node], settings: SshSettings, errors: list[str]
                 output = read.result()
                 with contextlib.suppress(ValueError, KeyError, TypeError, RecursionError):
                     # ssh and the login shell may print text around it.
-                    members = json.JSONDecoder().raw_decode(output[output.index(b'{\n  "members"') :].decode())[0][
-                        "members"
-                    ]
+                    start = output.index(b'{\n  "members"')
+                    members = json.JSONDecoder().raw_decode(output[start:].decode())[0]["members"]
                     if isinstance(members, list) and members:
                         return reads[read], members
                 last_line = clean(output.strip().rpartition(b"\n")[2].strip(), 200)
@@ -152,9 +151,8 @@ def build_document(
     hosts: dict[str, dict[str, Any]] = {}
     groups: dict[str, dict[str, None]] = {"serf_alive": {}, "serf_failed": {}}
     skipped = []
-    for member in sorted(
-        (member for member in members if isinstance(member, dict)), key=lambda entry: str(entry.get("name"))
-    ):
+    entries = (member for member in members if isinstance(member, dict))
+    for member in sorted(entries, key=lambda entry: str(entry.get("name"))):
         name, status, tags = member.get("name"), member.get("status"), member.get("tags")
         if status not in ("alive", "failed"):
             continue
