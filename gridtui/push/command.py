@@ -116,16 +116,14 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
         f"--info={'stats2,progress2' if progress and not wanted.dry_run else 'stats2'}",
         f"--timeout={wanted.timeout}",
     ]
-    for flag, given in (
-        ("--delete", wanted.delete),
-        ("--dry-run", wanted.dry_run),
-        ("--compress", wanted.compress),
-        ("--whole-file", wanted.whole_file),
-    ):
-        if given:
-            words.append(flag)
-    if wanted.dry_run:
-        words.append("--out-format=%i %n%L")
+    flags = {
+        "--delete": wanted.delete,
+        "--dry-run": wanted.dry_run,
+        "--compress": wanted.compress,
+        "--whole-file": wanted.whole_file,
+        "--out-format=%i %n%L": wanted.dry_run,
+    }
+    words += [flag for flag, given in flags.items() if given]
     if wanted.rate:
         words.append(f"--bwlimit={max(1, wanted.rate // 1024)}")  # KiB per second
     return [*words, *wanted.filters, *wanted.more]
@@ -140,8 +138,9 @@ def split_plan(plan: TransferPlan, is_listed: bool) -> tuple[TransferPlan | None
     only_delete = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
     deletion = replace(wanted, chmod="", chown="", checksum=False, more=(*wanted.more, *only_delete))
     # --force lets a file replace a directory, as --delete would.
-    more = (*wanted.more, *["--force"] * wanted.delete, *["--recursive"] * (not is_listed))
-    copy = replace(wanted, delete=False, filters=(), more=more)
+    force = ["--force"] if wanted.delete else []
+    recursive = [] if is_listed else ["--recursive"]
+    copy = replace(wanted, delete=False, filters=(), more=(*wanted.more, *force, *recursive))
     return replace(plan, options=deletion) if wanted.delete else None, replace(plan, options=copy)
 
 
@@ -161,27 +160,25 @@ def build_argv(
     """
     ssh = preamble.wrap_with_filter(ssh) if prints else ssh
     rsh = system.rsh(["/bin/sh", "-c", _PREFIX_INPUT, password_pipe, *ssh] if password_pipe else ssh)
-    list_ = [
+    argv = [
         "rsync",
         *build_options(plan, progress),
         f"--rsh={rsh}",
         f"--rsync-path=exec {build_remote_command(plan, prints, bool(password_pipe))}",
     ]
     if prints:
-        list_.append(preamble.BLOCKING)
+        argv.append(preamble.BLOCKING)
     rate = min(filter(None, (rate, node.bwlimit)), default=None)
     if rate and (not plan.options.rate or rate < plan.options.rate):
-        list_.append(f"--bwlimit={max(1, rate // 1024)}")
+        argv.append(f"--bwlimit={max(1, rate // 1024)}")
     if plan.direction is Direction.PUSH:
-        sources = (
-            [f"--files-from={file_list}", *FILE_LIST, "--", "/"]
-            if file_list
-            else ["--", *map(local_path, plan.sources)]
-        )
-        return [*list_, *sources, system.rsync_path(node, remote_path(plan.destination))]
+        sources = ["--", *map(local_path, plan.sources)]
+        if file_list:
+            sources = [f"--files-from={file_list}", *FILE_LIST, "--", "/"]
+        return [*argv, *sources, system.rsync_path(node, remote_path(plan.destination))]
     first, *more = (remote_path(source) for source in plan.sources)
     return [
-        *list_,
+        *argv,
         "--",
         system.rsync_path(node, first),
         # An empty host repeats the first one (rsync(1), ADVANCED USAGE).

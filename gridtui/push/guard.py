@@ -47,9 +47,9 @@ def find_dependant(path: str) -> str:
     """Return "logins depend" or "the system depends" if an absolute path is inside or above what they need, else ""."""
     if any(is_within(path, needed) or is_within(needed, path) for needed in _LOGIN_DIRECTORIES):
         return "logins depend"
-    return (
-        "the system depends" if _is_state(path) or any(is_within(state, path) for state in _STATE_DIRECTORIES) else ""
-    )
+    if _is_state(path) or any(is_within(state, path) for state in _STATE_DIRECTORIES):
+        return "the system depends"
+    return ""
 
 
 def _is_state(path: str) -> bool:

@@ -54,17 +54,13 @@ class NodeLogins:
         patterns, others = [*_DEFAULT_KEY_FILES], list[str]()
         for name, value in _SETTING.findall(key_settings):
             (patterns if name.lower().startswith("authorized") else others).extend(value.replace('"', "").split())
-        key_files = {
-            posixpath.normpath(
-                posixpath.join(home, path.replace("%h", home).replace("%u", name).replace("%U", uid))
-            ): account
-            for account in (*accounts.values(), own)
-            for name, uid, home in [account]
-            for path in patterns
-        }
-        return cls(
-            own, groups, port, {**accounts, own.name: own}, key_files, [path for path in others if path.startswith("/")]
-        )
+        key_files = {}
+        for account in (*accounts.values(), own):
+            for pattern in patterns:
+                path = pattern.replace("%h", account.home).replace("%u", account.name).replace("%U", account.uid)
+                key_files[posixpath.normpath(posixpath.join(account.home, path))] = account
+        other_files = [path for path in others if path.startswith("/")]
+        return cls(own, groups, port, {**accounts, own.name: own}, key_files, other_files)
 
     def depend_on(self, path: str) -> bool:
         """Whether `explain_lockout` has a rule for this file."""
@@ -82,11 +78,8 @@ class NodeLogins:
         if account := self.key_files.get(new.path):
             return _check_keys(account, new, old)
         if new.path == "/etc/sudoers":
-            return (
-                ""
-                if new.owner == "root" and not new.mode & 0o002
-                else "sudo needs it to be root's alone; add --chown root"
-            )
+            is_safe = new.owner == "root" and not new.mode & 0o002
+            return "" if is_safe else "sudo needs it to be root's alone; add --chown root"
         if new.path in _ACCOUNT_FILES:
             before, after = ({line.partition(":")[0] for line in text.splitlines()} for text in (old, new.text or ""))
             return f"it lacks the account {clean(min(lost))}" if (lost := before - after - {""}) else ""

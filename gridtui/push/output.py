@@ -183,10 +183,8 @@ def explain_failure(code: int, stderr: RsyncStderr) -> str:
         if match and (text := _format_failure(match)) not in failures:
             failures.append(text)
     if failures:
-        more = (
-            f" (and {stderr.count - 1 if stderr.count > 12 else len(failures) - 1} more)" if len(failures) > 1 else ""
-        )
-        return failures[0] + more
+        more = stderr.count - 1 if stderr.count > _ERROR_LINES else len(failures) - 1
+        return f"{failures[0]} (and {more} more)" if len(failures) > 1 else failures[0]
     meaning = _EXIT_MESSAGES.get(code, f"rsync exited with status {code}")
     others = [
         line

@@ -117,16 +117,14 @@ class _Precheck:
             if places[target].kind != "-":
                 self._check_deletion(resolve(target), has_keys=places[f"{target}/.ssh"].kind in "dlf")
         exists = places[written].kind in "dl?"
-        self._base = (
-            resolve(written) if exists else posixpath.join(resolve(parent), posixpath.basename(written.rstrip("/")))
-        )
+        if exists:
+            self._base = resolve(written)
+        else:
+            self._base = posixpath.join(resolve(parent), posixpath.basename(written.rstrip("/")))
         kept = await self._check_entries(into_directory=places[written].kind in "dl" or written.endswith("/"))
         contents = [root for root in self._sources.roots if not root.name]
-        if (
-            exists
-            and contents
-            and (plan.options.chmod or plan.options.chown or kept or _describe(contents[0].path) != attributes)
-        ):
+        is_altered = plan.options.chmod or plan.options.chown or kept
+        if exists and contents and (is_altered or _describe(contents[0].path) != attributes):
             kept.add("")
         return frozenset(kept)
 
@@ -167,9 +165,8 @@ class _Precheck:
         if path in self._above_homes or guard.explain_danger(path) or (parent in self._homes and name.startswith(".")):
             return True
         # With --chown, the user means the directories of a program, unless the destination is the system itself.
-        return guard.is_in_system(path) and not (
-            self._plan.options.chown and not guard.explain_danger(self._locate(""))
-        )
+        is_meant = self._plan.options.chown and not guard.explain_danger(self._locate(""))
+        return guard.is_in_system(path) and not is_meant
 
     async def _check_entries(self, into_directory: bool) -> set[str]:
         """Refuse files that would make a login fail, and return the kept directories below the destination."""
@@ -209,9 +206,8 @@ class _Precheck:
             if path in files:
                 reason = logins.explain_lockout(files[path], None if place.kind == "-" else texts[path])
                 if is_sshd_config(path) and texts[path]:
-                    reason = "sshd rejects it: " + clean(
-                        texts[path].splitlines()[0].removeprefix("/dev/stdin").strip(": ")
-                    )
+                    error = texts[path].splitlines()[0].removeprefix("/dev/stdin").strip(": ")
+                    reason = f"sshd rejects it: {clean(error)}"
             elif entry.is_directory:
                 kept |= {entry.name} if place.kind in "dl?" else set()
             elif place.kind in "dl" and not (os.path.islink(entry.path) and os.readlink(entry.path) == place.link):  # noqa: ASYNC240
@@ -283,5 +279,5 @@ def _apply_chmod(mode: int, chmod: str) -> int:
             bits for letter, bits in zip("ugo", (0o700, 0o70, 0o7), strict=True) if letter in who or who in ("", "a")
         )
         wanted = mask & (0o444 * ("r" in letters) | 0o222 * ("w" in letters))
-        mode = mode | wanted if operator == "+" else mode & ~wanted if operator == "-" else mode & ~mask | wanted
+        mode = {"+": mode | wanted, "-": mode & ~wanted, "=": mode & ~mask | wanted}[operator]
     return mode

@@ -257,7 +257,7 @@ def _explain_sudo_failure(stderr: RsyncStderr) -> str:
     reason = stderr.lines[stderr.lines.index(command.SUDO_FAILED, 1) - 1]
     if reason.startswith("rsync"):
         return ""
-    fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" * (" tty" in reason)
+    fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" if " tty" in reason else ""
     return f"sudo refused ({explain_refusal(reason.removeprefix('sudo: '))}){fix}"
 
 

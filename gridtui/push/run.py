@@ -119,15 +119,11 @@ class TransferRun:
             os.makedirs(directory, mode=0o755, exist_ok=True)
             handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         except OSError as error:
-            return TransferResult(
-                node.name, TransferStatus.FAILED, error=f"{clean(directory)}: {(error.strerror or '').lower()}"
-            )
+            return _failed(node, f"{clean(directory)}: {(error.strerror or '').lower()}")
         try:
             async with self._fanout.interruptible():
                 if not await _lock_directory(handle, self._plan.options.wait):
-                    return TransferResult(
-                        node.name, TransferStatus.FAILED, error=f"another transfer to {clean(directory)} is running"
-                    )
+                    return _failed(node, f"another transfer to {clean(directory)} is running")
             return await self._transfer(node, turn)
         finally:
             os.close(handle)
@@ -165,12 +161,11 @@ class TransferRun:
 
         try:
             async with self._fanout.interruptible():
-                is_push = self._plan.direction is Direction.PUSH
                 if self._plan.options.sudo:
                     self._passwords[node.name] = await self._sudo.verify(node, run_command, "rsync --version")
                 password = self._passwords.get(node.name)
                 kept: frozenset[str] = frozenset()
-                if is_push:
+                if self._plan.direction is Direction.PUSH:
                     avoid_aes = partial(self._masters.avoid_aes, link)
                     kept = await precheck.find_kept_directories(
                         self._sources, run_command, password=password, on_no_aes=avoid_aes
@@ -182,15 +177,13 @@ class TransferRun:
                 node.name, TransferStatus.TIMEOUT, error=f"no data received for {self._plan.options.timeout} s"
             )
         except (precheck.RefusedError, NoPasswordError, InputError, OSError) as error:
-            return TransferResult(node.name, TransferStatus.FAILED, error=str(error))
+            return _failed(node, str(error))
         try:
             return await (self._supervise(self._plan, link) if names is None else self._send_listed(names, link))
         except RsyncMissingError as missing:
             hint = install_hint(missing.distribution)
             if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
-                return TransferResult(
-                    node.name, TransferStatus.FAILED, exit=127, error=f"rsync is not installed: {hint}"
-                )
+                return _failed(node, f"rsync is not installed: {hint}", exit=127)
             result = await self._run_sftp(node)
             return result if result.ok else replace(result, error=f"rsync is not installed ({hint}): {result.error}")
 
@@ -239,6 +232,10 @@ class TransferRun:
     def _report(self, progress: TransferProgress) -> None:
         if self._on_progress:
             self._on_progress(progress)
+
+
+def _failed(node: Node, reason: str, exit: int | None = None) -> TransferResult:
+    return TransferResult(node.name, TransferStatus.FAILED, exit, error=reason)
 
 
 def _skipped(node: str, reason: str) -> TransferResult:

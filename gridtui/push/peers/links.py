@@ -99,9 +99,8 @@ class ControllerFeed:
             out, stderr = await process.communicate()
             if process.returncode == 0:
                 return ""
-            return (
-                clean(b" ".join((out + stderr).split()[-60:]), 300) or f"rsync exited with status {process.returncode}"
-            )
+            text = clean(b" ".join((out + stderr).split()[-60:]), 300)
+            return text or f"rsync exited with status {process.returncode}"
         finally:
             await children.terminate(process, 0)
 

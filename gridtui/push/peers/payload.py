@@ -233,15 +233,12 @@ class ArchivePacker:
 
 def _remove_stale(parent: Path) -> None:
     """Remove this user's stale part directories, which a killed controller leaves behind."""
-    for result in parent.glob("gridtui-peers-????????"):
+    for directory in parent.glob("gridtui-peers-????????"):
         with contextlib.suppress(OSError):
-            status = os.lstat(result)
-            if (
-                stat.S_ISDIR(status.st_mode)
-                and status.st_uid == os.geteuid()
-                and status.st_mtime < time.time() - _STALE_AFTER
-            ):
-                shutil.rmtree(result, ignore_errors=True)
+            status = os.lstat(directory)
+            is_own = stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
+            if is_own and status.st_mtime < time.time() - _STALE_AFTER:
+                shutil.rmtree(directory, ignore_errors=True)
 
 
 class _PartWriter:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -237,15 +238,8 @@ class Relay:
             if name in self._members and self._swarm.is_done(name):
                 self._installing.add(name)
                 self._members[name].send("put")
-                self._on_progress(
-                    TransferProgress(
-                        name,
-                        TransferStage.VERIFYING,
-                        self._manifest.size,
-                        self._manifest.size,
-                        feeder=self._feeder(name),
-                    )
-                )
+                size, feeder = self._manifest.size, self._feeder(name)
+                self._on_progress(TransferProgress(name, TransferStage.VERIFYING, size, size, feeder=feeder))
 
     # messages from nodes
 
@@ -278,9 +272,7 @@ class Relay:
                 self._report_progress(name, now)
                 return True
             case ["bad", part] if _is_number(part):
-                self._on_part_failed(
-                    self._swarm.feeders.get(name, ""), name, int(part), "a part did not match its hash"
-                )
+                self._on_part_failed(self._feeder(name), name, int(part), "a part did not match its hash")
             case ["sent", child, part, code, *reason] if _is_number(child) and _is_number(part):
                 if code != "0" and (other := self._find_member(int(child))):
                     self._on_part_failed(name, other.name, int(part), " ".join(reason))
@@ -317,11 +309,8 @@ class Relay:
     def _on_lost(self, member: RelayMember, reason: str) -> None:
         name = member.name
         self._apply(self._swarm.remove(name, time.monotonic()))  # even a finished node may be feeding others
-        if self._members.get(name) is not member or name in self._fanout.results:
-            return
-        del self._members[name]
-        self.fallbacks[name] = reason or "the node was lost"
-        self._close(member)
+        if self._members.get(name) is member:
+            self._drop_member(name, reason or "the node was lost")
 
     # events from links and the packer
 
@@ -332,7 +321,8 @@ class Relay:
             return
         self._on_note(f"{feeder or 'the controller'} cannot feed {receiver}: {clean(reason, 200)}")
         self._apply(self._swarm.on_link_failed(feeder, receiver, now, reason))
-        self._remove_unreachable()
+        for name, error in self._swarm.failed.items():
+            self._drop_member(name, error or "no feeder can reach the node")
 
     def _on_part_failed(self, feeder: str, receiver: str, part: int, reason: str) -> None:
         if self._swarm.feeders.get(receiver) != feeder or self._links is None or self._swarm.has_part(receiver, part):
@@ -342,13 +332,6 @@ class Relay:
             self._links.resend(feeder, receiver, part)
         else:
             self._on_link(feeder, receiver, reason or "parts do not arrive")
-
-    def _remove_unreachable(self) -> None:
-        for name, reason in self._swarm.failed.items():
-            if name in self._members and name not in self._fanout.results:
-                member = self._members.pop(name)
-                self.fallbacks[name] = reason or "no feeder can reach the node"
-                self._close(member)
 
     def _on_packed(self, part: ArchivePart) -> None:
         self._parts.append(part)
@@ -375,16 +358,13 @@ class Relay:
         self._fed_by = now
 
     def _report_progress(self, name: str, now: float) -> None:
-        share = self._swarm.count_parts(name) / max(
-            1, self._swarm.total or -(-self._manifest.size // part_size(self._manifest.size, 8))
-        )
-        received = min(self._manifest.size, int(share * self._manifest.size))
+        size = self._manifest.size
+        total = self._swarm.total or math.ceil(size / part_size(size, 8))
+        share = self._swarm.count_parts(name) / max(1, total)
+        received = min(size, int(share * size))
         rate = self._meters.setdefault(name, RateMeter()).update(now, received)
-        self._on_progress(
-            TransferProgress(
-                name, TransferStage.SENDING, received, self._manifest.size, rate, feeder=self._feeder(name)
-            )
-        )
+        progress = TransferProgress(name, TransferStage.SENDING, received, size, rate, feeder=self._feeder(name))
+        self._on_progress(progress)
 
     def _feeder(self, name: str) -> str:
         return self._swarm.feeders.get(name, "")
@@ -393,8 +373,11 @@ class Relay:
         name = self._nodes[number].name if number < len(self._nodes) else ""
         return self._members.get(name)
 
-    def _close(self, member: RelayMember) -> None:
-        self._closing.append(asyncio.ensure_future(member.close()))
+    def _drop_member(self, name: str, reason: str) -> None:
+        """Let a node without a result fall back, and close it in the background."""
+        if name in self._members and name not in self._fanout.results:
+            self.fallbacks[name] = reason
+            self._closing.append(asyncio.ensure_future(self._members.pop(name).close()))
 
     async def _fall_back(self, name: str, reason: str | None) -> None:
         member = self._members.pop(name, None)

@@ -212,7 +212,7 @@ class Swarm:
         member = self._members.get(receiver)
         if member is None or member.feeder != feeder:
             return []
-        return self._reroute(member, now, reason, swap=feeder != CONTROLLER)
+        return self._reroute(member, now, reason)
 
     def remove(self, name: str, now: float) -> list[Instruction]:
         """Remove a node and move its receivers up."""
@@ -222,9 +222,7 @@ class Swarm:
         instructions: list[Instruction] = []
         if gone.feeder in self._members or gone.feeder == CONTROLLER:
             instructions.append(Detach(gone.feeder, name))
-        for child in [member for member in self._members.values() if member.feeder == name]:
-            instructions += self._attach(child, self._choose_feeder(child, gone.feeder), now)
-        return [*instructions, *self._drop_shared_parts()]
+        return [*instructions, *self._move_receivers_up(gone, now), *self._drop_shared_parts()]
 
     def tick(self, now: float) -> list[Instruction]:
         """Reroute around stalled and slow nodes. Call about once a second."""
@@ -246,11 +244,9 @@ class Swarm:
     # decisions
 
     def _stall_timeout(self) -> float:
-        return (
-            max(MIN_STALL_TIMEOUT, STALL_FACTOR * statistics.median(self._gaps))
-            if self._gaps
-            else 4 * MIN_STALL_TIMEOUT
-        )
+        if not self._gaps:
+            return 4 * MIN_STALL_TIMEOUT
+        return max(MIN_STALL_TIMEOUT, STALL_FACTOR * statistics.median(self._gaps))
 
     def _lead(self, member: _SwarmNode) -> int:
         ahead = self.produced if member.feeder == CONTROLLER else self.count_parts(member.feeder)
@@ -280,36 +276,39 @@ class Swarm:
 
     def _demote(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Move a node to the end of its chain."""
-        children = [child for child in self._members.values() if child.feeder == member.name]
+        children = self.receivers(member.name)
         member.is_demoted = True
-        instructions: list[Instruction] = []
-        for child in children:
-            instructions += self._attach(child, self._choose_feeder(child, member.feeder), now)
+        instructions = self._move_receivers_up(member, now)
         if children:
-            instructions += self._move_behind(member, self._tail(children[0]), now)
+            instructions += self._move_behind(member, self._tail(self._members[children[0]]), now)
         return instructions
 
     def _swap(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Move a receiver up to its feeder's feeder, and the feeder to the end of the chain."""
         feeder = self._members[member.feeder]
         feeder.is_demoted = True
+        return [*self._move_receivers_up(feeder, now), *self._move_behind(feeder, self._tail(member), now)]
+
+    def _move_receivers_up(self, member: _SwarmNode, now: float) -> list[Instruction]:
+        """Give a node's receivers another feeder, preferably its own."""
         instructions: list[Instruction] = []
-        for child in [child for child in self._members.values() if child.feeder == feeder.name]:
-            instructions += self._attach(child, self._choose_feeder(child, feeder.feeder), now)
-        return [*instructions, *self._move_behind(feeder, self._tail(member), now)]
+        for name in self.receivers(member.name):
+            child = self._members[name]
+            instructions += self._attach(child, self._choose_feeder(child, member.feeder), now)
+        return instructions
 
     def _move_behind(self, member: _SwarmNode, tail: str, now: float) -> list[Instruction]:
         if tail == member.name or not self._can_reach(tail, member.name):
             return []
         return self._attach(member, tail, now)
 
-    def _reroute(self, member: _SwarmNode, now: float, reason: str, *, swap: bool) -> list[Instruction]:
+    def _reroute(self, member: _SwarmNode, now: float, reason: str) -> list[Instruction]:
         """Find another feeder after a link failure."""
-        above = self._members[member.feeder].feeder if swap and member.feeder in self._members else CONTROLLER
-        if swap and member.feeder in self._members and self._can_reach(above, member.name):
+        feeder = self._members.get(member.feeder)
+        above = feeder.feeder if feeder else CONTROLLER
+        if feeder and self._can_reach(above, member.name):
             tail = self._tail(member)
-            if self._can_reach(tail, member.feeder):
-                feeder = self._members[member.feeder]
+            if self._can_reach(tail, feeder.name):
                 instructions = self._attach(member, above, now)
                 return instructions if self.receivers(feeder.name) else instructions + self._attach(feeder, tail, now)
         chosen = self._choose_feeder(member, above)
