@@ -66,9 +66,9 @@ class NodeAccounts:
 
     @property
     def note(self) -> str:
-        return self.error or f"accounts from {self.directory} are listed only if they have a home" * bool(
-            self.directory
-        )
+        if self.error or not self.directory:
+            return self.error
+        return f"accounts from {self.directory} are listed only if they have a home"
 
 
 async def read_accounts(node: Node, runner: ScriptRunner) -> NodeAccounts:
@@ -104,18 +104,17 @@ def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool
         fields[word].append(rest)
     groups = tuple(clean(group, 64) for group in " ".join(fields["groups"]).split())
     matches = filter(None, map(_KEY.fullmatch, fields["key"]))
-    keys = tuple(
-        dict.fromkeys(
-            Key(clean(key[4]), clean(key[2]), clean(key[3].removeprefix("no comment"), 100)) for key in matches
-        )
-    )
+    listed = (Key(clean(key[4]), clean(key[2]), clean(key[3].removeprefix("no comment"), 100)) for key in matches)
+    keys = tuple(dict.fromkeys(listed))
     shadow, _, days = "".join(fields["shadow"][:1]).partition(" ")
     expiry = int(days) * 86400 if re.fullmatch(r"[1-9]\d{0,5}", days) else None
     expires = "" if expiry in (None, 86400) else time.strftime("%Y-%m-%d", time.gmtime(expiry))
     if expiry is not None and expiry <= now:
         can_log_in, login = False, f"expired on {expires}" if expires else "locked"
-    elif Path(shell).name in NO_SHELLS or fields["no_shell"]:
-        can_log_in, login = False, f"its shell is {shell}" + ", which is missing" * bool(fields["no_shell"])
+    elif fields["no_shell"]:
+        can_log_in, login = False, f"its shell is {shell}, which is missing"
+    elif Path(shell).name in NO_SHELLS:
+        can_log_in, login = False, f"its shell is {shell}"
     else:
         can_log_in, login = _judge_login(name, uid, groups, bool(keys), shadow, fields)  # type: ignore[assignment]
     return Account(
@@ -168,7 +167,9 @@ def _judge_login(
 def _judge_sudo(rules: Sequence[str]) -> str:
     """Read `sudo -l`, where the last matching rule wins."""
     full = [rule for rule in rules if re.match(r"\((ALL|root)\b", rule) and re.search(r"(\) |: |, )ALL(,|$)", rule)]
-    return ("nopasswd" if "NOPASSWD" in full[-1] else "yes") if full else "some" if rules else "no"
+    if full:
+        return "nopasswd" if "NOPASSWD" in full[-1] else "yes"
+    return "some" if rules else "no"
 
 
 def _parse_times(texts: Iterable[str]) -> Iterable[float]:

@@ -16,7 +16,7 @@ import socket
 import struct
 import time
 from collections import deque
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from .._base import platform
 from .icmp import SUSPENDED, UNANSWERED, EchoCallback, run_callback
@@ -26,7 +26,12 @@ from .wheel import TimerWheel
 _RTT: Final = 68
 """Offset of tcpi_rtt (microseconds) in struct tcp_info, <linux/tcp.h>."""
 
-PendingHandshake = tuple[socket.socket, float, Any, EchoCallback]
+
+class PendingHandshake(NamedTuple):
+    sock: socket.socket
+    sent: float
+    key: Any
+    deliver: EchoCallback
 
 
 class TcpTransport:
@@ -64,7 +69,7 @@ class TcpTransport:
             sock.close()
             self._loop.call_soon(run_callback, self._loop, deliver, key, rtt or time.monotonic() - sent, "")
         elif status == errno.EINPROGRESS:
-            attempt = (sock, sent, key, deliver)
+            attempt = PendingHandshake(sock, sent, key, deliver)
             self._pending[sock.fileno()] = attempt
             self._loop.add_writer(sock, self._on_connected, attempt)
             self._wheel.add(sent + timeout, self._expire, sock.fileno(), attempt)
@@ -87,14 +92,13 @@ class TcpTransport:
     def _expire(self, fileno: int, attempt: PendingHandshake) -> None:
         if self._pending.get(fileno) is attempt:
             self._close(attempt)
-            run_callback(self._loop, attempt[3], attempt[2], None, UNANSWERED)
+            run_callback(self._loop, attempt.deliver, attempt.key, None, UNANSWERED)
             self._launch_waiting()
 
     def _close(self, attempt: PendingHandshake) -> None:
-        sock = attempt[0]
-        self._loop.remove_writer(sock)
-        del self._pending[sock.fileno()]
-        sock.close()
+        self._loop.remove_writer(attempt.sock)
+        del self._pending[attempt.sock.fileno()]
+        attempt.sock.close()
 
     def _launch_waiting(self) -> None:
         while self._waiting and len(self._pending) < self._limit:
@@ -107,7 +111,7 @@ class TcpTransport:
         """Finish all pending handshakes with `SUSPENDED`."""
         for attempt in list(self._pending.values()):
             self._close(attempt)
-            run_callback(self._loop, attempt[3], attempt[2], None, SUSPENDED)
+            run_callback(self._loop, attempt.deliver, attempt.key, None, SUSPENDED)
         waiting = list(self._waiting)
         self._waiting.clear()
         for *_, key, deliver in waiting:

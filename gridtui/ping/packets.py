@@ -144,11 +144,9 @@ class EchoCodec:
         if request_kind != self._request or ident != self.ident:
             return None
         text = describe_icmp_error(self.family, kind, code, ident, low, source)
-        return (
-            EchoFailure(low, host, f"{text}, reported by {source}" if source and source != host else text)
-            if text
-            else None
-        )
+        if not text:
+            return None
+        return EchoFailure(low, host, f"{text}, reported by {source}" if source and source != host else text)
 
 
 def describe_icmp_error(family: int, kind: int, code: int, ident: int = 0, low: int = 0, source: str = "") -> str:

@@ -95,11 +95,8 @@ class Pinger:
         for watch in self._watches.values():
             watch.live = False
         self._watches.clear()
-        for port in self._ports.values():
-            if isinstance(port, IcmpTransport):
-                port.close()
-        if self._tcp is not None:
-            self._tcp.close()
+        for transport in self._transports():
+            transport.close()
         if self._loop is not None:
             self._wheel.close()
         for end in list(self._on_close.values()):
@@ -218,10 +215,7 @@ class Pinger:
         return sum(transport.queue_overflows + transport.dropped for transport in self._transports())
 
     def _transports(self) -> list[IcmpTransport | TcpTransport]:
-        transports: list[IcmpTransport | TcpTransport] = [
-            port for port in self._ports.values() if isinstance(port, IcmpTransport)
-        ]
-        return [*transports, self._tcp] if self._tcp is not None else transports
+        return [port for port in (*self._ports.values(), self._tcp) if isinstance(port, IcmpTransport | TcpTransport)]
 
     def _start(self) -> asyncio.AbstractEventLoop:
         if self._closed:

@@ -146,10 +146,9 @@ class _Sweep:
             self._launch(key, self._targets[key])
             return
         self._rings[key].add(rtt)
+        # Routers rate-limit ICMP errors (RFC 1812, 4.3.2.8): a later timeout must not replace one.
         if rtt is None and (why != UNANSWERED or key not in self._reasons):
-            self._reasons[key] = (
-                why  # routers rate-limit ICMP errors (RFC 1812, 4.3.2.8): a later timeout must not replace one
-            )
+            self._reasons[key] = why
         self._unfinished -= 1
         if not self._unfinished:
             self.end()

@@ -115,9 +115,8 @@ def check_log(name: str, lines: Iterable[bytes], signers: AllowedSigners, own: b
         if parsed is None or parsed[0].log != name:
             problem = LogProblem("damaged", number, f"line {number} is not an entry of this log")
         elif parsed[0].number != number:
-            problem = LogProblem(
-                "altered", number, f"entry {number} is missing: entry {parsed[0].number} is in its place"
-            )
+            text = f"entry {number} is missing: entry {parsed[0].number} is in its place"
+            problem = LogProblem("altered", number, text)
         elif parsed[1] != previous and report.signed < number - 1:
             problem = LogProblem("altered", number - 1, f"entry {number - 1} was altered, or the link to it")
         elif parsed[1] != previous or (signature != UNSIGNED and not key):
@@ -202,9 +201,8 @@ async def verify_logs(
         try:
             await pool.connect(login)
             async with slots:
-                heads_by_login[login.name, login.user] = [
-                    head for head in await witnesses.read_heads(pool, login) if head.log in paths
-                ]
+                heads = await witnesses.read_heads(pool, login)
+            heads_by_login[login.name, login.user] = [head for head in heads if head.log in paths]
         except SshError as error:
             result.unreachable[login.name] = str(error)
 
@@ -228,11 +226,8 @@ async def verify_logs(
 
     async def store_missing(node: Node) -> None:
         stored = set(heads_by_login[node.name, node.user])
-        if heads := [
-            log.last_signed
-            for log in result.logs
-            if log.last_signed not in stored and log.last_signed and not log.problems
-        ]:
+        intact = (report.last_signed for report in result.logs if not report.problems)
+        if heads := [head for head in intact if head and head not in stored]:
             await witnesses.store_heads(await witnesses.connect(pool, node), heads)
 
     if store:

@@ -113,9 +113,8 @@ class DownloadRun:
                 break
             content = await read(content.part + 1)
         # Logs may grow meanwhile. Any other change would mix two versions.
-        if content.entry != first.entry and (
-            content.entry.size <= first.entry.size or (await read()).data != first.data
-        ):
+        has_grown = content.entry.size > first.entry.size
+        if content.entry != first.entry and (not has_grown or (await read()).data != first.data):
             raise FileError("changed")
 
 

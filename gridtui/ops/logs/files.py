@@ -185,11 +185,8 @@ class FileReader(SourceReader):
                 del self._positions[old.inode]
                 self._positions[file.inode] = position
                 for other in files.values():
-                    if (
-                        _is_rotation(other, old)
-                        and other.modified > file.modified
-                        and other.inode not in self._positions
-                    ):
+                    is_newer = _is_rotation(other, old) and other.modified > file.modified
+                    if is_newer and other.inode not in self._positions:
                         self.inform(f"{position.name} was rotated several times; {_label(other.path)} was not read")
                 return
         del self._positions[old.inode]

@@ -108,9 +108,8 @@ class LogStream:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
                 del self._tasks[reader]
-                reader.set_state(
-                    "failed", "its login changed; read the log again" if new else "no longer in the inventory"
-                )
+                reason = "its login changed; read the log again" if new else "no longer in the inventory"
+                reader.set_state("failed", reason)
 
     def _awaits_backlog(self) -> bool:
         pending = [reader for reader, task in self._tasks.items() if reader.state is None and not task.done()]
@@ -132,9 +131,9 @@ class LogStream:
     async def _run(self, reader: SourceReader) -> None:
         """Read a source until it ends or fails. When following, retry lost connections and sources that worked before."""
         # The last attempt reads what the login may read, and names the rest.
-        privileges: list[Privilege] = (
-            ["login", "sudo shell", "sudo program", "sudo password", "login"] if self._sudo else ["login"]
-        )
+        privileges: list[Privilege] = ["login"]
+        if self._sudo:
+            privileges += ["sudo shell", "sudo program", "sudo password", "login"]
         pause = readers.RETRY
         while node := self._nodes().get(reader.node):
             shell = LogShell(privileges[0], len(privileges) > 1)
@@ -146,9 +145,8 @@ class LogStream:
                     await self._start_matches(reader, connection)
                     return
                 needs_password = privileges[0] == "sudo password"
-                await shell.open(
-                    connection, await self._get_password(reader, node, connection) if needs_password else None
-                )
+                password = await self._get_password(reader, node, connection) if needs_password else None
+                await shell.open(connection, password)
                 await reader.read(shell)
             except SshError as error:
                 reader.set_state("unreachable", str(error))
@@ -191,9 +189,8 @@ class LogStream:
             for container in listed.found
             if fnmatchcase(container.name, pattern.name) and container.name[:1].isalnum()
         ]
-        names = {container.name for container in matches if container.running} or {
-            container.name for container in matches
-        }
+        running = [container for container in matches if container.running]
+        names = {container.name for container in running or matches}
         started = self._containers[pattern.node]
         if not names:
             raise ProbeError("; ".join(listed.errors) or f"no container matches {pattern.name}")

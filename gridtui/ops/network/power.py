@@ -147,8 +147,9 @@ class PowerSwitch:
         reasons = list(dict.fromkeys(str(use) for use in uses if use.kind != "unseen"))
         reasons += [clean(line.removeprefix(b"busy "), 200) for line in state if line.startswith(b"busy ")]
         if reasons:
-            more = len(reasons) - _MAX_REASONS
-            raise GridtuiError("; ".join(reasons[:_MAX_REASONS]) + f"; and {more} more" * (more > 0))
+            if len(reasons) > _MAX_REASONS:
+                reasons[_MAX_REASONS:] = [f"and {len(reasons) - _MAX_REASONS} more"]
+            raise GridtuiError("; ".join(reasons))
         return note
 
     async def _require_wakeable(
@@ -236,7 +237,7 @@ class PowerSwitch:
         if not (is_near or relays):
             hint = "keep one node there running, or set gridtui_wake_command"
             raise GridtuiError(f"no machine on {cards[0].address.network} could wake it", hint=hint)
-        return [*[None] * is_near, *relays]
+        return [None, *relays] if is_near else [*relays]
 
     async def _send(self, sender: Node | None, cards: Sequence[Interface]) -> str:
         """Send magic packets to UDP port 9, and return an error message or ""."""
