@@ -175,10 +175,11 @@ def _become_root(session: BootstrapSession) -> StepResult:
 def install_python(session: BootstrapSession) -> StepResult:
     """Install Python with the node's package manager if Ansible would find no usable version."""
     assert session.root
-    if session.info.usable_python:
-        return StepResult(text=_version(session.info))
+    before = session.info
+    if before.usable_python:
+        return StepResult(text=_version(before))
     required = scripts.required_python()
-    if session.python and session.info.python:
+    if session.python and before.python:
         raise _unusable_python(session, Evidence())
     if session.plan.dry_run:
         return StepResult(True, f"would install python 3.{required.least} or newer")
