@@ -12,9 +12,10 @@ Private, except for the names that docs/reference/python.md documents.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from .._base.compat import install_aliases
+from .._base.lazy import export_lazily
 from .process import SimProcessInfo, start_process
 
 if TYPE_CHECKING:
@@ -23,12 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["SimProcessInfo", "Simulation", "serve", "start_process"]
 
 
-def __getattr__(name: str) -> Any:
-    if name in ("Simulation", "serve"):
-        from . import server
-
-        return getattr(server, name)
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+export_lazily(__name__, server="Simulation serve")
 
 
 install_aliases(__name__)

@@ -148,9 +148,9 @@ def _measure(machine: Machine, path: str) -> str:
             f",{uid}:{sum(size for size, own in inside.values() if own == uid)}"
             for uid in {uid for _, uid in inside.values()}
         )
-        lines.extend(
-            [f"directory {total} {len(inside) + 1} -{owners} {shown}", f"cache {total} {shown}"][: 1 + (shown != ".")]
-        )
+        lines.append(f"directory {total} {len(inside) + 1} -{owners} {shown}")
+        if shown != ".":
+            lines.append(f"cache {total} {shown}")
         for name, own in children.items():
             lines.append(
                 f"entry {sum(size for size, _ in own)} {len(own)} {'f' if name == 'data' else 'd'} {max(own)[1]} {name}"
@@ -190,11 +190,9 @@ def reply_to_script(command: str, machine: Machine) -> str | None:
         words = [word for word in shlex.split(command) if "exec /bin/sh -s --" in word]
         if not words:
             return None
-        command = (
-            re.sub(r"\\0([0-3][0-7]{2})", lambda code: chr(int(code[1], 8)), words[0])
-            if words[0].startswith("shift\\0")
-            else words[0]
-        )
+        command = words[0]
+        if command.startswith("shift\\0"):
+            command = re.sub(r"\\0([0-3][0-7]{2})", lambda code: chr(int(code[1], 8)), command)
     return run_script(call[1], shlex.split(call[2]), machine)
 
 

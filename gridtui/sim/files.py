@@ -67,11 +67,9 @@ def known_hosts(endpoints: Iterable[SimEndpoint]) -> bytes:
     for endpoint in endpoints:
         if SimFault.UNKNOWN_KEY in endpoint.profile.faults:
             continue
-        key = (
-            asyncssh.generate_private_key("ssh-ed25519")
-            if SimFault.CHANGED_KEY in endpoint.profile.faults
-            else endpoint.key
-        )
+        key = endpoint.key
+        if SimFault.CHANGED_KEY in endpoint.profile.faults:
+            key = asyncssh.generate_private_key("ssh-ed25519")
         host = endpoint.host if endpoint.port == 22 else f"[{endpoint.host}]:{endpoint.port}"
         lines.append(b"%s %s" % (host.encode(), key.export_public_key("openssh")))
     return b"".join(lines)

@@ -156,8 +156,8 @@ class Machine:
         self.spool.reboot()
         self._job_seconds = 0.0
         self.cpu = self.io = self.gpu = 0.0
-        self.cpu_seconds = self.io_seconds = self.gpu_seconds = 0.0
-        """Integrals of the three: seconds at full activity since the boot."""
+        self.cpu_seconds = self.io_seconds = 0.0
+        """Integrals of `cpu` and `io`: seconds at full activity since the boot."""
         self.uptime = 0.0
         self.load1 = self.load5 = self.load15 = 0.0
         self.running = 1
@@ -200,7 +200,7 @@ class Machine:
         self.heat = cpu + (self.heat - cpu) * inertia
         self.memory = self._memory_base + 0.1 * math.sin(_TAU * t / 2900 + self._memory_phase) + 0.25 * self.cpu60
         if self._gpu:
-            gpu, self.gpu_seconds = self._gpu.at(t)
+            gpu, _ = self._gpu.at(t)
             self.gpu = gpu
             self.gpu_heat = gpu + (self.gpu_heat - gpu) * inertia
 

@@ -209,9 +209,8 @@ def generate_population(count: int, seed: int = 0, calm: bool = False) -> tuple[
         numbers[role] += 1
         number = numbers[role]
         site, parent = _place(role, number)
-        name = (
-            f"gw-{site}" if role == "gw" else f"{role}{number:0{max(2, len(str(totals[role])))}d}"
-        )  # equal widths let node sets fold
+        width = max(2, len(str(totals[role])))  # equal widths let node sets fold
+        name = f"gw-{site}" if role == "gw" else f"{role}{number:0{width}d}"
         faults: set[SimFault] = set()
         if not calm:
             if fault := _FIXED_FAULTS.get(index):

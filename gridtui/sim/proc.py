@@ -25,12 +25,10 @@ def stat(machine: Machine) -> str:
     for core, busy in enumerate(machine.core_seconds()):
         ticks = busy * HERTZ
         idle = t * HERTZ - ticks
-        user, system, soft, stolen = (
-            int(ticks * 0.74),
-            int(ticks * (0.235 - steal)),
-            int(ticks * 0.025),
-            int(ticks * steal),
-        )
+        user = int(ticks * 0.74)
+        system = int(ticks * (0.235 - steal))
+        soft = int(ticks * 0.025)
+        stolen = int(ticks * steal)
         waiting = int(idle * wait)
         idle_ticks = int(idle * (1 - wait))
         users += user
