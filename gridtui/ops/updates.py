@@ -102,11 +102,10 @@ class NodeUpdates:
         if self.pending is None:
             return ""
         count = self.pending.count().get(metric)
-        return (
-            "?"
-            if count is None
-            else f"{count:.0f}" + "?" * bool(self.pending.system.has_old_lists or self.pending.warning)
-        )
+        if count is None:
+            return "?"
+        may_be_more = self.pending.system.has_old_lists or self.pending.warning
+        return f"{count:.0f}?" if may_be_more else f"{count:.0f}"
 
     def format_age(self) -> str:
         if self.pending is None:

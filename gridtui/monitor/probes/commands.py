@@ -249,11 +249,9 @@ class _Container:
 def parse_space(output: bytes, points: Iterable[str]) -> Result:
     """The text of each reading has the numbers of `stat -f` for one of the mount points."""
     rows = {clean(name, 256): numbers for numbers, name in re.findall(rb"^((?:\d{1,20} ){6})(/.*)", output, re.M)}
-    why, fix = (
-        ("the login cannot reach it", _suggest_access(output))
-        if b"@denied stat\n" in output
-        else ("`stat -f` fails", FIND_HANG)
-    )
+    why, fix = "`stat -f` fails", FIND_HANG
+    if b"@denied stat\n" in output:
+        why, fix = "the login cannot reach it", _suggest_access(output)
     readings, spots = {}, []
     for point in points:
         if point in rows:

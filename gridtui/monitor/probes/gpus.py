@@ -110,11 +110,9 @@ class Gpu:
     @property
     def title(self) -> str:
         """Such as `GPU 1 (NVIDIA A10)`."""
-        return (
-            f"GPU {self.bus}"
-            if self.index < 0
-            else f"GPU {name_gpu(self.index + FIRST_SECONDARY_GPU * self.secondary)} ({self.name})"
-        )
+        if self.index < 0:
+            return f"GPU {self.bus}"
+        return f"GPU {name_gpu(self.index + FIRST_SECONDARY_GPU * self.secondary)} ({self.name})"
 
 
 def is_filled(memory: int | None, free: int | None, is_shared: bool = False) -> bool:
@@ -149,9 +147,8 @@ def _parse_nvidia(text: bytes, pci: bytes) -> tuple[list[Gpu], str]:
     for line in listed:
         if b"determine the device handle" in line:
             bus = _find_bus(line)
-            gpus = [gpu for gpu in gpus if not bus or gpu.bus != bus] + [
-                _build_broken(bus, _LOST if bus else f"a GPU {_LOST}")
-            ]
+            gpus = [gpu for gpu in gpus if not bus or gpu.bus != bus]
+            gpus.append(_build_broken(bus, _LOST if bus else f"a GPU {_LOST}"))
     # Cards for virtual machines or under nouveau are not the driver's business.
     on_bus = {
         bus.decode(): bool(started)
@@ -223,9 +220,8 @@ def _add_main_memory(gpu: Gpu, text: bytes) -> Gpu:
 def _drop_desktop(gpus: list[Gpu], xml: bytes) -> list[Gpu]:
     """nvidia-smi lists terminals, browsers and window managers among the compute processes, because they use OpenCL or Vulkan."""
     types = re.findall(rb"<pid>(\d{1,9})</pid>\s*<type>([A-Z+]+)<", xml)
-    drawing = {int(pid) for pid, kind in types if kind == b"C+G"} - {
-        int(pid) for pid, kind in types if b"G" not in kind
-    }
+    drawing = {int(pid) for pid, kind in types if kind == b"C+G"}
+    drawing -= {int(pid) for pid, kind in types if b"G" not in kind}
 
     def computes(process: GpuProcess) -> bool:
         is_desktop = process.pid in drawing and (process.memory or 0) <= DESKTOP_PROCESS_MEMORY

@@ -58,11 +58,8 @@ def evaluate_disk(device: str, disk: dict[str, Any], counts: Counts, now: float)
     log = disk.get("nvme_smart_health_information_log", {})
     table = disk.get("ata_smart_attributes", {}).get("table", ())
     passed = disk.get("smart_status", {}).get("passed")
-    name = (
-        f"{device} ({clean(str(model), 40)})"
-        if (model := disk.get("model_name", disk.get("scsi_model_name")))
-        else device
-    )
+    model = disk.get("model_name", disk.get("scsi_model_name"))
+    name = f"{device} ({clean(str(model), 40)})" if model else device
     defects = {
         "reallocated sector": _read_count(table, _REALLOCATED),
         "grown defect": disk.get("scsi_grown_defect_list"),

@@ -104,10 +104,8 @@ def find_error(output: str) -> str:
 
 
 def _read_apt(sections: Mapping[str, str], secure: set[str]) -> Iterator[PackageUpdate]:
-    held, possible = (
-        sections.get("held", "").split(),
-        set(re.findall(r"^Inst (\S+)", sections.get("possible", ""), re.M)),
-    )
+    held = sections.get("held", "").split()
+    possible = set(re.findall(r"^Inst (\S+)", sections.get("possible", ""), re.M))
     entry = rf"^({NAME}):\n  Installed: (\S+)\n  Candidate: (\S+)\n((?: .*\n)*)"
     for name, old, new, table in re.findall(entry, sections.get("versions", ""), re.M | re.A):
         # A later version from another suite contains the security fixes before it.
