@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
+from .._base.cancellation import time_limit
 from .._base.fanout import Stop
 from ..errors import SelectionError, UsageError
 from ..exec import LIMIT, ExecPlan, ExecResult, Stream, Task, parse_batches, sanitise_line
@@ -333,13 +334,19 @@ class AsyncNodeGroup:
             )
         )
 
-    async def events(self) -> AsyncIterator[Progress]:
-        """Monitor the nodes while the caller iterates, and yield what `gridtui events` would list: changes of state, reboots, notes."""
+    async def events(self, *, timeout: float | str | None = None) -> AsyncIterator[Progress]:
+        """Monitor the nodes while the caller iterates, for at most `timeout`, and yield changes of state, reboots and notes."""
         from ..monitor.event_text import explain_event, is_news, label_event
 
+        end = None if timeout is None else time.monotonic() + amounts.parse_positive_duration(str(timeout))
         names, live = {*(await self).names, None}, self._fleet.live
-        async with live.monitoring():
-            async for event in live.events(statuses=False):
+        async with live.monitoring(), aclosing(live.events(statuses=False)) as events:
+            while True:
+                try:
+                    async with time_limit(None if end is None else end - time.monotonic()):
+                        event = await anext(events)
+                except (TimeoutError, StopAsyncIteration):
+                    return
                 if is_news(event) and event.node in names:
                     text = ": ".join(filter(None, (label_event(event), explain_event(event, time.time()))))
                     yield Progress(event.node or "", "event", clean(text, 2000), event)
@@ -360,7 +367,9 @@ class AsyncNodeGroup:
         """Yield log lines, merged by time, like `gridtui logs`. `since` is an age or a time. What cannot be read yields a `notice`."""
         from ..ops.logs import LogNotice, LogQuery
 
-        start = None if since is None else amounts.parse_time(str(since), time.time())
+        now, start = time.time(), None
+        if since is not None:
+            start = amounts.parse_time(since, now) if isinstance(since, str) else now - since
         query, notices = LogQuery(unit, file, container, priority, start, lines, follow, boot=boot), list[LogNotice]()
         names, ask = await self._list_logins(), _answer(sudo_password)
         async with aclosing(self._fleet.queries.logs(query, names=names, on_notice=notices.append, ask=ask)) as batches:
@@ -385,8 +394,7 @@ class AsyncNodeGroup:
         """Mute the nodes' alerts, and return the new mutes. `kind` is `silenced`, which needs a duration, `maintenance` or `acknowledged`."""
         from ..jobs.jobs import queue_exists
 
-        if kind not in _MUTE_KINDS:
-            raise UsageError(f"invalid kind `{clean(kind, 40)}`", hint=f"try {', '.join(_MUTE_KINDS)}")
+        kind = _parse_mute_kind(kind)
         seconds = None if duration is None else amounts.parse_positive_duration(str(duration))
         names, verdicts = (await self).names, {}
         if kind == MuteKind.ACKNOWLEDGED:
@@ -396,11 +404,11 @@ class AsyncNodeGroup:
         elif kind == MuteKind.MAINTENANCE and queue_exists() and self._fleet.jobs._has_backlogs(names):
             hint = f"use `gridtui maintenance '{self._fleet.fold(names)}'`, which moves them"
             raise UsageError("cannot start maintenance: handed-over jobs wait on these nodes", hint=hint)
-        return [*await self._fleet.alerts.mute(names, MuteKind(kind), seconds=seconds, comment=why, verdicts=verdicts)]
+        return [*await self._fleet.alerts.mute(names, kind, seconds=seconds, comment=why, verdicts=verdicts)]
 
-    async def unmute(self) -> list[Mute]:
-        """End the nodes' silences, maintenance and acknowledgements, and return them."""
-        return [*await self._fleet.alerts.unmute((await self).names, *_MUTE_KINDS)]
+    async def unmute(self, *, kind: str = "silenced") -> list[Mute]:
+        """End the nodes' mutes of one kind, and return them."""
+        return [*await self._fleet.alerts.unmute((await self).names, _parse_mute_kind(kind))]
 
     async def mutes(self) -> list[Mute]:
         """Return the mutes of the nodes, also those of other processes. Raises StateError."""
@@ -608,6 +616,12 @@ def _describe_provisioning(outcome: ProvisionOutcome) -> Result:
     return Result(
         outcome.node, outcome.status.value, outcome.ok, outcome.error, seconds=outcome.seconds, details=outcome
     )
+
+
+def _parse_mute_kind(kind: str) -> MuteKind:
+    if kind not in _MUTE_KINDS:
+        raise UsageError(f"invalid kind `{clean(kind, 40)}`", hint=f"try {', '.join(_MUTE_KINDS)}")
+    return MuteKind(kind)
 
 
 def _answer(password: str | None) -> SecretPrompt | None:

@@ -20,7 +20,7 @@ def is_alarm(event: Event) -> bool:
 def is_news(event: Event) -> bool:
     """Whether an event is worth a line: not a sample, and not a node that is healthy when it is first seen."""
     if isinstance(event, VerdictChanged):
-        return event.before.known or event.after.state is not State.OK
+        return event.before.known or (event.after.known and event.after.state is not State.OK)
     return isinstance(event, NodeRebooted | MessageLogged)
 
 

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Container, Coroutine, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -388,7 +388,7 @@ class LiveState:
         missing = (live.maxlen or 0) - len(live)
         return (*past.events[-missing:], *live) if past and missing else tuple(live)
 
-    async def events(self, *, statuses: bool = True) -> AsyncIterator[Event]:
+    async def events(self, *, statuses: bool = True) -> AsyncGenerator[Event, None]:
         """Yield new events until `close`. Each caller has its own bounded queue; updates of `statuses` coalesce per node."""
         if self.monitor:
             async for event in self.monitor.events(statuses):

@@ -120,7 +120,8 @@ def test_mutes_are_shared_with_other_processes(fleet, tmp_path):
         fleet.on("web2").mute(kind="maintenance")
         assert other.on("web1").mutes() == [mute] and other.on("state=maintenance").names == ("web2",)
         assert [mute.node for mute in other.on("down").mute(kind="acknowledged")] == ["down"]
-        assert [mute.kind for mute in other.unmute()] == ["silenced", "maintenance", "acknowledged"]
+        assert other.unmute() == [mute], "a script that silences nodes does not end somebody's maintenance"
+        assert [len(other.unmute(kind=kind)) for kind in ("maintenance", "acknowledged")] == [1, 1]
     for arguments in ({}, {"kind": "asleep"}, {"kind": "acknowledged", "duration": 60}):
         with pytest.raises(UsageError):
             fleet.mute(**arguments)
@@ -136,13 +137,18 @@ def test_events_are_those_of_the_group(fleet):
     assert fleet.on("web1").run("true").ok
 
 
+def test_a_mute_from_before_is_no_event(fleet):
+    (web1 := fleet.on("web1")).mute("5min")
+    assert [str(event) for event in web1.events(timeout=2) if event.text.startswith("unknown")] == []
+
+
 def test_logs_tell_what_cannot_be_read(fleet, tmp_path):
     (path := tmp_path / "app.log").write_text("one\ntwo\n")
     items = list(fleet.on("web1,down").logs(file=str(path), lines=1))
     assert sorted((item.node, item.kind) for item in items) == [("down", "notice"), ("web1", "log")]
     assert [str(item) for item in items if item.kind == "log"] == ["web1: two"]
 
-    assert next(fleet.on("down").logs(follow=True)).kind == "notice"
+    assert next(fleet.on("down").logs(since=60, follow=True)).kind == "notice"
     following = (
         item.text for item in fleet.on("web1").logs(file=str(path), lines=1, follow=True) if item.kind == "log"
     )
