@@ -223,7 +223,9 @@ def renamed_keywords(**renamed: str) -> Callable[[_Function], _Function]:
 
         def call(*arguments: Any, **keywords: Any) -> Any:
             old = {new: keywords.pop(name) for name, new in renamed.items() if name in keywords}
-            return function(*arguments, **keywords | old)  # old names win, as `dataclasses.replace` passes both
+            if function.__name__ == "__init__":  # `dataclasses.replace` adds the new name with the former value
+                return function(*arguments, **keywords | old)
+            return function(*arguments, **keywords, **old)
 
         async def await_call(*arguments: Any, **keywords: Any) -> Any:
             return await call(*arguments, **keywords)

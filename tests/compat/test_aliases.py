@@ -49,6 +49,11 @@ def test_an_old_path_is_the_module_itself_and_hides_none(old):
         importlib.import_module(f"gridtui.{old}.nothing")
 
 
+async def test_an_old_keyword_never_overrides_the_new_one():
+    with pytest.raises(TypeError, match="exclude"):
+        await Fleet(localhost(), Settings()).choose(leave="a", exclude="b")
+
+
 def test_help_shows_only_the_new_keywords():
     text = pydoc.render_doc(Fleet.push)
     assert "on_progress" in text and not re.search(r"\b(leave|say|told)\b", text)
