@@ -349,3 +349,9 @@ async def test_the_result_of_a_function_that_redirects_its_output_arrives(fleet:
         return item
 
     assert await fleet.map(silence, [7]) == [7]
+
+
+@pytest.mark.slow
+async def test_a_function_that_exits_with_0_has_not_succeeded(fleet: Fleet) -> None:
+    with pytest.raises(JobError, match=r"^job 1 ended on here: its process exited without a result$"):
+        await (await fleet.submit_function(os._exit, 0))

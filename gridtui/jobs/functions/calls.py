@@ -473,7 +473,9 @@ def _explain_missing_result(job: Job, log: Path) -> JobError:
     """Explain why a job left no result."""
     where = f" on {job.node}" if job.node else ""
     last_line = results.read_last_line(log)
-    return JobError(f"job {job.id} {job.state}{where}: {': '.join(filter(None, (job.why, last_line)))}")
+    reason = "its process exited without a result" if job.state is JobState.SUCCEEDED else job.why
+    state = "ended" if job.state is JobState.SUCCEEDED else job.state
+    return JobError(": ".join(filter(None, (f"job {job.id} {state}{where}", reason, last_line))))
 
 
 def _resolve(future: JobFuture[Any], outcome: Any) -> None:
