@@ -392,8 +392,6 @@ class AsyncNodeGroup:
 
     async def mute(self, duration: float | str | None = None, *, kind: str = "silenced", why: str = "") -> list[Mute]:
         """Mute the nodes' alerts, and return the new mutes. `kind` is `silenced`, which needs a duration, `maintenance` or `acknowledged`."""
-        from ..jobs.jobs import queue_exists
-
         kind = _parse_mute_kind(kind)
         seconds = None if duration is None else amounts.parse_positive_duration(str(duration))
         names, verdicts = (await self).names, {}
@@ -401,14 +399,24 @@ class AsyncNodeGroup:
             if seconds:
                 raise UsageError("an acknowledgement has no duration", hint="it lasts until the alert is resolved")
             verdicts = {name: result.details.verdict for name, result in (await self.check()).items()}
-        elif kind == MuteKind.MAINTENANCE and queue_exists() and self._fleet.jobs._has_backlogs(names):
-            hint = f"use `gridtui maintenance '{self._fleet.fold(names)}'`, which moves them"
-            raise UsageError("cannot start maintenance: handed-over jobs wait on these nodes", hint=hint)
+        elif kind == MuteKind.MAINTENANCE:
+            self._refuse_with_handover(names, "gridtui maintenance")
         return [*await self._fleet.alerts.mute(names, kind, seconds=seconds, comment=why, verdicts=verdicts)]
 
     async def unmute(self, *, kind: str = "silenced") -> list[Mute]:
         """End the nodes' mutes of one kind, and return them."""
-        return [*await self._fleet.alerts.unmute((await self).names, _parse_mute_kind(kind))]
+        kind = _parse_mute_kind(kind)
+        if kind == MuteKind.MAINTENANCE and (names := [mute.node for mute in await self.mutes() if mute.kind == kind]):
+            self._refuse_with_handover(names, "gridtui maintenance --end")
+        return [*await self._fleet.alerts.unmute((await self).names, kind)]
+
+    def _refuse_with_handover(self, names: Sequence[str], command: str) -> None:
+        """Only the command line tells the nodes, which would otherwise start jobs during maintenance, or none after it."""
+        from ..jobs.jobs import queue_exists
+
+        if queue_exists() and self._fleet.jobs._is_handover_affected(names):
+            hint = f"use `{command} '{self._fleet.fold(names)}'`, which moves them"
+            raise UsageError("cannot change the maintenance while handed-over jobs wait", hint=hint)
 
     async def mutes(self) -> list[Mute]:
         """Return the mutes of the nodes, also those of other processes. Raises StateError."""

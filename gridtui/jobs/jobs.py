@@ -308,7 +308,10 @@ class Jobs:
     def _sources(self) -> Sequence[Path]:
         return self._fleet.access.inventory.sources
 
-    def _has_backlogs(self, names: Container[str]) -> bool:
+    def _is_handover_affected(self, names: Container[str]) -> bool:
+        """Whether handed-over jobs wait on these nodes, or for any node."""
+        if any(map(self._queue.count_waiting, self._queue.handovers.read())):
+            return True
         return any(placed.is_in_backlog and placed.attempt.node in names for placed in self._queue.placed())
 
     async def when_unlocked(self, change: Callable[[], R]) -> R:

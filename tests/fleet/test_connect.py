@@ -185,6 +185,26 @@ def test_jobs(fleet):
             call()
 
 
+async def test_maintenance_is_refused_while_handed_over_jobs_wait(sshd, tmp_path):
+    async with gridtui.connect_async(tmp_path / "hosts") as fleet:
+        await fleet.on("web1").mute(kind="maintenance")
+        job = await fleet.on("web1").submit("true", array=range(2))
+        await fleet._fleet.jobs.hand_over()
+        with pytest.raises(UsageError, match="gridtui maintenance --end 'web1'"):
+            await fleet.unmute(kind="maintenance")
+        await job.cancel()
+        assert len(await fleet.unmute(kind="maintenance")) == 1
+
+        job = await fleet.on("web2").submit("sleep 600", cpus=64, array=range(2))
+        await fleet._fleet.jobs.hand_over()
+        try:
+            with pytest.raises(UsageError, match="gridtui maintenance 'web2'"):
+                await fleet.on("web2").mute(kind="maintenance")
+            assert await fleet.on("web3").mute(kind="maintenance")
+        finally:
+            await job.cancel()
+
+
 async def test_cancelling_an_operation_ends_its_commands(sshd, tmp_path):
     async with gridtui.connect_async(tmp_path / "hosts") as fleet:
         assert (await fleet.on("web1 & cpu<1000")).names == ("web1",)
