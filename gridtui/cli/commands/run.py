@@ -37,7 +37,7 @@ _COMMAND = submit.COMMAND_MARKER
 @subcommand(
     "run",
     kind=submit.SubmitCommand,
-    brief="-w --cpus --memory --gpus --wall --data --env --array -d --attach --port -t",
+    brief="-w --cpus --memory --gpus --wall --data --env --array --grid -d --attach -t",
 )
 @click.option("--port", "ports", metavar="[LOCAL:]PORT", multiple=True, help="Forward a port while the job runs.")
 @click.option("-d", "--detach", is_flag=True, help="Hand the job over to the nodes; print its number.")
