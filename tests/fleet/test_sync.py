@@ -72,8 +72,8 @@ def test_every_coroutine_and_iterator_has_a_blocking_form(original: type, twin: 
         name
         for name, method in inspect.getmembers(original)
         if not name.startswith("_")
-        and name == method.__name__  # not an old name
         and (inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method))
+        and name == method.__name__  # not an old name
     }
     names.discard("when_unlocked")  # the blocking changes wait by themselves
     names.discard("read_streams")  # for the command line
