@@ -14,6 +14,7 @@ ROOT = Path(__file__).parents[1]
 TINY = {
     "broadcast": ("--nodes 2 --large 2 --small 400", "dockerd tc", "rsync"),
     "check": ("--nodes 1 2 --simulated 2 --runs 1", "sshd", "CPU against bare logins"),
+    "check_cost": ("--runs 1", "dockerd", "against a bare login"),
     "dashboard": ("--rows 30 --seconds 1 --keys 4 --starts 1", "btop", "glances"),
     "exec": ("--nodes 1 2 --runs 1 --commands true", "sshd pdsh parallel-ssh", "parallel-ssh library"),
     "growth": ("", "", "target"),
