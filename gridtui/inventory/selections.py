@@ -107,13 +107,16 @@ class NodeMatcher:
     inventory: Inventory
     static: frozenset[str] | None
     """The selected names, if the selection needs no live data."""
-    matches: NodePredicate
+    _test: NodePredicate
+
+    def matches(self, name: str, status: Status | None) -> bool:
+        return self._test(name, status)
 
     def names(self, status: Callable[[str], Status | None]) -> list[str]:
         """The selected names, in the inventory's order."""
         if self.static is not None:
             return [name for name in self.inventory.nodes if name in self.static]
-        return [name for name in self.inventory.nodes if self.matches(name, status(name))]
+        return [name for name in self.inventory.nodes if self._test(name, status(name))]
 
 
 def select(text: str, inventory: Inventory | None = None) -> Selection:
