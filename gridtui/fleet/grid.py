@@ -423,8 +423,9 @@ class AsyncNodeGroup:
         names, alerts = set((await self).names), self._fleet.alerts
         if await asyncio.to_thread(alerts.store.refresh):
             self._fleet.live.apply_mutes()
-        if alerts.store.error:
-            raise alerts.store.error
+        if error := alerts.store.error:
+            alerts.store.error = None
+            raise error
         return [mute for mute in alerts.mutes() if mute.node in names and mute.kind in _MUTE_KINDS]
 
     async def submit(self, command: str, **options: object) -> AsyncJob:

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 import gridtui
-from gridtui.errors import ResultsError, SelectionError, UnknownNodeError, UsageError
+from gridtui.errors import ResultsError, SelectionError, StateError, UnknownNodeError, UsageError
+from gridtui.settings import state_folder
 
 from .. import leftovers
 from ..waiting import async_until
@@ -126,6 +127,14 @@ def test_mutes_are_shared_with_other_processes(fleet, tmp_path):
         with pytest.raises(UsageError):
             fleet.mute(**arguments)
     assert fleet.mutes() == []
+
+
+def test_damaged_mutes_are_reported_once(fleet):
+    fleet.mute("1h")
+    (state_folder() / "alerts.json").write_text("{")
+    with pytest.raises(StateError):
+        fleet.mutes()
+    assert fleet.on("web1").mute("1h") == fleet.mutes()
 
 
 def test_events_are_those_of_the_group(fleet):
