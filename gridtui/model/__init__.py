@@ -359,7 +359,7 @@ class Mute:
     rules: tuple[tuple[str, State], ...] = ()
     """For an acknowledgement: the covered problems (`Reason.key`) and their states. A bare rule covers all its objects."""
     ended: float | None = None
-    """For an acknowledgement: when all of `rules` were resolved."""
+    """When a user ended it or, for an acknowledgement, when all of `rules` were resolved."""
     place: str = ""
     """Address and port, because another inventory may use the same node name."""
 

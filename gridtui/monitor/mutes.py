@@ -171,13 +171,15 @@ class MuteStore:
         self._change(lambda known: [*(mute for mute in known if (mute.kind, mute.node, mute.place) not in new), *mutes])
 
     def remove(self, names: Iterable[str], kinds: Collection[MuteKind] = frozenset(MuteKind)) -> list[Mute]:
-        """Remove and return the mutes of these nodes. Raises like `add`."""
+        """End and return the mutes of these nodes. Raises like `add`."""
         targets = {(name, rules.get_location(node)) for name in names if (node := self.nodes.get(name))}
         removed: list[Mute] = []
 
         def edit(known: Sequence[Mute]) -> list[Mute]:
-            removed[:] = [mute for mute in known if (mute.node, mute.place) in targets and mute.kind in kinds]
-            return [mute for mute in known if mute not in removed]
+            now = time.time()
+            chosen = [mute for mute in known if (mute.node, mute.place) in targets and mute.kind in kinds]
+            removed[:] = [mute for mute in chosen if rules.is_active(mute, now)]
+            return [*(mute for mute in known if mute not in chosen), *rules.expire(chosen, now)]
 
         self._change(edit)
         return removed

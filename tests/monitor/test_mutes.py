@@ -21,6 +21,7 @@ from gridtui.monitor.health import CheckReport, rules_for
 from gridtui.monitor.health import mutes as rules
 from gridtui.monitor.mutes import MuteStore
 from gridtui.monitor.probes import reboot
+from gridtui.monitor.reboots import Reboot, list_reboots
 from gridtui.settings import GuardSettings, Settings, SshSettings
 
 from .fleets import inventory_of, quick, watching
@@ -64,7 +65,17 @@ def test_mutes_are_shared_through_the_file() -> None:
     assert one.refresh()
     assert one.names == {"web", "db"}
     assert [mute.node for mute in one.remove(["web", "stranger"])] == ["web"]
-    assert opened().names == {"db"}
+    assert opened().list_active(time.time()) == [silenced(DB)]
+
+
+@pytest.mark.parametrize(("kind", "until"), [(MuteKind.SILENCED, NOW + 36000), (MuteKind.MAINTENANCE, None)])
+def test_an_ended_mute_covers_only_earlier_reboots(kind, until):
+    opened().add([rules.create_mute(WEB, kind, NOW - 600, until, "", "")])
+    assert (len(opened().remove(["web"])), opened().remove(["web"])) == (1, [])
+    assert not any(rules.is_active(mute, now) for mute in opened().get("web") for now in (NOW - 60, time.time()))
+    reboots = [Reboot("web", "", booted, booted, True) for booted in (NOW - 700, NOW - 60, time.time() + 1)]
+    listed = list_reboots([(Verdict("web", State.OK, NOW), reboots)], opened())
+    assert [reboot.is_muted for reboot in listed] == [False, True, False]
 
 
 def test_a_mute_replaces_one_of_the_same_kind() -> None:
@@ -76,7 +87,7 @@ def test_a_mute_replaces_one_of_the_same_kind() -> None:
         (MuteKind.MAINTENANCE, NOW),
     ]
     assert [mute.hush for mute in mutes.remove(["web"], {MuteKind.SILENCED})] == [MuteKind.SILENCED]
-    assert [mute.hush for mute in mutes.get("web")] == [MuteKind.MAINTENANCE]
+    assert [mute.hush for mute in mutes.list_active(time.time())] == [MuteKind.MAINTENANCE]
 
 
 def test_a_mute_ignores_a_namesake_at_another_address() -> None:

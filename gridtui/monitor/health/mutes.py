@@ -87,7 +87,13 @@ def is_active(mute: Mute, now: float) -> bool:
     """Whether the mute has not expired. Setting the clock back extends it to at most twice its duration."""
     if mute.until is None:
         return True
-    return mute.since - (mute.until - mute.since) <= now < mute.until
+    return mute.ended != mute.until and mute.since - (mute.until - mute.since) <= now < mute.until
+
+
+def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
+    """Return what remains of mutes that a user ends: a silence or maintenance still covers a reboot that is noticed later."""
+    ends = ((mute, min(now, mute.until or now)) for mute in mutes if mute.kind not in _OF_PROBLEMS and mute.since < now)
+    return [replace(mute, since=max(mute.since, end - RETENTION), until=end, ended=end) for mute, end in ends]
 
 
 def is_planned_outage(verdict: Verdict) -> bool:
