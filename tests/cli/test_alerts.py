@@ -155,6 +155,14 @@ def test_maintenance_is_as_that_of_the_inventory(fleet: Program) -> None:
     assert fleet.run("maintenance", "--end", "gate").status == 1
 
 
+def test_maintenance_from_the_inventory_does_not_end(program: Program) -> None:
+    program.inventory(INVENTORY.replace("local}", "local, gridtui_maintenance: true}"))
+    program.run("maintenance", "here")
+    for _ in range(2):
+        done = program.run("maintenance", "--end", "here")
+        assert done.stderr == "here: still in maintenance; remove `gridtui_maintenance` from the inventory\n"
+
+
 @pytest.mark.parametrize(
     ("args", "status", "message"),
     [

@@ -210,14 +210,17 @@ def _change_mutes(
         mutes = run(fleet.alerts.mute(names, kind, seconds=seconds, comment=why, verdicts=verdicts))
     changed = {mute.node for mute in mutes}
     skipped = [name for name in names if name not in changed]
+    fixed = {name for name in names if end and kind is MuteKind.MAINTENANCE and fleet.nodes[name].maintenance}
     label = "in maintenance" if kind is MuteKind.MAINTENANCE else kind.value
     if as_json:
         body = {"schema": 1, **_encode_mutes(mutes), "skipped": skipped, "left": [] if end else skipped}
         output.document(body, ascii_only=True)
-    elif mutes:
-        output.note(f"{fleet.fold(changed)}: {f'no longer {label}' if end else describe_mute(mutes[0])}")
-    if skipped:
-        output.note(f"{fleet.fold(skipped)}: {f'not {label}' if end else 'no alert to acknowledge'}")
+    elif changed - fixed:
+        output.note(f"{fleet.fold(changed - fixed)}: {f'no longer {label}' if end else describe_mute(mutes[0])}")
+    if unchanged := set(skipped) - fixed:
+        output.note(f"{fleet.fold(unchanged)}: {f'not {label}' if end else 'no alert to acknowledge'}")
+    if fixed:
+        output.note(f"{fleet.fold(fixed)}: still in maintenance; remove `gridtui_maintenance` from the inventory")
     if kind is MuteKind.MAINTENANCE and mutes:
         from ...jobs.jobs import queue_exists
         from ..jobs.visits import deliver_change
