@@ -6,8 +6,9 @@ import asyncio
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import replace
+from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
 PathLike = str | os.PathLike[str]
 Nodes = str | Iterable[str]
 """A selection such as `@web`, or names."""
+_Queue = asyncio.Queue[Progress | None]
 _MUTE_KINDS = (MuteKind.SILENCED, MuteKind.MAINTENANCE, MuteKind.ACKNOWLEDGED)
 
 
@@ -334,31 +336,36 @@ class AsyncNodeGroup:
             )
         )
 
-    async def events(self, *, timeout: float | str | None = None) -> AsyncIterator[Progress]:
+    def events(self, *, timeout: float | str | None = None) -> AsyncIterator[Progress]:
         """Monitor the nodes while the caller iterates, for at most `timeout`, and yield changes of state, reboots and notes."""
-        from ..monitor.event_text import explain_event, is_news, label_event
+        from ..monitor.bus import LOG_SIZE
+        from ..monitor.event_text import explain_event, label_event
 
-        end = None if timeout is None else time.monotonic() + amounts.parse_positive_duration(str(timeout))
-        names, live = {*(await self).names, None}, self._fleet.live
-        async with live.monitoring(), aclosing(live.events(statuses=False)) as events:
-            while True:
-                try:
-                    async with time_limit(None if end is None else end - time.monotonic()):
-                        event = await anext(events)
-                except (TimeoutError, StopAsyncIteration):
-                    return
-                if is_news(event) and event.node in names:
-                    text = ": ".join(filter(None, (label_event(event), explain_event(event, time.time()))))
-                    yield Progress(event.node or "", "event", clean(text, 2000), event)
+        seconds = None if timeout is None else amounts.parse_positive_duration(str(timeout))
 
-    async def logs(
+        async def read(queue: _Queue) -> None:
+            names, live = {*(await self).names, None}, self._fleet.live
+            is_starting = live.monitor is None
+            async with live.monitoring(), aclosing(live.follow_news(from_start=is_starting)) as events:
+                with suppress(TimeoutError):
+                    async with time_limit(seconds):
+                        async for event in events:
+                            if event.node in names:
+                                text = ": ".join(filter(None, (label_event(event), explain_event(event, time.time()))))
+                                queue.put_nowait(Progress(event.node or "", "event", clean(text, 2000), event))
+                            if queue.qsize() > LOG_SIZE:
+                                queue.get_nowait()
+
+        return _stream(read)
+
+    def logs(
         self,
         *,
         unit: str | Sequence[str] = (),
-        file: str | Sequence[str] = (),
+        file: PathLike | Sequence[PathLike] = (),
         container: str | Sequence[str] = (),
         priority: str = "",
-        since: float | str | None = None,
+        since: float | str | datetime | timedelta | None = None,
         boot: int | None = None,
         lines: int | None = None,
         follow: bool = False,
@@ -367,28 +374,22 @@ class AsyncNodeGroup:
         """Yield log lines, merged by time, like `gridtui logs`. `since` is an age or a time. What cannot be read yields a `notice`."""
         from ..ops.logs import LogNotice, LogQuery
 
-        now, start = time.time(), None
-        if since is not None:
-            start = amounts.parse_time(since, now) if isinstance(since, str) else now - since
-        query, notices = LogQuery(unit, file, container, priority, start, lines, follow, boot=boot), list[LogNotice]()
-        names, ask = await self._list_logins(), _answer(sudo_password)
-        async with aclosing(self._fleet.queries.logs(query, names=names, on_notice=notices.append, ask=ask)) as batches:
-            reading = asyncio.ensure_future(anext(batches, None))
-            try:
-                while True:
-                    await asyncio.wait([reading], timeout=0.5)  # a notice does not wait for the next line
-                    while notices:
-                        if (notice := notices.pop(0)).text:
-                            yield Progress(notice.node, "notice", notice.text, notice)
-                    if reading.done():
-                        if (batch := reading.result()) is None:
-                            return
-                        for line in batch:
-                            yield Progress(line.node, "log", line.text, line)
-                        reading = asyncio.ensure_future(anext(batches, None))
-            finally:
-                reading.cancel()
-                await asyncio.wait([reading])
+        start = None if since is None else _parse_since(since)
+        query = LogQuery(unit, _list_paths(file), container, priority, start, lines, follow, boot=boot)
+
+        async def read(queue: _Queue) -> None:
+            def on_notice(notice: LogNotice) -> None:
+                if notice.text:
+                    queue.put_nowait(Progress(notice.node, "notice", notice.text, notice))
+
+            names, ask = await self._list_logins(), _answer(sudo_password)
+            async with aclosing(self._fleet.queries.logs(query, names=names, on_notice=on_notice, ask=ask)) as batches:
+                async for batch in batches:
+                    for line in batch:
+                        queue.put_nowait(Progress(line.node, "log", line.text, line))
+                    await queue.join()
+
+        return _stream(read)
 
     async def mute(self, duration: float | str | None = None, *, kind: str = "silenced", why: str = "") -> list[Mute]:
         """Mute the nodes' alerts, and return the new mutes. `kind` is `silenced`, which needs a duration, `maintenance` or `acknowledged`."""
@@ -547,6 +548,20 @@ class _Reporter:
         return not self._error
 
 
+async def _stream(read: Callable[[_Queue], Awaitable[None]]) -> AsyncIterator[Progress]:
+    """Yield what `read` queues. It runs as a task, because an ending loop would close nested generators in no order."""
+    queue = _Queue()
+    (reading := asyncio.ensure_future(read(queue))).add_done_callback(lambda _: queue.put_nowait(None))
+    try:
+        while item := await queue.get():
+            yield item
+            queue.task_done()
+        await reading
+    finally:
+        reading.cancel()
+        await asyncio.wait([reading])
+
+
 def _describe_command(result: ExecResult) -> Result:
     error = "" if result.ok else describe_failure(result)
     return Result(
@@ -625,6 +640,13 @@ def _describe_provisioning(outcome: ProvisionOutcome) -> Result:
     return Result(
         outcome.node, outcome.status.value, outcome.ok, outcome.error, seconds=outcome.seconds, details=outcome
     )
+
+
+def _parse_since(since: float | str | datetime | timedelta) -> float:
+    if isinstance(since, str | datetime):
+        return amounts.parse_time(str(since), time.time())
+    seconds = amounts.parse_duration(str(since))
+    return seconds if seconds > 1e9 else time.time() - seconds  # more than 31 years is a value of `time.time()`
 
 
 def _parse_mute_kind(kind: str) -> MuteKind:

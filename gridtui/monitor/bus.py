@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 
 from ..events import Event, StatusUpdated
 from ..model import Status
@@ -61,9 +61,11 @@ class EventBus:
             reader.events.append(event)
             reader.wake.set()
 
-    async def read(self, statuses: bool = True) -> AsyncIterator[Event]:
-        """Yield new events until the bus is closed. Log events come before pending status updates."""
+    async def read(self, statuses: bool = True, earlier: Iterable[Event] = ()) -> AsyncIterator[Event]:
+        """Yield `earlier`, then new events until the bus is closed. Log events come before pending status updates."""
         reader = _Subscriber(statuses)
+        reader.events.extend(earlier)
+        reader.wake.set()
         self._readers.append(reader)
         try:
             while not self._closed or reader.events or reader.updated:

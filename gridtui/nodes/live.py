@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from .._base.lazy import import_in_steps
 from ..errors import GridtuiError, ShellError, SshError
-from ..events import Event, MessageLogged
+from ..events import Event, MessageLogged, VerdictChanged
 from ..inventory.discovery import refresh_members
 from ..inventory.identity import find_origin
 from ..inventory.sources import serf_seeds
@@ -393,6 +393,18 @@ class LiveState:
         if self.monitor:
             async for event in self.monitor.events(statuses):
                 yield event
+
+    async def follow_news(self, *, from_start: bool) -> AsyncGenerator[Event, None]:
+        """Yield the events that are worth a line. `from_start` includes those of nodes that answered while the monitor started."""
+        from ..monitor.event_text import is_news
+
+        if self.monitor:
+            bus = self.monitor.bus
+            async for event in bus.read(False, [event for event in bus.log if event.node] if from_start else ()):
+                if isinstance(event, VerdictChanged) and not event.before.known:  # the log knows the remembered state
+                    event = next((logged for logged in bus.log if getattr(logged, "after", None) is event.after), event)
+                if is_news(event):
+                    yield event
 
     def refresh(self, names: Iterable[str]) -> None:
         """Request a full sample of these nodes, so that a repair shows within two seconds. Skips nodes that are not connected."""

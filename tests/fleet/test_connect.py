@@ -4,6 +4,8 @@ import asyncio
 import inspect
 import re
 import subprocess
+import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -149,6 +151,32 @@ def test_events_are_those_of_the_group(fleet):
 def test_a_mute_from_before_is_no_event(fleet):
     (web1 := fleet.on("web1")).mute("5min")
     assert [str(event) for event in web1.events(timeout=2) if event.text.startswith("unknown")] == []
+
+
+def test_events_have_a_recovery_from_before_the_loop(fleet, sshd):
+    web1 = fleet.on("web1")
+    sshd.stop()
+    assert next(event for event in web1.events(timeout=60) if event.node).text.startswith("down: ")
+    sshd.start()
+    assert next(event for event in web1.events(timeout=60) if event.node).details.before.layer == "tcp"
+
+
+def test_logs_since(fleet, tmp_path):
+    now = datetime.now(UTC)
+    (path := tmp_path / "app.log").write_text(f"{(now - timedelta(hours=2)).isoformat()} old\n{now.isoformat()} new\n")
+    for since in (3600, "1h", hour := timedelta(hours=1), now - hour, now.timestamp() - 3600):
+        lines = [item.text for item in fleet.on("web1").logs(file=path, since=since) if item.kind == "log"]
+        assert [line.split()[-1] for line in lines] == ["new"], since
+    for since in (-60, float("nan")):
+        with pytest.raises(UsageError):
+            next(fleet.logs(since=since))
+
+
+@pytest.mark.parametrize("call", ["logs(file='hosts', follow=True)", "events()"])
+def test_an_unfinished_iterator_ends_quietly(sshd, tmp_path, call):
+    script = f"import gridtui\nwith gridtui.connect('hosts') as fleet:\n    next(kept := fleet.{call})"
+    done = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_logs_tell_what_cannot_be_read(fleet, tmp_path):
