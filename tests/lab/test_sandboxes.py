@@ -286,7 +286,8 @@ def test_a_job_that_resists_termination(places: dict[str, Place], who: str, leve
     assert ran.exit == 137 and ran.began and not ran.oom, ran
     mark = place.last.rsplit("/", 1)[1].split(".")[1]
     assert place.sh(f"pgrep -f 'attacks.py (hold|tick) lab-{mark}$' || true") == ""
-    assert place.sh(f"find /sys/fs/cgroup -name '*{place.last.rsplit('/', 1)[1]}*'") == ""
+    cgroups = place.sh("find /sys/fs/cgroup -type d || true")  # those of other units may vanish meanwhile
+    assert "system.slice" in cgroups and place.last.rsplit("/", 1)[1] not in cgroups
     assert place.sh("systemctl list-units --all --plain --no-legend 'gridtui-0abcdef0*'") == ""
 
 
