@@ -28,7 +28,7 @@ STEPS = re.findall(r"(?m)^\$ (.*)\n((?:(?!\$ |```).*\n)*)", TUTORIAL)
 @pytest.mark.timeout(900)
 def test_the_tutorial(lab, request):
     laptop = controller.Controller(lab)
-    inventory = INVENTORY
+    inventory = INVENTORY + "    gridtui_slots: 2\n"  # nodes without a cgroup of their own show this machine's load
     with bare_nodes(lab, 3, NODES[request.node.callspec.params["lab"]]) as bare:
         for number, node in enumerate(bare.nodes, 1):
             inventory = inventory.replace(f"192.0.2.{number}", node.address)
