@@ -64,7 +64,7 @@ def controller(lab: Lab) -> Iterator[Callable[..., str]]:
 
 def _install(lab: Lab, packages=NEEDED) -> None:
     buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as archive:
+    with tarfile.open(fileobj=buffer, mode="w", dereference=True) as archive:
         for name in packages:
             spec = importlib.util.find_spec(name)
             assert spec is not None and spec.origin is not None
