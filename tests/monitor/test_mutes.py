@@ -68,8 +68,9 @@ def test_mutes_are_shared_through_the_file() -> None:
     assert opened().list_active(time.time()) == [silenced(DB)]
 
 
-@pytest.mark.parametrize(("kind", "until"), [(MuteKind.SILENCED, NOW + 36000), (MuteKind.MAINTENANCE, None)])
-def test_an_ended_mute_covers_only_earlier_reboots(kind, until):
+@pytest.mark.parametrize("kind", [MuteKind.SILENCED, MuteKind.MAINTENANCE])
+def test_an_ended_mute_covers_only_earlier_reboots(kind):
+    until = NOW + 36000 if kind is MuteKind.SILENCED else None
     opened().add([rules.create_mute(WEB, kind, NOW - 600, until, "", "")])
     assert (len(opened().remove(["web"])), opened().remove(["web"])) == (1, [])
     assert not any(rules.is_active(mute, now) for mute in opened().get("web") for now in (NOW - 60, time.time()))
