@@ -172,9 +172,10 @@ def test_logs_since(fleet, tmp_path):
             next(fleet.logs(since=since))
 
 
-@pytest.mark.parametrize("call", ["logs(file='hosts', follow=True)", "events()"])
+@pytest.mark.parametrize("call", ["on('web1').logs(file=os.path.abspath('hosts'), follow=True)", "events()"])
 def test_an_unfinished_iterator_ends_quietly(sshd, tmp_path, call):
-    script = f"import gridtui\nwith gridtui.connect('hosts') as fleet:\n    next(kept := fleet.{call})"
+    script = f"import gridtui, os\nwith gridtui.connect('hosts') as fleet:\n    kept = fleet.{call}\n"
+    script += "    next(item for item in kept if item.kind != 'notice')"
     done = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
 
