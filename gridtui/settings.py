@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 MIN_INTERVAL, MAX_INTERVAL = 0.05, 7 * 86400.0
 """Bounds of every interval, in seconds. Shorter intervals would saturate the controller."""
+MAX_FILE_BYTES = 4 << 20
+_SWITCH_ON = ("1", "true", "t", "yes", "y", "on")
+_SWITCH_OFF = ("0", "false", "f", "no", "n", "off", "")
 ENTRY_POINT_GROUP = "gridtui.engines"
 """Where packages register job engines."""
 LARGE_FLEET = 1000
@@ -341,6 +344,16 @@ def scale_intervals(settings: Settings, nodes: int) -> Settings:
     )
 
 
+def apply_read_only_variable(settings: Settings) -> Settings:
+    """Turn read-only mode on if `$GRIDTUI_READ_ONLY` says so. The variable never turns it off. Raises SettingsError."""
+    value = os.environ.get("GRIDTUI_READ_ONLY", "").strip().lower()
+    if value in _SWITCH_OFF:
+        return settings
+    if value not in _SWITCH_ON:
+        raise SettingsError(f"invalid GRIDTUI_READ_ONLY {value!r}", hint="use 1 or 0")
+    return replace(settings, guard=replace(settings.guard, read_only=True))
+
+
 def describe_monitoring(settings: Settings) -> str:
     """Return the settings in which two processes must agree to share a monitor."""
     parts = ("intervals", "ssh", "thresholds", "monitor", "prometheus", "posture", "history", "policies", "notify")
@@ -356,13 +369,16 @@ def load(path: Path | None = None, on_warning: WarningCallback = lambda text: No
     named = path or (Path(env) if (env := os.environ.get("GRIDTUI_CONFIG")) else None)
     source = named or config_folder() / "config.toml"
     try:
-        data = source.read_bytes()
+        with source.open("rb") as stream:
+            data = stream.read(MAX_FILE_BYTES + 1)
     except FileNotFoundError:
         if named:
             raise SettingsError(f"{source}: no such settings file") from None
         return Settings()
     except OSError as error:
         raise SettingsError(f"cannot read {source}: {error.strerror}") from None
+    if len(data) > MAX_FILE_BYTES:
+        raise SettingsError(f"{source}: larger than {MAX_FILE_BYTES >> 20} MB", hint="name a settings file in TOML")
     settings: Settings = _build(Settings, _parse_toml(data, str(source)), str(source), "", on_warning)
     if settings.thresholds:
         from .model.metrics import CHECK, METRICS

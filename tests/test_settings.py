@@ -160,3 +160,11 @@ def test_large_fleets_get_longer_intervals() -> None:
     assert (many.intervals.ping, many.ssh.keepalive) == (5, 25)
     slow = replace(settings, intervals=replace(settings.intervals, ping=60))
     assert scale_intervals(slow, 5000).intervals.ping == 60
+
+
+def test_a_huge_file_is_refused_without_reading_it(tmp_path: Path) -> None:
+    huge = tmp_path / "config.toml"
+    with huge.open("wb") as stream:
+        stream.truncate(20 << 20)
+    with pytest.raises(SettingsError, match="larger than 4 MB"):
+        settings.load(huge)

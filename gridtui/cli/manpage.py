@@ -23,6 +23,7 @@ _LISTS = {
     "ENVIRONMENT": {
         "GRIDTUI_INVENTORY": "Inventories, separated by colons. Used without `-i`.",
         "GRIDTUI_CONFIG": "The settings file. Used without `-c`.",
+        "GRIDTUI_READ_ONLY": "With `1`, like `--read-only`. It also holds for the Python API.",
         "GRIDTUI_*": "Other options, by command and name: `GRIDTUI_HOST_KEYS`, `GRIDTUI_CHECK_FORMAT`.",
         "XDG_CONFIG_HOME, XDG_STATE_HOME": "Replace `~/.config` and `~/.local/state`.",
         "SSH_AUTH_SOCK": "The socket of the SSH agent.",

@@ -13,7 +13,7 @@ from .._base.cancellation import ShieldedSteps
 from ..errors import GridtuiError, ShellError
 from ..inventory.identity import find_origin
 from ..model import Node
-from ..settings import Settings, scale_intervals
+from ..settings import Settings, apply_read_only_variable, scale_intervals
 
 if TYPE_CHECKING:
     from ..exec.scripts import ScriptRunner
@@ -30,6 +30,7 @@ class NodeAccess:
     """An inventory with its settings, the prompts for secrets, and one pool of connections that all operations share."""
 
     def __init__(self, inventory: Inventory, settings: Settings, ask: SecretPrompt | None = None) -> None:
+        settings = apply_read_only_variable(settings)
         self.inventory = inventory
         self.warnings: Sequence[str] = inventory.warnings
         """Warnings about the inventory and settings, one line each."""

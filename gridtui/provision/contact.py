@@ -17,7 +17,7 @@ import asyncssh
 
 from ..errors import Evidence, HostKeyUnknown, ShellError, UsageError
 from ..model import Node, clean
-from ..settings import SshSettings
+from ..settings import Settings, SshSettings, apply_read_only_variable
 from ..ssh import hostkeys, portable
 from ..ssh.route import RouteCache, build_jump_node
 from . import keys, scripts
@@ -102,8 +102,10 @@ def _parse_target(target: Node | str, user: str | None) -> Node:
 def authorize(contact: LoginConnection, key: ControllerKey | None = None) -> bool:
     """Add `key` (default: the controller's) to the user's authorized_keys. Return False if it was already there.
 
-    Creates ~/.ssh if needed, and sets the permissions that sshd requires. Raises UsageError (no key), ShellError, ConnectionLost.
+    Creates ~/.ssh if needed, and sets the permissions that sshd requires. Raises UsageError (no key, or `$GRIDTUI_READ_ONLY`),
+    ShellError, ConnectionLost.
     """
+    apply_read_only_variable(Settings()).guard.allow_changes()
     key = key or contact.key
     if key is None:
         raise UsageError("no SSH key to install", hint="create one with `ssh-keygen -t ed25519`")
