@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from .fleet.results import Progress, Result, Results
     from .fleet.sync import SyncFleet
 
-__version__ = "0.4.0.dev0"
+__version__ = "0.5.0.dev0"
 
 __all__ = [
     "AsyncGrid",

@@ -43,13 +43,15 @@ def unpack(release, program):
     folder = program.folder
     shutil.unpack_archive(HERE / release / "state.zip", folder)
     # The release named files after the inventory's path.
-    name = hashlib.sha256(str(folder.resolve() / "inventory.yaml").encode()).hexdigest()[:16]
-    for path in list(folder.rglob("*INVENTORY*")):
-        path.rename(path.with_name(path.name.replace("INVENTORY", name)))
+    inventory = str(folder.resolve() / "inventory.yaml")
+    for placeholder, identity in (("INVENTORY", inventory), ("CHECK", f"{inventory}\0\0")):
+        name = hashlib.sha256(identity.encode()).hexdigest()[:16]
+        for path in list(folder.rglob(f"*{placeholder}*")):
+            path.rename(path.with_name(path.name.replace(placeholder, name)))
     for secret in folder.glob("config/gridtui/notify.conf"):
         secret.chmod(0o600)
-    alerts = program.state / "gridtui" / "alerts.json"
-    alerts.write_text(filled(alerts.read_text(), folder))
+    for path in (program.state / "gridtui").glob("*.json"):
+        path.write_text(filled(path.read_text(), folder.resolve()))
     return program
 
 

@@ -188,7 +188,7 @@ async def test_a_check_of_a_release_continues(path, where, tmp_path, monkeypatch
     report = await fleet.check(where, damp=True)
     assert not report.nodes[0].changed
     assert report.nodes[0].verdict.problem_since == min(stored["memory"]["since"], report.time)
-    assert len(report.reboots) == ("commands" in stored["counters"])
+    assert len(report.reboots) == ("commands" in stored.get("counters", {}))
 
 
 def test_a_flapping_node_hides_no_new_problem():
