@@ -64,7 +64,23 @@ class MuteControls:
 
         if not (names := self.targets):
             raise UsageError(_NO_TARGET)
-        self._start(self._mute(names, kind, *parse_mute(kind, arguments)))
+        seconds, reason = parse_mute(kind, arguments)
+        self._refuse_other_nodes(reason, names)
+        self._start(self._mute(names, kind, seconds, reason))
+
+    def _refuse_other_nodes(self, reason: str, targets: Sequence[str]) -> None:
+        """Raise UsageError for `:maintenance web2`, which would mute the selected node with the reason `web2`."""
+        from ...exec.misplaced import names_nodes
+
+        fleet = self._context.fleet
+        word = reason.partition(" ")[0]
+        if not word or not names_nodes(word, fleet.inventory, conditions=False):
+            return
+        if set(fleet.selector.select(word)) != set(targets):
+            raise UsageError(
+                f"this would mute {fleet.fold(targets)}",
+                hint=f"mark {clean(word, 40)} first, or begin the reason with another word",
+            )
 
     def _start(self, change: Awaitable[str]) -> None:
         async def report() -> None:
