@@ -206,6 +206,7 @@ class HelpScreen(ModalScreen[None]):
                 self.action_back,
                 lambda: context.storage.history("help"),
                 "search keys, names and descriptions",
+                submits_when_left=False,
                 id="search",
             )
 

@@ -332,8 +332,7 @@ class Navigator:
             return
         screen = self.run_screen(name)
         screen.set_targets(nodes)
-        if not screen.running:
-            screen.call_when_shown(screen.focus_input)
+        screen.call_when_shown(screen.focus_results if screen.running else screen.focus_input)
         self.show(screen)
 
     def run_command(self, command: str, nodes: Sequence[str]) -> None:

@@ -57,7 +57,12 @@ class CommandLine(Horizontal):
         context = self.context
         yield Static(":", id="colon")
         yield CompletingInput(
-            context.commands.complete, self._enter, self.close, lambda: context.storage.history("command"), id="line"
+            context.commands.complete,
+            self._enter,
+            self.close,
+            lambda: context.storage.history("command"),
+            submits_when_left=False,
+            id="line",
         )
 
     @property

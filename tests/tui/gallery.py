@@ -329,7 +329,7 @@ async def _type_command(app: Dashboard, pilot: Pilot[int]) -> None:
     await act(pilot, "mark_all", "exec")
     await until(pilot, lambda: isinstance(app.focused, Prompt))
     app.screen.query_one(Prompt).value = "cat /etc/thing"
-    await pilot.press("f3", "enter")
+    await pilot.press("f3", "enter", "tab")
 
 
 async def _custom(app: Dashboard, pilot: Pilot[int]) -> None:

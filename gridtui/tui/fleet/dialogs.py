@@ -156,6 +156,9 @@ class ViewsScreen(ModalScreen[None]):
         elif self.is_active:  # the key may repeat before the screen closes
             self.dismiss(None)
 
+    def on_descendant_focus(self) -> None:
+        self._box.display = self.focused is self._box
+
     def _close(self) -> None:
         self._box.display = False
         self.set_focus(self._lines)

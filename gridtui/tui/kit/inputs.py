@@ -156,9 +156,12 @@ class CompletingInput(PrintableInput):
         history: Callable[[], InputHistory],
         placeholder: str = "",
         *,
+        submits_when_left: bool = True,
         id: str | None = None,
     ) -> None:
+        """With `submits_when_left`, a click on a list acts like Enter. The input must then hide itself."""
         super().__init__(placeholder=placeholder, select_on_focus=False, id=id)
+        self._submits_when_left = submits_when_left
         self._complete, self._submit, self._cancel = complete, on_submit, on_cancel
         self._get_history = history
         self._completions: Sequence[Completion] = ()
@@ -241,6 +244,15 @@ class CompletingInput(PrintableInput):
     def on_blur(self) -> None:
         for candidates in self.screen.query(Candidates).results(Candidates):
             candidates.hide(self)
+        focused = self.screen.focused
+        if self._submits_when_left and self.display and focused is not None and not isinstance(focused, Input):
+            self._close()
+
+    def _close(self) -> None:
+        """Keep the text if it is valid. An input that stayed visible would invite text whose letters are shortcuts."""
+        self._submit(self.value)
+        if self.display:
+            self._cancel()
 
     # ---- keys ----
 

@@ -362,6 +362,9 @@ class PlaybooksScreen(DetailPage):
         self.set_message("")
         self._close_box()
 
+    def on_descendant_focus(self) -> None:
+        self.set_class(isinstance(self.focused, Prompt), "-typing")
+
     def _close_box(self) -> None:
         self.remove_class("-typing")
         self.set_focus(self._list)

@@ -54,6 +54,8 @@ class ExecScreen(RunScreen):
         self._timeout: float | None = None
         self._diff = False
         self._shown: tuple[object, ...] = ()
+        self._keeps_prompt = False
+        """Whether the latest command was typed at the prompt, which then stays for the next one."""
 
     def controllers(self) -> Sequence[object]:
         return (*super().controllers(), self._search)
@@ -83,9 +85,9 @@ class ExecScreen(RunScreen):
 
     def on_screen_resume(self) -> None:
         super().on_screen_resume()
-        if self.running:
+        if self.running and not self._keeps_prompt:
             self.focus_results()
-        elif not self._results.outcomes:
+        elif not self.running and not self._results.outcomes:
             self.set_focus(self.query_one(Prompt))
 
     @property
@@ -111,7 +113,13 @@ class ExecScreen(RunScreen):
     def focus_results(self) -> None:
         self.set_focus(self._groups)
 
+    def focus_run(self) -> None:
+        self.query_one(Prompt).reset_text()
+        if not self._keeps_prompt:
+            self.focus_results()
+
     def focus_input(self) -> None:
+        self._keeps_prompt = False
         prompt = self.query_one(Prompt)
         prompt.reset_text()
         self.set_focus(prompt)
@@ -176,8 +184,15 @@ class ExecScreen(RunScreen):
         self._show_output()
 
     def default_detail(self) -> list[StyledText]:
-        if self.operation is not None and isinstance(self.focused, Prompt):
+        prompt = self.focused
+        if self.operation is None or not isinstance(prompt, Prompt):
+            return self._describe_results()
+        if prompt.value or set(self.names) != set(self.operation_nodes()):
             return [((f"the next command runs on {self.describe_nodes(self.names)}", "dim"),)]
+        way_out: StyledText = (("Tab", "key"), (" goes to the results", "dim"))
+        return [*self._describe_results(), way_out]
+
+    def _describe_results(self) -> list[StyledText]:
         if isinstance(self.operation, ExecOperation) and self.operation.output_missing:
             return [(("the output was not stored", "dim"),)]
         left = summary.find_left_running(self._results.outcomes.values())
@@ -251,9 +266,18 @@ class ExecScreen(RunScreen):
 
     @on(Input.Submitted, "#command")
     def _typed(self, event: Input.Submitted) -> None:
-        self.run_typed(event.value.strip())
+        command = event.value.strip()
+        if not command and self.operation is not None:
+            return
+        if self.running:
+            prompt = self.query_one(Prompt)
+            prompt.remember(command)
+            prompt.select_all()  # further text replaces this command, and is not joined to it
+            self.context.app.warn("not run: the last command is still running; press Enter again when it has ended")
+            return
+        self.run_typed(command, at_prompt=True)
 
-    def run_typed(self, command: str) -> None:
+    def run_typed(self, command: str, *, at_prompt: bool = False) -> None:
         """Run a command on the current targets. As on the command line, `--` before it allows words that name nodes."""
         if command.startswith("-- "):
             command = command[3:].lstrip()
@@ -264,12 +288,15 @@ class ExecScreen(RunScreen):
             )
             return
         try:
-            self.run_task(Task(command, sudo=self._sudo, timeout=self._timeout), self.names)
+            self.run_task(Task(command, sudo=self._sudo, timeout=self._timeout), self.names, at_prompt=at_prompt)
         except UsageError as error:
             self.show_message(error.message)
 
-    def run_task(self, task: Task, names: Sequence[str], *, retry: bool = False, ask: bool | None = None) -> None:
+    def run_task(
+        self, task: Task, names: Sequence[str], *, retry: bool = False, ask: bool | None = None, at_prompt: bool = False
+    ) -> None:
         """Run a task. A `retry` keeps the results of the other nodes, and `ask` forces or skips the confirmation."""
+        self._keeps_prompt = at_prompt
         stop, local = Stop(), _is_local(task)
         names = tuple(names if local else self._known(names))
         title = "Run this command again?" if retry or ask else "Run this command?"
@@ -279,10 +306,8 @@ class ExecScreen(RunScreen):
         self.request_run(title, names, preview_task(task, names), stop, run, ask=ask, local=local)
 
     async def _execute(self, task: Task, names: Sequence[str], stop: Stop, again: bool) -> None:
-        prompt = self.query_one(Prompt)
-        prompt.reset_text()
         if not isinstance(task, CustomTask):
-            prompt.remember(task.command)
+            self.query_one(Prompt).remember(task.command)
         started, now = time.time(), self.context.clock()
         operation = self.operation
         if again and isinstance(operation, ExecOperation) and not operation.output_missing:
@@ -329,9 +354,11 @@ class ExecScreen(RunScreen):
         self.focus_input()
 
     def action_close(self) -> None:
+        prompt = self.query_one(Prompt)
+        has_begun_command = self.focused is prompt and bool(prompt.value or not self._keeps_prompt)
         if self._search.box.display:
             self._search.close()
-        elif self.focused is self.query_one(Prompt) and (self._results.outcomes or self.running):
+        elif has_begun_command and (self._results.outcomes or self.running):
             self.focus_results()
         else:
             super().action_close()

@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import lru_cache
 from typing import Any, ClassVar
 
+from textual import events, on
 from textual.widgets import Input, Static
 
 from ..._base.fanout import Stop
@@ -14,6 +15,7 @@ from ..context import GUEST_REFUSAL
 from ..kit import text
 from ..kit.bars import GAP, TextLine
 from ..kit.dialogs import confirm
+from ..kit.inputs import Prompt
 from ..kit.lines import NodeLines
 from ..kit.output import OutputLines
 from ..kit.text import Span, StyledText, format_elapsed, plural
@@ -164,6 +166,10 @@ class RunScreen(NodeListPage):
         self.rows.move_cursor(0)
         self.show()
 
+    def focus_run(self) -> None:
+        """Set the focus for an operation that starts."""
+        self.focus_results()
+
     def focus_input(self) -> None:
         """Focus the input for the next run, if the screen has one."""
 
@@ -231,6 +237,11 @@ class RunScreen(NodeListPage):
         if self._pending_call is not None:
             call, self._pending_call = self._pending_call, None
             call()
+
+    @on(events.DescendantFocus)
+    def _show_prompts(self) -> None:
+        """Show the prompts only while they take the keys. Text at a prompt without the focus would be shortcuts."""
+        self.set_class(isinstance(self.focused, Prompt), "-typing")
 
     def _tick(self) -> None:
         if self.running and self.is_active:
@@ -336,7 +347,7 @@ class RunScreen(NodeListPage):
             return
         self._stop = stop
         self.set_message("")
-        self.focus_results()
+        self.focus_run()
         self.run_worker(self._follow(run), group="run")
 
     async def _follow(self, run: Coroutine[Any, Any, None]) -> None:

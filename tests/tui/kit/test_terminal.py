@@ -65,7 +65,7 @@ def test_a_command_over_real_connections_is_folded(terminal: Terminal, tmp_path:
     terminal.keys("e", "c", "h", "o", "Space", "h", "e", "l", "l", "o", "Enter")
     shown = terminal.wait_for("● 6 ok", "identical on all nodes")
     assert any(line.strip("│▌ ") == "hello" for line in shown.splitlines()[4:])
-    terminal.keys("x", "h", "o", "s", "t", "n", "a", "m", "e", "Enter")
+    terminal.keys("h", "o", "s", "t", "n", "a", "m", "e", "Enter")
     terminal.wait_for("6 different outcomes", "5 differ or failed")
     terminal.keys("C-c")
     terminal.wait_for("status=0")

@@ -58,7 +58,7 @@ async def ran(pilot: Pilot[int], app: Dashboard, command: str = "hostname", wait
     screen = app.navigator.run_screen("exec")
     if wait:
         await until(pilot, lambda: not screen.running)
-    await pilot.press("backspace")
+    await pilot.press("tab", "backspace")
     await until(pilot, lambda: app.screen is app.fleet_screen)
     operation = screen.operation
     assert isinstance(operation, ExecOperation)

@@ -36,12 +36,13 @@ async def opened(fleet: FakeFleet, pilot: Pilot[int], app: Dashboard) -> ExecScr
 
 
 async def run(pilot: Pilot[int], app: Dashboard, command: str = "hostname") -> None:
-    """Type a command and wait for its end."""
+    """Type a command, wait for its end, and go to the results."""
     box = app.screen.query_one(Prompt)
     app.screen.set_focus(box)
     box.value = command
     await pilot.press("enter")
     await until(pilot, lambda: not app.navigator.run_screen("exec").running)
+    await pilot.press("tab")
     await pilot.pause()
 
 
@@ -72,7 +73,7 @@ async def test_identical_output_is_folded_and_shown() -> None:
         assert shown(app) == ["one", "two", "three"]
         assert any(line.endswith("exit 3 no such file") and line.startswith("✖") for line in groups(app))
         assert "failed" in screen_text(app) and "differ or failed" in screen_text(app)
-        await pilot.press("end")
+        await pilot.press("tab", "end")
         assert any("no such file" in line for line in shown(app))
         last = log.read_last()
         assert last is not None and last.command == "uname -a" and len(last.outcomes) == 14
@@ -112,7 +113,7 @@ async def test_the_prompt_starts_empty_and_options_end_with_their_target() -> No
         await pilot.press("enter")
         await until(pilot, lambda: fleet.ran and not app.navigator.run_screen("exec").running)
         assert fleet.ran == [(Task("id"), (two,))]
-        await pilot.press("x", "up", "up")
+        await pilot.press("up", "up")
         assert f"{two} ❯ uptime" in screen_text(app)  # it was never run, and is not lost
 
 
@@ -211,7 +212,8 @@ async def test_the_sudo_password_is_requested_and_not_retained() -> None:
         assert fleet.ran[-1][0] == Task("id", sudo=True, timeout=10.0)
         assert "pssst" not in repr(vars(screen)) and "pssst" not in repr(vars(app.context.prompter))
         await pilot.press("f2", "f3", "f3", "f3", "f3", "f3")
-        await until(pilot, lambda: "as root" not in screen_text(app) and "timeout" not in screen_text(app))
+        await until(pilot, lambda: "as root" not in screen_text(app) and "timeout 1" not in screen_text(app))
+        assert not screen.options()
 
 
 @pytest.mark.quick
@@ -263,7 +265,7 @@ async def test_results_stream_and_the_first_stop_is_graceful() -> None:
         await until(pilot, lambda: "▸ 3 running" in screen_text(app) and "● " in screen_text(app))
         assert groups(app)[0] == "▸ 3 running"
         assert "at it: ·[31m[b]50%[/]" in shown(app)[0]
-        await pilot.press("R")
+        await pilot.press("tab", "R")
         await until(pilot, lambda: "another exec is still running" in screen_text(app))
         await pilot.press("escape")
         await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
@@ -293,7 +295,7 @@ async def test_a_command_continues_in_the_background() -> None:
         screen = await opened(fleet, pilot, app)
         await pilot.press(*"sleep 9", "enter")
         await until(pilot, lambda: screen.running)
-        await pilot.press("backspace")
+        await pilot.press("tab", "backspace")
         await until(pilot, lambda: app.screen is app.fleet_screen and "exec running on 5" in screen_text(app))
         await pilot.press("q")
         await until(pilot, lambda: "exec is still running on 5 nodes" in screen_text(app))
@@ -317,7 +319,7 @@ async def test_quitting_during_a_command() -> None:
         screen = await opened(fleet, pilot, app)
         await pilot.press(*"sleep 9", "enter")
         await until(pilot, lambda: screen.running)
-        await pilot.press("q")
+        await pilot.press("tab", "q")
         await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
         await pilot.press("y")
         await until(pilot, lambda: app.return_value == 0)
@@ -502,6 +504,7 @@ async def test_examples_keys_that_apply_and_copied_output() -> None:
         assert "Examples" in screen_text(app) and list(filter(screen.applies, keys)) == ["sudo"]
         await pilot.press("shift+tab", "down", "enter", "enter")
         await until(pilot, lambda: "uname -r  ● 2 ok" in screen_text(app))
+        await pilot.press("tab")
         assert list(filter(screen.applies, keys)) == ["search", "save_command"]
         assert shown(app)[0].endswith("c…")
         copied = {label: value() if callable(value) else value for label, value in screen.copy_choices()}
