@@ -6,11 +6,15 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
+from textual import events
 from textual.app import App
+from textual.keys import _character_to_key
 from textual.pilot import Pilot
+from textual.widgets import Input
 
 from gridtui.tui.app import Dashboard
 from gridtui.tui.fleet.table import FleetTable
+from gridtui.tui.help_screen import HelpScreen
 from tests.waiting import async_until
 
 from .fakes.fleet import FakeFleet, mixed_fleet
@@ -55,6 +59,24 @@ def busy(app: App[Any]) -> bool:
     unpainted = screen._layout_required or screen._repaint_required or screen._dirty_widgets or not screen.size
     plots = getattr(screen, "plots", None)
     return bool(unpainted or (plots and plots.is_loading)) or any(pump.message_queue_size for pump in pumps)
+
+
+async def type_text(pilot: Pilot[Any], text: str) -> None:
+    """Send text in one piece, as a terminal does for a fast typist, and wait until it has taken effect."""
+    app = pilot.app
+    for character in text:
+        key = events.Key("enter", "\r") if character == "\n" else events.Key(_character_to_key(character), character)
+        key.set_sender(app)
+        app.post_message(key)
+    await pilot.pause()
+    await until(pilot, lambda: not (app.message_queue_size or app._queued or app._settling))
+
+
+def list_idle_fields(app: App[Any]) -> list[Input]:
+    """The fields that invite typing although keys are shortcuts. The help keeps its search in view; it changes nothing."""
+    if isinstance(app.focused, Input) or isinstance(app.screen, HelpScreen):
+        return []
+    return [widget for widget in app.screen._compositor.visible_widgets if isinstance(widget, Input)]
 
 
 def table(app: Dashboard) -> FleetTable:

@@ -1,25 +1,31 @@
 """Random keys, clicks, sizes and failures, starting on each screen. Nothing may crash, hang or break the frame.
+Text that is typed at a visible field must arrive there and change no node, even if a question comes up meanwhile.
 
 For other and longer walks: WALK_SEED=7 WALK_STEPS=500 pytest tests/tui/test_random_walk.py
 """
 
+import asyncio
 import os
 import random
 
 import pytest
 from textual import events
+from textual.widgets import Input
 
 from gridtui.model import Layer
 from gridtui.tui.actions import REGISTRY
+from gridtui.tui.page import Page
 from gridtui.tui.shells import Shells
 
 from .gallery import SCREEN_CLASSES, gallery_app, gallery_fleet, open_scene
 from .hostile import lines
-from .screens import screen_text, until
+from .screens import list_idle_fields, screen_text, type_text, until
+from .spy import record_changes
 
 SEED, STEPS = os.environ.get("WALK_SEED", "0"), int(os.environ.get("WALK_STEPS", "40"))
 KEYS = sorted({key for action in REGISTRY for key in action.key.split(",")} - {"ctrl+z"})
 SIZES = ((80, 24), (120, 35), (200, 60), (60, 16), (40, 9), (20, 5), (1, 1))
+TEXTS = ("exec systemctl", "yum -y update", "nvidia-smi", "ls -R /srv; exit", "rsync -ay a b", "yes", "By Ray")
 
 
 @pytest.fixture
@@ -33,10 +39,35 @@ def click(app, x, y, button):
         app.post_message(kind(None, x, y, 0, 0, button, False, False, False, x, y))
 
 
-async def take_step(rng, app, pilot, fleet):
+async def type_at_field(rng, app, pilot, changes):
+    """Type at the field that the user sees, or else at the command line. Half way through, a question comes up."""
+    if isinstance(app.screen, Page) and not isinstance(app.focused, Input) and not list_idle_fields(app):
+        await type_text(pilot, ":")
+    if not isinstance(app.focused, Input) and not list_idle_fields(app):
+        return "no field"
+    text = rng.choice(TEXTS)
+    cut = rng.randrange(1, len(text))
+    changes.clear()
+    await type_text(pilot, text[:cut])
+    question = asyncio.ensure_future(app.context.prompter.confirm("Upgrade?", []))
+    await pilot.pause()
+    await type_text(pilot, text[cut:])
+    is_answered = question.done()
+    question.cancel()
+    assert not is_answered
+    assert not set(changes) - {"dispatch"}
+    assert text in getattr(app.focused, "value", "")
+    if rng.random() < 0.7:
+        await pilot.press("escape")
+    return text, cut
+
+
+async def take_step(rng, app, pilot, fleet, changes):
     """Return what was done."""
-    (kind,) = rng.choices(("own key", "any key", "click", "resize", "time"), (10, 3, 4, 1, 2))
-    if kind == "click":
+    (kind,) = rng.choices(("own key", "any key", "click", "resize", "time", "text"), (10, 3, 4, 1, 2, 2))
+    if kind == "text":
+        step = await type_at_field(rng, app, pilot, changes)
+    elif kind == "click":
         step = rng.randrange(app.size.width), rng.randrange(app.size.height), rng.choice((1, 1, 1, 3))
         for _ in range(rng.choice((1, 1, 2))):
             click(app, *step)
@@ -64,10 +95,11 @@ async def test_walk(scene, monkeypatch, tmp_path):
     try:
         async with app.run_test(size=SIZES[1], notifications=True) as pilot:
             await open_scene(app, pilot, scene)
+            changes = record_changes(fleet)
             with monkeypatch.context() as patch:
                 patch.setattr(app, "exit", lambda *_, **__: None)
                 while len(steps) < STEPS:
-                    steps.append(await take_step(rng, app, pilot, fleet))
+                    steps.append(await take_step(rng, app, pilot, fleet, changes))
                     assert app.failure is None
                 await pilot.resize_terminal(100, 30)
                 await until(pilot, lambda: len(screen_text(app).splitlines()) == 30)

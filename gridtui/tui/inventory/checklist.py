@@ -15,7 +15,7 @@ from ..actions import actions_for, bindings
 from ..context import get_context
 from ..kit import text
 from ..kit.bars import KeyBar
-from ..kit.dialogs import Dialog, wrap_styled
+from ..kit.dialogs import Question, wrap_styled
 from ..kit.lines import Lines
 from ..kit.panel import Panel
 from ..kit.text import StyledText
@@ -43,7 +43,7 @@ class ChecklistLines(Lines):
             self.post_message(self.Chosen())
 
 
-class Checklist(Dialog[list[int] | None]):
+class Checklist(Question[list[int] | None]):
     """Returns the indexes of the ticked rows, or None. If rows are `ticked` from the start, a stray Enter does not accept them."""
 
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("checklist")]
@@ -68,10 +68,6 @@ class Checklist(Dialog[list[int] | None]):
     def on_mount(self) -> None:
         self.query_one(Panel).show(lambda width: wrap_styled(self._note, width, "dim"))
         self.set_focus(self._lines)
-
-    def on_key(self, event: events.Key) -> None:
-        if event.is_printable and event.key not in self.active_bindings:  # the rest of the text might contain a `y`
-            get_context(self).app.drop_typing()
 
     @on(Lines.Chosen)
     def _toggle(self) -> None:

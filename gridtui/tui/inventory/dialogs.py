@@ -23,7 +23,7 @@ from ..actions import actions_for, bindings
 from ..context import get_context
 from ..kit.bars import KeyBar
 from ..kit.completion import MAX_COMPLETIONS, Completion
-from ..kit.dialogs import Dialog
+from ..kit.dialogs import Question
 from ..kit.forms import FormField, FormScreen, FormValues
 from ..kit.lines import Lines
 from ..kit.text import Span, StyledText, plain
@@ -139,7 +139,7 @@ class PatchLines(Lines):
         return (self._wrapped[index],)
 
 
-class PatchScreen(Dialog[bool | None]):
+class PatchScreen(Question[bool | None]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("confirm")]
 
     def __init__(self, description: str, lines: Sequence[Span]) -> None:
@@ -155,10 +155,6 @@ class PatchScreen(Dialog[bool | None]):
 
     def on_mount(self) -> None:
         self.set_focus(self.query_one(PatchLines))
-
-    def on_key(self, event: events.Key) -> None:
-        if event.is_printable and event.key not in self.active_bindings:  # the rest of the text might contain a `y`
-            get_context(self).app.drop_typing()
 
     def action_yes(self) -> None:
         self.answer(True)

@@ -14,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, cast
 
 from rich.console import RenderableType
@@ -44,6 +45,10 @@ if TYPE_CHECKING:
 
 TYPING_PAUSE = 1.0
 """Seconds without a key after which input is assumed to be meant for the current screen."""
+SLOW_TYPING = 3
+"""A slow typist needs up to this many pauses to find the next key."""
+POLL_INTERVAL = 0.05
+"""Seconds between looks at whether the user is still typing."""
 SETTLE_TIMEOUT = 5.0
 """The longest time in seconds that a key waits for the previous one to take effect."""
 
@@ -87,6 +92,10 @@ class BaseApp(App[int]):
         """Whether the current action is expected to open a prompt."""
         self._last_key = -TYPING_PAUSE
         self._dropping = False
+        self._is_line_finished = True
+        """Whether the last input was one that nothing has to follow: Enter, a click or an answer."""
+        self._field: Input | None = None
+        """The field that the user has opened or typed in, and has neither submitted nor left."""
 
     def key(self, name: str) -> str:
         """The first key of an action, formatted for display."""
@@ -189,9 +198,39 @@ class BaseApp(App[int]):
 
     # ---- input ----
 
-    async def wait_for_typing_pause(self) -> None:
-        while isinstance(self.focused, Input) and (left := self._last_key + TYPING_PAUSE - time.monotonic()) > 0:  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(left)
+    @property
+    def typing_pause(self) -> float:
+        return TYPING_PAUSE
+
+    @property
+    def _is_editing(self) -> bool:
+        return self._field is not None and self._field is self.focused
+
+    @property
+    def _is_typing(self) -> bool:
+        """Whether more keys can be expected for the current screen or field."""
+        if self._queued or self._settling is not None or self._is_editing:
+            return True
+        has_paused = time.monotonic() - self._last_key >= TYPING_PAUSE
+        return not has_paused and (self._dropping or not self._is_line_finished)
+
+    async def wait_for_end_of_typing(self) -> None:
+        """Wait until a question can open without taking keys from something else. If a field holds it up, say so."""
+        has_told = False
+        while self._is_typing:
+            if self._is_editing and not has_told:
+                self.notify("a question is waiting: it opens when you finish or leave this line")
+                has_told = True
+            await asyncio.sleep(POLL_INTERVAL)
+
+    def finish_line(self) -> None:
+        """Note that the current key was an answer, so that the next question can open at once."""
+        self._is_line_finished = True
+
+    def peek_typing(self) -> str:
+        """Return the text that was typed after the current key. Enter is a carriage return."""
+        keys = takewhile(_is_text, self._queued)
+        return "".join(key.character or "" for key in keys if isinstance(key, Key))
 
     def drop_typing(self, drop: bool = True) -> None:
         """Ignore typing until the next pause, because its prompt did not open or has closed."""
@@ -203,9 +242,23 @@ class BaseApp(App[int]):
         self._dropping = drop
 
     def _should_drop(self, event: Event) -> bool:
-        before, self._last_key = self._last_key, time.monotonic()
-        self._dropping = self._dropping and self._last_key - before < TYPING_PAUSE
+        now = time.monotonic()
+        pause = now - self._last_key
+        self._last_key = now
+        if pause >= TYPING_PAUSE:
+            self._dropping = False
+        if self._has_lost_field():
+            self._field = None
+            self._dropping = pause < SLOW_TYPING * TYPING_PAUSE
         return self._dropping and _is_text(event)
+
+    def _has_lost_field(self) -> bool:
+        """Whether something that the user did not do, such as a page that has loaded, took the focus from a field."""
+        return self._field is not None and self.app_focus and not isinstance(self.focused, Input)
+
+    def _note_field(self) -> None:
+        focused = self.focused
+        self._field = focused if isinstance(focused, Input) and not self._is_line_finished else None
 
     async def on_event(self, event: Event) -> None:
         if isinstance(event, Resize):
@@ -234,6 +287,8 @@ class BaseApp(App[int]):
             widget, _ = self.screen.get_widget_and_offset_at(event.x, event.y)
             if widget is not None and not widget.is_attached:
                 return
+        self._is_line_finished = _finishes_line(event)
+        self._note_field()
         target = self.focused or self.screen
         if isinstance(target, Input):
             if isinstance(event, Key) and event.key == "ctrl+c" and target.value and not self.is_busy:
@@ -243,6 +298,8 @@ class BaseApp(App[int]):
                 event.text = self.take_line(event.text)
         await super().on_event(event)
         if not self._is_tested:
+            if not _is_text(event):
+                self._field = None
             return
         if isinstance(event, Key):
             moves = event.key in self.cursor_keys and not isinstance(target, Input)
@@ -252,6 +309,7 @@ class BaseApp(App[int]):
             target = self._mouse_down_widget or target
         else:
             return
+        self._field = None  # the event may leave it on purpose
         self._settling = asyncio.create_task(self._settle(target))
 
     async def _settle(self, target: Widget) -> None:
@@ -266,6 +324,7 @@ class BaseApp(App[int]):
                     await _drain_ancestors(self.focused or self.screen)
             if self.prompting and not isinstance(self.focused, Input) and not isinstance(self.screen, ModalScreen):
                 self.drop_typing()
+            self._note_field()
         self.prompting = False
         self._settling = None
         self.call_later(self._deliver_queued)
@@ -304,6 +363,12 @@ def _is_text(event: Event) -> bool:
     return isinstance(event, Paste) or (
         isinstance(event, Key) and (event.is_printable or event.key in ("enter", "backspace", "tab"))
     )
+
+
+def _finishes_line(event: Event) -> bool:
+    if isinstance(event, Key):
+        return event.key == "enter"
+    return not isinstance(event, Paste)
 
 
 async def _drain_ancestors(widget: Widget) -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, TypeVar, cast
+from typing import ClassVar, TypeVar, cast
 
 from textual import on
 from textual.app import ComposeResult
@@ -17,14 +19,16 @@ from textual.widgets import Input
 
 from ..actions import bindings
 from . import text
+from .base_app import SLOW_TYPING, BaseApp
 from .panel import Panel
 from .text import Span, StyledText
 
-if TYPE_CHECKING:
-    from .base_app import BaseApp
-
 AnswerT = TypeVar("AnswerT")
 MAX_WRAPPED_LINES = 8
+ANSWER_ACTIONS = frozenset({"yes", "no", "accept_ticked", "close_checklist"})
+ANSWER_WORDS = ("yes", "no")
+REACTION = 0.4
+"""The share of a typing pause within which the next letter of a word arrives, and within which nobody has read a question."""
 
 
 class Dialog(ModalScreen[AnswerT]):
@@ -34,6 +38,8 @@ class Dialog(ModalScreen[AnswerT]):
         super().__init__()
         self._withdrawn = False
         self._answers: list[AnswerT | None] = []
+        self.opens_by_itself = False
+        """Whether the dialog comes from a background task, so that the user may be busy with something else."""
 
     def answer(self, result: AnswerT) -> None:
         """Close as soon as this dialog is on top."""
@@ -54,6 +60,59 @@ class Dialog(ModalScreen[AnswerT]):
             if self._withdrawn:
                 cast("BaseApp", self.app).drop_typing()
             self.dismiss(self._answers.pop())
+
+
+class Question(Dialog[AnswerT]):
+    """A dialog that one key answers. A `y` or `n` counts only as a word of its own, never as a part of other text."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.takes_answers = True
+        self._last_text = -math.inf
+        """When the last letter of other text arrived."""
+
+    @property
+    def _base_app(self) -> BaseApp:
+        return cast("BaseApp", self.app)
+
+    async def on_key(self, event: Key) -> None:
+        if not event.is_printable and event.key != "enter":
+            return
+        if self._is_amid_text():
+            self._last_text = time.monotonic()
+            event.stop()
+        elif event.is_printable and not await self._accepts(event):
+            event.stop()
+
+    def _is_amid_text(self) -> bool:
+        pauses = SLOW_TYPING if self.opens_by_itself else 1
+        return time.monotonic() - self._last_text < pauses * self._base_app.typing_pause
+
+    async def _accepts(self, event: Key) -> bool:
+        """Whether a letter is one of the dialog's keys, and does not begin other text."""
+        active = self.active_bindings.get(event.key)
+        if active is None:
+            self._ignore_text()
+            return False
+        if active.binding.action not in ANSWER_ACTIONS:
+            return True
+        if not self.takes_answers:
+            return False
+        app = self._base_app
+        await asyncio.sleep(REACTION * app.typing_pause)
+        rest = app.peek_typing()
+        word = f"{event.character}{rest}".rstrip("\r")
+        if len(word) > 1 and not any(answer.startswith(word) for answer in ANSWER_WORDS):
+            self._ignore_text()
+            return False
+        if rest:
+            app.drop_typing()  # the rest of `yes`, and Enter, would reach the screen below
+        app.finish_line()
+        return True
+
+    def _ignore_text(self) -> None:
+        self._last_text = time.monotonic()
+        self._base_app.warn("this question ignores typed text: wait a moment, then answer with one key")
 
 
 class SecretInput(Input):
@@ -100,7 +159,7 @@ class SecretScreen(Dialog[str | None]):
             self.dismiss(None)
 
 
-class ConfirmScreen(Dialog[bool | None]):
+class ConfirmScreen(Question[bool | None]):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("confirm")]
 
     def __init__(self, title: str, lines: Sequence[Span], yes: str, no: str) -> None:
@@ -115,16 +174,24 @@ class ConfirmScreen(Dialog[bool | None]):
             yield Panel(self._title, id="words")
 
     def on_mount(self) -> None:
+        reaction_time = REACTION * self._base_app.typing_pause
+        if self.opens_by_itself and reaction_time:
+            self.takes_answers = False
+            self.set_timer(reaction_time, self._offer_answers)
+        self._show()
+
+    def _offer_answers(self) -> None:
+        self.takes_answers = True
+        self._show()
+
+    def _show(self) -> None:
+        keys = self._keys if self.takes_answers else ()
+
         def page(width: int) -> list[StyledText]:
             lines = [line for content, role in self._lines for line in wrap_styled(text.plain(content), width, role)]
-            return [*lines, (), self._keys]
+            return [*lines, (), keys]
 
         self.query_one("#words", Panel).show(page)
-
-    def on_key(self, event: Key) -> None:
-        """Ignore the rest of text that was meant for another prompt: it might contain a `y`."""
-        if event.is_printable and event.key not in self.active_bindings:
-            cast("BaseApp", self.app).drop_typing()
 
     def action_yes(self) -> None:
         if self.is_active:
@@ -161,7 +228,7 @@ class SecretPrompter:
     async def ask(self, create: Callable[[], Dialog[AnswerT | None]]) -> AnswerT | None:
         """Return the result of any dialog."""
         async with self._lock:
-            await self._app.wait_for_typing_pause()  # otherwise the rest of that line would become the answer
+            await self._app.wait_for_end_of_typing()
             answer: asyncio.Future[AnswerT | None] = asyncio.get_running_loop().create_future()
 
             def answered(value: AnswerT | None) -> None:
@@ -169,6 +236,7 @@ class SecretPrompter:
                     answer.set_result(value)
 
             screen = create()
+            screen.opens_by_itself = True
 
             def show() -> None:
                 self._app.push_screen(screen, answered)

@@ -1,0 +1,173 @@
+"""Text reaches the field that the user sees. It is never a row of shortcuts, and never the answer to a question."""
+
+import asyncio
+
+import pytest
+from textual.widgets import Input
+
+from gridtui.exec import Task
+from gridtui.inventory import Inventory
+from gridtui.ops.updates import Updater
+from gridtui.tui.kit.dialogs import ConfirmScreen, SecretScreen
+from gridtui.tui.page import CommandLine
+
+from .fakes.fleet import FakeFleet
+from .gallery import gallery_app, gallery_fleet, open_scene
+from .screens import WIDE, list_idle_fields, make_dashboard, notices, screen_text, type_text, until, wait_for_start
+
+pytestmark = pytest.mark.invariant
+
+
+@pytest.fixture
+def set_pause(monkeypatch):
+    return lambda seconds: monkeypatch.setattr("gridtui.tui.kit.base_app.TYPING_PAUSE", seconds)
+
+
+async def ask_by_itself(app, pilot):
+    """Open a question as a background task does, and wait until it takes answers."""
+    question = asyncio.ensure_future(app.context.prompter.confirm("Upgrade?", []))
+    await until(pilot, lambda: "y yes" in screen_text(app))
+    return question
+
+
+@pytest.mark.quick
+async def test_the_next_command_is_typed_at_the_same_prompt():
+    fleet = FakeFleet(3)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await type_text(pilot, "xuptime\n")
+        await until(pilot, lambda: fleet.ran and not app.screen.running)
+        await type_text(pilot, "ls -R; exit\n")
+        await until(pilot, lambda: len(fleet.ran) == 2)
+        assert [task for task, _ in fleet.ran] == [Task("uptime"), Task("ls -R; exit")]
+
+
+async def test_commands_that_are_typed_during_a_run_are_not_joined():
+    fleet = FakeFleet(1)
+    fleet.held = set(fleet.nodes)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await type_text(pilot, "xsleep 9\nrm -r /tmp/old\ndf")
+        assert app.focused.value == "df"
+        assert "still running" in notices(app)
+        assert [task for task, _ in fleet.ran] == [Task("sleep 9")]
+
+
+@pytest.mark.parametrize("scene", ["exec", "exec-diff", "push"])
+async def test_a_prompt_is_hidden_while_keys_are_shortcuts(scene):
+    app = gallery_app(gallery_fleet())
+    async with app.run_test(size=WIDE) as pilot:
+        await open_scene(app, pilot, scene)
+        app.screen.focus_results()
+        await until(pilot, lambda: not isinstance(app.focused, Input))
+        assert not list_idle_fields(app)
+
+
+@pytest.mark.parametrize(("scene", "key"), [("fleet", "/"), ("services", "/"), ("logs", "/"), ("playbooks", "v")])
+async def test_a_field_closes_when_a_click_moves_the_focus(scene, key):
+    app = gallery_app(gallery_fleet())
+    async with app.run_test(size=WIDE) as pilot:
+        await open_scene(app, pilot, scene)
+        rows = app.focused
+        await type_text(pilot, f"{key}web")
+        await pilot.click(rows, offset=(5, 2))
+        await until(pilot, lambda: not isinstance(app.focused, Input))
+        assert not list_idle_fields(app)
+
+
+async def test_the_plan_of_an_upgrade_waits_for_the_command_line(monkeypatch):
+    may_plan, plan = asyncio.Event(), Updater.plan
+
+    async def plan_slowly(*arguments, **options):
+        await may_plan.wait()
+        return await plan(*arguments, **options)
+
+    monkeypatch.setattr(Updater, "plan", plan_slowly)
+    app = gallery_app(gallery_fleet())
+    async with app.run_test(size=WIDE) as pilot:
+        await open_scene(app, pilot, "updates")
+        await type_text(pilot, "a:exec s")
+        may_plan.set()
+        await until(pilot, lambda: "question is waiting" in notices(app) or isinstance(app.screen, ConfirmScreen))
+        await type_text(pilot, "ystemctl")
+        assert app.screen.query_one(CommandLine).line.value == "exec systemctl"
+        await pilot.press("escape")
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
+
+
+async def test_a_password_question_waits_for_a_half_typed_line():
+    app = make_dashboard(FakeFleet(3))
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await type_text(pilot, "/we")
+        question = asyncio.ensure_future(app.context.prompter.ask_secret("Password"))
+        await until(pilot, lambda: "question is waiting" in notices(app) or isinstance(app.screen, SecretScreen))
+        await type_text(pilot, "b\n")
+        await until(pilot, lambda: isinstance(app.screen, SecretScreen) or question.done())
+        assert (app.fleet_screen.subview, question.done()) == ("web", False)
+        question.cancel()
+
+
+@pytest.mark.parametrize(
+    ("typed", "answer"),
+    [
+        ("y", True),
+        ("y\n", True),
+        ("yes\n", True),
+        ("n", False),
+        ("no\n", False),
+        (":exec systemctl\n", None),
+        ("yum update\n", None),
+        ("nvidia-smi\n", None),
+    ],
+)
+async def test_only_a_word_of_its_own_answers_a_question(set_pause, typed, answer):
+    app = make_dashboard(FakeFleet(3))
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        question = await ask_by_itself(app, pilot)
+        set_pause(1.0)
+        await type_text(pilot, typed)
+        assert (question.result() if question.done() else None) is answer
+        assert len(app.screen_stack) == (2 if answer is None else 1)
+        question.cancel()
+
+
+async def test_a_question_takes_no_answer_before_anyone_can_have_seen_it(set_pause):
+    app = make_dashboard(FakeFleet(3))
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        set_pause(60.0)
+        question = asyncio.ensure_future(app.context.prompter.confirm("Upgrade?", []))
+        await until(pilot, lambda: isinstance(app.screen, ConfirmScreen))
+        await type_text(pilot, "y")  # it would have copied a row
+        assert not question.done()
+        question.cancel()
+
+
+async def test_text_is_ignored_after_a_page_has_covered_its_field(set_pause):
+    app = make_dashboard(FakeFleet(3))
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        set_pause(60.0)
+        await type_text(pilot, ":fil")
+        app.navigator.open_events()  # like a file that has finished loading
+        page = app.screen
+        await until(pilot, lambda: page.is_mounted)
+        await type_text(pilot, "ter Ann")
+        assert app.screen is page
+
+
+@pytest.mark.parametrize("command", ["maintenance", "silence 1h", "ack"])
+async def test_a_node_is_not_taken_for_the_reason_to_mute_another(command):
+    fleet = FakeFleet(3)
+    fleet.inventory = Inventory(fleet.nodes, {}, {}, {})
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        other = next(name for name in fleet.nodes if name not in app.screen.targets)
+        await type_text(pilot, f":{command} {other} new fans\n")
+        assert not fleet.alerts.mutes()
+        assert f"mark {other}" in screen_text(app)
