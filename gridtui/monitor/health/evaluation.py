@@ -19,6 +19,7 @@ from ...model import NOTHING, Layer, Reach, Reading, Reason, State, Verdict, cle
 from ...model.metrics import CHECK, MEASURED_BY_MONITOR
 from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
 from .objects import is_fine_when_absent, read_objects
+from .relapses import list_relapse_reasons, track_relapses
 from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, Range, Rule, Rules
 from .state import FLAP_WINDOW, INACTIVE, HealthState, RuleState, Trigger
 
@@ -81,6 +82,8 @@ class Observation:
     """Metrics that were measured again after an action on the node. One good value clears their rules; margins still apply."""
     is_partial: bool = False
     """Whether some measurements are still on their way. Their problems stay as they are."""
+    boot_clock: float = 0.0
+    """Seconds on the controller's clock that nobody can set; 0 if unknown. It tells a jump of `time` from a pause."""
 
 
 def evaluate(health: HealthState, observation: Observation, rules: Rules) -> HealthState:
@@ -91,7 +94,7 @@ def evaluate(health: HealthState, observation: Observation, rules: Rules) -> Hea
 def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rules) -> HealthState | None:
     """A short path for a node that was and remains healthy; None for any other. It reuses the verdict object."""
     verdict, levels, metrics, history = health.verdict, health.levels, observation.metrics, health.history
-    pause = observation.time - health.time
+    pause = _measure_pause(health, observation.time, observation.boot_clock)
     if (
         health.source_rules is not rules.metrics  # also excludes stored states
         or verdict.state is not State.OK
@@ -100,6 +103,7 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
         or verdict.blamed
         or verdict.maintenance != rules.maintenance
         or any(history)
+        or health.relapses
         or not (health.time and 0 <= pause <= _MIN_GAP and observation.reach.up)
         or metrics is None
         or len(metrics) <= len(MEASURED_BY_MONITOR)
@@ -113,13 +117,22 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
         history = (*history, int(State.OK))
     pace = max(0.9 * health.pace, pause)
     return HealthState(
-        verdict, observation.time, pace, True, INACTIVE, INACTIVE, levels, history, health.limits, rules.metrics
+        verdict,
+        observation.time,
+        pace,
+        seen=True,
+        levels=levels,
+        history=history,
+        limits=health.limits,
+        source_rules=rules.metrics,
+        boot_clock=observation.boot_clock,
     )
 
 
 def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules) -> HealthState:
     now = observation.time or observation.reach.time
-    health = _advance_time(_reset_changed_rules(health, rules), now)
+    pause = max(0.0, _measure_pause(health, now, observation.boot_clock))
+    health = _advance_time(_reset_changed_rules(health, rules), now, observation.boot_clock)
     reach, metrics = observation.reach, observation.metrics
     if reach.pending and reach.error:
         before = health.verdict
@@ -130,6 +143,7 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     if reach.pending and not health.seen:
         return replace(health, verdict=replace(health.verdict, maintenance=rules.maintenance, mute=None))
     at_reach, levels, probe = health.reach, health.levels, health.probe
+    relapses = health.relapses
     if not reach.pending:
         at_reach = _update_reach(at_reach, observation, rules.reach, now, fresh=not health.seen)
     down = at_reach.crit.on
@@ -137,6 +151,7 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
         probe = _update_probe(probe, "not checked in time", rules, now)
     elif reach.up and not down and metrics is not None:
         levels = _update_metrics(levels, observation, metrics, rules, now)
+        relapses = track_relapses(relapses, health.levels, levels, rules, now, pause)
         silent = len(metrics) <= len(MEASURED_BY_MONITOR) and metrics.keys() <= MEASURED_BY_MONITOR
         silent &= not rules.ping_only
         probe = _update_probe(probe, "reachable, but sends no samples" if silent else "", rules, now)
@@ -156,16 +171,24 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
         for key, level in levels.items():
             if level is not INACTIVE:
                 reasons += _metric_reasons(key, level)
+        reasons += list_relapse_reasons(relapses)
     if flaps:
-        started = next((reason.since for reason in before.reasons if reason.rule == FLAPPING), now)
+        started = next((reason.since for reason in before.reasons if reason.key == FLAPPING), now)
         text = f"flapping: {_count_changes(history)} changes in {len(history)} observations"
         reasons.append(Reason(FLAPPING, State.WARNING, text, started, float(_count_changes(history))))
     reasons.sort(key=_reason_key)
     state = worst(*(reason.state for reason in reasons if not reason.soft))
     since = before.since if health.seen and state is before.state else now
     verdict = Verdict(before.node, state, since, layer, tuple(reasons), flaps, rules.maintenance)
-    return HealthState(
-        verdict, health.time, health.pace, True, at_reach, probe, levels, history, health.limits, health.source_rules
+    return replace(
+        health,
+        verdict=verdict,
+        seen=True,
+        reach=at_reach,
+        probe=probe,
+        levels=levels,
+        history=history,
+        relapses=relapses,
     )
 
 
@@ -212,11 +235,20 @@ def _reset_changed_rules(health: HealthState, rules: Rules) -> HealthState:
     return replace(health, levels=MappingProxyType(levels), limits=limits, source_rules=rules.metrics)
 
 
-def _advance_time(health: HealthState, now: float) -> HealthState:
+def _measure_pause(health: HealthState, now: float, boot_clock: float) -> float:
+    """Return the seconds since the last observation, without a forward jump of the clock. Negative if the clock was set back."""
+    pause = now - health.time
+    if 0 < health.boot_clock <= boot_clock:  # else it is unknown, or the controller has rebooted
+        return min(pause, boot_clock - health.boot_clock)
+    return pause
+
+
+def _advance_time(health: HealthState, now: float, boot_clock: float) -> HealthState:
     """Advance to `now`, handling clock jumps and long pauses."""
+    pause = _measure_pause(health, now, boot_clock)
+    health = replace(health, boot_clock=boot_clock)
     if not health.time:
         return replace(health, time=now, verdict=replace(health.verdict, since=now))
-    pause = now - health.time
     if pause < 0:
         # The clock was set back; no start time may lie in the future.
         return _clamp_times(replace(health, time=now), now)
@@ -248,6 +280,7 @@ def _clamp_times(health: HealthState, now: float) -> HealthState:
         reach=level(health.reach),
         probe=level(health.probe),
         levels=MappingProxyType({name: level(old) for name, old in health.levels.items()}),
+        relapses={key: replace(old, since=min(old.since, now)) for key, old in health.relapses.items()},
     )
 
 
@@ -265,6 +298,7 @@ def _reset_after_gap(health: HealthState) -> HealthState:
     return replace(
         health,
         history=(),
+        relapses=NOTHING,
         reach=level(health.reach),
         probe=level(health.probe),
         levels=MappingProxyType({name: level(old) for name, old in health.levels.items()}),
@@ -374,7 +408,7 @@ def _update_missing(old: RuleState, metric: str, quiet_after: int) -> RuleState:
     return replace(old, missing=min(old.missing + 1, _SATURATED), last_bad_text=last_bad_text, text=text)
 
 
-def resume(health: HealthState, rules: Rules, now: float) -> HealthState:
+def resume(health: HealthState, rules: Rules, now: float, boot_clock: float = 0.0) -> HealthState:
     """Prepare a remembered state for a monitor that starts: the first value of each metric counts at once.
 
     Rules with longer counts keep them, or each start would confirm the peaks that their user wants to ignore.
@@ -383,7 +417,7 @@ def resume(health: HealthState, rules: Rules, now: float) -> HealthState:
     def prime(trigger: Trigger) -> Trigger:
         return replace(trigger, count=max(trigger.count, LIVE_COUNT - 1)) if trigger.on or trigger.count else trigger
 
-    health = _advance_time(_reset_changed_rules(health, rules), now)
+    health = _advance_time(_reset_changed_rules(health, rules), now, boot_clock)
     kept = {split_key(key)[0] for key, level in health.levels.items() if level is not INACTIVE}
     kept |= {
         rule.metric for rule in (*rules.metrics.values(), *rules.objects.values()) if rule.raise_after > LIVE_COUNT

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, SupportsIndex
 
@@ -69,6 +69,20 @@ INACTIVE = RuleState()
 
 
 @dataclass(frozen=True, slots=True)
+class Relapses:
+    """The recent failures of one problem that ended before they were confirmed."""
+
+    count: int
+    since: float
+    """When the first one ended."""
+    text: str
+    """Describes the last one."""
+    calm_seconds: float = 0.0
+    calm_samples: int = 0
+    """Both are counted from the end of the last one."""
+
+
+@dataclass(frozen=True, slots=True)
 class HealthState:
     """One node's verdict and debouncing state. Start with `HealthState.blank(name)`."""
 
@@ -89,6 +103,10 @@ class HealthState:
     """The thresholds that `levels` was evaluated with, by metric."""
     source_rules: object = field(default=None, compare=False, repr=False)
     """The rules object that `limits` was built from, to avoid rebuilding it for each sample. Not stored."""
+    relapses: Mapping[str, Relapses] = field(default_factory=lambda: NOTHING)
+    """By `Reason.key`."""
+    boot_clock: float = 0.0
+    """`Observation.boot_clock` of the last observation."""
 
     @classmethod
     def blank(cls, node: str, time: float = 0.0) -> HealthState:
@@ -115,6 +133,8 @@ class HealthState:
             "levels": {name: _write_rule(level) for name, level in self.levels.items()},
             "history": "".join(str(int(state)) for state in self.history),
             "limits": dict(self.limits),
+            "relapses": {key: list(astuple(relapses)) for key, relapses in self.relapses.items()},
+            "boot_clock": self.boot_clock,
         }
 
     @classmethod
@@ -149,6 +169,8 @@ class HealthState:
             levels=MappingProxyType(_read_levels(levels)),
             history=_read_history(document.get("history")),
             limits={str(name): text for name, text in limits.items() if isinstance(text, str)},
+            relapses=_read_relapses(_read_dict(document.get("relapses"))),
+            boot_clock=read_number(document.get("boot_clock")) or 0.0,
         )
 
 
@@ -205,6 +227,17 @@ def _read_levels(entries: dict[str, Any]) -> dict[str, RuleState]:
             levels.setdefault(split_key(key)[0], INACTIVE)
             levels |= {join_key(key, name): level for name in find_stored_objects(key, level.text)}
     return levels
+
+
+def _read_relapses(entries: dict[str, Any]) -> dict[str, Relapses]:
+    tracked = {}
+    for key, entry in entries.items():
+        match entry:
+            case [int(count), since, str(text), seconds, int(samples)] if read_number(count):
+                tracked[clean(key)] = Relapses(
+                    count, read_number(since) or 0.0, clean(text), read_number(seconds) or 0.0, samples
+                )
+    return tracked
 
 
 def _write_reason(reason: Reason) -> dict[str, Any]:

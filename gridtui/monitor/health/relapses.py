@@ -1,0 +1,61 @@
+"""Notice a fault that ends before it is confirmed, again and again. Debouncing alone would hide it for ever."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from ...model import Reason, State, split_key
+from .objects import OBJECT_RULES
+from .rules import FLAPPING, LIVE_COUNT, Rules
+from .state import INACTIVE, Relapses, RuleState
+
+FAULT_RULES = (OBJECT_RULES - {"temp", "gpu.temp"}) | {"power.undervoltage"}
+"""The rules that a healthy node does not violate even briefly. Load, memory and temperatures have harmless peaks."""
+MIN_FAILURES = 3
+"""Short failures that raise the alert. Like the flapping of a whole node, that is six changes."""
+CALM_SECONDS = 600.0
+CALM_SAMPLES = 10
+"""Short failures are forgotten when there was no other for both that time and that many samples."""
+
+
+def track_relapses(
+    known: Mapping[str, Relapses],
+    before: Mapping[str, RuleState],
+    after: Mapping[str, RuleState],
+    rules: Rules,
+    now: float,
+    pause: float,
+) -> dict[str, Relapses]:
+    """Return the short failures of each problem after one more sample, which has turned the levels `before` into `after`."""
+    tracked = {}
+    for key, old in known.items():
+        older = replace(old, calm_seconds=old.calm_seconds + pause, calm_samples=old.calm_samples + 1)
+        if older.calm_seconds < CALM_SECONDS or older.calm_samples < CALM_SAMPLES:
+            tracked[key] = older
+    for key, level in before.items():
+        if _is_unconfirmed(level) and after.get(key, INACTIVE) is INACTIVE:
+            earlier = tracked.get(key) or Relapses(count=0, since=now, text="")
+            tracked[key] = Relapses(earlier.count + 1, earlier.since, level.text)
+    return {key: relapses for key, relapses in tracked.items() if _is_tracked(key, rules)}
+
+
+def _is_unconfirmed(level: RuleState) -> bool:
+    return level is not INACTIVE and level.state is State.OK and not level.missing
+
+
+def _is_tracked(key: str, rules: Rules) -> bool:
+    metric, name = split_key(key)
+    if not rules.flapping or metric not in FAULT_RULES or rules._is_off(key):
+        return False
+    rule = rules.find(metric, name)
+    return rule is not None and rule.raise_after <= LIVE_COUNT  # a longer count says that short failures are expected
+
+
+def list_relapse_reasons(tracked: Mapping[str, Relapses]) -> list[Reason]:
+    reasons = []
+    for key, relapses in tracked.items():
+        if relapses.count >= MIN_FAILURES:
+            text = f"flapping: {relapses.count} short failures, last: {relapses.text}"
+            reasons.append(Reason(FLAPPING, State.WARNING, text, relapses.since, float(relapses.count), object=key))
+    return reasons
