@@ -51,20 +51,6 @@ def build_install_command(argv: Sequence[str], *words: str) -> str:
     return shlex.join(["gridtui", *("NEW_PATH" if word in missing else word for word in options), *words, "--install"])
 
 
-def open_service_fleet(context: CliContext, installed: Sequence[str]) -> FleetCore:
-    """Open the fleet of a service whose command line is `installed`. It keeps its inventory if none is named or found."""
-    from ..inventory import find
-
-    old = [Path(name) for name, kind in list_files(installed).items() if kind == "inventory"]
-    if old and not (context.monitor_source or find(context.sources)):
-        context.sources, context.follows_move = tuple(old), True
-    fleet = context.fleet()
-    new = set(map(os.path.realpath, fleet.inventory.sources))
-    if dropped := [str(path) for path in old if os.path.exists(path) and os.path.realpath(path) not in new]:
-        output.warning(clean(f"this replaces the service's inventory {', '.join(dropped)}"))
-    return fleet
-
-
 def build_argv(context: CliContext, fleet: FleetCore) -> list[str]:
     """Return the program and its global options, independent of the current directory."""
     argv = find_program()

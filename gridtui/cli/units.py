@@ -24,6 +24,7 @@ from ..errors import GridtuiError, SshError, UsageError
 from ..model import clean
 from ..settings import SERVICE_VARIABLE
 from . import exits, invocation, output
+from .service.installed import SCHEDULER_VARIABLES, InstalledCommand, choose_value, open_service_fleet
 from .service.trial import MAX_RUNTIME, Service, start_process
 
 if TYPE_CHECKING:
@@ -66,8 +67,6 @@ KillMode=process
 TimeoutStopSec=30
 SuccessExitStatus=143
 """
-_JOBS_VARIABLES = ("KUBECONFIG", "SLURM_CONF", "CONDOR_CONFIG")
-"""Without these, the unit could send jobs to another cluster than this shell does."""
 _OWN_MARKS = (MARK.encode(), b"# Template of the job dispatcher unit")
 """The second is that of earlier releases."""
 # No ProtectProc, ProcSubset, PrivateDevices or ProtectClock (which closes GPUs), because this machine can be a node.
@@ -104,8 +103,8 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     user = (_USER_WATCH, True) in list_installed()
     if action == "remove":
         return _remove([_USER_WATCH if user else name], user)
-    before = _read_service(_USER_WATCH if user else name, user)[0] if action == "install" else []
-    fleet = invocation.open_service_fleet(context, before)
+    before = _read_service(_USER_WATCH if user else name, user) if action == "install" else InstalledCommand()
+    fleet = open_service_fleet(context, before)
     if action == "install" and _is_booted() and os.geteuid() and not (user or os.path.lexists(FOLDER / name)):
         output.note("trying sudo for a system unit; without it, you get a user unit")
         try:
@@ -113,7 +112,7 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
         except GridtuiError:
             user = True
     name = _USER_WATCH if user else name
-    installed = {"--jobs", "--export"}.intersection(before)
+    installed = {"--jobs", "--export"}.intersection(before.argv)
     if installed and not flags:  # the command is repeated for each new node
         flags = sorted(installed, reverse=True)
         output.note(f"the service keeps {' '.join(flags)}; to end that, use --remove first")
@@ -132,24 +131,37 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     return status
 
 
-def manage_check_units(context: CliContext, action: str, every: str, url: str | None = None) -> int:
-    """`install`, `remove` or `print` a service for `check --changed` and its timer."""
+def manage_check_units(context: CliContext, action: str, every: str | None, url: str | None = None) -> int:
+    """`install`, `remove` or `print` a service for `check --changed` and its timer. `every` is None if it was not given."""
     service, timer = _name_unit("check", "service"), _name_unit("check", "timer")
     if action == "remove":
         return _remove([timer, service])
-    fleet = invocation.open_service_fleet(context, _read_service(service, False)[0] if action == "install" else [])
+    before = InstalledCommand()
+    if action == "install":
+        before = _read_service(service, user=False)
+        every = choose_value("--every ", every, _find_interval(_query(*_systemctl(user=False), "cat", timer)))
+    fleet = open_service_fleet(context, before)
     units = {
         service: _build_service(context, fleet, "health check", ["check", "--changed"], _CHECK),
         timer: f"{MARK}\n[Unit]\nDescription=gridtui health check\n\n"
-        f"[Timer]\nOnCalendar={CALENDARS[every]}\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n",
+        f"[Timer]\nOnCalendar={CALENDARS[every or '1m']}\nAccuracySec=1s\n\n[Install]\nWantedBy=timers.target\n",
     }
     return _install(context, fleet, units, _describe_timer(units[timer]), url) if action == "install" else _print(units)
 
 
+def _find_interval(timer: str) -> str | None:
+    """Return the `--every` with which gridtui has written the text of a timer. Overrides follow that text, and do not count."""
+    intervals = {calendar: name for name, calendar in CALENDARS.items()}
+    match = re.search(r"^OnCalendar=(.*)", timer, re.M)
+    return intervals.get(match[1]) if match else None
+
+
 def _describe_timer(text: str) -> list[str]:
     """Return the arguments with which gridtui writes this timer."""
-    every = [f"--every={name}" for name, calendar in CALENDARS.items() if f"={calendar}\n" in text and name != "1m"]
-    return ["cron", "--systemd", *every]
+    every = _find_interval(text)
+    if every in (None, "1m"):
+        return ["cron", "--systemd"]
+    return ["cron", "--systemd", f"--every={every}"]
 
 
 def manage_jobs_unit(context: CliContext, action: str) -> int:
@@ -157,8 +169,9 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
     name = "gridtui-jobs.service"
     if action == "remove":
         return _remove([name], user=True)
-    fleet = context.fleet(need_nodes=False)
-    names = ["GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS", *_JOBS_VARIABLES]
+    before = _read_service(name, user=True) if action == "install" else InstalledCommand()
+    fleet = open_service_fleet(context, before, need_nodes=False)
+    names = ["GRIDTUI_CONFIG", "GRIDTUI_HOST_KEYS", *SCHEDULER_VARIABLES]
     if any(map(shutil.which, ("sbatch", "condor_submit"))) or os.environ.get("KUBECONFIG"):
         names.append("PATH")  # schedulers and credential plug-ins are often outside systemd's
     variables = {name: os.environ[name] for name in names if os.environ.get(name)}
@@ -225,7 +238,7 @@ def _build_service(
     if config := os.environ.get("ANSIBLE_CONFIG"):
         variables["ANSIBLE_CONFIG"] = os.path.abspath(os.path.expanduser(config))
     if jobs := "--jobs" in args:
-        variables |= {name: os.environ[name] for name in _JOBS_VARIABLES if os.environ.get(name)}
+        variables |= {name: os.environ[name] for name in SCHEDULER_VARIABLES if os.environ.get(name)}
         behaviour += "# Do not kill jobs that run on this machine.\nKillMode=process\n"
     if user:
         lines, sandbox = ["Environment=SSH_AUTH_SOCK="], ""  # a desktop's agent would pass the trial, and end at logout
@@ -443,10 +456,14 @@ def list_installed() -> list[tuple[str, bool]]:
     return [(name, user) for name, user in units if os.path.lexists(_get_folder(user) / name)]
 
 
-def _read_service(name: str, user: bool) -> tuple[list[str], dict[str, str], str]:
+def _read_service(name: str, user: bool) -> InstalledCommand:
     """Return the command, variables and directory of an installed service. Overrides from `systemctl edit` count."""
     argv, variables, directory = [], dict[str, str](), "/"
-    for line in _query(*_systemctl(user), "cat", name).replace("%%", "%").splitlines():
+    text = _query(*_systemctl(user), "cat", name)
+    if not text:  # after su, the user's systemd cannot be asked
+        with contextlib.suppress(OSError):
+            text = os.fsdecode((_get_folder(user) / name).read_bytes())
+    for line in text.replace("%%", "%").splitlines():
         key, _, value = line.partition("=")
         with contextlib.suppress(ValueError):
             if key == "ExecStart":
@@ -456,7 +473,7 @@ def _read_service(name: str, user: bool) -> tuple[list[str], dict[str, str], str
                 variables |= dict(word.split("=", 1) for word in shlex.split(value))
             elif key == "WorkingDirectory":
                 directory = value
-    return argv, variables, directory
+    return InstalledCommand(argv, variables, directory)
 
 
 def diagnose_units() -> list[tuple[bool, str, str, Service]]:
@@ -467,7 +484,7 @@ def diagnose_units() -> list[tuple[bool, str, str, Service]]:
 def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
     argv, variables, directory = _read_service(name, user)
     program = list(takewhile(lambda word: word not in ("check", "watch"), argv))
-    unit, words = name, argv[len(program) :] or ["watch"]
+    unit, words = name, list(argv[len(program) :]) or ["watch"]
     if name == _name_unit("check", "service"):
         unit = _name_unit("check", "timer")
         words = _describe_timer(_query("systemctl", "cat", unit))
@@ -478,7 +495,7 @@ def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
     return *_diagnose_unit(unit, name, argv, install, user), service
 
 
-def _diagnose_unit(unit: str, service: str, argv: list[str], reinstall: str, user: bool) -> tuple[bool, str, str]:
+def _diagnose_unit(unit: str, service: str, argv: Sequence[str], reinstall: str, user: bool) -> tuple[bool, str, str]:
     sudo = "sudo " if os.geteuid() and not user else ""
     systemctl, log = f"{sudo}systemctl{' --user' * user}", f"{sudo}journalctl{' --user' * user} -e -u {service}"
     if fault := invocation.diagnose(argv, "systemd"):

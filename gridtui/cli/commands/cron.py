@@ -9,8 +9,9 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -19,6 +20,7 @@ from ...model import amounts, clean
 from ...settings import SERVICE_VARIABLE, get_service_key
 from .. import exits, invocation, output
 from ..base import CliContext, subcommand
+from ..service.installed import InstalledCommand, choose_value, open_service_fleet
 
 if TYPE_CHECKING:
     from ..service.trial import Service
@@ -77,19 +79,26 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
     if install and remove:
         raise UsageError("cannot combine --install and --remove")
     url = invocation.parse_notify_option(url, install)
+    is_default = click.get_current_context().get_parameter_source("every") is click.core.ParameterSource.DEFAULT
+    given_every = None if is_default else every
     if systemd:
         from ..units import manage_check_units
 
-        status = manage_check_units(context, "install" if install else "remove" if remove else "print", every, url)
-        return release_key(context) if remove else status
+        if remove:
+            manage_check_units(context, "remove", None)
+            return release_key(context)
+        return manage_check_units(context, "install" if install else "print", given_every, url)
     if remove:
         _update_crontab("")
         return release_key(context)
-    before = find_service(read_crontab()) if install else None
-    fleet = invocation.open_service_fleet(context, before.argv if before else [])
+    before = _read_managed_line(read_crontab() if install else "")
+    schedule = _choose_schedule(given_every, before.schedule)
+    choose_value("", None, before.arguments)
+    fleet = open_service_fleet(context, before.command)
     variables = {SERVICE_VARIABLE: "cron"} | invocation.inherited_variables()
     assignments = [f"{name}={quote(value)}" for name, value in variables.items()]
-    line = " ".join([SCHEDULES[every], *assignments, *map(quote, invocation.build_argv(context, fleet)), _CHECK, MARK])
+    program = map(quote, invocation.build_argv(context, fleet))
+    line = " ".join(filter(None, [schedule, *assignments, *program, _CHECK, before.arguments, MARK]))
     if not install:
         output.data(line)
         invocation.note_locked_keys(fleet, "cron")
@@ -108,6 +117,34 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
         output.warning("; fix: ".join(NO_DAEMON))
     output.data(line)
     return status
+
+
+class _ManagedLine(NamedTuple):
+    """The parts of the line that `--install` has written, and that the user may have edited. The defaults stand for no line."""
+
+    schedule: str = ""
+    command: InstalledCommand = InstalledCommand()
+    arguments: str = ""
+    """What follows `check --changed`."""
+
+
+def _read_managed_line(crontab: str) -> _ManagedLine:
+    line = next(filter(is_managed, crontab.split("\n")), "")
+    match = re.match(rf"({_SCHEDULE})(.+) {_CHECK}(.*){MARK}", line)
+    service = find_service(line)
+    if match is None or service is None:
+        return _ManagedLine()
+    assignments = takewhile(lambda word: re.match(r"\w+=", word), service.argv)
+    variables = dict(word.split("=", 1) for word in assignments)
+    return _ManagedLine(match[1].strip(), InstalledCommand(service.argv, variables), match[3].strip())
+
+
+def _choose_schedule(every: str | None, installed: str) -> str:
+    """Return the schedule for `--every`, or else the installed one."""
+    intervals = {schedule: name for name, schedule in SCHEDULES.items()}
+    if installed and installed not in intervals:  # edited by hand
+        return choose_value("schedule ", SCHEDULES[every] if every else None, installed) or installed
+    return SCHEDULES[choose_value("--every ", every, intervals.get(installed)) or "1m"]
 
 
 def find_service(crontab: str) -> Service | None:

@@ -1,0 +1,93 @@
+"""Repeat `--install` without losing what the service was installed with. What is not given again is kept, and both are said."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from ...errors import UsageError
+from ...model import NOTHING, clean
+from .. import invocation, output
+
+if TYPE_CHECKING:
+    from ...fleet.core import FleetCore
+    from ..base import CliContext
+
+SCHEDULER_VARIABLES = ("KUBECONFIG", "SLURM_CONF", "CONDOR_CONFIG")
+"""Without these, a service could send jobs to another cluster than this shell does."""
+_KEPT_VARIABLES = ("XDG_STATE_HOME", "XDG_CONFIG_HOME", "ANSIBLE_CONFIG", *SCHEDULER_VARIABLES)
+
+
+class InstalledCommand(NamedTuple):
+    """How an installed service calls gridtui. The defaults stand for no service."""
+
+    argv: Sequence[str] = ()
+    variables: Mapping[str, str] = NOTHING
+    directory: str = "/"
+
+    def get_option(self, *names: str) -> str | None:
+        words = self.argv[invocation.locate_program(self.argv) :]
+        return next((value for option, value in pairwise(words) if option in names), None)
+
+
+def choose_value(label: str, given: str | None, installed: str | None) -> str | None:
+    """Return the given value, or else the installed one, and say what happens to the latter. `label` precedes it: `-c `."""
+    if not installed or given == installed:
+        return given
+    if not given:
+        output.note(clean(f"the service keeps {label}{installed}"))
+        return installed
+    output.warning(clean(f"this replaces the service's {label}{installed}"))
+    return given
+
+
+def open_service_fleet(context: CliContext, installed: InstalledCommand, need_nodes: bool = True) -> FleetCore:
+    """Open the fleet of a service, after completing `context` and this process's environment from the installed one."""
+    from ...inventory import find
+
+    old = [Path(name) for name, kind in invocation.list_files(installed.argv).items() if kind == "inventory"]
+    if old and not (context.monitor_source or find(context.sources)):
+        context.sources = tuple(old)
+        context.follows_move = True
+        output.note(clean(f"the service keeps the inventory {', '.join(map(str, old))}"))
+    _keep_options(context, installed)
+    for name in _KEPT_VARIABLES:
+        if value := choose_value(f"{name}=", os.environ.get(name), installed.variables.get(name)):
+            os.environ[name] = value
+    _keep_directory(context, installed.directory)
+    fleet = context.fleet(need_nodes=need_nodes)
+    new = set(map(os.path.realpath, fleet.inventory.sources))
+    dropped = [str(path) for path in old if os.path.exists(path) and os.path.realpath(path) not in new]
+    if dropped:
+        output.warning(clean(f"this replaces the service's inventory {', '.join(dropped)}"))
+    return fleet
+
+
+def _keep_options(context: CliContext, installed: InstalledCommand) -> None:
+    old_config = installed.get_option("-c", "--config")
+    if old_config and not context.config and not os.path.exists(old_config):
+        raise UsageError(
+            clean(f"the service's settings file {old_config} does not exist"),
+            hint="name another one with -c, or use --remove first",
+        )
+    given_config = os.path.abspath(context.config) if context.config else None
+    if config := choose_value("-c ", given_config, old_config):
+        context.config = Path(config)
+    context.host_keys = choose_value("--host-keys ", context.host_keys, installed.get_option("--host-keys"))
+    context.monitor_source = choose_value("--source ", context.monitor_source, installed.get_option("--source"))
+
+
+def _keep_directory(context: CliContext, directory: str) -> None:
+    """A unit runs in the directory in which it was installed, if that has an ansible.cfg."""
+    from ...inventory import find
+
+    old_file = Path(directory, "ansible.cfg")
+    if not old_file.exists():
+        return
+    given_file = os.path.abspath("ansible.cfg") if os.path.exists("ansible.cfg") else None
+    if choose_value("", given_file, str(old_file)) != given_file:
+        context.sources = tuple(source.absolute() for source in find(context.sources))
+        os.chdir(directory)
