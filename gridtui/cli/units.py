@@ -250,7 +250,8 @@ def _build_service(
         else:
             sandbox = _KERNEL_SANDBOX + _FILE_SANDBOX
             variables["ANSIBLE_LOCAL_TEMP"] = "/tmp"  # noqa: S108 - private to the unit; the default is in the read-only home
-            writable = [str(state_folder()), *(f"-{path}" for path in _find_known_hosts(fleet))]
+            # With `-`, the service also starts if the path is missing.
+            writable = [f"-{path}" for path in (state_folder(), *_find_known_hosts(fleet))]
             lines += [
                 f"ReadWritePaths={' '.join(map(_quote, writable))}",
                 # Root pings through a raw socket, and may use files in another user's home.

@@ -61,7 +61,7 @@ def test_every_interval_has_a_calendar() -> None:
 def test_known_hosts_is_writable_only_with_accept_new(program: Program) -> None:
     program.inventory(REMOTE)
     program.settings(f'[ssh]\nknown_hosts = "{program.home}/keys"\n')
-    state = f'\nReadWritePaths="{program.state}/gridtui"'
+    state = f'\nReadWritePaths="-{program.state}/gridtui"'
     assert f"{state}\n" in program.run("cron", "--systemd").stdout
     assert f'{state} "-{program.home}/keys"\n' in program.run("--host-keys", "accept-new", "cron", "--systemd").stdout
     assert not (program.home / "keys").exists()

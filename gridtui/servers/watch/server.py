@@ -61,6 +61,11 @@ def _bind(path: Path) -> socket.socket:
         return socket.socket(fileno=watch_socket.open_socket(path.name, listen=True).detach())
 
 
+def _remove_socket(path: Path) -> None:
+    with suppress(OSError):  # the file system may have become read-only
+        path.unlink()
+
+
 class WatchServer:
     """The background monitor. With `jobs` it is also the dispatcher, and with `export` the exporter."""
 
@@ -86,33 +91,34 @@ class WatchServer:
         """Why the inventory's files cannot be loaded."""
         self._reloading = asyncio.Lock()
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._held = ExitStack()
+        """Releases the lock and removes the socket."""
+        self._has_lock = False
+        self._listener: asyncio.Server | None = None
+        self._listen_error = ""
 
     def is_current(self) -> bool:
         """Whether the monitored inventory is what its files say now."""
         return not (self._invalid or self._reloading.locked()) and self._files.is_current()
 
     async def run(self, stop: asyncio.Future[Any]) -> None:
-        """Serve until `stop` is done. Raises LockedError if another monitor has this inventory, and StateError."""
-        fleet, path = self.fleet, Path(watch_socket.get_directory(), self.name)
+        """Serve until `stop` is done. Raises LockedError if another monitor has this inventory."""
+        fleet = self.fleet
         notify_systemd("STATUS=starting")
-        with ExitStack() as stack:
-            try:
-                stack.enter_context(store.lock(f"watch-{self.name}"))
-            except LockedError as error:
-                holder = error.message.partition(self.name)[2]
-                raise LockedError(f"a background monitor is already running for this inventory{holder}") from None
+        with self._held:
+            with suppress(StateError):  # `_listen` reports it
+                self._take_lock()
             try:
                 fleet.live.is_background = True
                 await fleet.live.start(attach=False)
                 assert fleet.live.monitor
                 self.checks = LiveChecks(fleet, fleet.live.monitor, lambda error: self.log(str(error)))
-                end = _bind(path)
-                stack.callback(path.unlink, missing_ok=True)
-                server = await asyncio.start_unix_server(lambda *ends: self._spawn(self._serve(*ends)), sock=end)
+                await self._listen()
                 try:
                     await self._work(stop)
                 finally:
-                    server.close()
+                    if self._listener:
+                        self._listener.close()
                     if self._jobs:
                         await fleet.jobs.stop_dispatcher()
                     for task in self._tasks:
@@ -120,6 +126,33 @@ class WatchServer:
                     await asyncio.gather(*self._tasks, self.checks.close(), return_exceptions=True)
             finally:
                 await fleet.close()
+
+    def _take_lock(self) -> None:
+        """Raises LockedError or StateError."""
+        if self._has_lock:
+            return
+        try:
+            self._held.enter_context(store.lock(f"watch-{self.name}"))
+        except LockedError as error:
+            holder = error.message.partition(self.name)[2]
+            raise LockedError(f"a background monitor is already running for this inventory{holder}") from None
+        self._has_lock = True
+
+    async def _listen(self) -> None:
+        """Open the socket as soon as the state directory allows it. Alerts do not need it, and checks connect by themselves."""
+        if self._listener:
+            return
+        path = Path(watch_socket.get_directory(), self.name)
+        try:
+            self._take_lock()
+            end = _bind(path)
+        except (StateError, LockedError) as error:
+            if str(error) != self._listen_error:
+                self._listen_error = str(error)
+                self.log(f"cannot answer checks and dashboards: {error}")
+            return
+        self._held.callback(_remove_socket, path)
+        self._listener = await asyncio.start_unix_server(lambda *ends: self._spawn(self._serve(*ends)), sock=end)
 
     async def _work(self, stop: asyncio.Future[Any]) -> None:
         async with asyncio.TaskGroup() as group:
@@ -134,6 +167,7 @@ class WatchServer:
             while not stop.done():
                 notify_systemd("WATCHDOG=1")
                 self.checks.retry_logins()
+                await self._listen()
                 await asyncio.wait([stop], timeout=WATCHDOG_INTERVAL)
             for task in parts:
                 task.cancel()
