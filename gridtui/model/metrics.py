@@ -76,7 +76,8 @@ _ALL = (
     Metric("updates", "", "pending package updates, held ones included"),
     Metric("updates.security", "", "pending security updates"),
     Metric("updates.age", "s", "age of the package lists"),
-    Metric("packages.broken", "", "packages that dpkg has left unconfigured"),
+    Metric("updates.unknown", "", "1 if a threshold's updates cannot be counted"),
+    Metric("packages.broken", "", "packages that dpkg has left unconfigured, or 1 after a failed upgrade"),
     Metric("ids.age", "s", "time since the node's intrusion detection last reported"),
     Metric("ids.bans", "", "addresses that are banned for failed logins"),
     Metric("ids.failed_logins", "", "failed logins within an hour"),
@@ -133,7 +134,7 @@ UPDATE_COUNTS = frozenset({"updates", "updates.security"})
 MAX_LISTS_AGE = 7 * 86400.0
 """Seconds after which package lists are old. Debian and Red Hat publish security updates on most days."""
 
-YIELD_TO_LABELS = frozenset({*UPDATE_COUNTS, "updates.age", "packages.broken"})
+YIELD_TO_LABELS = frozenset({*UPDATE_COUNTS, "updates.age", "updates.unknown", "packages.broken"})
 """Released inventories may have labels of these names."""
 
 FROM_COMMANDS = ("smart.", "mounts.", "containers.", "updates", f"{CHECK}.")

@@ -223,6 +223,8 @@ class NodeCommands:
             state = last.stamp if last and packages.broken is None else f"{packages.stamp} {packages.has_old_lists}"
             self._commands.append(_Command(_UPDATES, "", 6 * 3600.0, stamp=state))
             values |= last.values if last else {}
+        if "updates.unknown" in rules.metrics and isinstance(packages := slow.get("packages"), Packages):
+            values["updates.unknown"] = float(_is_count_unknown(packages, results.get(_UPDATES), rules))
         self._commands += [_Command(_identify(check), CHECK, check.interval, check) for check in rules.checks]
         self._commands += [_Command(_SHUTDOWN, "")] if self._memory.has_rebooted else []
         self._commands += [_Command(_RERUNS, "")] if self._memory.awaited_units else []
@@ -458,6 +460,16 @@ async def _run_check(check: CustomCheck, connection: Connection) -> Result:
     reading, data = commands.parse_plugin(check.name, done.exit_status, output, done.stderr)
     values = {f"{CHECK}.{check.name}.{label}": value for label, value in data.items()}
     return Result(0.0, {check.name: reading}, {f"{CHECK}.{check.name}": reading.value, **values})
+
+
+def _is_count_unknown(packages: Packages, counted: Result | None, rules: Rules) -> bool:
+    """Whether a threshold on the number of updates would pass only because they could not all be counted."""
+    if packages.age is None:
+        return True
+    if counted is None or packages.has_old_lists:  # the count is on its way, or the rule `updates.age` warns
+        return False
+    wanted = UPDATE_COUNTS.intersection(rules.metrics)
+    return "updates.unknown" in counted.values or not wanted.issubset(counted.values)
 
 
 async def _count_updates(connection: Connection) -> Result:

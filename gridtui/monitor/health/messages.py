@@ -44,6 +44,10 @@ def describe_violation(metric: str, value: float, name: str = "", parts: Mapping
     return _describe_value(metric, value, clean(name, 80), parts) + (f"; top process: {top}" if top else "")
 
 
+def _has_only_failed_upgrade(packages: object) -> bool:
+    return getattr(packages, "has_failed_upgrade", False) and not getattr(packages, "broken", None)
+
+
 def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, Any]) -> str:
     shown = format_metric(metric, value)
     match metric:
@@ -63,12 +67,16 @@ def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, An
             return f"load {_format_number(value)} per CPU"
         case "reboot":
             return "a reboot is required"
+        case "packages.broken" if _has_only_failed_upgrade(parts.get("packages")):
+            return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
         case "packages.broken":
             broken = getattr(parts.get("packages"), "broken", None) or ()
             names = _join_names(broken) or _pluralise(value, "package", "packages")
             return f"dpkg has left {names} unconfigured; fix: gridtui updates --apply"
         case "updates" | "updates.security":
             return f"{shown} {'security ' * (metric != 'updates')}update{'s' * (value != 1)} pending"
+        case "updates.unknown":
+            return "cannot count the pending updates; `gridtui updates` says why"
         case "updates.age":
             return f"the package lists are {shown} old"
         case "ids.bans":

@@ -312,6 +312,9 @@ def rules_for(
     if wanted & UPDATE_COUNTS and "updates.age" not in rules:  # old lists would pass any limit
         rules["updates.age"] = Rule("updates.age", Range(0, MAX_LISTS_AGE), raise_after=count, clear_after=count)
         wanted.add("updates.age")
+    if wanted & UPDATE_COUNTS and "updates.unknown" not in rules:  # so would a count that is missing
+        rules["updates.unknown"] = Rule("updates.unknown", Range(0, 0), raise_after=count, clear_after=count)
+        wanted.add("updates.unknown")
     if not node.checks:
         wanted.discard(CHECK)
     return Rules(

@@ -26,6 +26,8 @@ class Packages:
     """None while dpkg runs."""
     stamp: str
     """Changes with the installed packages and the lists."""
+    has_failed_upgrade: bool = False
+    """Whether `updates --apply` has failed here, and no package has changed since."""
 
     @property
     def has_old_lists(self) -> bool:
@@ -42,11 +44,16 @@ def parse(text: bytes) -> Packages | Unsupported:
     age = max(0, int(head[2]) - min(times[1], max(times[2:]))) if times[2:] else None
     names = [clean(name, 100) for name in re.findall(rb"^Package: (\S+)", text, re.M)]
     names = names or ["an interrupted installation"] * (b"\ninterrupted" in text)
-    return Packages(head[1].decode(), age, None if b"\nbusy" in text else tuple(names), str(times))
+    broken = None if b"\nbusy" in text else tuple(names)
+    failure = re.search(rb"^failed (\d{1,11})$", text, re.M)
+    last_change = times[0] if times else 0
+    has_failed_upgrade = failure is not None and int(failure[1]) >= last_change
+    return Packages(head[1].decode(), age, broken, str(times), has_failed_upgrade)
 
 
 def metrics(value: Packages) -> Mapping[str, float]:
-    values = {"updates.age": value.age, "packages.broken": None if value.broken is None else len(value.broken)}
+    broken = None if value.broken is None else max(len(value.broken), int(value.has_failed_upgrade))
+    values = {"updates.age": value.age, "packages.broken": broken}
     return {name: float(number) for name, number in values.items() if number is not None}
 
 
@@ -67,7 +74,9 @@ SETUP = (
     "stat -c %Y /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite | "
     "sort -n | sed -n '$p' | grep . || echo 0; "
     "for i in 'updates-????????????????' '*baseos*' '*'; do stat -c %Y /var/cache/*dnf*/$i/repodata/*primary* && break; done | "
-    "sort -n | sed -n '$p;$p'; fi; set -f; }"
+    "sort -n | sed -n '$p;$p'; fi; "
+    "if [ -r /var/lib/gridtui-upgrade/failed ]; then cat /var/lib/gridtui-upgrade/failed; fi; "  # from ops/updates.sh
+    "set -f; }"
 )
 
 PROBE = Probe(

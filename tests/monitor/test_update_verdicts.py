@@ -1,0 +1,38 @@
+"""A failed upgrade is a problem, and a threshold on updates never passes for want of a count."""
+
+import pytest
+
+from gridtui.model import Node, Sample
+from gridtui.monitor import commands
+from gridtui.monitor.health.messages import describe_violation
+from gridtui.monitor.health.rules import Range, rules_for
+from gridtui.monitor.probes import packages
+from gridtui.settings import Settings
+
+
+@pytest.mark.parametrize(
+    ("age", "counts", "threshold", "is_unknown"),
+    [
+        (60, {"updates": 0, "updates.security": 0}, "updates.security", False),
+        (60, {"updates": 0}, "updates", False),
+        (60, {"updates": 0}, "updates.security", True),  # no source marks security updates
+        (60, {}, "updates", True),  # the package manager has failed
+        (60, {"updates": 2, "updates.unknown": 1}, "updates", True),  # one source has no list
+        (None, {}, "updates.security", True),  # no source has one
+    ],
+)
+def test_a_missing_count_is_a_problem(age, counts, threshold, is_unknown):
+    rules = rules_for(Node("a", "a"), Settings(), warn={threshold: Range(0, 5)})
+    node = commands.NodeCommands({"boot_id": "", "refused": {}, "writable": [], "oom": None, "kills": [], "results": {
+        "updates": {"time": 0, "readings": {}, "values": counts},
+    }})  # fmt: skip
+    node._rebuild(Sample("a", 0.0, "boot"), {"packages": packages.Packages("apt", age, (), "")}, rules)
+    assert node._metrics["updates.unknown"] == is_unknown
+    assert rules.metrics["updates.unknown"].warn == Range(0, 0)
+
+
+@pytest.mark.parametrize(("last_change", "is_problem"), [(1000, True), (1003, False)])
+def test_a_failed_upgrade_is_a_problem_until_a_package_changes(last_change, is_problem):
+    system = packages.parse(f"dnf 2000\n{last_change}\n900\n900\nfailed 1002\n".encode())
+    assert packages.metrics(system)["packages.broken"] == is_problem
+    assert ("upgrade has failed" in describe_violation("packages.broken", 1, parts={"packages": system})) == is_problem
