@@ -264,10 +264,12 @@ class NodeCommands:
                 2.0, f"{home.point} hangs: no reply from {home.source}"
             )
         top = results.get(_TOP)
+        frequent = [results[command.id] for command in self._commands if command.id in results and not command.interval]
         self._metrics = {**find_maxima(readings), **values}
         self._parts = {
             **slow,
             "readings": readings,
+            "queried_at": min((result.time for result in frequent), default=sample.time),
             "idle": memory.idle,
             "reboots": memory.reboots,
             "awaited_units": memory.awaited_units,
@@ -344,7 +346,8 @@ class NodeCommands:
         # A job's counter is read later, and may be ahead of the total.
         ahead = max(0, -new) if counters.by_jobs > by_jobs else 0
         memory.oom = counters.total + ahead, counters.by_jobs
-        memory.kills = [kill for kill in memory.kills if 0 <= now - kill[0] < OOM_WINDOW]
+        # A kill lies in the future if the clock was set back.
+        memory.kills = [(min(when, now), count) for when, count in memory.kills if now - when < OOM_WINDOW]
         if new > 0:
             memory.kills.append((now, new))
         count = sum(count for _, count in memory.kills)

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from .._base import platform
 from .._base.ticks import wait_for_tick
 from ..errors import StateError
 from ..events import Event, MessageLogged, VerdictChanged
@@ -58,7 +59,7 @@ class SampleAverager:
         now: Mapping[str, float] = NOTHING
         # A node that is sampled less often than recorded keeps its last value.
         timeout = MAX_SAMPLE_AGE * (watch.node.interval or self._fast)
-        if sample is not None and watch.reach.up and (fresh or time.time() - sample.time <= timeout):
+        if sample is not None and watch.reach.up and (fresh or watch.sample_age <= timeout):
             now = sample.metrics
         values = []
         for metric in self._metrics:
@@ -95,6 +96,10 @@ SUSPEND_THRESHOLD = 10.0
 """A heartbeat this many seconds late means that the controller was suspended rather than busy."""
 CATCH_UP_TIME = 15.0
 """Seconds after a suspend in which verdicts may still be those from before it."""
+STALL_THRESHOLD = 3.0
+"""A heartbeat this many seconds late means that replies have waited to be read, so that they are older than they look."""
+STALL_RECOVERY = 8.0
+"""Seconds after that in which a node that has stopped meanwhile may still look up."""
 PARENT_GRACE = 2.5
 """Seconds to delay a node's alert while its parent is verified, so that a failed gateway raises one alert."""
 
@@ -153,7 +158,11 @@ class Monitor:
         self.source_problem = ""
         """A failure of the source, which becomes part of `controller`."""
         self.skew = 0.0
-        self._beat_at, self._resumed_at = time.time(), 0.0
+        self._beat_time = time.time()
+        self._beat_at = platform.read_boot_clock()
+        """The last heartbeat. This and the next two are times of the boot clock, which nobody can set."""
+        self._resumed_at = -math.inf
+        self._stalled_at = -math.inf
         self._cut_off: frozenset[str] = frozenset()
         """Nodes that are unreachable because of the controller."""
         self._suspect_cache: tuple[float, frozenset[str | None]] = (0.0, frozenset())
@@ -238,8 +247,15 @@ class Monitor:
     @property
     def is_catching_up(self) -> bool:
         """Whether this process was suspended so recently that others may know better."""
-        now = time.time()
-        return now - self._beat_at > HEARTBEAT + SUSPEND_THRESHOLD or 0 <= now - self._resumed_at < CATCH_UP_TIME
+        now = platform.read_boot_clock()
+        return now - self._beat_at > HEARTBEAT + SUSPEND_THRESHOLD or now - self._resumed_at < CATCH_UP_TIME
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether this process stood still, even briefly, so recently that it must not answer a check."""
+        now = platform.read_boot_clock()
+        is_stalled = now - self._beat_at > HEARTBEAT + STALL_THRESHOLD
+        return is_stalled or now - self._stalled_at < STALL_RECOVERY or self.is_catching_up
 
     def status(self, name: str) -> Status:
         return self.watch(name).status()
@@ -440,16 +456,29 @@ class Monitor:
     # ---- tasks ----
 
     async def _run_heartbeat(self) -> None:
-        """Evaluate the controller, and detect a suspend by the jump of the wall clock."""
+        """Evaluate the controller, and notice pauses of this process and jumps of the clock."""
         while True:
             await wait_for_tick(HEARTBEAT)
-            before, self._beat_at = self._beat_at, time.time()
-            if (late := self._beat_at - before - HEARTBEAT) > SUSPEND_THRESHOLD:
-                self._resumed_at = self._beat_at
-                text = f"this machine slept or its clock jumped by {duration(late)}"
-                self.emit(MessageLogged(time.time(), None, text))
-                for watch in self._watchers.values():
-                    watch.history.set_presence(Presence.UNSEEN, before)
-                    _note_presence(watch)
-                    watch.on_resume()
+            self._compare_clocks()
             self._check_controller()
+
+    def _compare_clocks(self) -> None:
+        """Only a real pause holds back alerts. A jump of the wall clock just has everything measured again."""
+        last_time, last_beat = self._beat_time, self._beat_at
+        self._beat_time = time.time()
+        self._beat_at = platform.read_boot_clock()
+        pause = self._beat_at - last_beat - HEARTBEAT
+        shift = self._beat_time - last_time - HEARTBEAT
+        if pause > STALL_THRESHOLD:
+            self._stalled_at = self._beat_at
+        if pause > SUSPEND_THRESHOLD:
+            self._resumed_at = self._beat_at
+        longest = max(pause, abs(shift))
+        if longest <= SUSPEND_THRESHOLD:
+            return
+        text = f"this machine slept or its clock jumped by {duration(longest)}"
+        self.emit(MessageLogged(self._beat_time, None, text))
+        for watch in self._watchers.values():
+            watch.history.set_presence(Presence.UNSEEN, min(last_time, self._beat_time))
+            _note_presence(watch)
+            watch.on_resume()

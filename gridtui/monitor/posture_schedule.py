@@ -6,6 +6,7 @@ Separate from `monitor.posture`, so that a check with nothing due does not impor
 from __future__ import annotations
 
 import hashlib
+import time
 import zlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
@@ -59,14 +60,14 @@ def from_json(document: object) -> PostureDigest | None:
     """Return None if the document is invalid."""
     if not isinstance(document, dict):
         return None
-    due, time, score = (document.get(name) for name in ("due", "time", "score"))
+    due, queried_at, score = (document.get(name) for name in ("due", "time", "score"))
     high, worse, root = (document.get(name) for name in ("high", "worse", "root"))
-    if not isinstance(due, int | float) or not isinstance(time, int | float) or not isinstance(high, int):
+    if not isinstance(due, int | float) or not isinstance(queried_at, int | float) or not isinstance(high, int):
         return None
     if not (score is None or isinstance(score, int)) or not isinstance(worse, list) or not isinstance(root, bool):
         return None
     return PostureDigest(
-        float(due), float(time), score, high, tuple(str(text) for text in worse)[:_MAX_DRIFT_LINES], root
+        float(due), float(queried_at), score, high, tuple(str(text) for text in worse)[:_MAX_DRIFT_LINES], root
     )
 
 
@@ -115,7 +116,7 @@ class PostureSchedule:
         for name, entry in nodes.items() if isinstance(nodes, dict) else ():
             summary = from_json(entry.get("brief")) if isinstance(entry, dict) else None
             known = self.summaries.get(name)
-            if summary and (known is None or summary.time > known.time):
+            if summary and (known is None or summary.time > known.time or known.time > time.time()):
                 self.summaries[name] = replace(summary, due=next_due_time(name, summary.time, every))
 
     def list_due(self, names: Iterable[str], now: float, every: float) -> list[str]:
@@ -123,8 +124,9 @@ class PostureSchedule:
         due = []
         for name in names:
             summary = self.summaries.get(name)
-            # A later due time means that the clock was set back or the interval shortened.
-            if summary is None or summary.due > now + every * (1 + SPREAD):
+            if summary and summary.time > now and summary.due > summary.time:
+                due.append(name)  # the clock was set back, so the report's age is unknown; and no retry is planned
+            elif summary is None or summary.due > now + every * (1 + SPREAD):  # the interval was shortened
                 self.summaries[name] = replace(summary or PostureDigest(0.0), due=first_due_time(name, now, every))
             elif summary.due <= now:
                 due.append(name)

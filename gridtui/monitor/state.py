@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Protocol
 
 from .. import ping
+from .._base import platform
 from ..events import Event, FactsReceived
 from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
 from ..model.metrics import MEASURED_BY_MONITOR
@@ -94,6 +95,7 @@ class MonitoredNode:
         "_host",
         "_last_ping_at",
         "_recent",
+        "_sampled_at",
         "facts",
         "history",
         "method",
@@ -120,6 +122,8 @@ class MonitoredNode:
         self.history = MetricBuffer()
         self.facts: Facts | None = None
         self.sample: Sample | None = None
+        self._sampled_at = 0.0
+        """When `sample` arrived, on the boot clock."""
         self._last_ping_at = now = time.time()
         self.reach = Reach(time=now, pending=True, method=self.method)
         self.state = health.evaluate(
@@ -201,6 +205,13 @@ class MonitoredNode:
         return int(pause / every) - 1 if pause > self._host.intervals.ping_timeout + 3 * every + GAP_MARGIN else 0
 
     @property
+    def sample_age(self) -> float:
+        """Seconds since the last sample, by the clock that says more. The wall clock can be set back, and the other stops with a paused VM."""
+        if self.sample is None:
+            return math.inf
+        return max(time.time() - self.sample.time, platform.read_boot_clock() - self._sampled_at)
+
+    @property
     def silent(self) -> bool:
         """Whether the node is down and answers neither ping nor TCP."""
         return self.state.verdict.layer in NETWORK_LAYERS and not self.answering
@@ -270,11 +281,14 @@ class MonitoredNode:
         if self.posture and sample.metrics:
             metrics |= self.posture.metrics()
             parts = {**parts, "posture": self.posture.worse} if self.posture.worse else parts
-        self.evaluate(health.Observation(self.reach, metrics, parts, sample.time, False, rechecked, is_partial))
+        self.evaluate(
+            health.Observation(self.reach, metrics, parts, sample.time, False, rechecked, is_partial, self._sampled_at)
+        )
 
     def _store_sample(self, sample: Sample) -> None:
         self.history.add_gap(self.count_missed_samples())
         self.sample = sample
+        self._sampled_at = platform.read_boot_clock()
         if (reboots := sample.parts.get("reboots", self.reboots)) is not self.reboots:
             for event in list_reboot_events(self.reboots, reboots):
                 self._host.emit(event)
@@ -294,7 +308,7 @@ class MonitoredNode:
                 self._recent = ping.RoundTripRing(PING_WINDOW)
         trips = self.trips()
         # One lost ping of the first few is not a rate.
-        self.evaluate(health.Observation(self.reach, trip_metrics(trips) if trips.sent >= 20 else {}, time=now))
+        self._observe_reach(now, trip_metrics(trips) if trips.sent >= 20 else {})
 
     def mark_down(
         self, layer: Layer, error: str, setup_error: SshError | None = None, needs_login: bool = False
@@ -302,7 +316,7 @@ class MonitoredNode:
         now, self.setup_error = time.time(), setup_error
         if self.reach.failed is not layer or self.reach.error != error:
             self.reach = Reach(now, layer, error, self.method, needs_login=needs_login)
-        self.evaluate(health.Observation(reach=self.reach, time=now))
+        self._observe_reach(now)
 
     def mark_unknown(self, error: str) -> None:
         """Raise an UNKNOWN alert for a node about which the source has no data."""
@@ -310,7 +324,10 @@ class MonitoredNode:
         if not self.reach.pending or self.reach.error != error:
             self.reach = Reach(now, None, error, self.method, pending=True)
         self.sample = None
-        self.evaluate(health.Observation(reach=self.reach, time=now))
+        self._observe_reach(now)
+
+    def _observe_reach(self, now: float, metrics: Mapping[str, float] | None = None) -> None:
+        self.evaluate(health.Observation(self.reach, metrics, time=now, boot_clock=platform.read_boot_clock()))
 
     def mark_unobserved(self, outage: str) -> None:
         """Show the node as unknown and without values until the next observation.
@@ -325,7 +342,7 @@ class MonitoredNode:
     def evaluate(self, observation: health.Observation) -> None:
         self.outage = ""
         if self.remembered and not self.state.verdict.known:
-            self.state = resume(self.remembered.health, self.rules, observation.time)
+            self.state = resume(self.remembered.health, self.rules, observation.time, observation.boot_clock)
         self.state = health.evaluate(self.state, observation, self.rules)
         self._host.on_change(self)
 

@@ -110,7 +110,7 @@ def evaluate_controller(
     outages: Iterable[str] = (),
 ) -> Verdict:
     """Return the controller's verdict from its `lost` routes, the seconds that its clock is `behind` the nodes, and failed sources."""
-    known = {reason.rule + reason.text: reason.since for reason in before.reasons} if before else {}
+    known = {reason.rule + reason.text: min(reason.since, now) for reason in before.reasons} if before else {}
     problems: list[tuple[str, State, str, float | None]] = [
         (REACH, State.CRITICAL, _ROUTE_MESSAGES.get(route, _DEFAULT_MESSAGE).format(len(names), route), None)
         for route, names in lost.items()
@@ -126,5 +126,5 @@ def evaluate_controller(
         Reason(rule, state, text, known.get(rule + text, now), value) for rule, state, text, value in problems
     )
     state = worst(*(reason.state for reason in reasons))
-    since = before.since if before and before.state is state else now
+    since = min(before.since, now) if before and before.state is state else now  # the clock may have been set back
     return Verdict(CONTROLLER, state, since, reasons=reasons)

@@ -19,7 +19,7 @@ from ...errors import HostKeyError, LockedError, LoginError, StateError
 from ...fleet.check import conclude_check, plan_posture
 from ...fleet.check_state import CheckState
 from ...fleet.core import FleetCore
-from ...model import Node, Sample, Status, split_key
+from ...model import Node, Sample, Status, duration, split_key
 from ...monitor import health
 from ...monitor.monitor import MAX_SAMPLE_AGE
 from ...monitor.oneshot import PING_COUNT, Examination
@@ -34,6 +34,11 @@ MAX_DIRECT = 50
 MAX_STATES = 16
 SAVE_DELAY = 5.0
 """Seconds. Writing the state of 1,000 nodes takes longer than a check, so it must not delay the next one."""
+RECHECK_TIMEOUT = 2.0
+"""Seconds that a check waits for nodes with an alert to be measured again."""
+RECHECK_POLL = 0.02
+NOTABLE_AGE = 5.0
+"""Seconds from which a person is told how old the values are."""
 Thresholds = Mapping[str, health.Range | None]
 
 
@@ -112,7 +117,11 @@ class LiveChecks:
         if own:
             rules = health.rules_by_node((inventory.nodes[name] for name in names), fleet.settings, warn, crit)
         facts = inventories.RequiredData.FACTS in chosen.needs
-        direct = [watch.node.name for watch in watches if not _is_current(watch, started, facts)]
+        if not damp:
+            await _measure_again([watch for watch in watches if watch.published.alert and watch.reach.up])
+            if fleet.inventory is not inventory:
+                raise CheckDeclined
+        direct = [watch.node.name for watch in watches if not _is_current(watch, facts)]
         if len(direct) > MAX_DIRECT:
             raise CheckDeclined(f"it has no current samples of {len(direct):,} nodes")
         if direct and self.has_other_keys(names, agent):
@@ -228,7 +237,34 @@ def _read_stamp(path: Path) -> int:
         return 0
 
 
-def _is_current(watch: MonitoredNode, now: float, facts: bool) -> bool:
+async def _measure_again(watches: Sequence[MonitoredNode]) -> None:
+    """Repeat the slow probes, because whoever has just repaired a node expects the next check to see that."""
+
+    def read_times(watch: MonitoredNode) -> object:
+        return watch.sample.parts.get("taken") if watch.sample else None
+
+    if len(watches) > MAX_DIRECT:
+        return
+    waiting = [(watch, read_times(watch)) for watch in watches if watch.sample]
+    for watch, _ in waiting:
+        watch.refresh()
+    deadline = time.monotonic() + RECHECK_TIMEOUT
+    while time.monotonic() < deadline and any(read_times(watch) == old for watch, old in waiting):  # noqa: ASYNC110
+        await asyncio.sleep(RECHECK_POLL)
+
+
+def describe_age(report: health.CheckReport) -> str:
+    """Say how old the oldest values are that a direct check would have measured itself; '' if all are recent."""
+    times = [report.time]
+    for node in report.nodes:
+        times += [*node.parts.get("taken", {}).values(), node.parts.get("queried_at") or report.time]
+    age = report.time - min(times)
+    if age < NOTABLE_AGE:
+        return ""
+    return f"the background monitor's values are up to {duration(age)} old; `check --direct` measures now"
+
+
+def _is_current(watch: MonitoredNode, facts: bool) -> bool:
     """The monitor rarely repeats a rejected login or host key, so it would be late to notice that the user has fixed it."""
     if watch.reach.failed:
         return watch.setup_error is None or watch.setup_error.retry
@@ -236,7 +272,7 @@ def _is_current(watch: MonitoredNode, now: float, facts: bool) -> bool:
         return watch.is_complete and watch.reach.up
     if watch.reach.pending or watch.sample is None or watch.history.count < 2 or (facts and watch.facts is None):
         return False
-    return now - watch.sample.time <= MAX_SAMPLE_AGE * watch.sample_interval + 5
+    return watch.sample_age <= MAX_SAMPLE_AGE * watch.sample_interval + 5
 
 
 def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination:

@@ -279,6 +279,8 @@ class WatchServer:
             try:
                 if self.fleet.live.monitor and self.fleet.live.monitor.is_catching_up:
                     raise CheckDeclined("it was suspended until a moment ago")
+                if kind == "check" and self.fleet.live.monitor and self.fleet.live.monitor.is_behind:
+                    raise CheckDeclined("it stood still until a moment ago")
                 if build != self._build:
                     raise CheckDeclined("it runs another installation of gridtui; restart it")
                 if self.fleet.prometheus or not self.is_current():
