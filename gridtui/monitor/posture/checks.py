@@ -6,13 +6,16 @@ A check returns one line of evidence if it fails, '' if it passes, `Unsupported`
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from fnmatch import fnmatchcase
 from typing import TypeVar
 
 from ...model import Unsupported, duration
 from ...model.metrics import MAX_LISTS_AGE
 from .model import ListeningPort
-from .scan import NEEDS_ROOT, NOT_REPORTED, Firewall, NotApplicable, Scan, Sshd
+from .scan import NEEDS_ROOT, NOT_REPORTED, Firewall, MatchBlock, NotApplicable, Scan, Sshd
 
 CheckResult = str | Unsupported | NotApplicable
 
@@ -111,6 +114,37 @@ def _require_sshd(scan: Scan, *keywords: str) -> Mapping[str, str]:
     if any(keyword not in settings for keyword in keywords):
         raise _MissingPart(Unsupported("cannot be determined from sshd_config" if scan.privileged else NEEDS_ROOT))
     return settings
+
+
+def check_other_logins(check: Callable[[Scan], CheckResult], scan: Scan) -> str:
+    """Run a check of sshd with the settings of each `Match` block. Return the first evidence with its block, or ''."""
+    if not isinstance(scan.sshd, Sshd) or not scan.sshd.other_logins:
+        return ""
+    outside, *blocks = scan.sshd.other_logins
+    general = {**scan.sshd.settings, **outside.settings}
+    always: dict[str, str] = {}
+    if check is ssh_root_password:
+        blocks = [block for block in blocks if _may_match_root(block)]
+        for block in blocks:
+            if re.fullmatch(r"(?i)user \S+", block.criteria):  # no login of root escapes it
+                always = {**block.settings, **always}
+    for block in (outside, *blocks):
+        settings = {**general, **always, **block.settings} if block.criteria else general | always
+        evidence = run_check(check, replace(scan, sshd=Sshd(settings, effective=True)))
+        if evidence and isinstance(evidence, str):
+            where = f"Match {block.criteria}" if block.criteria else "outside the Match blocks"
+            return f"{evidence} ({where})"
+    return ""
+
+
+def _may_match_root(block: MatchBlock) -> bool:
+    """Whether the block's `User` and `Group` allow root, whose only group is assumed to be root. See PATTERNS in ssh_config(5)."""
+    for text in re.findall(r"(?i)\b(?:user|group)[ =]+(\S+)", block.criteria):
+        patterns = text.strip('"').split(",")
+        matching = [pattern for pattern in patterns if fnmatchcase("root", pattern.removeprefix("!"))]
+        if not matching or any(pattern.startswith("!") for pattern in matching):
+            return False
+    return True
 
 
 def ssh_password(scan: Scan) -> str:

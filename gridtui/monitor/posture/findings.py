@@ -96,6 +96,7 @@ CHECKS: tuple[PostureCheck, ...] = (
           advice="set kernel.dmesg_restrict=1 and kernel.unprivileged_bpf_disabled=1 in /etc/sysctl.d"),
 )  # fmt: skip
 """The order breaks ties between findings of equal severity and weight."""
+_MATCH_ADVICE = "edit sshd_config and reload sshd; the playbook ssh changes no Match blocks"
 
 
 def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
@@ -113,6 +114,10 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
             unknowns.append(UnknownCheck(check.id, check.title, result.why, result.why == NEEDS_ROOT))
             continue
         known += check.weight
+        playbook, advice = check.playbook, check.advice
+        if not result and playbook == "ssh":
+            result = checks.check_other_logins(check.evaluate, scan)
+            playbook, advice = "", _MATCH_ADVICE
         if result:
             findings.append(
                 Finding(
@@ -121,9 +126,9 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
                     check.title,
                     result,
                     check.weight,
-                    check.playbook or _sysctl_playbook(check, result, scan),
+                    playbook or _sysctl_playbook(check, result, scan),
                     check.variables,
-                    check.advice,
+                    advice,
                     check.id in accepted,
                     check.fleeting,
                 )
@@ -171,6 +176,8 @@ def drift(node: str, before: Scan, after: Scan, accepted: Collection[str] = ()) 
         after = replace(after, redirects=None)
     if before.published is None:
         after = replace(after, published=None)
+    if isinstance(before.sshd, Sshd) and before.sshd.other_logins is None and isinstance(after.sshd, Sshd):
+        after = replace(after, sshd=replace(after.sshd, other_logins=None))
     then, now = assess(node, before, accepted), assess(node, after, accepted)
     had, has = {finding.id for finding in then.findings}, {finding.id for finding in now.findings}
     opened, closed = _compare_ports(before, after)

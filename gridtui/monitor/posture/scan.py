@@ -45,12 +45,23 @@ class Services:
 
 
 @dataclass(frozen=True, slots=True)
+class MatchBlock:
+    """The sshd settings that apply to some logins only."""
+
+    criteria: str
+    """What follows `Match`; '' for the logins that no block matches."""
+    settings: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
 class Sshd:
     """sshd settings by lower-case keyword. Multiple values are joined by spaces."""
 
     settings: Mapping[str, str]
     effective: bool
     """True if from `sshd -T` for the login user. If parsed from files, unset keywords without a stable default are missing."""
+    other_logins: tuple[MatchBlock, ...] | None = None
+    """With `effective`: the global values of all keywords that are in `Match` blocks, then each block. None where they were not read."""
 
 
 @dataclass(frozen=True, slots=True)

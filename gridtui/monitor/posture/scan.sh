@@ -85,26 +85,26 @@ else
   if [ "$o" ]; then
     s sshd.effective
     echo "$o" | b 200 2000
-  else
-    M=/etc/ssh/sshd_config
-    if [ ! -e "$M" ]; then M=/usr/etc/ssh/sshd_config; fi
-    for f; do case $f in -f*) M=${f#-f} ;; esac done
-    if [ -r "$M" ]; then
-      s sshd.options
-      echo "$O" | sed -n 's/^-o//p; s/^-p/Port /p' | b 30 2000
-      s sshd.files
-      set +f
-      for f in "$M" /etc/ssh/sshd_config.d/*; do
-        if [ -f "$f" ]; then
-          echo "file $f"
-          # The leading space distinguishes file content from markers.
-          if [ -r "$f" ]; then sed 's/^/ /' "$f" | grep -vE '^ [[:space:]]*(#|$)' | b 300; else echo unreadable; fi
-        fi
-      done
-      set -f
-    else
-      x sshd 'needs root'
-    fi
+  fi
+  # Only the files show the Match blocks for other logins.
+  M=/etc/ssh/sshd_config
+  if [ ! -e "$M" ]; then M=/usr/etc/ssh/sshd_config; fi
+  for f; do case $f in -f*) M=${f#-f} ;; esac done
+  if [ -r "$M" ]; then
+    s sshd.options
+    echo "$O" | sed -n 's/^-o//p; s/^-p/Port /p' | b 30 2000
+    s sshd.files
+    set +f
+    for f in "$M" /etc/ssh/sshd_config.d/*; do
+      if [ -f "$f" ]; then
+        echo "file $f"
+        # The leading space distinguishes file content from markers.
+        if [ -r "$f" ]; then sed 's/^/ /' "$f" | grep -vE '^ [[:space:]]*(#|$)' | b 300; else echo unreadable; fi
+      fi
+    done
+    set -f
+  elif [ -z "$o" ]; then
+    x sshd 'needs root'
   fi
 fi
 

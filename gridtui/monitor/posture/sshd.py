@@ -13,7 +13,7 @@ from itertools import chain
 from types import MappingProxyType
 
 from ...model import Unsupported, clean
-from .scan import NEEDS_ROOT, NOT_REPORTED, NotApplicable, Sshd
+from .scan import NEEDS_ROOT, NOT_REPORTED, MatchBlock, NotApplicable, Sshd
 
 KEYWORDS = (
     "port",
@@ -89,7 +89,8 @@ def read(sections: Mapping[str, bytes]) -> Sshd | Unsupported | NotApplicable:
         if "passwordauthentication" not in settings:
             return Unsupported("malformed: sshd -T")
         # sshd -T omits unset lists.
-        return Sshd(MappingProxyType({"allowusers": "", "allowgroups": "", **settings}), True)
+        settings = {"allowusers": "", "allowgroups": "", **settings}
+        return Sshd(MappingProxyType(settings), True, _read_match_blocks(sections))
     if "sshd.files" in sections:
         return _files(sections["sshd.files"], sections.get("sshd.options", b""))
     return NOT_REPORTED
@@ -124,9 +125,12 @@ class _ConfigTree:
         self.uncertain: set[str] = set()
         self.incomplete = False
         """An unconditionally included file was unreadable, so only the values set before it are certain."""
+        self.blocks: dict[str, list[tuple[str, str]]] = {}
+        """The keywords and values of each `Match` block, by its criteria."""
         self._left = _LINES
 
-    def walk(self, path: str, depth: int = 0, conditional: bool = False) -> Iterator[tuple[str, str]]:
+    def walk(self, path: str, depth: int = 0, conditional: str = "") -> Iterator[tuple[str, str]]:
+        """Yield the global settings. `conditional` has the criteria of the block that includes this file."""
         rows = self.files.get(path)
         if rows is None or depth > _DEPTH:
             self._mark_unreadable(conditional)
@@ -135,10 +139,10 @@ class _ConfigTree:
         for name, value in _pairs(rows):
             self._left -= 1
             if self._left < 0:
-                self._mark_unreadable(False)
+                self._mark_unreadable("")
                 return
             if name == "match":
-                within = conditional or value.lower() != "all"
+                within = conditional if value.lower() == "all" else f"{conditional} {value}".strip()
             elif name == "include":
                 for pattern in value.split():
                     yield from self._include(pattern.strip('"'), depth, within)
@@ -147,8 +151,9 @@ class _ConfigTree:
                     yield name, value
             else:
                 self.uncertain.add(name)  # overrides the global value for matching logins
+                self.blocks.setdefault(within, []).append((name, value))
 
-    def _include(self, pattern: str, depth: int, within: bool) -> Iterator[tuple[str, str]]:
+    def _include(self, pattern: str, depth: int, within: str) -> Iterator[tuple[str, str]]:
         full = pattern if pattern.startswith("/") else f"/etc/ssh/{pattern}"
         paths = sorted(path for path in self.files if fnmatch.fnmatchcase(path, full))
         if not paths and not full.startswith("/etc/ssh/sshd_config.d/"):
@@ -156,14 +161,15 @@ class _ConfigTree:
         for path in paths:
             yield from self.walk(path, depth + 1, within)
 
-    def _mark_unreadable(self, conditional: bool) -> None:
+    def _mark_unreadable(self, conditional: str) -> None:
         if conditional:
             self.uncertain |= set(KEYWORDS)
         else:
             self.incomplete = True
 
 
-def _files(text: bytes, options: bytes) -> Sshd | Unsupported:
+def _walk_files(text: bytes, options: bytes) -> tuple[_ConfigTree, dict[str, str]] | None:
+    """Return the walked tree and the global settings; None if the main file is unreadable."""
     files: dict[str, list[bytes] | None] = {}
     path = ""
     for line in text.split(b"\n")[:_LINES]:
@@ -176,12 +182,36 @@ def _files(text: bytes, options: bytes) -> Sshd | Unsupported:
             rows.append(line)
     main = next(iter(files), "")
     if not main or files[main] is None:
-        return Unsupported(NEEDS_ROOT)
+        return None
     tree = _ConfigTree(files)
     settings = _merge(chain(_pairs(options.split(b"\n")), tree.walk(main)))
     for name, value in _DEFAULTS.items():
         if name not in settings and not tree.incomplete:
             settings[name] = value
+    return tree, settings
+
+
+def _read_match_blocks(sections: Mapping[str, bytes]) -> tuple[MatchBlock, ...] | None:
+    walked = _walk_files(sections.get("sshd.files", b""), sections.get("sshd.options", b""))
+    if walked is None:
+        return None
+    tree, settings = walked
+    if not tree.blocks:
+        return ()
+    outside = {name: value for name, value in settings.items() if name in tree.uncertain}
+    blocks = {"": outside} | {criteria: _merge(iter(pairs)) for criteria, pairs in tree.blocks.items()}
+    # sshd accepts `Yes`, and `sshd -T` prints `yes`.
+    return tuple(
+        MatchBlock(clean(criteria, 200), MappingProxyType({name: value.lower() for name, value in values.items()}))
+        for criteria, values in blocks.items()
+    )
+
+
+def _files(text: bytes, options: bytes) -> Sshd | Unsupported:
+    walked = _walk_files(text, options)
+    if walked is None:
+        return Unsupported(NEEDS_ROOT)
+    tree, settings = walked
     for name in tuple(settings):
         # `+`, `-` and `^` modify sshd's built-in list, which is unknown.
         if name in tree.uncertain or (name in _ALGORITHMS and settings[name][:1] in "+-^"):
