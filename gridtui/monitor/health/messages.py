@@ -72,7 +72,9 @@ def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, An
         case "packages.broken":
             broken = getattr(parts.get("packages"), "broken", None) or ()
             names = _join_names(broken) or _pluralise(value, "package", "packages")
-            return f"dpkg has left {names} unconfigured; fix: gridtui updates --apply"
+            uses_dnf = getattr(parts.get("packages"), "manager", "") == "dnf"
+            fix = "run `sudo dpkg --configure -a` on the node" if uses_dnf else "gridtui updates --apply"
+            return f"dpkg has left {names} unconfigured; fix: {fix}"
         case "updates" | "updates.security":
             return f"{shown} {'security ' * (metric != 'updates')}update{'s' * (value != 1)} pending"
         case "updates.unknown":

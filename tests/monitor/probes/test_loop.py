@@ -583,6 +583,17 @@ def test_the_package_database_is_searched_again_after_a_change(shell: tuple[str,
 
 
 @pytest.mark.parametrize("shell", ORDINARY_SHELLS)
+def test_dpkg_is_also_searched_beside_dnf(shell: tuple[str, ...], tmp_path: Path) -> None:
+    checks = Checks(tmp_path, shell, "/var/lib/dpkg/status")
+    checks.change = lambda text, change=checks.change: change(text).replace(b"-v apt-get", b"-v apt-not")
+    program(tmp_path, "dnf", "")
+    program(tmp_path, "grep", 'case "$*" in -q*) exit 1;; esac; exec /bin/grep "$@"')
+    (tmp_path / "status").write_text("Package: vim\nStatus: install reinstreq half-installed\n")
+    value, _ = checks.run("packages")
+    assert (value.manager, value.broken) == ("dnf", ("vim",))
+
+
+@pytest.mark.parametrize("shell", ORDINARY_SHELLS)
 def test_systemd_is_asked_about_a_start_until_it_was_no_restart(shell: tuple[str, ...], tmp_path: Path) -> None:
     checks = Checks(tmp_path, shell, "/run/systemd/units")
     checks.change = lambda text, change=checks.change: change(text).replace(
