@@ -165,6 +165,8 @@ class KeyOffer:
     """Encrypted files whose key the server accepts, and which therefore justify a passphrase prompt."""
     unread: list[Path] = field(default_factory=list)
     """Encrypted files whose public key is unknown without the passphrase."""
+    can_unlock: bool = False
+    """Whether this login may ask for a passphrase."""
 
     agent: str = ""
     limited: frozenset[bytes] = frozenset()
@@ -244,12 +246,13 @@ class Keyring:
         certificates: Sequence[Path] = (),
         only: bool = False,
         agent: str | None = None,
+        batch_mode: bool = False,
     ) -> KeyOffer:
         """Collect keys in ssh's order (sshconnect2.c, pubkey_prepare): CertificateFile, named agent keys, other agent keys, files.
 
-        `only` (IdentitiesOnly) skips the other agent keys. Key pairs are copied because a login modifies them.
+        `only` (IdentitiesOnly) skips the other agent keys, and `batch_mode` (BatchMode) locked files. Key pairs are copied because a login modifies them.
         """
-        offer = KeyOffer()
+        offer = KeyOffer(can_unlock=self.can_unlock and not batch_mode)
         agent_keys = await self._agent_keys(agent, offer)
         paths = identities if identities is not None else _defaults()
         files = {path: await self._file(path) for path in paths if str(path).lower() != "none"}
@@ -356,7 +359,7 @@ class Keyring:
         """Offer the key of a file that the agent does not hold."""
         if file.private:
             offer.add(str(path), asyncssh.load_keypairs([file.private])[0])
-        elif file.encrypted and self.can_unlock:
+        elif file.encrypted and offer.can_unlock:
             if file.public:
                 offer.add(str(path), _LockedKey(path, file.public, None, offer))
             else:
@@ -389,7 +392,7 @@ class Keyring:
         for path, file in files.items():
             if file.blob == blob and file.private:
                 return asyncssh.load_keypairs([(file.private, cert)])[0]
-            if file.blob == blob and file.encrypted and self.can_unlock:
+            if file.blob == blob and file.encrypted and offer.can_unlock:
                 return _LockedKey(path, cert.key, cert, offer)
         return None
 

@@ -184,7 +184,11 @@ async def login(
     while True:
         # Outside the login timeout, because typing a passphrase can take longer.
         offer = await keys.offer(
-            route.identities, certificates=route.certificates, only=route.identities_only, agent=route.agent
+            route.identities,
+            certificates=route.certificates,
+            only=route.identities_only,
+            agent=route.agent,
+            batch_mode=route.batch_mode,
         )
         try:
             result = await _login(route, offer, login_timeout, gate, tunnel, until, last)
@@ -390,6 +394,8 @@ def _build_error(
     others = [clean(method, 40) for method in client.methods if method != "publickey"]
     if not offered:
         hint = "name your key with IdentityFile in ssh_config, load it with `ssh-add FILE`, or create one: `ssh-keygen -t ed25519`"
+    elif route.key_hint:
+        hint = route.key_hint
     else:
         hint = f"put a public key into ~{clean(route.endpoint.user, 60)}/.ssh/authorized_keys on the node"
     if offer.fixes:

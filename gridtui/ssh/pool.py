@@ -32,7 +32,7 @@ from ..errors import (
 )
 from ..model import Node, login_key
 from ..settings import SshSettings
-from . import failures, shared
+from . import failures, refusals, shared
 from .connection import Connection
 from .homes import NetworkHomes
 from .interactive import InteractiveLogins
@@ -314,6 +314,8 @@ class Pool:
         address = (route.endpoint.host, route.endpoint.port)
         if isinstance(tunnel, MultiplexedConnection):
             route = replace(route, proxy_command=tunnel.build_tunnel_command(*address))
+        if _is_provisioned_login(node):
+            route = replace(route, key_hint=refusals.suggest_provisioning(node.name))
         dropped = 0
         while True:
             try:
@@ -407,6 +409,12 @@ async def _close_when_idle(entry: _PoolEntry) -> None:
 def _identity(node: Node) -> tuple[object, ...]:
     """The name is not enough: all jump hosts from encrypted variables have the same one."""
     return node.name, node.address, node.port, node.user
+
+
+def _is_provisioned_login(node: Node) -> bool:
+    """Whether this is the job login that `gridtui provision` sets up. It has no password, so ssh-copy-id cannot reach it."""
+    grid_user = node.vars.get("base_user") or node.vars.get("gridtui_grid_user") or "grid"
+    return node.user == node.job_user == grid_user and node.vars.get("ansible_user") != node.user
 
 
 def _is_jump(node: Node) -> bool:

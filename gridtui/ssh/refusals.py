@@ -7,6 +7,7 @@ here. This module does not import asyncssh, so the users of the system's ssh can
 from __future__ import annotations
 
 import re
+import shlex
 from dataclasses import dataclass
 
 from ..errors import Evidence, LoginError, LoginTimeout, ShellError
@@ -22,6 +23,10 @@ REFUSED = 254
 MAX_SHOWN = 200
 """Maximum characters of server text in a message."""
 _READ = 1 << 14
+
+
+def suggest_provisioning(selection: str) -> str:
+    return f"fix: run `gridtui provision {shlex.quote(selection)}` to add your key to the job login"
 
 
 @dataclass(frozen=True, slots=True)

@@ -85,6 +85,8 @@ class Route:
     other_methods: frozenset[str] = frozenset()
     """The ways to log in that ssh_config allows and only the system's ssh has: names of RFC 4252, and `pkcs11`."""
     batch_mode: bool = False
+    key_hint: str = ""
+    """How to install a key for this login, if there is a better way than by hand."""
 
     @property
     def where(self) -> str:

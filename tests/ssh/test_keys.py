@@ -200,6 +200,15 @@ async def test_locked_key_is_skipped(
     assert prompt.answers == []
 
 
+async def test_batch_mode_forbids_the_prompt(make_sshd: MakeSshd, tmp_path: Path) -> None:
+    sshd = make_sshd(identity=keygen(tmp_path / "locked", passphrase="secret words"))
+    prompt = FakePrompt("secret words")
+    async with Pool(sshd.settings(), ask=prompt) as pool:
+        with pytest.raises(LoginError, match="ssh-add"):
+            await pool.connect(sshd.node(ssh_options={"batchmode": "yes"}))
+    assert not prompt.questions
+
+
 async def test_no_prompt_while_another_key_works(make_sshd: MakeSshd, agent: Agent, home: Path) -> None:
     sshd = make_sshd()
     agent.add(sshd.identity)

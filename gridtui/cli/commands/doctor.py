@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ..._base import libraries
-from ...errors import GridtuiError, PingError, SshError, StateError
+from ...errors import GridtuiError, HostKeyError, LoginError, PingError, ShellError, SshError, StateError
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
@@ -163,25 +163,52 @@ async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[Setup
     from ...jobs.sandbox import parse_capabilities, script
     from ...ssh import portable
 
-    async def ask(node: Node) -> str:
+    async def ask(node: Node) -> str | SshError:
+        """Return the limits, or an error that only the job login has, and that `check` therefore does not show."""
         try:
             connection = await pool.connect(node.for_jobs())
             done = await connection.run(portable(script.FIND_LIMITS), timeout=NODE_TIMEOUT)
         except SshError as error:
+            is_about_login = isinstance(error, LoginError | ShellError) and not isinstance(error, HostKeyError)
+            if is_about_login and node.for_jobs() is not node:
+                return error
             return f"not checked, because the node fails at the layer {error.layer}; fix: {format_command(context, 'check')}"
         return str(parse_capabilities(done.stdout.decode(errors="replace")).job_limits or "unexpected reply")
 
     nodes = [node for node in fleet.nodes.values() if accepts_engine(node, "ssh") and not fleet.prometheus]
     groups: dict[str, list[str]] = {}
+    failures: dict[str, SshError] = {}
     async with fleet.access.hold_connections() as pool:
         for node, answer in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
-            groups.setdefault(answer, []).append(node.name)
-    findings = []
+            if isinstance(answer, SshError):
+                failures[node.name] = answer
+            else:
+                groups.setdefault(answer, []).append(node.name)
+    findings = list(_describe_job_logins(context, fleet, failures))
     for answer, names in groups.items():
         text, *fix = re.split("; fix[:,] ", answer, maxsplit=1)
         is_ok = answer == str(JobLimits(LIMITS))
         findings.append(SetupFinding("job limits", is_ok, f"{fleet.fold(names)}: {text}", "".join(fix), needed=False))
     return findings
+
+
+def _describe_job_logins(
+    context: CliContext, fleet: FleetCore, failures: dict[str, SshError]
+) -> Iterator[SetupFinding]:
+    """Yield one finding for all nodes whose job login fails in the same way, with the error of the first."""
+    from ...monitor.health.causes import generalise_error
+    from ...ssh.refusals import suggest_provisioning
+
+    groups: dict[str, list[str]] = {}
+    for name, error in failures.items():
+        groups.setdefault(generalise_error(str(error), name), []).append(name)
+    for names in groups.values():
+        error, selection = failures[names[0]], fleet.fold(names)
+        text = f"{selection}: not checked, because the job login fails: {error.message}"
+        fix = error.hint
+        if suggest_provisioning(names[0]) in fix:
+            fix = suggest_provisioning(selection).removeprefix("fix: ")
+        yield SetupFinding("job limits", False, text, complete_hint(context, fix), needed=False)
 
 
 def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
