@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ..model import Unsupported, join_key
+from ..model import NOTHING, Unsupported, join_key
 from .health import CheckReport, Rules
 from .health.report import BlindSpot
 
@@ -59,11 +59,18 @@ def select_spots(spots: Iterable[BlindSpot], node: str, rules: Rules) -> tuple[B
     )
 
 
-def diagnose(report: CheckReport, fold: Callable[[Iterable[str]], str]) -> Iterator[tuple[bool, str, str]]:
-    """Yield the findings of `doctor`: whether all is well, a text and a fix."""
+def diagnose(
+    report: CheckReport, fold: Callable[[Iterable[str]], str], of_monitor: Mapping[str, Sequence[BlindSpot]] = NOTHING
+) -> Iterator[tuple[bool, str, str]]:
+    """Yield the findings of `doctor`: whether all is well, a text and a fix. `of_monitor` has the background monitor's spots by node."""
     groups: dict[tuple[str, str], list[str]] = {}
     for node in report.nodes:
-        for spot in node.blind_spots:
+        others = [
+            spot._replace(text=f"for the background monitor, {spot.text}")
+            for spot in of_monitor.get(node.name, ())
+            if spot not in node.blind_spots
+        ]
+        for spot in (*node.blind_spots, *others):
             fix = PLAYBOOK if spot.fix.startswith(PLAYBOOK) else spot.fix
             groups.setdefault((spot.text, fix), []).append(node.name)
         if not node.up:

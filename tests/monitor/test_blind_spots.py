@@ -136,6 +136,18 @@ async def test_a_container_is_gone_only_if_its_own_list_is_complete():
     assert await checks.run(hidden + "@complete", boot="2") == ([], [])
 
 
+@pytest.mark.parametrize("reply", [None, "@source docker\n@failed docker"])
+async def test_a_container_that_one_check_saw_is_not_resolved_by_a_failing_engine(reply):
+    checks = Checks("containers")
+    checks.rules = health.rules_for(Node("n1", "n1"), Settings())
+    await checks.run("@source docker\n@complete")
+    await checks.run('@source docker\nweb 0 false =always {"Status": "restarting", "ExitCode": 1}\n@complete', after=60)
+    assert not checks.state.verdict.alert
+    checks.rules = checks.rules.undamped()  # as for the report of a plain check
+    assert (await checks.run(reply, after=60))[1] == ["containers.failed:web"]
+    assert checks.state.verdict.alert
+
+
 async def test_a_dormant_docker_is_asked_rarely_and_at_once_when_it_starts():
     checks = Checks()
     for needed, after, calls in [("dormant", 1, 1), ("dormant", 60, 1), ("dormant", 1800, 2), ("", 1, 3), ("", 60, 4)]:

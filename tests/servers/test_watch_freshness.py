@@ -1,7 +1,8 @@
-"""A check through the background monitor does not repeat a problem that was repaired since the last slow sample."""
+"""The background monitor's view can be older or narrower than a direct one. Commands correct that, or say so."""
 
 import asyncio
 import os
+import shutil
 
 import pytest
 
@@ -10,8 +11,9 @@ from gridtui.model import State
 from gridtui.monitor.probes import loop
 from gridtui.servers.watch import checks, server
 from gridtui.settings import Intervals, Settings
+from tests.program import Program
 from tests.thresholds import CALM
-from tests.waiting import async_until
+from tests.waiting import async_until, until
 
 pytestmark = pytest.mark.slow
 
@@ -39,3 +41,17 @@ async def test_a_repair_counts_at_once_and_the_age_of_the_rest_is_named(tmp_path
     assert report.state is State.OK
     monkeypatch.setattr(checks, "NOTABLE_AGE", -60)
     assert "`check --direct` measures now" in checks.describe_age(report)
+
+
+@pytest.mark.skipif(bool(shutil.which("podman")), reason="it would hide the fake one")
+def test_doctor_names_a_blind_spot_that_only_the_monitor_has(tmp_path):
+    (folder := tmp_path / "bin").mkdir()
+    (folder / "podman").write_text("#!/bin/sh\nexit 1\n")
+    (folder / "podman").chmod(0o755)
+    (storage := tmp_path / "containers/storage/vfs-containers").mkdir(parents=True)
+    (storage / "containers.json").write_text('[{"id": "1"}]')
+    with Program(tmp_path) as program:
+        program.inventory("all: {hosts: {here: {ansible_connection: local}}}")
+        program.start("watch", env={"PATH": f"{folder}:{program.env['PATH']}", "XDG_DATA_HOME": str(tmp_path)})
+        until(lambda: "podman" in program.run("check", "--json", fresh=True).stdout, timeout=60)
+        assert "here: for the background monitor, containers are not watched" in program.run("doctor").stdout

@@ -27,6 +27,7 @@ from ..fixes import complete_hint, format_command
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
     from ...model import Node
+    from ...monitor.health.report import BlindSpot
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
     from ...ssh.route import Route
@@ -136,11 +137,33 @@ def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupF
     if fleet.prometheus:
         return
     try:
-        findings = list(diagnose(run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT)), fleet.fold))
+        report = run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT))
+        findings = list(diagnose(report, fleet.fold, _ask_monitor_for_blind_spots(context, fleet)))
     except GridtuiError as error:
         findings = [(False, f"not checked: {error}", "gridtui check")]
     for ok, text, fix in findings:
         yield SetupFinding("blind spots", ok, text, complete_hint(context, fix), needed=False)
+
+
+def _ask_monitor_for_blind_spots(context: CliContext, fleet: FleetCore) -> dict[str, list[BlindSpot]]:
+    """Its sandbox, or a probe that it skips, can hide more than a direct check shows. Empty if no monitor answers."""
+    import json
+
+    from ..._base import watch_socket
+    from ...inventory.identity import find_origin
+    from ...monitor.health.report import BlindSpot
+
+    # With a selection of its own, this check takes no news from those that the user types.
+    _, *args = shlex.split(format_command(context, "check", "--json", "-w", "@*"))
+    request = ("check", watch_socket.get_build(), (args, os.getcwd(), dict(os.environ), False))
+    try:
+        with contextlib.closing(watch_socket.open_socket(watch_socket.identify(find_origin(fleet.inventory)))) as end:
+            end.sendall(watch_socket.encode(request))
+            reply = watch_socket.receive(end)
+        nodes = json.loads(reply[1])["nodes"] if isinstance(reply, tuple) else []
+    except (OSError, ValueError, EOFError):
+        return {}
+    return {node["name"]: [BlindSpot(**spot) for spot in node["blind_spots"]] for node in nodes}
 
 
 def _check_libraries() -> Iterator[SetupFinding]:

@@ -19,7 +19,7 @@ from ...model import NOTHING, Layer, Reach, Reading, Reason, State, Verdict, cle
 from ...model.metrics import CHECK, MEASURED_BY_MONITOR
 from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
 from .objects import is_fine_when_absent, read_objects
-from .relapses import list_relapse_reasons, track_relapses
+from .relapses import FAULT_RULES, list_relapse_reasons, track_relapses
 from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, Range, Rule, Rules
 from .state import FLAP_WINDOW, INACTIVE, HealthState, RuleState, Trigger
 
@@ -392,10 +392,26 @@ def _update_objects(
         elif observation.is_partial:
             level = troubled.get(name, INACTIVE)
         else:
-            level = _update_missing(troubled.get(name, INACTIVE), metric, rules.quiet_after)
+            level = troubled.get(name, INACTIVE)
+            if level is not INACTIVE and _is_in_blind_spot(metric, name, observation):
+                level = _confirm(level)  # nothing can refute it now
+            level = _update_missing(level, metric, rules.quiet_after)
         if level is not INACTIVE:
             levels[join_key(metric, name)] = level
     return levels
+
+
+def _is_in_blind_spot(metric: str, name: str, observation: Observation) -> bool:
+    """Whether a fault cannot be seen because its tool fails. A peak of a temperature is no fault."""
+    spots = observation.parts.get("blind_spots", ())
+    return metric in FAULT_RULES and any(spot.rule == metric and spot.object in ("", name) for spot in spots)
+
+
+def _confirm(level: RuleState) -> RuleState:
+    def switch_on(trigger: Trigger) -> Trigger:
+        return Trigger(True, 0, trigger.since) if trigger.count and not trigger.on else trigger
+
+    return replace(level, warn=switch_on(level.warn), crit=switch_on(level.crit))
 
 
 def _update_missing(old: RuleState, metric: str, quiet_after: int) -> RuleState:
