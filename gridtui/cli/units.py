@@ -485,7 +485,8 @@ def diagnose_units() -> list[tuple[bool, str, str, Service]]:
 def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
     argv, variables, directory = _read_service(name, user)
     program = list(takewhile(lambda word: word not in ("check", "watch"), argv))
-    unit, words = name, list(argv[len(program) :]) or ["watch"]
+    unit = name
+    words = list(argv[len(program) :]) or ["watch"]
     if name == _name_unit("check", "service"):
         unit = _name_unit("check", "timer")
         words = _describe_timer(_query("systemctl", "cat", unit))

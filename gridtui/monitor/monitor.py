@@ -464,7 +464,8 @@ class Monitor:
 
     def _compare_clocks(self) -> None:
         """Only a real pause holds back alerts. A jump of the wall clock just has everything measured again."""
-        last_time, last_beat = self._beat_time, self._beat_at
+        last_time = self._beat_time
+        last_beat = self._beat_at
         self._beat_time = time.time()
         self._beat_at = platform.read_boot_clock()
         pause = self._beat_at - last_beat - HEARTBEAT

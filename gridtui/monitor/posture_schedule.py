@@ -116,6 +116,7 @@ class PostureSchedule:
         for name, entry in nodes.items() if isinstance(nodes, dict) else ():
             summary = from_json(entry.get("brief")) if isinstance(entry, dict) else None
             known = self.summaries.get(name)
+            # A known report from the future is from before the clock was set back.
             if summary and (known is None or summary.time > known.time or known.time > time.time()):
                 self.summaries[name] = replace(summary, due=next_due_time(name, summary.time, every))
 
@@ -126,7 +127,7 @@ class PostureSchedule:
             summary = self.summaries.get(name)
             if summary and summary.time > now and summary.due > summary.time:
                 due.append(name)  # the clock was set back, so the report's age is unknown; and no retry is planned
-            elif summary is None or summary.due > now + every * (1 + SPREAD):  # the interval was shortened
+            elif summary is None or summary.due > now + every * (1 + SPREAD):  # or the interval was shortened
                 self.summaries[name] = replace(summary or PostureDigest(0.0), due=first_due_time(name, now, every))
             elif summary.due <= now:
                 due.append(name)

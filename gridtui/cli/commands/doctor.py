@@ -226,7 +226,8 @@ def _describe_job_logins(
     for name, error in failures.items():
         groups.setdefault(generalise_error(str(error), name), []).append(name)
     for names in groups.values():
-        error, selection = failures[names[0]], fleet.fold(names)
+        error = failures[names[0]]
+        selection = fleet.fold(names)
         text = f"{selection}: not checked, because the job login fails: {error.message}"
         fix = error.hint
         if suggest_provisioning(names[0]) in fix:

@@ -114,10 +114,12 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
             unknowns.append(UnknownCheck(check.id, check.title, result.why, result.why == NEEDS_ROOT))
             continue
         known += check.weight
-        playbook, advice = check.playbook, check.advice
+        playbook = check.playbook
+        advice = check.advice
         if not result and playbook == "ssh":
             result = checks.check_other_logins(check.evaluate, scan)
-            playbook, advice = "", _MATCH_ADVICE
+            playbook = ""
+            advice = _MATCH_ADVICE
         if result:
             findings.append(
                 Finding(
