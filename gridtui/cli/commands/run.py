@@ -119,8 +119,7 @@ def command(
         fleet.jobs.on_warning = output.warning
         await visits.collect_project(fleet, spec._root or with_absolute_paths(spec).project)
         (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
-        if ignored := projects.describe_ignored(fleet.jobs._queue.spec(number)):
-            output.note(ignored)
+        projects.report_withheld(fleet.jobs._queue.spec(number))
         if not detach:
             return await _follow(fleet, [JobId(number)], ports, sync, raw, is_own=True)
         output.data(str(number))
@@ -280,8 +279,8 @@ async def _follow(
     elif failed and failed[0].why not in (f"exit status {failed[0].exit}", "cancelled" if signals else ""):
         note(clean(f"job {failed[0].id} {failed[0].state}: {failed[0].why.removeprefix('cancelled; ')}"))
     wait.print_leftovers(ended, leftovers)
-    if failed and not signals and (ignored := projects.describe_ignored(spec, is_repeated=True)):
-        output.note(ignored)
+    if failed and not signals:
+        projects.report_withheld(spec, is_repeated=True)
     if signals and failed:
         return 128 + signals[0]
     return (failed[0].exit or exits.FAILED) if failed else exits.OK

@@ -90,6 +90,48 @@ def describe_folder(spec: Spec) -> None:
         )
 
 
+def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:
+    """Say which files of a submitted job stay here."""
+    for describe in (describe_ignored, describe_secret_files):
+        if text := describe(spec, is_repeated=is_repeated):
+            output.note(text)
+
+
+def describe_secret_files(spec: Spec, *, is_repeated: bool = False) -> str:
+    """Name the files that a job lacks because an earlier one got them as `--secret-file`: each once, or all again."""
+    from ...jobs.staging import secret_files
+    from ...jobs.staging.ignore import is_sent
+
+    inputs = [item.path for item in spec.inputs]
+    folders = [os.path.realpath(path) for path in (spec._root, *inputs, *spec.data) if path and is_sent(path)]
+    named = {os.path.realpath(path) for path in (*spec.secret_files, *inputs, *spec.data)}
+
+    def is_lacking(path: str) -> bool:
+        is_inside = any(Path(path).is_relative_to(folder) for folder in folders)
+        return is_inside and os.path.isfile(path) and os.path.realpath(path) not in named
+
+    try:
+        known = secret_files.SecretFiles()
+        paths = [path for path in known if is_lacking(path) and (is_repeated or not known.is_announced(path))]
+        if not paths:
+            return ""
+        secret_files.mark_announced(paths)
+    except GridtuiError as error:
+        return output.format_error(error)
+    names = [os.path.relpath(path) for path in paths]
+    listed = ", ".join(names[:_MAX_NAMES])
+    return clean(f"files of an earlier --secret-file stay here: {listed}; {_suggest_input(spec, paths[0])}", 1000)
+
+
+def _suggest_input(spec: Spec, path: str) -> str:
+    """Say how to give a file to a job, at its place in the project if an input can have that name."""
+    name = os.path.relpath(path, os.path.realpath(spec.project)) if spec.project else os.path.basename(path)
+    word = os.path.relpath(path)
+    if "/" in name and not name.startswith("../"):
+        word += f":{name}"
+    return f"to send one on purpose: --input {shlex.quote(word)}"
+
+
 def describe_ignored(spec: Spec, *, is_repeated: bool = False) -> str:
     """Name the ignored files that stay here: each once, or all of them again."""
     from ...jobs.staging import snapshots

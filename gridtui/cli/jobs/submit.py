@@ -15,13 +15,13 @@ import click
 from click.core import ParameterSource
 
 from ...errors import SelectionError, SpecError, UsageError
-from ...jobs.model import JobId
+from ...jobs.model import JobId, Spec
 from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
 from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items, find_mistakes
 from .. import exits, output
 from ..base import Body, CliContext, Subcommand, as_json, combine_options, run, subcommand
-from . import visits
+from . import projects, visits
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -366,6 +366,9 @@ async def _submit(
         output.flush()
         printed += numbers
     await asyncio.sleep(0)  # deliver a postponed Ctrl-C
+    for number, submission in zip(numbers, submissions, strict=True):
+        if submission.spec.project or submission.spec.inputs:
+            await asyncio.to_thread(_report_files, jobs._queue.spec(number))
     if not wait:
         if detach:
             await visits.detach(fleet, numbers)
@@ -381,6 +384,11 @@ async def _submit(
 
     is_single = len(submissions) == 1 and not (submissions[0].array or submissions[0].each)
     return await wait_for_jobs(fleet, [JobId(number) for number in numbers], as_json=as_json, is_live=is_single)
+
+
+def _report_files(spec: Spec) -> None:
+    if text := projects.describe_secret_files(spec):
+        output.note(text)
 
 
 async def install_requirements(fleet: FleetCore, submissions: Sequence[Submission]) -> Sequence[Submission]:

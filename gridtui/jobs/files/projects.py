@@ -25,6 +25,7 @@ from ..spec import headers
 from ..staging import parse_patterns
 from ..staging.ignore import find_repository, is_environment, is_sent, list_tracked
 from ..staging.model import INCOMPLETE_SUFFIX, OWN_DIRECTORY, PARENT, InputDirectory, is_set_aside
+from ..staging.secret_files import SecretFiles
 from ..workspaces.changes import Changes, locate_arrival
 from ..workspaces.git import describe_commit
 from ..workspaces.index import limit_times
@@ -43,6 +44,9 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
         # Checkpoints of an earlier run are usually ignored files.
         paths = {name for text in spec.checkpoints for name in glob.glob(text, root_dir=spec.project, recursive=True)}
         names = {path.rstrip("/") for path in paths if not is_set_aside(path)} - {item.name for item in inputs}
+        if names:
+            secrets = SecretFiles()
+            names = {name for name in names if not secrets.has_path(os.path.join(spec.project, name))}
         inputs += (
             Input(os.path.join(spec.project, name), name)
             for name in sorted(names)

@@ -25,6 +25,7 @@ from ...errors import InputError, StateError
 from ...model import clean
 from ..model import PROJECT_INPUT, Input
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside, link_stays_inside
+from .secret_files import SecretFiles
 
 MAX_DEPTH = 200
 MAX_ENTRIES = 200_000
@@ -114,6 +115,7 @@ def _scan_directory(
 ) -> Iterator[tuple[InputEntry, str]]:
     # Directories get u+rwx, or the job's user could never remove them from the node.
     stack = [(path, name, result.st_mode)]
+    secrets = SecretFiles()
     while stack:
         folder, relative, mode = stack.pop()
         yield InputDirectory(relative, stat.S_IMODE(mode) & 0o777 | 0o700), folder
@@ -122,7 +124,7 @@ def _scan_directory(
         with os.scandir(folder) as scan:
             children = sorted(scan, key=lambda entry: os.fsencode(entry.name))
         for child in children:
-            if is_set_aside(child.name):
+            if is_set_aside(child.name) or secrets.has_entry(child):
                 continue
             inside = f"{relative}/{child.name}"
             if child.is_symlink():
@@ -136,7 +138,10 @@ def _scan_directory(
 def _scan_project(root: str, describe: FileDescriber) -> Iterator[tuple[InputEntry, str]]:
     from .ignore import walk_project
 
+    secrets = SecretFiles()
     for name, entry in walk_project(root):
+        if secrets.has_entry(entry):
+            continue
         if entry.is_symlink() and (link := describe_link(root, name)):
             yield link, entry.path
         elif entry.is_dir():

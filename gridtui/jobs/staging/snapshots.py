@@ -33,6 +33,7 @@ from ..._base import platform
 from ..._base.store import files
 from ...errors import GridtuiError, InputError, StateError
 from ..model import Input, Spec
+from . import secret_files
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink
 from .scanner import (
     MAX_COPY_BYTES,
@@ -74,6 +75,8 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
     """
     import asyncio
 
+    if secrets := {path for submission in submissions for path in submission.spec.secret_files}:
+        await asyncio.to_thread(secret_files.remember, secrets)
     wanted = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
     commits = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
 from itertools import accumulate
 from pathlib import Path
 
@@ -33,10 +33,13 @@ def describe_commit(folder: str) -> tuple[str, bool]:
     return ("", False) if commit in ("", "(initial)") else (commit, any(line[0] != "#" for line in lines))
 
 
-def prepare(root: str, prefix: str, sent: Container[str], record: ProjectRecord) -> Path | None:
+def prepare(
+    root: str, prefix: str, sent: Container[str], record: ProjectRecord, secrets: Collection[str] = ()
+) -> Path | None:
     """Return the directory that the job gets as `.git`. It is rebuilt only if git's answers have changed.
 
-    `prefix` is the path of a submodule, with which its names in `sent` begin.
+    `prefix` is the path of a submodule, with which its names in `sent` begin. The repository gets no version of
+    the files `secrets`.
     """
     if not shutil.which("git") or (listing := run_git(root, ["ls-files", "-zst"])) is None:
         return None
@@ -47,6 +50,12 @@ def prepare(root: str, prefix: str, sent: Container[str], record: ProjectRecord)
         for about, name in index
         if prefix + name not in sent and (about[0] == "S" or os.path.lexists(f"{root}/{name}"))
     }
+    skipped.update(secrets)
+
+    def is_withheld(name: str) -> bool:
+        """After `git rm --cached`, only the commit has the name."""
+        return name in skipped or (prefix + name not in sent and os.path.lexists(f"{root}/{name}"))
+
     references = _list(root, "show-ref", "--head", "--tags")
     branch = "".join(_list(root, "symbolic-ref", "-q", "HEAD"))
     key = hashlib.sha256(listing + os.fsencode(repr((sorted(skipped), references, branch)))).hexdigest()
@@ -59,9 +68,9 @@ def prepare(root: str, prefix: str, sent: Container[str], record: ProjectRecord)
         _write_index(root, directory, index, skipped)
         if commit:
             _add_history(root, directory, commit)
-            _add_tree(
-                root, directory, commit, [about.split()[2] for about, name in index if name not in skipped], skipped
-            )
+            blobs = [about.split()[2] for about, name in index if name not in skipped]
+            blobs += [blob for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
+            _add_tree(root, directory, commit, blobs)
         stamp.touch()
     return directory
 
@@ -119,12 +128,16 @@ def _add_history(root: str, directory: Path, commit: str) -> None:
     _add_objects(root, directory, [*parents, *(words[1] for words in tags)])
 
 
-def _add_tree(root: str, directory: Path, commit: str, blobs: Iterable[str], skipped: set[str]) -> None:
-    """Add the smallest contents: those of the index, and the committed ones of files whose change is staged."""
-    trees = [line.split()[2] for line in _list(root, "ls-tree", "-r", "-d", commit) if line.split()[1] == "tree"]
+def _list_replaced(root: str, commit: str) -> list[tuple[str, str]]:
+    """Return the name and the committed content of each file whose change is staged."""
     staged = os.fsdecode(run_git(root, ["diff-index", "--cached", "--raw", "-z", commit]) or b"").split("\0")
-    replaced = [about.split()[2] for about, name in zip(staged[::2], staged[1::2], strict=False) if name not in skipped]
-    names = "".join(f"{name}\n" for name in {*blobs, *replaced}).encode()
+    return [(name, about.split()[2]) for about, name in zip(staged[::2], staged[1::2], strict=False)]
+
+
+def _add_tree(root: str, directory: Path, commit: str, blobs: Iterable[str]) -> None:
+    """Add the commit's folders, and the smallest of the contents `blobs`."""
+    trees = [line.split()[2] for line in _list(root, "ls-tree", "-r", "-d", commit) if line.split()[1] == "tree"]
+    names = "".join(f"{name}\n" for name in set(blobs)).encode()
     objects = map(str.split, os.fsdecode(run_git(root, ["cat-file", "--batch-check"], names) or b"").splitlines())
     sizes = sorted((int(words[2]), words[0]) for words in objects if words[1] == "blob")
     totals = accumulate(size for size, _ in sizes)

@@ -21,6 +21,7 @@ from ..model import PROJECT_INPUT, Input, Spec
 from ..staging import scanner
 from ..staging.ignore import is_local_only, walk_project
 from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside
+from ..staging.secret_files import SecretFiles
 from . import git
 from .record import Origin, ProjectRecord
 
@@ -135,6 +136,8 @@ class _Scanner:
         self._entries = self._tree.entries
         self._ignored: list[str] = []
         self._secrets = set(map(os.path.realpath, source.secret_files))
+        self._all_secrets = SecretFiles()
+        """Also those of earlier jobs, which go along only as an input of their own."""
         withheld = (
             form
             for path in (*source.data, *source.secret_files, str(state_folder()))
@@ -169,7 +172,8 @@ class _Scanner:
         return ProjectScan(self._tree, data, {"optional": optional, "ignored": self._list_ignored()})
 
     def _add_repository(self, top: str, prefix: str) -> None:
-        if directory := git.prepare(top, prefix, self._entries, self._record):
+        secrets = [os.path.relpath(path, top) for path in self._all_secrets if path.startswith(f"{top}/")]
+        if directory := git.prepare(top, prefix, self._entries, self._record, secrets):
             self._add_tree(self._tree, Input(str(directory), f"{prefix}.git"), self._source.is_copied)
 
     def _is_ignored(self, name: str) -> bool:
@@ -178,6 +182,8 @@ class _Scanner:
     def _add_sources(self, top: str) -> None:
         start, is_copied = len(self._root) + 1, self._source.is_copied
         for _, entry in walk_project(top, lambda path: self._ignored.append(path[start:]), self._withheld):
+            if self._all_secrets.has_entry(entry):
+                continue
             if entry.is_symlink() or entry.is_dir():
                 self._add(entry.path[start:], is_copied)
             else:
@@ -193,8 +199,11 @@ class _Scanner:
                 self._entries[name] = link
             elif stat.S_ISDIR(mode):
                 self._entries[name] = InputDirectory(name, mode & 0o777 | 0o700)
-            elif os.path.isfile(path) and os.path.realpath(path) not in self._secrets:
+            elif os.path.isfile(path) and not self._is_secret(path):
                 self._add_file(path, name, is_copied)
+
+    def _is_secret(self, path: str) -> bool:
+        return os.path.realpath(path) in self._secrets or self._all_secrets.has_path(path)
 
     def _add_file(self, path: str, name: str, is_copied: bool) -> None:
         try:  # noqa: SIM105 - this runs for each file
@@ -273,7 +282,7 @@ class _Scanner:
         names = []
         for name in self._ignored:
             path = f"{self._root}/{name}"
-            if _CLUTTER.search(name) or name == self._source.folder:
+            if _CLUTTER.search(name) or name == self._source.folder or self._all_secrets.has_path(path):
                 continue
             if not os.path.isdir(path) or os.path.islink(path):
                 names += [name] * (name not in self._entries)

@@ -1,0 +1,76 @@
+"""Which contents a job's snapshot has, and how a damaged one is repaired."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from gridtui.jobs.files.projects import prepare_project
+from gridtui.jobs.model import Input, Spec
+from gridtui.jobs.spec.submission import Submission
+from gridtui.jobs.staging import snapshots
+from gridtui.jobs.staging.model import InputFile
+from tests.jobs.test_projects import write
+
+pytestmark = pytest.mark.needs("git")
+SECRET = b"TOKEN=hidden\n"
+
+
+def git(folder, *words):
+    return subprocess.check_output(["git", "-c", "user.name=t", "-c", "user.email=t@example.net", *words], cwd=folder)
+
+
+@pytest.fixture
+def project(tmp_path):
+    write(tmp_path / "top", {"main.c": "code", "conf/keys": SECRET, "conf/other": "public"})
+    git(tmp_path / "top", "init", "-q")
+    return tmp_path / "top"
+
+
+async def submit(*, has_workspace=True, **fields):
+    """Return the specification with its snapshot."""
+    spec = Spec("true", **fields)
+    if spec.project:
+        spec = prepare_project(spec, False, has_workspace=has_workspace)
+    async with snapshots.attach_snapshots([Submission(spec)]) as (ready,):
+        return ready.spec
+
+
+def read_snapshot(snapshot):
+    entries, sources = snapshots.load(snapshot)
+    return {entry.name: Path(sources[entry.digest]).read_bytes() for entry in entries if isinstance(entry, InputFile)}
+
+
+@pytest.mark.parametrize("how", ["workspace", "scheduler", "input", "data", "checkpoint", "link", "moved", "edited"])
+async def test_no_later_job_gets_a_secret_file(project, tmp_path, how):
+    await submit(secret_files=(str(project / "conf/keys"),))
+    if how == "moved":
+        project = project.rename(tmp_path / "new")
+    if how == "edited":
+        write(project, {"conf/new": SECRET})
+        (project / "conf/new").rename(project / "conf/keys")
+    if how == "link":
+        write(tmp_path, {"second/other": "public"})
+        (tmp_path / "second/.env").symlink_to(project / "conf/keys")
+        project = tmp_path / "second"
+    fields = {
+        "scheduler": {"has_workspace": False},
+        "input": {"project": "", "inputs": (Input(str(project), "all"),)},
+        "data": {"data": (str(project / "conf"),)},
+        "checkpoint": {"checkpoints": ("conf/*",)},
+    }
+    spec = await submit(**{"project": str(project), **fields.get(how, {})})
+    data = snapshots.read_notes(spec.snapshot).get("data", {})
+    contents = [content for name in (spec.snapshot, *data.values()) for content in read_snapshot(name).values()]
+    assert b"public" in contents and SECRET not in contents
+
+
+@pytest.mark.parametrize("change", ["true", "git rm -q --cached conf/keys", "rm conf/keys", "git rm -q conf/keys"])
+async def test_the_jobs_repository_has_no_version_of_a_secret_file(project, tmp_path, change):
+    git(project, "add", ".")
+    git(project, "commit", "-qm", "1")
+    await submit(project=str(project), secret_files=(str(project / "conf/keys"),))
+    subprocess.run(change, shell=True, cwd=project, check=True)
+    write(tmp_path / "node", read_snapshot((await submit(project=str(project))).snapshot))
+    objects = git(tmp_path / "node", "cat-file", "--batch-all-objects", "--batch")
+    assert b"public" in objects and SECRET not in objects
