@@ -1,5 +1,6 @@
 """Which contents a job's snapshot has, and how a damaged one is repaired."""
 
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from gridtui.jobs.model import Input, Spec
 from gridtui.jobs.spec.submission import Submission
 from gridtui.jobs.staging import snapshots
 from gridtui.jobs.staging.model import InputFile
+from gridtui.jobs.workspaces.paths import describe_project_paths, find_paths
 from tests.jobs.test_projects import write
 
 pytestmark = pytest.mark.needs("git")
@@ -74,3 +76,42 @@ async def test_the_jobs_repository_has_no_version_of_a_secret_file(project, tmp_
     write(tmp_path / "node", read_snapshot((await submit(project=str(project))).snapshot))
     objects = git(tmp_path / "node", "cat-file", "--batch-all-objects", "--batch")
     assert b"public" in objects and SECRET not in objects
+
+
+@pytest.mark.parametrize("name", ["top", "my top", "link"])
+@pytest.mark.parametrize(
+    ("words", "fix"),
+    [
+        (["save.py", "{}/results"], "results"),
+        (["save.py", "--out={}/results"], "results"),
+        (["save.py", "hydra.run.dir={}/a/b"], "a/b"),
+        (["save.py", "{}"], "."),
+        (["save.py", "{}/out/x"], "out/x"),
+        (["sh", "-c", "make && ./a >'{}/log'"], "log"),
+        (["python3", "-c", "import os; open('{}/r', 'w')"], "r"),
+        (["save.py", "{}-old/results"], ""),
+        (["save.py", "/backup{}/results"], ""),
+        (["curl", "https://example.net{}/results"], ""),
+        (["sh", "-c", "save.py $PWD/results 1/2 /dev/null"], ""),
+    ],
+)
+def test_an_absolute_path_into_the_project_gets_a_warning(tmp_path, name, words, fix):
+    project = tmp_path / name.replace("link", "top")
+    project.mkdir()
+    (tmp_path / "link").symlink_to(project)
+    (project / "out").symlink_to(tmp_path)
+    command = shlex.join(word.format(tmp_path / name) for word in words)
+    assert describe_project_paths(Spec(command, project=str(project))).partition("fix: write ")[2] == fix
+
+
+@pytest.mark.parametrize(
+    ("command", "paths"),
+    [
+        ("gcc -o/a/b x.c 2>/dev/null >/tmp/log", ["/a/b", "/tmp/log"]),
+        ("PYTHONPATH=/a:/b save --to ~/x $HOME/y /c/run_$SEED.csv", ["/a", "/b", "~/x", "~/y", "/c/run_"]),
+        ("optuna --storage sqlite:////a/s.db --url http://host/x", ["/a/s.db"]),
+        ("#!/bin/sh\n# it's in /old\nsed s/a/b/ ../x $(pwd)/y ${D}/z >/new", ["/new"]),
+    ],
+)
+def test_absolute_paths_are_found_in_shell_text(command, paths):
+    assert find_paths(Spec(command)) == paths

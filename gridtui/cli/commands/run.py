@@ -119,7 +119,11 @@ def command(
         fleet.jobs.on_warning = output.warning
         await visits.collect_project(fleet, spec._root or with_absolute_paths(spec).project)
         (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
-        projects.report_withheld(fleet.jobs._queue.spec(number))
+        stored = fleet.jobs._queue.spec(number)
+        projects.report_withheld(stored)
+        shows_warning_in_log = stored._root and not (detach or tty or submission.array or submission.each)
+        if not shows_warning_in_log:
+            projects.warn_of_paths(stored, submission.each)
         if not detach:
             return await _follow(fleet, [JobId(number)], ports, sync, raw, is_own=True)
         output.data(str(number))

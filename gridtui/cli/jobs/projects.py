@@ -14,6 +14,7 @@ import sys
 import termios
 import time
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 
 from ..._base.store import files
@@ -88,6 +89,18 @@ def describe_folder(spec: Spec) -> None:
             f"sending up to {size(sizes.total())} in {count:,} files, of which {size(largest)} in {clean(name, 60)};"
             " .gridtuiignore excludes files"
         )
+
+
+def warn_of_paths(spec: Spec, items: Sequence[str]) -> None:
+    """Warn at submission of absolute paths into the project. A workspace's job does that in its log, where the node is known."""
+    from ..._base.store.filesystem import network_type
+    from ...jobs.staging.ignore import is_sent
+    from ...jobs.workspaces.paths import MAX_PATHS, describe_project_paths
+
+    if not spec.project or not is_sent(spec.project) or network_type(Path(spec.project)):
+        return
+    if warning := describe_project_paths(spec, items[:MAX_PATHS]):
+        output.warning(warning)
 
 
 def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:

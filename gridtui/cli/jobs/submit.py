@@ -366,9 +366,13 @@ async def _submit(
         output.flush()
         printed += numbers
     await asyncio.sleep(0)  # deliver a postponed Ctrl-C
+    is_single = len(submissions) == 1 and not (submissions[0].array or submissions[0].each)
     for number, submission in zip(numbers, submissions, strict=True):
         if submission.spec.project or submission.spec.inputs:
-            await asyncio.to_thread(_report_files, jobs._queue.spec(number))
+            spec = jobs._queue.spec(number)
+            await asyncio.to_thread(_report_files, spec)
+            if not (wait and is_single and spec._root):  # otherwise the log has the warning
+                await asyncio.to_thread(projects.warn_of_paths, spec, submission.each)
     if not wait:
         if detach:
             await visits.detach(fleet, numbers)
@@ -382,7 +386,6 @@ async def _submit(
         return exits.OK
     from .wait import wait_for_jobs
 
-    is_single = len(submissions) == 1 and not (submissions[0].array or submissions[0].each)
     return await wait_for_jobs(fleet, [JobId(number) for number in numbers], as_json=as_json, is_live=is_single)
 
 

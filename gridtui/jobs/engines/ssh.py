@@ -48,6 +48,7 @@ from ..runner.wire import BacklogEntry
 from ..secrets import SecretStore
 from ..staging import Stage
 from ..staging.model import Manifest
+from ..workspaces import paths
 from ..workspaces.sender import MAX_INLINE_BYTES, MAX_INLINE_FILES, StagedProject, WorkspaceSender
 from .channels import JobLogins, RunnerChannel, connect, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
@@ -250,6 +251,7 @@ class SshEngine:
             is_alone = request.key.id.index is None and self.find_entry(request) is None
             is_alone = is_alone and countOf(self._workspace_users.values(), place) == 1
             staged = await self.workspaces.send(node, request, is_alone, on_progress)
+            staged = replace(staged, script=staged.script + await self._check_paths(node, request))
         elif spec.project and not request.level:
             staged = await self.workspaces.send_tools(node, request, on_progress)
         text = staged.script
@@ -288,12 +290,32 @@ class SshEngine:
         has_other_files = (
             spec.into or spec.checkpoints or any(job_input.name != PROJECT_INPUT for job_input in spec.inputs)
         )
-        has_other_files = has_other_files or not all(os.path.dirname(path).startswith(spec._root) for path in spec.data)
         if not spec.project or request.level is not SandboxLevel.PLAIN or has_other_files:
             return False
+        for path in spec.data:
+            if not Path(await asyncio.to_thread(os.path.realpath, os.path.dirname(path))).is_relative_to(spec._root):
+                return False
+        return await self._sees_project(node, request)
+
+    async def _check_paths(self, node: Node, request: StartRequest) -> str:
+        """Return the script that tells the user of absolute paths, which lead out of a job's workspace."""
+        spec, script = request.spec, ""
+        is_shared = not request.level and await self._sees_project(node, request)
+        is_single = request.key.id.index is None and not request.key.rank  # an array gets one warning at submission
+        if is_single and not is_shared and (warning := await asyncio.to_thread(paths.describe_project_paths, spec)):
+            script += f"log_warning {quote(warning)}\n"
+        if request.level:
+            return script  # a sandbox lets the job write only where the user has said so
+        watched = (await asyncio.to_thread(paths.find_paths, spec))[: paths.MAX_PATHS]
+        if not is_shared:
+            watched.append(f"{spec._root}/")  # a script or a file of settings may have this path too
+        return f"{script}watch_paths {quote(*watched)}\n" if watched else script
+
+    async def _sees_project(self, node: Node, request: StartRequest) -> bool:
+        """Whether the node can write to the project's own directory, under the same path."""
         async with self._shared_locks[node.name]:
             if self._shared.get(node.name, (0, False))[0] != request.key.id.number:
-                is_visible = await sees_directory(await self._open_pool(), node, spec.project)
+                is_visible = await sees_directory(await self._open_pool(), node, request.spec.project)
                 self._shared[node.name] = request.key.id.number, is_visible
             return self._shared[node.name][1]
 

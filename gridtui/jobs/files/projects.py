@@ -31,7 +31,7 @@ from ..workspaces.git import describe_commit
 from ..workspaces.index import limit_times
 from ..workspaces.record import Origin, ProjectRecord
 from .environments import list_installed
-from .replacement import ReplacementGuard, format_names, is_same_file, list_database, list_journals
+from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file, list_database, list_journals
 from .results import has_new_time, incoming_directory, move_into_place
 
 
@@ -72,6 +72,20 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
     )
 
 
+def describe_unfetched(changes: Changes, node: str) -> list[str]:
+    """Return notes on what a job has written outside its workspace."""
+    notes = []
+    # The project's own path is watched too. A path inside it says more.
+    paths = [path for path in changes.outside if not any(other.startswith(f"{path}/") for other in changes.outside)]
+    if paths:
+        listed = ", ".join(clean(path, 200) for path in list(dict.fromkeys(paths))[:MAX_NAMES])
+        notes.append(
+            f"not fetched, because it is outside the job's folder: {listed} changed on {node} while the job ran;"
+            " fix: gridtui pull, or use a relative path"
+        )
+    return notes
+
+
 class ProjectMerge:
     """Moves an attempt's files from its incoming directory into the project. A file that changed locally stays, and the job's gets a new name."""
 
@@ -97,7 +111,9 @@ class ProjectMerge:
     ) -> None:
         """`checkpoint` adds the files that the node no longer has. Blocks. Raises as `move_into_place`."""
         with Queue.open() as queue:
-            self._submitted = queue.job(self._key.id).submitted
+            job = queue.job(self._key.id)
+        self._submitted = job.submitted
+        self.notes += describe_unfetched(changes, job.node) if changes else ()
         with contextlib.suppress(StateError, TypeError, KeyError):
             self._delivered = dict(files.read_json(self._record)["files"])
         self._guard.earlier.update(self._delivered if self._key.attempt > 1 else ())

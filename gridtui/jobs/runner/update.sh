@@ -251,11 +251,13 @@ leave_workspace() { # whether the job may have begun: copies its results to wher
 } 2>/dev/null
 
 # The file `workspace.changes` has these records, each ended by NUL: `= TIME` of the start, `+ MODE TIME ./NAME`, `- ./NAME`,
-# `? ./NAME` for an optional file that the job did not get, and `@ ./NAME` followed by the target of that link.
+# `? ./NAME` for an optional file that the job did not get, `@ ./NAME` followed by the target of that link,
+# and `! INODE TIME PATH` for a file that has changed outside the workspace.
 copy_results() {
     local attempt="$PWD" start name
     start=$(stat -c %.Z tmp/.gridtui)
     remove_trees root
+    [ -z "$start" ] || list_changed_paths >workspace.notes
     mkdir root && cd -P workspace && list_workspace && compare_workspace "$start" >changes && keep_cmake_files "$attempt" || return
     cd root || return
     if [ -s ../copied ]; then
@@ -267,8 +269,9 @@ copy_results() {
         [ "$1" = 0 ] || return
     fi
     [ ! -s ../created ] || split_names <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
-    [ ! -s ../absent ] && [ ! -s ../changes ] && [ ! -s ../created ] || {
+    [ ! -s ../absent ] && [ ! -s ../changes ] && [ ! -s ../created ] && [ ! -s "$attempt/workspace.notes" ] || {
         echo "= $start" | cat - ../absent ../changes | split_names
+        cat "$attempt/workspace.notes"
         while IFS= read -r name; do decode_name "$name" && printf '@ %s\0%s\0' "$decoded" "$(readlink "$decoded")"; done <../links
     } >"$attempt/workspace.changes" || return
     cd .. && : >>sums && awk "$AWK_FUNCTIONS"'

@@ -81,6 +81,30 @@ check_data() { # the name of a set that is about to be used, or nothing for all:
     done
 }
 
+watch_paths() { # absolute paths that the job may write to, although they are not in its workspace. `~` is the home
+    printf '%s\n' "$@" >workspace.watched
+}
+
+# Prints records for `workspace.changes` (update.sh). Call it in the attempt's directory, after the job.
+list_changed_paths() { # for each path of watch_paths, the first file of this login that has changed since the start
+    local path file
+    [ -e workspace.watched ] || return 0
+    while IFS= read -r path; do
+        case $path in \~/*) path=$HOME/${path#??} ;; esac
+        case $workspaces/ in "${path%/}"/*) continue ;; esac
+        if [ -e "$path" ]; then set -- "$path"; else set -- "$path"*; fi # it may be the start of a name
+        [ -e "$1" ] || continue
+        # A data set may have millions of files.
+        find -H "$@" -maxdepth 4 | head -n 3000 | while IFS= read -r file; do
+            # shellcheck disable=SC3013,SC3067 # dash, bash and busybox have -nt and -O
+            if [ ! -O "$file" ] || [ tmp/.gridtui -nt "$file" ]; then continue; fi
+            [ -f "$file" ] || [ -d "$file" ] || continue
+            printf '! %s %s\0' "$(stat -L -c '%i %Y' "$file")" "$file"
+            break
+        done
+    done <workspace.watched
+}
+
 add_tools() { printf %s "$1" >tmp/.gridtui-tools; } # a directory for the end of the job's PATH (project.sh)
 
 survey_workspace() { # arguments of enter_workspace: prints what the controller need not send

@@ -5,5 +5,6 @@ scan.py      which files go along, as a snapshot
 git.py       the commit, and a small repository for the node
 sender.py    brings to a node what it lacks; index.py describes the files to runner/update.sh
 changes.py   what a job has changed, with times by this machine's clock
+paths.py     absolute paths in a command, which lead out of the workspace
 uv.py        uv for nodes that lack it
 """

@@ -16,6 +16,7 @@ from ..staging.model import PARENT, InputEntry, InputFile
 from .index import TIME_STEP, limit_times, locate_root
 
 _RECORD = re.compile(r"([-?@]|\+ ([0-9a-f]{4}) (-?[0-9]{1,11})(?:\.([0-9]{9}))?) \.((?:/[^/]+)+)", re.DOTALL)
+_OUTSIDE = re.compile(r"! ([0-9]{1,20}) (-?[0-9]{1,11}) (/.*)", re.DOTALL)
 _IN_WORKSPACE = re.compile(r".*/gridtui/workspaces/[0-9a-f]{8}\.[0-9a-f]{8}/[\w-]+/root(/.*)", re.DOTALL)
 
 
@@ -32,6 +33,8 @@ class Changes:
     links: dict[str, str] = field(default_factory=dict)
     """Targets are relative if they are in the project, and otherwise in `foreign_links`."""
     foreign_links: dict[str, str] = field(default_factory=dict)
+    outside: list[str] = field(default_factory=list)
+    """Absolute paths that have changed on the node while the job ran, and that this machine does not share."""
 
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
@@ -42,6 +45,8 @@ class Changes:
             changes.started = int(match[1] + (match[2] or "0" * 9))
         for record in records:
             target = next(records, "") if record.startswith("@") else ""
+            if (match := _OUTSIDE.fullmatch(record)) and not _is_shared(match[3], int(match[1]), int(match[2])):
+                changes.outside.append(match[3].rstrip("/"))
             if not (match := _RECORD.fullmatch(record)) or os.path.normpath(path := match[5]) != path:
                 continue
             name = path.removeprefix(folder) if path.startswith(folder) else os.path.relpath(path, folder)
@@ -90,6 +95,15 @@ def locate_arrival(name: str) -> str:
     while inside.startswith("../"):
         inside = inside[3:]
     return f"{PARENT}/" * ((len(name) - len(inside)) // 3) + inside
+
+
+def _is_shared(path: str, inode: int, mtime: int) -> bool:
+    """Whether a node's file is also here. Not every network file system has the same inode numbers everywhere."""
+    try:
+        info = os.stat(path)
+    except OSError:
+        return False
+    return info.st_ino == inode or (stat.S_ISREG(info.st_mode) and int(info.st_mtime) == mtime)
 
 
 def _list_edits(folder: Path, sent: Mapping[str, InputEntry], scanned: int) -> Iterable[int]:
