@@ -1,9 +1,11 @@
 """The results of `gridtui run` are right, or the user is told. The node is a server on this machine."""
 
+import hashlib
 import os
 import socket
 import subprocess
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -81,3 +83,35 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
 def find_free_port():
     with socket.create_server(("127.0.0.1", 0)) as server:
         return server.getsockname()[1]
+
+
+def damage(folder, pattern):
+    """Change the matching files without changing their sizes."""
+    paths = list(folder.glob(pattern))
+    assert paths
+    for path in paths:
+        size = path.stat().st_size
+        path.unlink()
+        path.write_bytes(bytes(size))
+
+
+@pytest.mark.parametrize("options", [["--project", "."], []], ids=["workspace", "inputs"])
+@pytest.mark.usefixtures("run")
+def test_the_damaged_copies_of_a_waiting_job_are_replaced(program, project, options):
+    content = os.urandom(8).hex()
+    write(project, {"sub/a": content, "b": content[::-1]})
+    inputs = "--input", "sub", "--input", "b"
+    assert program.run("job", "submit", *options, *inputs, "--", "cat sub/a b", cwd=project).status == 0
+    damage(Path(program.env["XDG_STATE_HOME"]), "gridtui/jobs/inputs/objects/*")
+    done = program.run("job", "wait")
+    assert done.status == 0 and program.run("job", "logs", "1").stdout.strip() == content + content[::-1], done
+
+
+def test_a_cache_with_many_damaged_files_is_repaired_at_once(program, run, project, sshd):
+    write(project, {f"many/{number}": f"{number}\n" for number in range(20)})
+    assert run("--", "true").status == 0
+    for content in (f"{number}\n".encode() for number in range(20)):
+        damage(sshd.home, f".local/state/gridtui/jobs/cache/objects/{hashlib.sha256(content).hexdigest()}")
+    done = run("--fresh", "--", "cat many/* | sort -n")
+    assert done.stdout.split() == [str(number) for number in range(20)], done
+    assert len(program.run("job", "show", "--json", "2").json["attempts"]) == 2

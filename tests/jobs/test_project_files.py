@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from gridtui.errors import InputError
 from gridtui.jobs.files.projects import prepare_project
 from gridtui.jobs.model import Input, Spec
 from gridtui.jobs.spec.submission import Submission
@@ -115,3 +116,29 @@ def test_an_absolute_path_into_the_project_gets_a_warning(tmp_path, name, words,
 )
 def test_absolute_paths_are_found_in_shell_text(command, paths):
     assert find_paths(Spec(command)) == paths
+
+
+def list_copies(spec):
+    return [Path(path) for path in snapshots.load(spec.snapshot)[1].values()]
+
+
+@pytest.mark.parametrize("size", [10, 2 << 20])
+async def test_the_next_submission_replaces_a_damaged_copy(project, size):
+    write(project, {"main.c": b"x" * size})
+    inputs = (Input(str(project / "main.c"), "main.c"),)
+    (copy,) = list_copies(await submit(inputs=inputs))
+    for path in (copy, *copy.parent.parent.glob("snapshots/*")):
+        path.write_bytes(bytes(path.stat().st_size))
+    assert read_snapshot((await submit(inputs=inputs)).snapshot) == {"main.c": b"x" * size}
+
+
+async def test_a_damaged_copy_is_not_replaced_by_an_edited_file(project):
+    spec = await submit(project=str(project))
+    for copy in list_copies(spec):
+        copy.write_text("damage")
+    write(project, {"main.c": "edit"})
+    with pytest.raises(InputError, match=r"the stored copy of main\.c is damaged"):
+        snapshots.repair(spec.snapshot, spec.inputs, spec._root)
+    write(project, {"main.c": "code"})
+    await submit(project=str(project))
+    assert b"damage" not in read_snapshot(spec.snapshot).values()

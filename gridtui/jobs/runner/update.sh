@@ -33,7 +33,7 @@ list_files() ( # of an environment's packages, only the records of their files
 )
 
 update_workspace() { # the digests of the index's parts. An interruption leaves files that differ from the manifest, which is harmless
-    local part objects="$home/cache/objects"
+    local part status objects="$home/cache/objects"
     remove_trees new
     { mkdir -p root new && : >>manifest && list_workspace; } || fail_update
     if ! for part; do echo "$part  $part"; done | (cd "$objects" && sha256sum -c - && cat "$@" >&4) 4>index >/dev/null 2>&1; then
@@ -45,16 +45,27 @@ update_workspace() { # the digests of the index's parts. An interruption leaves 
     if [ ! -s plan ]; then
         :
     elif python3 -I -S -c 'import hashlib' 2>/dev/null; then
-        python3 -I -S -c "$APPLY_PLAN" "$objects" <plan || exit
+        python3 -I -S -c "$APPLY_PLAN" "$objects" <plan
     else
-        apply_plan "$objects" <plan || exit
-    fi
+        (apply_plan "$objects") <plan
+    fi || {
+        status=$?
+        remove_damaged_objects "$objects" <plan
+        exit "$status"
+    }
     cut -d ' ' -f 2- touched | split_names | (cd root && xargs -0 -r stat -c "$STATUS_FORMAT" 2>/dev/null) | join_lines | awk "$AWK_FUNCTIONS"'
         FILENAME == "touched" { digests[get_name()] = $1; next }
         { print digests[get_name()], $0 >>"manifest.new"; delete digests[get_name()] }
         END { for (name in digests) print "?", name }' touched - >absent || fail_update
     mv manifest.new manifest || fail_update
 }
+
+# A plan stops at its first damaged content. Without this, each further one would cost the job another attempt.
+remove_damaged_objects() ( # the cache's objects. Reads a plan
+    cd "$1" || exit
+    awk '$1 == "fetch" || $1 == "try" { print substr($4, index($4, ":") + 1) }' | sort -u | xargs -r sha256sum |
+        awk '$1 "" != $2 "" { print $2 }' | xargs -r rm -f
+) 2>/dev/null
 
 # CMake stores absolute paths. In another workspace, it would build the sources of the first and report success.
 unconfigure_cmake() { # the build folders in the workspace

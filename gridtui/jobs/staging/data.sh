@@ -1,5 +1,10 @@
 # Build a read-only data set from hard links to its verified objects. Run in the data directory. $1: its name; $2: the digest of its index.
 umask 077
+if [ "$(sha256sum <"objects/$2")" != "$2  -" ]; then
+    rm -f "objects/$2"
+    echo "its index was damaged in the node's cache" >&2
+    exit 66
+fi
 new=$PWD/$(mktemp -d sets/new.XXXXXX) && ln -s ../../objects "$new/o" || exit
 trap 'find "$new" -type d -exec chmod u+w {} +; rm -rf "$new"' EXIT
 { gzip -dc <"objects/$2" 2>/dev/null || cat "objects/$2"; } | tar -xopmf - -C "$new" || exit

@@ -32,7 +32,8 @@ from typing import TYPE_CHECKING, Any
 from ..._base import platform
 from ..._base.store import files
 from ...errors import GridtuiError, InputError, StateError
-from ..model import Input, Spec
+from ...model import clean
+from ..model import PROJECT_INPUT, Input, Spec
 from . import secret_files
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink
 from .scanner import (
@@ -223,6 +224,71 @@ def list_files(snapshot: str) -> list[InputFile] | None:
     return None
 
 
+def repair(snapshot: str, inputs: Sequence[Input], project_root: str = "") -> None:
+    """Replace each damaged or missing copy of a snapshot from the user's file. Reads all copies, so call it only after an error.
+
+    Raises InputError if such a file has changed meanwhile. Blocks.
+    """
+    from ..workspaces.record import ProjectRecord
+
+    entries, sources = load(snapshot)
+    objects = _root() / "objects"
+    known = ProjectRecord(project_root).read_digests() if project_root else {}
+    originals = {row[1]: path for path, row in known.items()}
+    digests = DigestCache()
+    lost = []
+    for entry in entries:
+        if not isinstance(entry, InputFile) or sources[entry.digest] != str(objects / entry.digest):
+            continue
+        if _is_intact(sources[entry.digest], entry.digest, digests):
+            continue
+        paths = (originals.get(entry.digest, ""), *_locate_input(entry.name, inputs, project_root))
+        if not _restore_copy(objects / entry.digest, entry, paths):
+            lost.append(entry.name)
+    if lost:
+        raise InputError(
+            f"the stored copy of {clean(lost[0], 200)} is damaged, and the file has changed since the submission",
+            hint="submit the job again",
+        )
+
+
+def _is_intact(path: str, digest: str, digests: DigestCache) -> bool:
+    with contextlib.suppress(OSError, InputError):
+        return digests(path)[0] == digest
+    return False
+
+
+def _locate_input(name: str, inputs: Sequence[Input], project_root: str) -> Iterator[str]:
+    """Yield the paths from which a snapshot may have got a name."""
+    if project_root:
+        yield os.path.join(project_root, name)
+    for item in inputs:
+        if item.name == PROJECT_INPUT:
+            yield os.path.join(item.path, name)
+        elif Path(name).is_relative_to(item.name):
+            yield item.path + name.removeprefix(item.name)
+
+
+def _restore_copy(copy: Path, entry: InputFile, paths: Iterable[str]) -> bool:
+    """If no path has the content, the copy is removed, so that the next snapshot of that content stores it again."""
+    with contextlib.suppress(OSError, StateError):
+        copy.unlink(missing_ok=True)
+        for path in paths:
+            if (content := _read_content(path, entry)) is not None:
+                files.write(copy, content)
+                return True
+    return False
+
+
+def _read_content(path: str, entry: InputFile) -> bytes | None:
+    """Return the entry's content if a file begins with it, as a log does that has grown."""
+    with contextlib.suppress(OSError), open_nonblocking(path) as stream:
+        content = b"".join(read_start(stream, entry.size))
+        if hashlib.sha256(content).hexdigest() == entry.digest:
+            return content
+    return None
+
+
 def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
     """Remove unused snapshots and objects. Does nothing on errors or during a submission. Blocks.
 
@@ -372,7 +438,8 @@ class _SnapshotWriter:
         return digest
 
     def _is_stored(self, name: str) -> bool:
-        return name in self._written or os.path.exists(f"{self._root}/{name}")
+        """A damaged copy does not count, so that `publish` replaces it."""
+        return name in self._written or _is_intact(f"{self._root}/{name}", os.path.basename(name), self._digests)
 
     def _copy(self, path: str, digest: str, size: int) -> bool:
         """Copy the start of a file. Return False if it no longer has this digest."""

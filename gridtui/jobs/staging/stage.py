@@ -142,7 +142,11 @@ class Stage:
         """
         if snapshot:
             manifest = await self.manifest(inputs, snapshot)
-            await self._send_snapshot(node, manifest, on_progress)
+            try:
+                await self._send_snapshot(node, manifest, on_progress)
+            except InputError:
+                await asyncio.to_thread(snapshots.repair, snapshot, inputs)
+                await self._send_snapshot(node, manifest, on_progress)
             return manifest
         for _ in range(_SEND_ATTEMPTS):
             manifest = await self.manifest(inputs)

@@ -132,6 +132,8 @@ class WorkspaceSender:
                 except InputChangedError as error:
                     if attempt == 1:
                         raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
+                    if spec.snapshot:
+                        await asyncio.to_thread(snapshots.repair, spec.snapshot, spec.inputs, spec._root)
             if not spec.late_inputs:
                 self._staged[place] = submission, time.monotonic(), staged
         if not request.key.rank:
