@@ -19,6 +19,7 @@ from .spec import parsers, script
 
 MAX_BYTES = 60_000
 """Of all secrets of a job. They travel in one datagram, and in one variable."""
+_MAX_FILE_BYTES = 1 << 20
 _ASSIGNMENT = re.compile(
     r"""[ \t]*(?:\#[^\n]*|(?:export[ \t]+)?([A-Za-z_]\w*)[ \t]*=[ \t]*
     (?:'([^']*)'[ \t]*(?:\#[^\n]*)?|"((?:\\.|[^"\\])*)"[ \t]*(?:\#[^\n]*)?|(?!['" \t])([^\n]*)))?(?:\n|\Z)""",
@@ -41,14 +42,9 @@ def read_secrets(spec: Spec) -> dict[str, str]:
 
 def read_file(path: Path) -> dict[str, str]:
     """Parse lines `NAME=VALUE` in the manner of dotenv: with optional `export`, quotes and comments. Nothing is expanded."""
-    try:
-        with path.open("rb") as stream:
-            content = stream.read(10 * MAX_BYTES)
-    except OSError as error:
-        raise UsageError(f"cannot read the secrets {clean(str(path), 200)}: {(error.strerror or '').lower()}") from None
-    is_wide = content.startswith((b"\xff\xfe", b"\xfe\xff"))
-    text = script.normalise_text(content.decode("utf-16", "replace") if is_wide else os.fsdecode(content))
-    text, values, position = text.replace("\r\n", "\n").removeprefix("\ufeff"), dict[str, str](), 0
+    text = script.decode_text(script.read_limited(path, _MAX_FILE_BYTES, "the secrets"))
+    values: dict[str, str] = {}
+    position = 0
     while position < len(text):
         if not (match := _ASSIGNMENT.match(text, position)):
             line = text.count("\n", 0, position) + 1

@@ -18,7 +18,14 @@ from ...errors import SelectionError, SpecError, UsageError
 from ...jobs.model import JobId, Spec
 from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
-from ...jobs.spec.submission import Submission, build_idle, build_submission, decode_items, find_mistakes
+from ...jobs.spec.submission import (
+    MAX_ITEM_FILE_BYTES,
+    Submission,
+    build_idle,
+    build_submission,
+    decode_items,
+    find_mistakes,
+)
 from .. import exits, output
 from ..base import Body, CliContext, Subcommand, as_json, combine_options, run, subcommand
 from . import projects, visits
@@ -31,7 +38,6 @@ COMMAND_MARKER = "\0"
 """Marks the start of a command after `--`. No real argument can contain NUL."""
 _SBATCH = "gridtui.sbatch"
 """The key in click's `meta` for options that depend on the engine."""
-_MAX_STDIN_BYTES = 64 << 20
 _SIGNAL_INTERVAL = 0.1
 """Seconds between checks for Ctrl-C while inputs are read."""
 
@@ -337,7 +343,7 @@ def _read_command(args: Sequence[str]) -> tuple[str, str, Sequence[str]]:
 def _read_each(each: str) -> tuple[str, ...]:
     if each != "-":
         return document.read_items(Path(each))
-    return decode_items(_read_stdin(_MAX_STDIN_BYTES), "standard input")
+    return decode_items(_read_stdin(MAX_ITEM_FILE_BYTES), "standard input")
 
 
 async def _submit(

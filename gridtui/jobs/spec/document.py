@@ -362,8 +362,5 @@ def _override(lower: Mapping[str, Any], upper: Mapping[str, Any]) -> dict[str, A
 
 def read_items(path: Path) -> tuple[str, ...]:
     """Read the file of `--each`. Raises UsageError."""
-    shown = clean(str(path), 200)
-    try:
-        return submission.decode_items(path.read_bytes(), shown)
-    except OSError as error:
-        raise UsageError(f"cannot read items from {shown}: {(error.strerror or '').lower()}") from None
+    content = script.read_limited(path, submission.MAX_ITEM_FILE_BYTES, "items from")
+    return submission.decode_items(content, clean(str(path), 200))

@@ -15,11 +15,15 @@ from pathlib import Path, PurePosixPath
 from ...errors import UsageError
 from ...model import amounts, clean
 from ..model import VARIABLE_NAME, Hours, Input, Mount, SandboxLevel, Verification
+from . import script
 
 _NAME = re.compile(r"[^\s/.~-][^/]{0,99}")
 _LABEL = re.compile(r"[A-Za-z_][A-Za-z0-9_./-]{0,62}", re.ASCII)
 _ENGINE_OPTION = re.compile(r"\+?\w[\w./-]{0,399}", re.ASCII)
 _PLACEHOLDERS = ("id", "number", "index", "name")
+_NOT_TEXT = re.compile("[\0\udc80-\udcff]")
+"""NUL, or a byte that could not be decoded."""
+MAX_REQUIREMENTS_BYTES = 4 << 20
 MAX_SECONDS = 10 * 365 * 86400
 """Ten years. A longer duration is a typo."""
 
@@ -226,11 +230,10 @@ def read_requirements(text: str, folder: Path) -> str:
         from ..workspaces.uv import export_requirements
 
         return export_requirements(path)
-    try:
-        return path.read_text(encoding="utf-8-sig")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = (error.strerror or "").lower() if isinstance(error, OSError) else "it is not UTF-8"
-        raise UsageError(f"cannot read the requirements {quote_input(text)}: {reason}") from None
+    requirements = script.decode_text(script.read_limited(path, MAX_REQUIREMENTS_BYTES, "the requirements"))
+    if _NOT_TEXT.search(requirements):
+        raise UsageError(f"cannot read the requirements {quote_input(text)}: it is not UTF-8")
+    return requirements
 
 
 def parse_pattern(text: str) -> str:

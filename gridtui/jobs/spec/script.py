@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import os
 import re
 import shlex
 from collections.abc import Iterator
@@ -36,6 +37,31 @@ def normalise_text(text: str) -> str:
         return text
     text = _RETURNS.sub("", text)
     return text.replace("\r", "\n") if "\n" not in text and text.startswith("#!") else text
+
+
+def decode_text(content: bytes) -> str:
+    """Decode a text file as any editor may have saved it, with `\\n` for each line end. Other bytes become surrogates."""
+    encoding = detect_wide_encoding(content)
+    has_mark = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE))
+    if encoding and not has_mark:
+        encoding += "-LE" if content[0] else "-BE"
+    text = content.decode(encoding, "replace") if encoding else os.fsdecode(content)
+    return text.removeprefix(_BOM).replace("\r\n", "\n").replace("\r", "\n")
+
+
+def read_limited(path: Path, limit: int, what: str) -> bytes:
+    """Read a file or pipe of up to `limit` bytes, a whole number of MB. `what` names it in errors. Raises UsageError."""
+    shown = clean(str(path), 200)
+    try:
+        with path.open("rb") as stream:
+            content = stream.read(limit + 1)
+    except OSError as error:
+        raise UsageError(f"cannot read {what} {shown}: {(error.strerror or '').lower()}") from None
+    if len(content) > limit:
+        raise UsageError(
+            f"cannot read {what} {shown}: it is over {limit >> 20} MB", hint="check that this is the right file"
+        )
+    return content
 
 
 def read_script(path: Path) -> str:

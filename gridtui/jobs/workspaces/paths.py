@@ -31,7 +31,7 @@ _PATH = re.compile(
 )
 _SPACED_PATH = re.compile(r"""(?:^|[='"])(/[^'"\n$;&|<>=]* [^'"\n$;&|<>=]*)""")
 """A whole word or a quoted string, which may be one path with spaces."""
-_NO_RESULTS = re.compile(r"/(?:dev|proc|sys|run)(?:/(?!shm/).*)?|(?:/var)?/tmp/?")  # noqa: S108
+_NO_RESULTS = re.compile(r"/(?:dev|proc|sys|run)(?:/(?!shm/).*)?|(?:/var)?/tmp/?")
 
 
 def find_paths(spec: Spec, items: Iterable[str] = ()) -> list[str]:

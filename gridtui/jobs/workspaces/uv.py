@@ -19,6 +19,7 @@ from ..._base.store import files
 from ...errors import StagingError, UsageError
 from ...model import clean
 from ..model import Input, Spec
+from ..spec.script import read_limited
 from ..staging import scanner
 from ..staging.model import InputEntry, InputFile
 
@@ -35,6 +36,7 @@ _WHEELS = {
 """By `uname -m`."""
 _INDEX_VARIABLES = ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_INDEX_URL")
 _TIMEOUT = 30.0
+_MAX_PROJECT_FILE_BYTES = 64 << 20
 _MAX_BYTES = 100 << 20
 _WRAPPER = """#!/bin/sh
 # What uv downloads stays in gridtui's directory, so that `gridtui clean` removes it. A sandbox cannot write there.
@@ -120,9 +122,10 @@ def export_requirements(path: Path) -> str:
     import subprocess
     import tomllib
 
+    content = read_limited(path, _MAX_PROJECT_FILE_BYTES, "the requirements")
     try:
         if not path.with_name("uv.lock").exists():
-            project = tomllib.loads(path.read_text("utf-8-sig")).get("project", {})
+            project = tomllib.loads(content.decode("utf-8-sig")).get("project", {})
             if "dependencies" not in project:
                 raise ValueError("it has no `dependencies` under [project]")
             return "".join(f"{line}\n" for line in project["dependencies"])
