@@ -482,6 +482,12 @@ class SshEngine:
             pass
         return await self.workspaces.run(login, build_runner_command("written", str(key)), "list the job's files")
 
+    async def pin_written(self, node: str, key: AttemptKey, names: Sequence[str]) -> bytes:
+        """Return the output of `pin_files` in runner/pins.sh. No names remove the links. Raises SshError or StagingError."""
+        login = await self._find_login(self._node(node), key)
+        lines = b"".join(os.fsencode(name) + b"\n" for name in names)
+        return await self.workspaces.run(login, build_runner_command("pin", str(key)), "read the job's files", lines)
+
     async def fetch_written(
         self, node: str, key: AttemptKey, folder: str, names: Sequence[str], into: Path, basis: Path | None
     ) -> Sequence[str]:

@@ -11,7 +11,7 @@ remove_unchanged() { # leaves only what has to go back to a project. The file `s
         file in sent && ($1 == sent[file] || $1 + 0 < start + 0) { same[name] = 1; next }
         sub(/-(wal|journal)$/, "", name) { has_journal[name] = 1 } # of no use without its SQLite database
         END { for (name in same) if (!(name in has_journal)) print name }' sent - >unchanged ||
-        : >unchanged # a name that a full disk has cut short may be that of a result
+        printf '' >unchanged # a name that a full disk has cut short may be that of a result
     (
         rm -f tmp/.gridtui # all that remains counts, also the files of a renamed directory
         cd work || exit
