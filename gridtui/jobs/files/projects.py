@@ -19,7 +19,7 @@ from typing import Any
 from ..._base.store import files, filesystem
 from ...errors import InputError, StateError, UsageError
 from ...model import clean
-from ..model import PROJECT_INPUT, PROJECT_OUTPUTS, AttemptKey, Input, Spec
+from ..model import FUNCTION_OUTPUTS, PROJECT_INPUT, PROJECT_OUTPUTS, AttemptKey, Input, Spec
 from ..queue import Queue
 from ..spec import headers
 from ..staging import parse_patterns
@@ -31,6 +31,7 @@ from ..workspaces.git import describe_commit
 from ..workspaces.index import limit_times
 from ..workspaces.record import Origin, ProjectRecord
 from .environments import list_installed
+from .logs import JobLogStore
 from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file, list_database, list_journals
 from .results import has_new_time, incoming_directory, move_into_place
 
@@ -123,6 +124,7 @@ class ProjectMerge:
         try:
             with files.translate_errors(self._project, "take the job's files"):
                 names = [*fetched, *(_add_checkpoint(checkpoint, arrived) if checkpoint else ())]
+                names = self._divert_function_results(arrived, names)
                 names += self._add_links(arrived, set(names))
                 _limit_times([arrived / name for name in names])
                 if changes:
@@ -134,6 +136,17 @@ class ProjectMerge:
                 files.write(self._record, json.dumps({"schema": 1, "files": self._delivered}))
             if self._spec._root:
                 self._remember(record)
+
+    def _divert_function_results(self, arrived: Path, names: Sequence[str]) -> list[str]:
+        """Store what a function has returned beside its log (functions/results.py), and return the other names."""
+        (folder,) = FUNCTION_OUTPUTS
+        store = JobLogStore(self._key.queue).log(self._key).with_suffix("")
+        for name in names:
+            path = arrived / name
+            if name.startswith(folder) and path.is_file() and not path.is_symlink():
+                (store / name).parent.mkdir(parents=True, exist_ok=True)
+                shutil.move(path, store / name)
+        return [name for name in names if not name.startswith(folder)]
 
     def _locate(self, name: str) -> str:
         """Return the name relative to the root."""
