@@ -2,8 +2,10 @@
 
 import hashlib
 import os
+import re
 import socket
 import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -115,3 +117,95 @@ def test_a_cache_with_many_damaged_files_is_repaired_at_once(program, run, proje
     done = run("--fresh", "--", "cat many/* | sort -n")
     assert done.stdout.split() == [str(number) for number in range(20)], done
     assert len(program.run("job", "show", "--json", "2").json["attempts"]) == 2
+
+
+@pytest.mark.parametrize(("is_open", "warns"), [(True, True), (False, False)])
+def test_a_pipe_that_may_still_bring_input_gets_a_warning(run, is_open, warns):
+    reader, writer = os.pipe()
+    with open(reader, "rb") as stream, open(writer, "wb") as source:
+        if not is_open:
+            source.close()
+        assert ("no standard input" in run("--", "wc -l", stdin=stream).stderr) == warns
+
+
+def test_stored_input_stays_while_its_job_waits(program, run, tmp_path):
+    write(tmp_path, {"rows": "1\n2\n"})
+    with open(tmp_path / "rows", "rb") as stream:
+        assert run("--stdin", "--detach", "--hold", "--late-inputs", "--", "wc -l", stdin=stream).status == 0
+    (stored,) = Path(program.env["XDG_STATE_HOME"]).glob("gridtui/jobs/stdin/*")
+    write(stored.parent, {"unused": ""})
+    for path in stored.parent.iterdir():
+        os.utime(path, (0, 0))
+    assert run("--stdin", "--detach", "--hold", "--", "true").status == 0
+    assert stored.exists() and not stored.with_name("unused").exists()
+
+
+def test_changed_data_is_named_and_kept(run, project):
+    write(project, {"data/old": "1", "data/same": "2"})
+    change = 'cd "$GRIDTUI_DIR"/../../../workspaces/data/sets/*/data; chmod u+w . old; echo 3 | tee old new'
+    done = run("--data", "data", "--", change)
+    match = re.search(r"new, old changed on n1, and stays there for 14 days, in (.*)", done.stderr)
+    assert match, done
+    done = run("--data", "data", "--", "cat data/*")
+    assert (done.stdout, done.stderr) == ("12", "")
+    assert {path.name: path.read_text() for path in Path(match[1]).glob("data/*")} == {"old": "3\n", "new": "3\n"}
+
+
+def test_a_moved_cmake_folder_loses_only_generated_files_and_names_them(run, project):
+    files = {
+        "b/CMakeCache.txt": "CMAKE_HOME_DIRECTORY:INTERNAL=/x/gridtui/workspaces/other/2/root\n",
+        "b/Makefile": "# CMAKE generated file: DO NOT EDIT!\n",
+        "b/own/Makefile": "all:\n",
+    }
+    write(project, files | {"b/CMakeFiles/x": "", "b/own/CMakeFiles/x": ""})
+    done = run("--", "find b -type f")
+    assert done.stdout == "b/own/Makefile\n" and "each generated Makefile" in done.stderr
+
+
+def test_a_job_that_a_closed_pipe_has_cancelled_is_no_success(run):
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as pipe:
+        assert run("--", "echo 1; sleep 600", stdout=pipe).status == 141
+
+
+def test_options_that_would_do_nothing_are_refused(program, run, project):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        done = run("--port", f"{server.getsockname()[1]}:80", "--", "true")
+    assert done.status == 2 and "address already in use" in done.stderr
+    code = """if True:
+        from gridtui.jobs.model import Spec
+        from gridtui.jobs.queue import Queue
+        from gridtui.jobs.spec.submission import Submission
+        print(*Queue.open().submit_all([Submission(Spec("true", engine="slurm"), held=True)]))"""
+    assert subprocess.check_output([sys.executable, "-c", code], env=program.env) == b"1\n"
+    done = program.run("run", "--attach", "1", "--sync", "*.log", cwd=project, timeout=30)
+    assert done.status == 2 and "cannot use --sync with the engine slurm" in done.stderr
+
+
+def test_an_error_of_git_is_shown(run, project):
+    git(project, "config", "status.showUntrackedFiles", "invalid")
+    done = run("--detach", "--hold", "--", "true")
+    assert (
+        done.status == 0
+        and "commit is not recorded" in done.stderr
+        and "status.showuntrackedfiles" in done.stderr.lower()
+    )
+
+
+def test_data_beside_the_project_is_not_inside_it(program, run, project):
+    write(project, {"../top2/set/x": "1"})
+    assert program.run("run", "--data", "../top2/set", "--", "cat set/x", cwd=project).stdout == "1"
+
+
+def test_braces_in_the_folders_name_are_no_placeholders(run, tmp_path):
+    folder = tmp_path / "{{template}}"
+    write(folder, {"input": ""})
+    assert run("--into", "out/{number}", "--", "echo 1 >r", cwd=folder).status == 0
+    assert (folder / "out/1/r").exists()
+
+
+def test_a_file_can_become_a_folder(run, project):
+    write(project, {"result": "old"})
+    done = run("--", "rm result; mkdir result; echo 1 >result/r")
+    assert done.status == 0 and (project / "result/r").exists() and (project / ".gridtui/replaced/1/result").exists()

@@ -1,7 +1,10 @@
 """Which contents a job's snapshot has, and how a damaged one is repaired."""
 
+import asyncio
 import shlex
+import sqlite3
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -73,7 +76,7 @@ async def test_the_jobs_repository_has_no_version_of_a_secret_file(project, tmp_
     git(project, "add", ".")
     git(project, "commit", "-qm", "1")
     await submit(project=str(project), secret_files=(str(project / "conf/keys"),))
-    subprocess.run(change, shell=True, cwd=project, check=True)
+    await asyncio.to_thread(subprocess.run, change, shell=True, cwd=project, check=True)
     write(tmp_path / "node", read_snapshot((await submit(project=str(project))).snapshot))
     objects = git(tmp_path / "node", "cat-file", "--batch-all-objects", "--batch")
     assert b"public" in objects and SECRET not in objects
@@ -142,3 +145,13 @@ async def test_a_damaged_copy_is_not_replaced_by_an_edited_file(project):
     write(project, {"main.c": "code"})
     await submit(project=str(project))
     assert b"damage" not in read_snapshot(spec.snapshot).values()
+
+
+async def test_a_database_goes_with_its_ignored_journal(project, tmp_path):
+    write(project, {".gitignore": "*-wal\n*-shm\n", "notes-wal": ""})
+    with closing(sqlite3.connect(project / "r.db")) as database:
+        database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (1)")
+        write(tmp_path / "node", read_snapshot((await submit(project=str(project))).snapshot))
+    with closing(sqlite3.connect(tmp_path / "node/r.db")) as database:
+        assert database.execute("SELECT x FROM t").fetchall() == [(1,)]
+    assert not (tmp_path / "node/notes-wal").exists()

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import socket
 import stat
 import sys
 from collections.abc import Sequence
@@ -69,7 +70,7 @@ def command(
 
     Ctrl-C interrupts the job, and a second one terminates it. If the connection is lost or the terminal is closed, it continues: see --attach.
 
-    Exit status: that of the command; 130 if interrupted; 4 if the node became unreachable.
+    Exit status: that of the command; 130 if interrupted; 141 if cancelled by a closed pipe; 4 if the node became unreachable.
     """
     from ...ssh.startup import import_asyncssh
     from ..targets import reject_misplaced
@@ -81,10 +82,8 @@ def command(
     submission = _build_submission(args, values) if attach is None else None
     is_single = not detach and not (submission and submission.count > 1)
     if ports:
-        from ...ops.forwards import parse_forward
-
         for port in ports:
-            parse_forward(port)
+            _check_port(port)
         if not is_single:
             raise UsageError("--port needs a single job that is followed", hint="gridtui run --attach ID --port N")
     sync = [parsers.parse_pattern(text) for text in sync]
@@ -103,10 +102,10 @@ def command(
     if _COMMAND not in args and not values["where"]:
         reject_misplaced(context, fleet, args, is_script=os.path.isfile(args[0]))
     spec = submission.spec
-    if sync and (engine := fleet.jobs.engine_for(spec)) != "ssh":
-        raise UsageError(f"cannot use --sync with the engine {engine}", hint="use --engine ssh")
+    if sync:
+        _check_sync(fleet.jobs.engine_for(spec), spec, hint="use --engine ssh")
     if stdin:
-        spec = replace(spec, inputs=(*spec.inputs, projects.store_stdin(fleet.settings.jobs.keep)))
+        spec = replace(spec, inputs=(*spec.inputs, projects.store_stdin(fleet.settings.jobs.keep, fleet.jobs._queue)))
     elif tty:
         spec = replace(spec, _has_terminal=True, sandbox=replace(spec.sandbox, most=SandboxLevel.PLAIN))
     else:
@@ -121,6 +120,7 @@ def command(
         (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
         stored = fleet.jobs._queue.spec(number)
         projects.report_withheld(stored)
+        projects.warn_of_git(stored)
         shows_warning_in_log = stored._root and not (detach or tty or submission.array or submission.each)
         if not shows_warning_in_log:
             projects.warn_of_paths(stored, submission.each)
@@ -141,6 +141,28 @@ def command(
 
 
 command.allow_interspersed_args = False
+
+
+def _check_sync(engine: str, spec: Spec, hint: str) -> None:
+    """Raise UsageError if a job's files cannot be fetched while it runs."""
+    if engine != "ssh":
+        raise UsageError(f"cannot use --sync with the engine {engine}", hint=hint)
+    if spec.verify:
+        raise UsageError("cannot use --sync with a job whose results are verified first")
+
+
+def _check_port(text: str) -> None:
+    """Raise UsageError for an invalid forward or a local port that is in use, before a job starts that nobody could reach."""
+    from ...ops.forwards import LOOPBACK, parse_forward
+
+    local, _, port = parse_forward(text)
+    if not local:
+        return
+    try:
+        socket.create_server((LOOPBACK, local)).close()
+    except OSError as error:
+        reason = os.strerror(error.errno or 0).lower()
+        raise UsageError(f"cannot listen on port {local}: {reason}", hint=f"--port {port} takes a free one") from None
 
 
 def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission:
@@ -182,6 +204,9 @@ async def _follow(
     ]
     elements = [jobs.show(id).job for id in ids if id.index is not None] or jobs.list(numbers=[id.number for id in ids])
     spec = jobs.show(elements[0].id if elements else ids[0]).spec
+    if sync and not is_own:
+        engine = elements[0].engine if elements else ""
+        _check_sync(engine or jobs.engine_for(spec), spec, hint="omit it; the files arrive when the job ends")
     announced: set[str] = set()
     others = visits.UnattendedJobs(jobs, ids)
 
@@ -258,8 +283,11 @@ async def _follow(
         except BrokenPipeError:  # a local command would end too
             if not signals and not waiting.done():
                 on_signal(signal.SIGPIPE)
-            await waiting
-            raise
+            ended = await waiting
+            if all(job.state is JobState.SUCCEEDED for job in ended):
+                raise
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # or the last flush would fail too
+            return 128 + signals[0] if signals else _choose_status(ended)
         leftovers, spec = jobs.leftovers(ids), jobs._queue.spec(ids[0].number)
     except asyncio.CancelledError:
         return 128 + (signals[-1] if signals else signal.SIGTERM)
@@ -287,6 +315,12 @@ async def _follow(
         projects.report_withheld(spec, is_repeated=True)
     if signals and failed:
         return 128 + signals[0]
+    return _choose_status(ended)
+
+
+def _choose_status(ended: Sequence[Job]) -> int:
+    """Return the status of the first job that has not succeeded."""
+    failed = [job for job in ended if job.state is not JobState.SUCCEEDED]
     return (failed[0].exit or exits.FAILED) if failed else exits.OK
 
 

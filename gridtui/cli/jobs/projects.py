@@ -7,6 +7,7 @@ import fcntl
 import os
 import re
 import secrets
+import select
 import shlex
 import shutil
 import stat
@@ -16,12 +17,16 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from ..._base.store import files
-from ...errors import GridtuiError, UsageError
+from ...errors import GridtuiError, InputError, UsageError
 from ...jobs.model import STDIN_INPUT, Input, Spec
 from ...model import clean, size
 from .. import output
+
+if TYPE_CHECKING:
+    from ...jobs.queue import Queue
 
 _LARGE_BYTES, _LARGE_FILES = 100 << 20, 10_000
 """Above either, the size of a new project is stated."""
@@ -37,8 +42,8 @@ def find_root(folder: str) -> str:
     return str(top) if top and is_sent(str(top)) else ""
 
 
-def store_stdin(days: float) -> Input:
-    """Read all of it. The file stays for `days`, for a job that starts late or is retried. Raises GridtuiError."""
+def store_stdin(days: float, queue: Queue) -> Input:
+    """Read all of it. The file stays until its job has ended, and at least `days`, for a retry. Raises GridtuiError."""
     if sys.stdin.isatty():
         output.note("reading from the terminal; press Ctrl-D to finish")
     if len(content := sys.stdin.buffer.read(_MAX_STDIN_BYTES + 1)) > _MAX_STDIN_BYTES:
@@ -46,20 +51,32 @@ def store_stdin(days: float) -> Input:
     directory = files.ensure_state_dir() / "jobs" / "stdin"
     with files.translate_errors(directory, "be written"), contextlib.suppress(FileNotFoundError):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for path in directory.iterdir():
-            if path.stat().st_mtime < time.time() - max(1, days) * 86400:
-                path.unlink()
+        oldest = time.time() - max(1, days) * 86400
+        if expired := [path for path in directory.iterdir() if path.stat().st_mtime < oldest]:
+            specs = [queue.spec(submission.number) for submission in queue.active_submissions()]
+            needed = {item.path for spec in specs for item in spec.inputs}
+            for path in expired:
+                if str(path) not in needed:
+                    path.unlink()
     files.write(path := directory / secrets.token_hex(8), content)
     return Input(str(path), STDIN_INPUT)
 
 
 def warn_of_stdin() -> None:
     with contextlib.suppress(OSError, ValueError):
-        given = os.fstat(0)
-        # Read nothing: the input may belong to a loop around this command.
-        is_pipe = stat.S_ISFIFO(given.st_mode) and any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
-        if is_pipe or (stat.S_ISREG(given.st_mode) and given.st_size):
-            output.warning("the job gets no standard input; fix: --stdin")
+        if _may_have_input():
+            output.warning("the job gets no standard input; fix: --stdin, or </dev/null if it needs none")
+
+
+def _may_have_input() -> bool:
+    """Whether standard input has data, or may still get some. It reads nothing: the input may belong to a loop around this command."""
+    given = os.fstat(0)
+    if stat.S_ISREG(given.st_mode):
+        return given.st_size > 0
+    if not (stat.S_ISFIFO(given.st_mode) or stat.S_ISSOCK(given.st_mode)):
+        return False
+    is_readable = bool(select.select([0], [], [], 0)[0])  # with data, or at its end
+    return not is_readable or any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
 
 
 def describe_folder(spec: Spec) -> None:
@@ -89,6 +106,19 @@ def describe_folder(spec: Spec) -> None:
             f"sending up to {size(sizes.total())} in {count:,} files, of which {size(largest)} in {clean(name, 60)};"
             " .gridtuiignore excludes files"
         )
+
+
+def warn_of_git(spec: Spec) -> None:
+    """Say why a submitted job has no commit, if git has failed."""
+    from ...jobs.staging.ignore import is_sent
+    from ...jobs.workspaces.git import describe_commit
+
+    if spec._commit or not spec.project or not is_sent(spec.project):
+        return
+    try:
+        describe_commit(spec.project)
+    except InputError as error:
+        output.warning(f"the job's commit is not recorded: {error.message}")
 
 
 def warn_of_paths(spec: Spec, items: Sequence[str]) -> None:

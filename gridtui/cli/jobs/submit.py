@@ -396,6 +396,7 @@ async def _submit(
 
 
 def _report_files(spec: Spec) -> None:
+    projects.warn_of_git(spec)
     if text := projects.describe_secret_files(spec):
         output.note(text)
 

@@ -84,6 +84,11 @@ def describe_unfetched(changes: Changes, node: str) -> list[str]:
             f"not fetched, because it is outside the job's folder: {listed} changed on {node} while the job ran;"
             " fix: gridtui pull, or use a relative path"
         )
+    for folder, names in changes.data.items():
+        notes.append(
+            f"not fetched, because it is in --data: {format_names(names)} changed on {node},"
+            f" and stays there for 14 days, in {clean(folder, 300)}"
+        )
     return notes
 
 
@@ -189,11 +194,17 @@ class ProjectMerge:
         sources = [
             name for name in sent if self._history.get(self._locate(name), (0, Origin.SOURCE))[1] == Origin.SOURCE
         ]
-        with contextlib.suppress(InputError):
-            if sources and (commit := self._spec._commit) and describe_commit(str(self._project))[0] != commit:
-                self.notes.append(
-                    f"the job ran at another commit, {commit[:7]}, and has changed {format_names(sources)}"
-                )
+        commit = self._spec._commit
+        if not (sources and commit):
+            return
+        changed = f"has changed {format_names(sources)}"
+        try:
+            if describe_commit(str(self._project))[0] != commit:
+                self.notes.append(f"the job ran at another commit, {commit[:7]}, and {changed}")
+        except InputError as error:
+            self.notes.append(
+                f"the job ran at {commit[:7]}, and {changed}; the current commit is unknown: {error.message}"
+            )
 
     def _add_links(self, arrived: Path, known: Container[str]) -> list[str]:
         """Create the links that no transfer lets pass: those with the node's path, and those to `..`."""

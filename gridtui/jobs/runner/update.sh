@@ -74,9 +74,10 @@ unconfigure_cmake() { # the build folders in the workspace
         grep -qs '^CMAKE_HOME_DIRECTORY:.*/gridtui/workspaces/' "workspace/root$path/CMakeCache.txt" || continue
         ! grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "workspace/root$path/CMakeCache.txt" || continue
         find "workspace/root$path" -depth -name CMakeFiles -type d -exec sh -c 'cd "${1%/*}" &&
-            rm -rf CMakeFiles CMakeCache.txt Makefile build.ninja CTestTestfile.cmake' sh {} \; 2>/dev/null
+            rm -rf CMakeFiles CMakeCache.txt CTestTestfile.cmake &&
+            grep -ls "CMAKE generated file" Makefile build.ninja | xargs rm -f' sh {} \; 2>/dev/null
         printf '%s\n' "$path" >>workspace.unconfigured
-        log_warning "${path##*/}/ was configured in another workspace, so it has only its results here; to build, run cmake again"
+        log_warning "${path##*/}/ was configured in another workspace, so here it lacks CMakeCache.txt, CMakeFiles/ and each generated Makefile, build.ninja and CTestTestfile.cmake; to build, run cmake again"
     done
 }
 
@@ -263,12 +264,12 @@ leave_workspace() { # whether the job may have begun: copies its results to wher
 
 # The file `workspace.changes` has these records, each ended by NUL: `= TIME` of the start, `+ MODE TIME ./NAME`, `- ./NAME`,
 # `? ./NAME` for an optional file that the job did not get, `@ ./NAME` followed by the target of that link,
-# and `! INODE TIME PATH` for a file that has changed outside the workspace.
+# `! INODE TIME PATH` for a file that has changed outside the workspace, and `* FOLDER` followed by the changed files of a data set.
 copy_results() {
     local attempt="$PWD" start name
     start=$(stat -c %.Z tmp/.gridtui)
     remove_trees root
-    [ -z "$start" ] || list_changed_paths >workspace.notes
+    [ -z "$start" ] || { list_changed_paths; list_changed_data; } >workspace.notes
     mkdir root && cd -P workspace && list_workspace && compare_workspace "$start" >changes && keep_cmake_files "$attempt" || return
     cd root || return
     if [ -s ../copied ]; then

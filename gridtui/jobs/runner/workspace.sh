@@ -5,6 +5,7 @@
 #     lock.KEY         the last attempt. It holds the workspace while its directory has the link `workspace`
 #     generation       when the controller last asked for a fresh one
 #   data/sets/NAME/    a data set, of hard links to data/objects/. NAME.used dates its last use
+#   data/changed/      for 14 days, the files that jobs have changed in data sets
 workspaces=${home%/*}/workspaces
 
 is_workspace_free() { # directory
@@ -69,12 +70,20 @@ unlink_data() { # keeps what the job has added, as root can
         find "$@" -depth \( -type f -links +1 -o -type l \) -delete; find "$@" -depth -type d -exec rmdir {} +' sh <workspace.linked
 }
 
+keep_changed_data() ( # the name of a set: links its changed and added files into data/changed/, because they have no other copy
+    local folder
+    cd "$workspaces/data/sets/$1" || exit
+    folder=$workspaces/data/changed/$1.$(stat -c %Y complete)
+    find data ! -type d -newer complete -exec sh -c 'mkdir -p "$0" && touch "$0" && cp -lPf --parents "$@" "$0"' "$folder" {} +
+) 2>/dev/null
+
 check_data() { # the name of a set that is about to be used, or nothing for all: removes those that were changed, as root can do
     local name
     cd "$workspaces/data/sets" && { [ -z "$1" ] || printf '' >"$1.used"; } || exit
     for name in ${1:-*}; do
         [ "$(find "$name/data" -newer "$name/complete" 2>/dev/null | head -n 1)" ] || continue
         echo changed
+        keep_changed_data "$name"
         find "$name/data" -type f -newer "$name/complete" -exec sh -c 'for file; do find ../objects -samefile "$file" -delete; done' sh {} +
         find "$name" -type d -exec chmod u+w {} +
         rm -rf "$name" "$name.used"
@@ -85,7 +94,7 @@ watch_paths() { # absolute paths that the job may write to, although they are no
     printf '%s\n' "$@" >workspace.watched
 }
 
-# Prints records for `workspace.changes` (update.sh). Call it in the attempt's directory, after the job.
+# These two print records for `workspace.changes` (update.sh). Call them in the attempt's directory, after the job.
 list_changed_paths() { # for each path of watch_paths, the first file of this login that has changed since the start
     local path file
     [ -e workspace.watched ] || return 0
@@ -96,13 +105,25 @@ list_changed_paths() { # for each path of watch_paths, the first file of this lo
         [ -e "$1" ] || continue
         # A data set may have millions of files.
         find -H "$@" -maxdepth 4 | head -n 3000 | while IFS= read -r file; do
-            # shellcheck disable=SC3013,SC3067 # dash, bash and busybox have -nt and -O
+            # shellcheck disable=SC3067 # dash, bash and busybox have -O
             if [ ! -O "$file" ] || [ tmp/.gridtui -nt "$file" ]; then continue; fi
             [ -f "$file" ] || [ -d "$file" ] || continue
             printf '! %s %s\0' "$(stat -L -c '%i %Y' "$file")" "$file"
             break
         done
     done <workspace.watched
+}
+
+list_changed_data() {
+    local name folder
+    [ -e workspace.data ] || return 0
+    while read -r name; do
+        keep_changed_data "$name"
+        for folder in "$workspaces/data/changed/$name".*; do
+            if [ ! -d "$folder" ] || [ tmp/.gridtui -nt "$folder" ]; then continue; fi
+            printf '* %s\0%s\0' "$folder" "$(cd "$folder" && find . ! -type d | head -n 100 | sort)"
+        done
+    done <workspace.data
 }
 
 add_tools() { printf %s "$1" >tmp/.gridtui-tools; } # a directory for the end of the job's PATH (project.sh)
@@ -153,6 +174,7 @@ expire_workspaces() ( # at most once an hour
     done
     # staging/settle.sh enforces the cache's size, but does not run for small transfers.
     [ "$(find "$home/backlog" -name '*,*')" ] || find "$home/cache/objects" -type f -mtime +60 -exec rm -f {} +
+    for path in data/changed/*; do [ -z "$(find "$path" -prune -mtime +13)" ] || remove_trees "$path"; done
     find data/objects -type f -links 1 -cmin +1440 -exec rm -f {} +
     set -- data/sets/uv.*.used
     [ -e "$1" ] || remove_trees uv

@@ -259,12 +259,14 @@ def parse_destination(text: str, folder: Path, what: str = "directory") -> str:
     """Parse the path of `--into` or `--log` and check its placeholders."""
     if not text.strip() or clean(text, 4097) != text:
         raise UsageError(f"invalid output {what} {quote_input(text)}")
-    for placeholder in re.findall(r"\{([^{}]*)\}", text):
+    path = make_absolute(text, folder)
+    existing = next((start for start in (path, *path.parents) if os.path.isdir(start)), Path(path.anchor))
+    for placeholder in re.findall(r"\{([^{}]*)\}", str(path.relative_to(existing))):
         if placeholder not in _PLACEHOLDERS:
             near = difflib.get_close_matches(placeholder, _PLACEHOLDERS, 1)
             hint = f"did you mean {{{near[0]}}}?" if near else "choose from {id}, {number}, {index} and {name}"
             raise UsageError(f"unknown placeholder `{{{clean(placeholder, 40)}}}`", hint=hint)
-    return str(make_absolute(text, folder))
+    return str(path)
 
 
 def parse_mount(text: str) -> Mount:

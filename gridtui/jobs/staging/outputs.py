@@ -29,9 +29,10 @@ _PLACEHOLDER = re.compile(r"\{([^{}]*)\}")
 
 
 def check_placeholders(into: str) -> None:
-    """Raise UsageError for an unknown placeholder."""
+    """Raise UsageError for an unknown placeholder. Braces in the name of an existing folder are none."""
     for match in _PLACEHOLDER.finditer(into):
-        if match[1] not in PLACEHOLDERS:
+        folder = into[: match.end()] + into[match.end() :].partition("/")[0]
+        if match[1] not in PLACEHOLDERS and not os.path.isdir(folder):
             raise UsageError(
                 f"unknown placeholder {match[0]} in {into!r}",
                 hint="choose from " + ", ".join(f"{{{name}}}" for name in PLACEHOLDERS),
@@ -47,7 +48,7 @@ def expand_placeholders(into: str, id: JobId, name: str) -> Path:
         "index": "" if id.index is None else str(id.index),
         "name": _escape_name(name) or str(id.number),
     }
-    return Path(_PLACEHOLDER.sub(lambda match: values[match[1]], into))
+    return Path(_PLACEHOLDER.sub(lambda match: values.get(match[1], match[0]), into))
 
 
 def is_shared_path(path: str) -> bool:

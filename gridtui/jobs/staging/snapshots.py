@@ -98,7 +98,7 @@ def _describe_commits(submissions: Sequence[Submission]) -> list[dict[str, Any]]
         from .ignore import is_sent
 
         commits[project] = commits[""]
-        with contextlib.suppress(InputError):  # a scan reports it, and a job that runs in place needs no git
+        with contextlib.suppress(InputError):  # the job may need no git; the command line shows the error
             commits[project] = describe_commit(project) if is_sent(project) else commits[""]
     return [dict(zip(("_commit", "_is_dirty"), commits[other.spec.project], strict=True)) for other in submissions]
 

@@ -35,6 +35,8 @@ class Changes:
     foreign_links: dict[str, str] = field(default_factory=dict)
     outside: list[str] = field(default_factory=list)
     """Absolute paths that have changed on the node while the job ran, and that this machine does not share."""
+    data: dict[str, list[str]] = field(default_factory=dict)
+    """The first files that were changed in a data set, by the node's folder that keeps them."""
 
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
@@ -44,7 +46,9 @@ class Changes:
         if match := re.fullmatch(r"= ([0-9]{1,11})(?:\.([0-9]{9}))?", next(records)):
             changes.started = int(match[1] + (match[2] or "0" * 9))
         for record in records:
-            target = next(records, "") if record.startswith("@") else ""
+            target = next(records, "") if record.startswith(("@", "*")) else ""
+            if record.startswith("* "):
+                changes.data[record[2:]] = [name.removeprefix("./data/") for name in target.split("\n")]
             if (match := _OUTSIDE.fullmatch(record)) and not _is_shared(match[3], int(match[1]), int(match[2])):
                 changes.outside.append(match[3].rstrip("/"))
             if not (match := _RECORD.fullmatch(record)) or os.path.normpath(path := match[5]) != path:

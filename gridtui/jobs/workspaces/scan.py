@@ -159,6 +159,7 @@ class _Scanner:
             is_free = not os.path.lexists(path := f"{self._root}/{name}") and os.path.isdir(os.path.dirname(path))
             if is_free and self._add_parents(name):
                 self._entries[name] = InputSymlink(name, target)
+        self._add_journals()
         self._add_inputs()
         for prefix in ("", *(f"{name}/" for name, entry in self._entries.items() if isinstance(entry, InputDirectory))):
             top = f"{self._root}/{prefix}"
@@ -247,6 +248,16 @@ class _Scanner:
             for name in filter(self._add_parents, groups[top]):
                 self._add(name, self._source.is_copied and total <= MAX_PRODUCT_BYTES)
         return optional
+
+    def _add_journals(self) -> None:
+        """Add the ignored journals of the SQLite databases that go along. Without them, rows would be missing or half written."""
+        from ..files.replacement import list_database
+
+        for name in self._ignored:
+            if name.endswith(("-wal", "-journal")) and name not in self._entries:
+                parts = list_database(Path(self._root), name)
+                if parts and parts[0] in self._entries:
+                    self._add(name, self._source.is_copied)
 
     def _add_inputs(self) -> None:
         """They replace the project's files."""
