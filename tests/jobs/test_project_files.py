@@ -4,7 +4,7 @@ import asyncio
 import shlex
 import sqlite3
 import subprocess
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import pytest
@@ -155,3 +155,17 @@ async def test_a_database_goes_with_its_ignored_journal(project, tmp_path):
     with closing(sqlite3.connect(tmp_path / "node/r.db")) as database:
         assert database.execute("SELECT x FROM t").fetchall() == [(1,)]
     assert not (tmp_path / "node/notes-wal").exists()
+
+
+@pytest.mark.parametrize("is_ahead", [False, True])
+async def test_a_job_that_updates_a_submodule_does_not_empty_it(project, tmp_path, is_ahead):
+    git(project, "add", ".")
+    git(project, "commit", "-qm", "1")
+    git(project, "-c", "protocol.file.allow=always", "submodule", "-q", "add", project, "lib")
+    if is_ahead:
+        write(project, {"lib/main.c": "new"})
+        git(project / "lib", "commit", "-qam", "2")
+    write(tmp_path / "node", read_snapshot((await submit(project=str(project))).snapshot))
+    with pytest.raises(subprocess.CalledProcessError) if is_ahead else nullcontext():
+        git(tmp_path / "node", "submodule", "update", "--init", "--recursive")
+    assert (tmp_path / "node/lib/main.c").exists()

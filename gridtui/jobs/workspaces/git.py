@@ -18,6 +18,10 @@ from .record import ProjectRecord, hash_path
 
 _MAX_COMMITS = 20_000
 _MAX_CONTENT_BYTES = 16 << 20
+_SUBMODULE_MODE = "160000"
+_REFUSE_UPDATE = (
+    "!echo 'gridtui: a job has only the current commit; fix: git submodule update on your machine' >&2; false"
+)
 _SETTINGS = r"^core\.(filemode|autocrlf|eol)$"
 
 
@@ -58,7 +62,9 @@ def prepare(
 
     references = _list(root, "show-ref", "--head", "--tags")
     branch = "".join(_list(root, "symbolic-ref", "-q", "HEAD"))
-    key = hashlib.sha256(listing + os.fsencode(repr((sorted(skipped), references, branch)))).hexdigest()
+    linked = [name for about, name in index if about.split()[1] == _SUBMODULE_MODE]
+    submodules = [name for name in linked if os.path.exists(f"{root}/{name}/.git")]
+    key = hashlib.sha256(listing + os.fsencode(repr((sorted(skipped), references, branch, submodules)))).hexdigest()
     directory = record.directory / "git" / hash_path(prefix) / "repository"
     stamp = directory.with_name(key)
     if not stamp.exists():
@@ -66,6 +72,7 @@ def prepare(
         commit = next((line.split()[0] for line in references if line.endswith(" HEAD")), "")
         _create_repository(root, directory, commit, branch)
         _write_index(root, directory, index, skipped)
+        _forbid_updates(root, directory, submodules)
         if commit:
             _add_history(root, directory, commit)
             blobs = [about.split()[2] for about, name in index if name not in skipped]
@@ -94,6 +101,18 @@ def _create_repository(root: str, directory: Path, commit: str, branch: str) -> 
     if branch and commit:
         (directory / branch).parent.mkdir(parents=True, exist_ok=True)
         _write_lines(directory / branch, [commit])
+
+
+def _forbid_updates(root: str, directory: Path, submodules: Collection[str]) -> None:
+    """Make `git submodule update` fail where it needs another commit. It would empty the submodule, and report success."""
+    if not submodules:
+        return
+    listing = run_git(root, ["config", "-z", "--file", ".gitmodules", "--get-regexp", r"^submodule\..*\.path$"])
+    for record in os.fsdecode(listing or b"").split("\0"):
+        setting, _, path = record.partition("\n")
+        if path in submodules:
+            update = f"{setting.removesuffix('.path')}.update"
+            run_git(root, ["config", "--file", str(directory / "config"), update, _REFUSE_UPDATE])
 
 
 def _write_index(root: str, directory: Path, index: Iterable[list[str]], skipped: set[str]) -> None:
