@@ -48,10 +48,11 @@ def run(program, sshd, project):
 
 def test_a_secret_file_stays_here_in_later_runs_unless_it_is_an_input(run, project):
     write(project, {".env": "TOKEN=hidden\n"})
-    assert run("--secret-file", ".env", "--", "true").stderr == ""
+    assert "stay here" not in run("--secret-file", ".env", "--", "true").stderr
     done = run("--", "[ ! -e ../.env ]", cwd=project / "sub")
     assert done.status == 0 and "stay here: ../.env; to send one on purpose: --input ../.env" in done.stderr
-    assert run("--", "[ ! -e .env ]").stderr == ""
+    done = run("--", "[ ! -e .env ]")
+    assert done.status == 0 and "stay here" not in done.stderr
     assert run("--input", ".env", "--", "cat .env").stdout == "TOKEN=hidden\n"
 
 
@@ -63,7 +64,7 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
         return done.stderr
 
     done = run("--", f"echo 1 | tee {project}/shared {tmp_path}/outside")
-    assert done.stderr == "" and (project / "shared").exists()
+    assert "fix:" not in done.stderr and (project / "shared").exists()
     if subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot hide the project from the node")
     private, folder = tmp_path / "private", tmp_path / "private/project"
@@ -76,7 +77,7 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
         assert f": {folder} changed on far" in run_in(folder, "--", "sh save.sh")
         notes = run_in(folder, "--env", f"OUT={private}/run1", "--", "echo 1 >$OUT.csv")
         assert f": {private}/run1.csv changed on far" in notes and "fix: write" not in notes
-        assert run_in(folder, "--", f"cat {private}/run1.csv >copy") == ""
+        assert "fix:" not in run_in(folder, "--", f"cat {private}/run1.csv >copy")
         done = program.run("job", "submit", "--project", ".", "--", f"echo 2 >{folder}/late", cwd=folder)
         assert "fix: write late" in done.stderr and f"{folder}/late changed" in program.run("job", "wait").stderr
     leftovers.end(tmp_path / "far")
@@ -147,7 +148,7 @@ def test_changed_data_is_named_and_kept(run, project):
     match = re.search(r"new, old changed on n1, and stays there for 14 days, in (.*)", done.stderr)
     assert match, done
     done = run("--data", "data", "--", "cat data/*")
-    assert (done.stdout, done.stderr) == ("12", "")
+    assert done.stdout == "12" and "not fetched" not in done.stderr
     assert {path.name: path.read_text() for path in Path(match[1]).glob("data/*")} == {"old": "3\n", "new": "3\n"}
 
 

@@ -299,7 +299,8 @@ class SshEngine:
 
     async def _check_paths(self, node: Node, request: StartRequest) -> str:
         """Return the script that tells the user of absolute paths, which lead out of a job's workspace."""
-        spec, script = request.spec, ""
+        spec = request.spec
+        script = ""
         is_shared = not request.level and await self._sees_project(node, request)
         is_single = request.key.id.index is None and not request.key.rank  # an array gets one warning at submission
         if is_single and not is_shared and (warning := await asyncio.to_thread(paths.describe_project_paths, spec)):

@@ -100,8 +100,11 @@ list_changed_paths() { # for each path of watch_paths, the first file of this lo
     [ -e workspace.watched ] || return 0
     while IFS= read -r path; do
         case $path in \~/*) path=$HOME/${path#??} ;; esac
+        # Our own files always change.
         case $workspaces/ in "${path%/}"/*) continue ;; esac
-        if [ -e "$path" ]; then set -- "$path"; else set -- "$path"*; fi # it may be the start of a name
+        case $path in "${workspaces%/*}"/*) continue ;; esac
+        set -- "$path"
+        case $path in /*/*) [ -e "$path" ] || set -- "$path"* ;; esac # it may be the start of a name
         [ -e "$1" ] || continue
         # A data set may have millions of files.
         find -H "$@" -maxdepth 4 | head -n 3000 | while IFS= read -r file; do

@@ -88,7 +88,8 @@ def _search_word(word: str, nesting: int) -> Iterator[str]:
 
 def _has_folder_with_space(path: str) -> bool:
     """Tell a path with spaces from a command with arguments."""
-    return any(" " in str(start) and os.path.isdir(start) for start in (path, *Path(path).parents))
+    starts = Path(path), *Path(path).parents
+    return any(" " in str(start) and os.path.isdir(start) for start in starts)
 
 
 def _split_words(text: str) -> list[str]:
