@@ -81,11 +81,10 @@ def command(
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
     submission = _build_submission(args, values) if attach is None else None
     is_single = not detach and not (submission and submission.count > 1)
-    if ports:
-        for port in ports:
-            _check_port(port)
-        if not is_single:
-            raise UsageError("--port needs a single job that is followed", hint="gridtui run --attach ID --port N")
+    for port in ports:
+        _check_port(port)
+    if ports and not is_single:
+        raise UsageError("--port needs a single job that is followed", hint="gridtui run --attach ID --port N")
     sync = [parsers.parse_pattern(text) for text in sync]
     if sync and detach:
         raise UsageError("--sync needs a job that is followed", hint="gridtui run --attach ID --sync GLOB")

@@ -170,7 +170,9 @@ def _suggest_input(spec: Spec, path: str) -> str:
     """Say how to give a file to a job, at its place in the project if an input can have that name."""
     name = os.path.relpath(path, os.path.realpath(spec.project)) if spec.project else os.path.basename(path)
     word = os.path.relpath(path)
-    if "/" in name and not name.startswith("../"):
+    if name.startswith("../"):
+        return f"to send one on purpose: --input {shlex.quote(word)}, which puts it in the job's folder"
+    if "/" in name:
         word += f":{name}"
     return f"to send one on purpose: --input {shlex.quote(word)}"
 

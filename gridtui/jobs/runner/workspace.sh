@@ -117,7 +117,7 @@ list_changed_paths() { # for each path of watch_paths, the first file of this lo
     done <workspace.watched
 }
 
-list_changed_data() {
+list_changed_data() { # each folder of data/changed/ that has got files since the start, and their first names
     local name folder
     [ -e workspace.data ] || return 0
     while read -r name; do
