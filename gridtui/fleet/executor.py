@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 from types import TracebackType
 from typing import Any, ParamSpec, TypeVar
@@ -113,8 +114,7 @@ class Executor(concurrent.futures.Executor):
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Schedule a call. Raises UsageError if it cannot be pickled."""
-        with payload.send_own_code():
-            work = payload.pack_calls([((self._wrap(fn), *args), kwargs)])
+        work = payload.pack_calls([((self._wrap(fn), *args), kwargs)])
         with self._lock:
             (future,) = self._create_futures(1)
             self._batch.append((work, future))
@@ -133,12 +133,13 @@ class Executor(concurrent.futures.Executor):
         deadline = None if timeout is None else time.monotonic() + timeout
         calls = [(arguments, dict[str, Any]()) for arguments in zip(*iterables, strict=False)]
         options: dict[str, Any] = {"name": suggest_name(_name(fn)) or None} | self._options
+        function = payload.pack_function(self._wrap(fn))  # now, because the caller may go on to change its variables
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
             if chunksize is not None:
-                yield await self._fleet.calls.submit(self._wrap(fn), calls, bundle=chunksize, **options)
+                yield await self._fleet.calls.submit(function, calls, bundle=chunksize, **options)
                 return
-            async for jobs in self._fleet.calls.submit_bundled(self._wrap(fn), calls, **options):
+            async for jobs in self._fleet.calls.submit_bundled(function, calls, **options):
                 yield jobs
 
         with self._lock:
@@ -167,10 +168,11 @@ class Executor(concurrent.futures.Executor):
         with self._lock:
             batch, self._batch = self._batch, []
         options: dict[str, Any] = {"name": name} | self._options
-        works = [work for work, _ in batch]
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:
-            yield await self._fleet.calls.submit_calls(None, lambda: works, **options)
+            # The jobs of an array share their environment variables.
+            for _, similar in groupby((work for work, _ in batch), key=lambda work: work.variables.sent):
+                yield await self._fleet.calls.submit_calls(None, list(similar).copy, **options)
 
         await self._send([future for _, future in batch], submit())
 

@@ -27,7 +27,7 @@ import pytest
 from gridtui import Fleet
 from gridtui.errors import UsageError
 from gridtui.jobs import JobId, JobState, Spec
-from gridtui.jobs.functions import JobError, RemoteTraceback, on_node, payload, results
+from gridtui.jobs.functions import JobError, RemoteTraceback, on_node, payload, pickling, results
 from tests.programs import need
 
 from .. import leftovers
@@ -256,8 +256,7 @@ def test_another_python_recompiles_functions(monkeypatch: pytest.MonkeyPatch) ->
         return item * factor
 
     def read(function: Any) -> Any:
-        with payload.send_own_code():
-            data = payload.pickle_value(function, "it").replace(payload.VERSION.encode(), b"3.99")
+        data = payload.pack_function(function).data.replace(payload.VERSION.encode(), b"3.99")
         return on_node.PayloadUnpickler(io.BytesIO(data)).load()
 
     monkeypatch.setitem(on_node.sources, __file__, Path(__file__).read_text())
@@ -293,8 +292,8 @@ def test_a_module_that_is_loaded_again(tmp_path: Path, monkeypatch: pytest.Monke
     """Notebooks reload modules. Without a reload, the version that was loaded is sent."""
 
     def text() -> str:
-        with payload.send_own_code():
-            _, _, sources = pickle.loads(payload.pack_function(print))
+        with pickling.send_own_code():
+            _, _, sources = pickling.describe_modules()
         return str(sources[str(file)])
 
     file = tmp_path / "own_changing.py"

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import math
+import os
 import shutil
 import tempfile
 import time
@@ -22,9 +24,22 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ..._base.fanout import Stop
 from ..._base.store import ensure_state_dir
 from ...errors import GridtuiError, LockedError, UsageError
+from ...model import clean
 from ..dispatch.routing import SCHEDULERS
 from ..files.logs import JobLogStore
-from ..model import ENDED, PLACED, AttemptKey, Input, Job, JobId, JobState, Spec, SubmissionStage
+from ..model import (
+    ENDED,
+    FUNCTION_OUTPUTS,
+    PLACED,
+    PROJECT_OUTPUTS,
+    AttemptKey,
+    Input,
+    Job,
+    JobId,
+    JobState,
+    Spec,
+    SubmissionStage,
+)
 from ..spec import Submission
 from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
@@ -106,6 +121,7 @@ class FunctionCalls:
         self._held = 0
         self._why = ""
         """The last logged reason for waiting."""
+        self._warned: set[str] = set()
         self._wake = asyncio.Event()
         self._following: asyncio.Task[None] | None = None
 
@@ -128,6 +144,9 @@ class FunctionCalls:
         self, function: Any, wanted: Sequence[payload.Call], **options: Any
     ) -> AsyncIterator[list[JobFuture[Any]]]:
         """Like `submit`, in bundles that suit the time that the first calls take. Yields the futures in order."""
+        function = await asyncio.to_thread(
+            payload.pack_function, function
+        )  # once, so that all calls see the same values
         if len(wanted) <= 2 * TIMED_CALLS or not {"wall", "outputs", "log"}.isdisjoint(options):  # these mean one call
             yield await self.submit(function, wanted, bundle=1, **options)
             return
@@ -175,23 +194,58 @@ class FunctionCalls:
         **options: Any,
     ) -> list[JobFuture[Any]]:
         """Like `submit`, for pickled calls. If `function` is None, each call includes its own."""
-        submission = _parse_options(options, getattr(function, "__name__", "function"), self._jobs, self._probed)
+        function = await asyncio.to_thread(payload.pack_function, function)
+        submission = _parse_options(options, function.name, self._jobs, self._probed)
         if requirements:
             submission = await self._add_environment(submission, requirements)
         self._prune_payloads()
         directory = Path(tempfile.mkdtemp(dir=_make_payload_root()))
         try:
-            parts = await asyncio.to_thread(_write_payload, directory, function, jobs, submission)
+            parts, withheld = await asyncio.to_thread(_write_payload, directory, function, jobs, submission)
             numbers = await self._jobs.submit_all([part for part, _ in parts])
         except BaseException:
             shutil.rmtree(directory)
             raise
         (directory / NUMBERS_FILE).write_text(" ".join(map(str, numbers)))
+        self._warn_of_variables(withheld, submission.spec)
         futures = []
         for number, (part, counts) in zip(numbers, parts, strict=True):
             ids = [JobId(number, index) for index in part.array] or [JobId(number)]
             futures += self._track(number, part.spec, trust, dict(zip(ids, counts, strict=True)), self._schedule_cancel)
         return futures
+
+    def _warn_once(self, topic: str, message: str) -> None:
+        if topic not in self._warned:
+            self._warned.add(topic)
+            _log.warning("%s", message)
+
+    def _warn_of_variables(self, withheld: set[str], spec: Spec) -> None:
+        for name in sorted(withheld - {*spec.env, *spec.secrets}):
+            self._warn_once(
+                f"variable {name}",
+                f"the function reads the variable {name}, which jobs do not get from this machine; "
+                f'fix: pass env={{"{name}": os.environ["{name}"]}}, or secrets=["{name}"] for a secret',
+            )
+
+    def _warn_of_modules(self, job: Job, modules: Sequence[str]) -> None:
+        for name in modules:
+            self._warn_once(
+                f"module {name}",
+                f"job {job.id} has imported the module {name} again, so it may lack this program's changes to it; "
+                "fix: use an import statement for it, and open files and connections within the function",
+            )
+
+    def _warn_of_files(self, jobs: Sequence[Job], spec: Spec) -> None:
+        if spec.outputs != FUNCTION_OUTPUTS or not jobs or "files" in self._warned:
+            return
+        for attempt in self._jobs.leftovers([job.id for job in jobs]):
+            names = [name for name in attempt.kept.names if not name.startswith(RESULTS)] if attempt.kept else []
+            if names:
+                self._warn_once(
+                    "files",
+                    f"the function has written {clean(names[0], 200)}, which stays on {attempt.node}; "
+                    f'fix: pass project="." to get such files, or run gridtui job fetch {attempt.key.id.number}',
+                )
 
     async def environment(self, requirements: str | Path | Sequence[str], where: str) -> Environment:
         """See `Fleet.environment`."""
@@ -327,7 +381,9 @@ class FunctionCalls:
             ended = [jobs[id] for id in submission.futures if id in jobs]
             # Results can be large, so do not block the event loop.
             outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, submission)
-            for job, job_outcomes in zip(ended, outcomes, strict=True):
+            self._warn_of_files(ended, submission.spec)
+            for job, (job_outcomes, imported) in zip(ended, outcomes, strict=True):
+                self._warn_of_modules(job, imported)
                 for future, outcome in zip(submission.futures.pop(job.id), job_outcomes, strict=True):
                     _resolve(future, outcome)
             if not submission.futures:
@@ -426,47 +482,78 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
         where = f"({where}) & {payload.WHERE}" if where else payload.WHERE
     # The payload never changes, so it needs no snapshot.
     late = submission.spec.late_inputs or not submission.spec.inputs
-    return replace(
-        submission,
-        spec=replace(submission.spec, where=where, outputs=(*submission.spec.outputs, f"{RESULTS}/"), late_inputs=late),
-    )
+    outputs = (*submission.spec.outputs, *FUNCTION_OUTPUTS)
+    # With ranks, the submission is refused, and its outputs show that it is a function.
+    if submission.spec.project and not submission.spec.outputs and not submission.spec.has_ranks:
+        outputs = PROJECT_OUTPUTS  # they include the results
+    return replace(submission, spec=replace(submission.spec, where=where, outputs=outputs, late_inputs=late))
 
 
 def _write_payload(
-    directory: Path, function: Any, jobs: Callable[[], Iterable[payload.PackedCalls]], submission: Submission
-) -> list[tuple[Submission, list[int]]]:
-    """Write the payload files. Return submissions, each with the number of calls per job."""
+    directory: Path,
+    function: payload.PackedFunction,
+    jobs: Callable[[], Iterable[payload.PackedCalls]],
+    submission: Submission,
+) -> tuple[list[tuple[Submission, list[int]]], set[str]]:
+    """Write the payload files. Return submissions, each with the number of calls per job, and the withheld variables."""
     limit = math.inf if submission.spec.at_once else payload.BLOCK  # `at_once` applies per submission, so do not split
     (directory / "run").write_bytes(payload.build_program())
+    sent, withheld = dict(function.variables.sent), set(function.variables.withheld)
+
+    def note_variables(calls: payload.PackedCalls) -> payload.PackedCalls:
+        for name, value in calls.variables.sent:
+            sent.setdefault(name, value)
+        withheld.update(calls.variables.withheld)
+        return calls
+
     parts = []
-    with payload.send_own_code():
-        for at, (counts, data) in enumerate(payload.pack_arguments(jobs(), limit)):
-            (directory / f"arguments-{at}").write_bytes(data)
-            files = {"run": "run", "function": "function", "arguments": f"arguments-{at}"}
-            inputs = tuple(Input(str(directory / path), f"{PAYLOAD_DIR}/{name}") for name, path in files.items())
-            env = {**submission.spec.env, _ITEMS: str(sum(counts)), _BUNDLE: str(counts[0])}
-            spec = replace(submission.spec, inputs=(*submission.spec.inputs, *inputs), env=env)
-            array = range(1, len(counts) + 1) if len(counts) > 1 else ()
-            parts.append((replace(submission, spec=spec, array=array), counts))
-        (directory / "function").write_bytes(payload.pack_function(function))
-    return parts
+    for at, (counts, data) in enumerate(payload.pack_arguments(map(note_variables, jobs()), limit)):
+        (directory / f"arguments-{at}").write_bytes(data)
+        files = {"run": "run", "function": "function", "arguments": f"arguments-{at}"}
+        inputs = tuple(Input(str(directory / path), f"{PAYLOAD_DIR}/{name}") for name, path in files.items())
+        env = {name: value for name, value in sent.items() if name not in submission.spec.secrets}
+        env |= {**submission.spec.env, _ITEMS: str(sum(counts)), _BUNDLE: str(counts[0])}
+        spec = replace(submission.spec, inputs=(*submission.spec.inputs, *inputs), env=env)
+        array = range(1, len(counts) + 1) if len(counts) > 1 else ()
+        parts.append((replace(submission, spec=spec, array=array), counts))
+    (directory / "function").write_bytes(payload.build_function_file(function))
+    return parts, withheld
 
 
-def _read_outcomes(queue: str, jobs: Sequence[Job], pending: _PendingCalls) -> list[list[Any]]:
-    """Read the outcome of each call of these ended jobs."""
+def _read_outcomes(queue: str, jobs: Sequence[Job], pending: _PendingCalls) -> list[tuple[list[Any], list[str]]]:
+    """For each of these ended jobs, read the outcome of each call, and the modules that it has imported again."""
     logs, outcomes_by_job = JobLogStore(queue), []
     for job in jobs:
         key, count = AttemptKey(queue, job.id, job.attempt), len(pending.futures[job.id])
-        log, file = logs.log(key), logs.outputs(key, pending.spec) / results.result_file(key)
+        log = logs.log(key)
         try:
-            outcomes = results.read(log, file, pending.trust)
+            outcomes = results.read(log, results.locate_file(logs, key, pending.spec), pending.trust)
         except (JobError, OSError) as error:
             outcomes = [CallFailure(error, all=True)]
+        for outcome in outcomes:
+            if isinstance(outcome, CallFailure) and (hint := _explain_absence(outcome.error, pending.spec)):
+                outcome.error.add_note(hint)
         missing = CallFailure(_explain_missing_result(job, log))
         if outcomes and isinstance(outcomes[-1], CallFailure) and outcomes[-1].all:
             missing = outcomes[-1]
-        outcomes_by_job.append([*outcomes, *[missing] * count][:count])
+        outcomes_by_job.append(([*outcomes, *[missing] * count][:count], results.read_imported_modules(log)))
     return outcomes_by_job
+
+
+def _explain_absence(error: Exception, spec: Spec) -> str:
+    """Say how a node gets a module or file that only this machine has."""
+    if isinstance(error, ModuleNotFoundError):
+        for_own_module = "" if spec.project else ', or project="." for a module of your folder'
+        return f"gridtui: the node lacks this module; fix: pass requirements=[...] for a package{for_own_module}"
+    if not isinstance(error, OSError) or not isinstance(error.filename, str):
+        return ""
+    if error.errno not in (errno.ENOENT, errno.EACCES, errno.EROFS):
+        return ""
+    if not spec.project:
+        return 'gridtui: the function ran on a node, without your files; fix: pass project=".", and use relative paths'
+    if os.path.isabs(error.filename):
+        return "gridtui: the function ran in a copy of the project; fix: use a path relative to it"
+    return ""
 
 
 def _explain_missing_result(job: Job, log: Path) -> JobError:

@@ -6,6 +6,7 @@ results go on the last line of the log, which saves a file transfer.
 
 import base64
 import gc
+import importlib
 import io
 import linecache
 import marshal
@@ -13,13 +14,15 @@ import os
 import pickle
 import struct
 import sys
+import threading
 import time
 import traceback
 from enum import Enum
 from functools import lru_cache
+from importlib.machinery import PathFinder
 from importlib.util import find_spec, spec_from_loader
 from multiprocessing.reduction import ForkingPickler
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, BinaryIO, Dict, List, Tuple  # noqa: UP035 # for Python 3.8
 
 PAYLOAD_DIR = ".gridtui"
@@ -27,6 +30,8 @@ RESULTS = ".gridtui-results"
 MARK = b"gridtui-result:"
 SECONDS_MARK, TIMED = b"gridtui-seconds:", "_GRIDTUI_TIMED"
 """With this variable, the log says how long the calls took. Results must not, because verification compares them."""
+IMPORTED_MARK = b"gridtui-imported:"
+"""In the log, it precedes a module that may lack the caller's changes."""
 MAX_INLINE_BYTES = 3000
 """Bytes. In base64 and with the marker, this fits in one atomic pipe write (4096)."""
 EXIT_RAISED = 65
@@ -43,25 +48,103 @@ WORKER_MODULE = "gridtui_worker_main"
 """A copy of this file, which `multiprocessing` runs in the processes that it spawns."""
 modules: Dict[str, Tuple[str, bool]] = {}  # noqa: UP006
 """The caller's modules: (file, is a package) by name."""
+loaded_names: Dict[str, List[str]] = {}  # noqa: UP006
+"""The attributes of those modules that the caller has loaded. Pickles set the ones that they need (`pickling.py`)."""
 sources: Dict[str, str] = {"": ""}  # noqa: UP006
 """The caller's source code by file."""
+MODULE_MACHINERY = frozenset(
+    ("__builtins__", "__cached__", "__file__", "__loader__", "__name__", "__path__", "__spec__")
+)
+"""Attributes that are never sent."""
+script_globals: Dict[str, Any] = {"__name__": "__main__", "__package__": None}  # noqa: UP006
+"""The caller's `__main__`."""
+sent_modules: Dict[str, ModuleType] = {}  # noqa: UP006
+imported_again: List[str] = []  # noqa: UP006
+sentinels: Dict[int, object] = {}  # noqa: UP006
 initialised: List[bool] = []  # noqa: UP006
+
+
+class SentModule(ModuleType):
+    """One of the caller's modules. Its source runs only if an attribute is needed that was not sent."""
+
+    def __getattr__(self, name: str) -> Any:
+        is_unsent = name in loaded_names.get(self.__name__, ()) and name not in MODULE_MACHINERY
+        if not is_unsent or self.__name__ in imported_again:
+            raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
+        return import_attribute(None, self.__name__, name)
 
 
 class SentModuleFinder:
     """Imports the caller's own modules. See `importlib.abc.MetaPathFinder` and `Loader`."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
-        if name in modules:
-            return spec_from_loader(name, self, is_package=modules[name][1])  # type: ignore[arg-type]
-        return None
+        if name not in modules:
+            return None
+        if name not in loaded_names and PathFinder.find_spec(name, [os.getcwd()] if path is None else path):
+            return None  # the project's copy has the right `__file__`
+        return spec_from_loader(name, self, is_package=modules[name][1])  # type: ignore[arg-type]
 
-    def create_module(self, spec: Any) -> None:
-        return None
+    def create_module(self, spec: Any) -> ModuleType:
+        return SentModule(spec.name)
 
-    def exec_module(self, module: Any) -> None:
-        module.__file__ = file = modules[module.__name__][0]
-        exec(compile(sources[file], file, "exec", dont_inherit=True), module.__dict__)  # noqa: S102
+    def exec_module(self, module: ModuleType) -> None:
+        module.__file__ = modules[module.__name__][0]
+        if module.__name__ in loaded_names:
+            sent_modules[module.__name__] = module
+        else:
+            run_source(module)
+
+
+def run_source(module: ModuleType) -> None:
+    file = modules[module.__name__][0]
+    exec(compile(sources[file], file, "exec", dont_inherit=True), vars(module))  # noqa: S102
+
+
+def get_module(name: str) -> ModuleType:
+    return sent_modules.get(name) or importlib.import_module(name)
+
+
+def get_globals(module: str, file: str = "") -> Dict[str, Any]:  # noqa: UP006
+    if module != "__main__":
+        return vars(get_module(module))
+    if file:
+        script_globals["__file__"] = file
+    return script_globals
+
+
+def set_global(module: str, name: str, value: Any) -> None:
+    get_globals(module)[name] = value
+
+
+def import_attribute(_assignments: Any, module_name: str, name: str) -> Any:
+    """Get an attribute by running its module's source. Those that were sent keep their values."""
+    module = get_module(module_name)
+    if module_name not in imported_again:
+        imported_again.append(module_name)
+        sent = vars(module).copy()
+        run_source(module)
+        vars(module).update(sent)
+    return getattr(module, name)
+
+
+def restore_state(value: Any, parts: Any) -> None:
+    """Complete a function or class. The last part is there for the calls of `set_global` that loading it has made."""
+    set_state, state, _assignments = parts
+    if set_state:
+        set_state(value, state)
+
+
+def restore_cached(function: Any, parameters: Any) -> Any:
+    return lru_cache(**parameters)(function)
+
+
+def get_sentinel(address: int) -> object:
+    """Keep an `object()` the same in the function and in its arguments."""
+    return sentinels.setdefault(address, object())
+
+
+def create_lock(kind: str) -> Any:
+    return getattr(threading, kind)()
 
 
 class PayloadUnpickler(pickle.Unpickler):
@@ -129,7 +212,7 @@ def is_importable(kind: Any) -> bool:
     """Return whether a class or function can be found in its module. Those sent by value cannot."""
     target: Any = sys.modules.get(kind.__module__)
     for part in kind.__qualname__.split("."):
-        target = getattr(target, part, None)
+        target = getattr(target, "__dict__", {}).get(part)  # getattr could run the source of a SentModule
     return target is kind
 
 
@@ -207,9 +290,10 @@ def write_failure(stream: BinaryIO, error: BaseException, all_calls: bool = Fals
 def load_calls(directory: str) -> Any:
     """Yield the caller's version of Python, then the function and this job's arguments."""
     with open(f"{directory}/function", "rb") as file:
-        version, own, texts = PayloadUnpickler(file).load()
+        version, own, names, texts = PayloadUnpickler(file).load()
         yield version
         modules.update(own)
+        loaded_names.update(names)
         sources.update(texts)
         sys.meta_path.insert(0, SentModuleFinder())
         ForkingPickler.reducer_override = reduce_sent  # type: ignore[method-assign]
@@ -219,7 +303,13 @@ def load_calls(directory: str) -> Any:
     with open(f"{directory}/arguments", "rb") as file:
         file.seek(8 * (int(os.environ.get("GRIDTUI_INDEX", "1")) - 1))
         file.seek(*struct.unpack("<Q", file.read(8)))
-        yield PayloadUnpickler(file).load()
+        # The arguments may bring copies of the function's global variables.
+        namespaces = [script_globals, *map(vars, sent_modules.values())]
+        originals = [namespace.copy() for namespace in namespaces]
+        calls = PayloadUnpickler(file).load()
+        for namespace, original in zip(namespaces, originals):  # noqa: B905 # for Python 3.8
+            namespace.update(original)
+        yield calls
 
 
 def run(stream: BinaryIO) -> int:
@@ -258,7 +348,7 @@ def run(stream: BinaryIO) -> int:
 def main() -> int:
     sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # the function may change directory
     sys.modules["__main__"].__spec__ = find_spec(WORKER_MODULE)
-    os.mkdir(RESULTS)
+    os.makedirs(RESULTS, exist_ok=True)  # a project may have it from an earlier call
     path = os.path.abspath(f"{RESULTS}/{os.environ['GRIDTUI_JOB']}.{os.environ['GRIDTUI_ATTEMPT']}")
     log = os.dup(1)  # the function may redirect its output
     with open(path, "w+b") as stream:
@@ -268,6 +358,8 @@ def main() -> int:
         short = stream.read() if size <= MAX_INLINE_BYTES else b""
     sys.stdout.flush()
     sys.stderr.flush()
+    for name in imported_again:
+        os.write(log, b"\n" + IMPORTED_MARK + name.encode() + b"\n")
     if short:
         os.write(log, b"\n" + MARK + base64.b64encode(short) + b"\n")
         os.unlink(path)  # the directory is a required output

@@ -1,35 +1,27 @@
 """Build the files that a call sends to nodes: the function, its arguments, and `on_node.py` with cloudpickle.
 
-The caller's own modules are sent as code. Installed packages are sent by name and must exist on the nodes.
+`pickling.py` decides what the first two contain.
 """
 
 from __future__ import annotations
 
-import contextlib
-import importlib
 import importlib.util
 import io
-import linecache
 import marshal
 import pickle
 import struct
-import sys
-import sysconfig
-import threading
 import zipfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from functools import cache
 from itertools import accumulate
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 import cloudpickle
 
-from ...errors import UsageError
-from ...model import clean
-from .on_node import PAYLOAD_DIR, VERSION, WORKER_MODULE, find_code, is_importable, restore_code
+from .on_node import PAYLOAD_DIR, VERSION, WORKER_MODULE
+from .pickling import describe_modules, pickle_value, send_own_code
+from .variables import Variables
 
 COMMAND = (
     f'for python in {{}} python{VERSION} python3; do command -v "$python" >/dev/null && exec "$python" {PAYLOAD_DIR}/run; done\n'
@@ -40,110 +32,8 @@ WHERE = "has=python3"
 BLOCK = 4 << 20
 """Maximum bytes of an arguments file that jobs share. Each job gets a copy of the whole file."""
 
-_INSTALLED = tuple({sysconfig.get_path(name) + "/" for name in ("stdlib", "platstdlib", "purelib", "platlib")})
-_pickling = threading.Lock()
-_sources: dict[str, str] = {}
-"""Sources of functions that were pickled, by their files."""
-_specs: dict[str, object] = {}
-"""`__spec__` of the caller's modules, to detect reloads."""
-
 Call = tuple[Sequence[Any], Mapping[str, Any]]
 """Arguments by position and by name."""
-
-
-def is_own(module: ModuleType) -> bool:
-    """Return whether a module is the caller's own code (script, notebook, project file), which nodes lack."""
-    name = module.__name__
-    return name == "__main__" or not (
-        name.partition(".")[0] in ("cloudpickle", "gridtui") or _is_installed(getattr(module, "__file__", None))
-    )
-
-
-@cache
-def _is_installed(file: str | None) -> bool:
-    if not file or not file.endswith(".py"):
-        return True
-    return file.startswith(_INSTALLED) or not {"site-packages", "dist-packages"}.isdisjoint(Path(file).parts)
-
-
-def _find_own_modules() -> dict[str, ModuleType]:
-    items = sys.modules.copy().items()
-    return {name: module for name, module in items if getattr(module, "__name__", "") == name and is_own(module)}
-
-
-@contextmanager
-def send_own_code() -> Iterator[None]:
-    """Pickle the caller's own modules by value within this context."""
-    with _pickling:
-        types = _find_own_modules()
-        for name, module in types.items():
-            if _specs.setdefault(name, module.__spec__) is not module.__spec__:
-                _specs[name] = module.__spec__
-                linecache.checkcache(module.__file__)
-                _read_source.cache_clear()
-                _reduce_code.cache_clear()
-        known = cloudpickle.list_registry_pickle_by_value()
-        own = [module for name, module in types.items() if name not in known]
-        for module in own:
-            cloudpickle.register_pickle_by_value(module)
-        try:
-            yield
-        finally:
-            for module in own:
-                cloudpickle.unregister_pickle_by_value(module)
-
-
-@cache
-def _read_source(file: str) -> str:
-    return "".join(linecache.getlines(file))
-
-
-@cache
-def _reduce_code(code: CodeType) -> tuple[Any, ...]:
-    """Reduce a code object to its bytecode and its source location, which other Python versions need."""
-    file, known = code.co_filename, False
-    with contextlib.suppress(SyntaxError, ValueError):
-        # The file may have been changed since it was loaded.
-        known = find_code(_read_source(file), file, code.co_name, code.co_firstlineno) == [code]
-    if known:
-        _sources[file] = _read_source(file)
-    return restore_code, (VERSION, marshal.dumps(code), file, code.co_name, code.co_firstlineno, known)
-
-
-def _reduce_module(module: ModuleType) -> Any:
-    if module.__name__ != "__main__" and is_own(module):
-        return importlib.import_module, (module.__name__,)
-    return cloudpickle.Pickler.dispatch_table[ModuleType](module)
-
-
-class _ValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """Pickle the caller's functions and classes by value, because importing their module may need packages that nodes lack."""
-
-    dispatch_table = cloudpickle.Pickler.dispatch_table.new_child({CodeType: _reduce_code, ModuleType: _reduce_module})
-
-
-class _NamePickler(_ValuePickler):
-    """Pickle them by name. This is the fallback for functions that use unpicklable globals, such as a lock."""
-
-    def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, type | FunctionType) and is_importable(value) and value.__module__ != "__main__":
-            return NotImplemented
-        return super().reducer_override(value)
-
-
-def pickle_value(value: Any, what: str) -> bytes:
-    """Pickle a value for nodes. Raises UsageError."""
-    for pickler in (_ValuePickler, _NamePickler):
-        data = io.BytesIO()
-        try:
-            pickler(data, 5).dump(value)
-            return data.getvalue()
-        except Exception as caught:
-            error = caught
-    raise UsageError(
-        f"cannot send {what} to nodes: {clean(str(error), 300) or type(error).__name__}",
-        hint="open files, locks and connections within the function",
-    ) from error
 
 
 class PackedCalls(NamedTuple):
@@ -151,30 +41,44 @@ class PackedCalls(NamedTuple):
 
     call_count: int
     data: bytes
+    variables: Variables
+
+
+class PackedFunction(NamedTuple):
+    """A pickled function, with the values that its variables had at that moment."""
+
+    name: str
+    data: bytes
+    variables: Variables
 
 
 def pack_calls(bundle: Sequence[Call], first: int = 1) -> PackedCalls:
     """Pickle calls, numbered from `first` in error messages. Raises UsageError."""
     last = first + len(bundle) - 1
-    return PackedCalls(
-        len(bundle), pickle_value(bundle, f"item {first}" if last == first else f"items {first} to {last}")
-    )
+    with send_own_code():
+        pickled = pickle_value(bundle, f"item {first}" if last == first else f"items {first} to {last}")
+    return PackedCalls(len(bundle), pickled.data, pickled.variables)
 
 
-def pack_function(value: Any) -> bytes:
-    """Build the file `function`: the Python version, modules and sources, then the function or None.
+def pack_function(function: Any) -> PackedFunction:
+    """Pickle a function, or None if each call has its own. Raises UsageError."""
+    if isinstance(function, PackedFunction):
+        return function
+    if function is None:
+        return PackedFunction("function", pickle.dumps(None), Variables())
+    name = getattr(function, "__name__", "function")
+    with send_own_code():
+        pickled = pickle_value(function, f"the function {getattr(function, '__name__', function)}")
+    return PackedFunction(name, pickled.data, pickled.variables)
+
+
+def build_function_file(function: PackedFunction) -> bytes:
+    """Build the file `function`: the Python version, modules and sources, then the function.
 
     Call it after `pack_calls`, which collects sources.
     """
-    data = pickle_value(value, f"the function {getattr(value, '__name__', value)}")
-    modules, sources = dict[str, tuple[str, bool]](), _sources.copy()
-    for name, module in _find_own_modules().items():
-        if name != "__main__":
-            file = str(module.__file__)
-            modules[name], sources[file] = (file, hasattr(module, "__path__")), _read_source(file)
-            while name := name.rpartition(".")[0]:
-                modules.setdefault(name, ("", True))  # a namespace package
-    return pickle.dumps((VERSION, modules, sources), 5) + data
+    with send_own_code():
+        return pickle.dumps((VERSION, *describe_modules()), 5) + function.data
 
 
 def pack_arguments(jobs: Iterable[PackedCalls], limit: float) -> Iterator[tuple[list[int], bytes]]:

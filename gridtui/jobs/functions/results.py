@@ -23,9 +23,10 @@ from typing import Any, BinaryIO
 
 from ...errors import EngineError
 from ...model import clean
-from ..model import AttemptKey
-from .on_node import MARK, MAX_INLINE_BYTES, RESULTS, SECONDS_MARK
-from .payload import is_own
+from ..files.logs import JobLogStore
+from ..model import AttemptKey, Spec
+from .on_node import IMPORTED_MARK, MARK, MAX_INLINE_BYTES, RESULTS, SECONDS_MARK
+from .pickling import is_own
 
 MAX_RESULT_BYTES = 4 << 30
 """Per job; results are read into memory."""
@@ -151,9 +152,21 @@ def read_seconds(log: Path) -> float | None:
     return float(matches[-1]) if matches else None
 
 
+def read_imported_modules(log: Path) -> list[str]:
+    """Return the caller's modules whose source a job had to run again."""
+    matches = re.findall(rb"\n%s([^\n]{1,200})(?=\n)" % IMPORTED_MARK, _read_tail(log, _TAIL_BYTES))
+    return [clean(name) for name in matches[:20]]
+
+
 def result_file(key: AttemptKey) -> str:
     """Return the name of a long result among the outputs."""
     return f"{RESULTS}/{key.id}.{key.attempt}"
+
+
+def locate_file(logs: JobLogStore, key: AttemptKey, spec: Spec) -> Path:
+    """Return the path of a long result. That of a project is stored beside the log, unless an earlier release has fetched it."""
+    stored = logs.log(key).with_suffix("") / result_file(key)
+    return stored if stored.exists() else logs.outputs(key, spec) / result_file(key)
 
 
 def read_inline(log: Path) -> bytes | None:

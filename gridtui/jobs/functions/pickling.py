@@ -1,0 +1,396 @@
+"""Pickle values together with the caller's own code, in the state that this code has now.
+
+Installed packages are sent by name. The caller's modules are not imported on the node: that would undo `config.RATE = 0.1`, and may need
+packages or files that the node lacks. Each becomes an empty module there, which gets the attributes that the sent code mentions.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import io
+import linecache
+import marshal
+import sys
+import sysconfig
+import threading
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache, lru_cache
+from importlib.machinery import PathFinder
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+import cloudpickle
+
+from ...errors import UsageError
+from ...model import clean
+from . import on_node
+from .references import References, find_references
+from .variables import Variables, choose_variables
+
+_INSTALLED = tuple({sysconfig.get_path(name) + "/" for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+_READS_ANY_GLOBAL = frozenset(("globals", "eval", "exec"))
+_IMPORTS_BY_TEXT = frozenset(("import_module", "__import__", "modules"))
+_READS_COMMAND_LINE = frozenset(("argv", "parse_args", "parse_known_args"))
+_PER_PROCESS = (("os", "environ"), ("random", "_inst"), ("numpy.random.mtrand", "_rand"))
+"""Objects of which each process has its own. With a copy, `from random import random` would give all jobs the same numbers."""
+_LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
+_CACHED_FUNCTION = type(cache(len))
+
+_pickling = threading.Lock()
+_sources: dict[str, str] = {}
+"""Sources of pickled functions, and of the modules that these import, by their files."""
+_unloaded: dict[str, tuple[str, bool]] = {}
+"""The caller's modules that only pickled functions import: (file, is a package) by name."""
+_specs: dict[str, object] = {}
+"""`__spec__` of the caller's modules, to detect reloads."""
+
+
+def is_own(module: ModuleType) -> bool:
+    """Return whether a module is the caller's own code (script, notebook, project file), which nodes lack."""
+    return module.__name__ == "__main__" or _is_own_file(module.__name__, getattr(module, "__file__", None))
+
+
+@cache
+def _is_own_file(module_name: str, file: str | None) -> bool:
+    if not file or not file.endswith(".py") or module_name.partition(".")[0] in ("cloudpickle", "gridtui"):
+        return False
+    return not file.startswith(_INSTALLED) and {"site-packages", "dist-packages"}.isdisjoint(Path(file).parts)
+
+
+def _list_parents(name: str) -> list[str]:
+    parts = name.split(".")
+    return [".".join(parts[:count]) for count in range(1, len(parts))]
+
+
+def _find_own_modules() -> dict[str, ModuleType]:
+    """Return the caller's modules that are loaded, with the folders without `__init__.py` that contain them."""
+    loaded = {name: module for name, module in sys.modules.copy().items() if getattr(module, "__name__", "") == name}
+    own = {name: module for name, module in loaded.items() if is_own(module)}
+    parents = {parent for name in own for parent in _list_parents(name) if parent in loaded}
+    return own | {name: loaded[name] for name in parents if not getattr(loaded[name], "__file__", None)}
+
+
+@contextmanager
+def send_own_code() -> Iterator[None]:
+    """Pickle the caller's own modules by value within this context."""
+    with _pickling:
+        modules = _find_own_modules()
+        for name, module in modules.items():
+            if _specs.setdefault(name, module.__spec__) is not module.__spec__:
+                _specs[name] = module.__spec__
+                linecache.checkcache(module.__file__)
+                _read_source.cache_clear()
+                _reduce_code.cache_clear()
+        known = cloudpickle.list_registry_pickle_by_value()
+        own = [module for name, module in modules.items() if name not in known]
+        for module in own:
+            cloudpickle.register_pickle_by_value(module)
+        try:
+            yield
+        finally:
+            for module in own:
+                cloudpickle.unregister_pickle_by_value(module)
+
+
+def describe_modules() -> tuple[dict[str, tuple[str, bool]], dict[str, list[str]], dict[str, str]]:
+    """Return `modules`, `loaded_names` and `sources` of `on_node.py`, for all that has been pickled so far."""
+    modules, loaded_names, sources = _unloaded.copy(), {}, _sources.copy()
+    for name, module in _find_own_modules().items():
+        if name != "__main__":
+            file = _get_file(module)
+            modules[name] = file, hasattr(module, "__path__")
+            loaded_names[name] = list(vars(module))
+            sources[file] = _read_source(file)
+    for parent in {parent for name in modules for parent in _list_parents(name)}:
+        modules.setdefault(parent, ("", True))  # a namespace package
+    return modules, loaded_names, sources
+
+
+def _get_file(module: ModuleType) -> str:
+    return getattr(module, "__file__", None) or ""
+
+
+@cache
+def _read_source(file: str) -> str:
+    return "".join(linecache.getlines(file))
+
+
+@lru_cache(maxsize=256)
+def _find_source_references(source: str) -> References:
+    try:
+        return find_references(compile(source, "<module>", "exec", dont_inherit=True))
+    except (SyntaxError, ValueError):  # the node reports it, if the import happens
+        return References()
+
+
+def _locate_unloaded(name: str) -> tuple[str, bool] | None:
+    """Return the file of one of the caller's modules and whether it is a package, without importing anything."""
+    folders: list[str] | None = None
+    spec = None
+    for part in name.split("."):
+        spec = PathFinder.find_spec(part, folders)
+        if spec is None:
+            return None
+        folders = list(spec.submodule_search_locations or ())
+    if spec and spec.origin and _is_own_file(name, spec.origin):
+        return spec.origin, bool(folders)
+    return None
+
+
+@cache
+def _reduce_code(code: CodeType) -> tuple[Any, ...]:
+    """Reduce a code object to its bytecode and its source location, which other Python versions need."""
+    file, known = code.co_filename, False
+    with contextlib.suppress(SyntaxError, ValueError):
+        # The file may have been changed since it was loaded.
+        known = on_node.find_code(_read_source(file), file, code.co_name, code.co_firstlineno) == [code]
+    if known:
+        _sources[file] = _read_source(file)
+    return on_node.restore_code, (on_node.VERSION, marshal.dumps(code), file, code.co_name, code.co_firstlineno, known)
+
+
+class _NodeCall:
+    """Stands in a pickle for the result of a call that the node makes while it loads the pickle."""
+
+    def __init__(self, function: Any, *arguments: Any) -> None:
+        self._function = function
+        self._arguments = arguments
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._function, self._arguments
+
+
+class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Pickles functions, classes and the standard objects that cloudpickle gets wrong."""
+
+    dispatch_table = cloudpickle.Pickler.dispatch_table.new_child({CodeType: _reduce_code})
+
+    def __init__(self, file: io.BytesIO, own: dict[str, ModuleType], is_lenient: bool) -> None:
+        """If `is_lenient`, the node creates locks anew, and gets other unpicklable globals from their module's source."""
+        super().__init__(file, 5)
+        self._own = own
+        self._is_lenient = is_lenient
+        self._per_process = {
+            id(vars(sys.modules[module]).get(name)): (sys.modules[module], name)
+            for module, name in _PER_PROCESS
+            if module in sys.modules
+        }
+
+    def reducer_override(self, value: Any) -> Any:
+        kind = type(value)
+        if id(value) in self._per_process:
+            return getattr, self._per_process[id(value)]
+        if kind is object:
+            return on_node.get_sentinel, (id(value),)
+        if kind is _CACHED_FUNCTION and value.__module__ in self._own:
+            return on_node.restore_cached, (value.__wrapped__, value.cache_parameters())
+        if kind in _LOCKS and self._is_lenient:
+            return on_node.create_lock, (_LOCKS[kind],)
+        return super().reducer_override(value)
+
+    def _is_own_module(self, value: Any) -> bool:
+        return isinstance(value, ModuleType) and value.__name__ != "__main__" and self._own.get(value.__name__) is value
+
+    def _find_home(self, function: Any) -> ModuleType | None:
+        """Return the caller's module whose global variables a function uses."""
+        if not isinstance(function, FunctionType):
+            return None
+        module = self._own.get(function.__globals__.get("__name__", ""))
+        return module if module and vars(module) is function.__globals__ else None
+
+
+class _TrialPickler(_CodePickler):
+    """Finds out whether one value can be pickled, apart from the global variables that its code uses."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if self._is_own_module(value):
+            return str, ()
+        if self._find_home(value):
+            reduced = super().reducer_override(value)
+            _get_globals(reduced).clear()
+            return reduced
+        return super().reducer_override(value)
+
+
+class _DataPickler(_CodePickler):
+    """Finds out whether a value can be pickled, apart from all code."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if isinstance(value, FunctionType | ModuleType | type) and value is not str:
+            return str, ()
+        return super().reducer_override(value)
+
+
+def _get_globals(reduced_function: tuple[Any, ...]) -> dict[str, Any]:
+    """Return the global variables in cloudpickle's reduction of a function."""
+    _, slots = reduced_function[2]
+    return slots["__globals__"]  # type: ignore[no-any-return]
+
+
+class _StatePickler(_CodePickler):
+    """Follows the code that it pickles, and adds the attributes of the caller's modules that this code can reach."""
+
+    def __init__(self, file: io.BytesIO, own: dict[str, ModuleType], is_lenient: bool) -> None:
+        super().__init__(file, own, is_lenient)
+        self.references = References()
+        self._aliases: dict[ModuleType, set[str]] = defaultdict(set)
+        """The modules that the code can reach, and its names for them."""
+        self._whole: set[ModuleType] = set()
+        """Modules of which any attribute may be read."""
+        self._sent: dict[ModuleType, set[str]] = defaultdict(set)
+        self._scanned: set[str] = set()
+
+    def reducer_override(self, value: Any) -> Any:
+        if self._is_own_module(value):  # not in a global variable, so its uses cannot be followed
+            self._whole.add(value)
+            self._reach(value.__name__)
+            assignments = self._take_assignments()
+            return on_node.get_module, (value.__name__,), (None, None, assignments), None, None, on_node.restore_state
+        if not isinstance(value, FunctionType | type):
+            return super().reducer_override(value)
+
+        module = self._own.get(value.__module__)
+        is_member = module is not None and vars(module).get(value.__qualname__) is value
+        if module and is_member and not self._can_send(module, value):
+            return self._import_on_node(module, value.__qualname__).__reduce__()
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented or len(reduced) < 6:  # by name
+            return reduced
+
+        create, arguments, state, _, _, set_state = reduced
+        if home := self._find_home(value):
+            self._follow_function(value, home, _get_globals(reduced))
+            code, _, *others = arguments
+            arguments = (code, _NodeCall(on_node.get_globals, home.__name__, _get_file(home)), *others)
+        # The function may pickle an instance itself, which needs the class in its module.
+        assignments = [self._assign(module, value.__qualname__)] if module and is_member else []
+        assignments += self._take_assignments()
+        return create, arguments, (set_state, state, assignments), None, None, on_node.restore_state
+
+    def _follow_function(self, function: FunctionType, home: ModuleType, used_globals: dict[str, Any]) -> None:
+        references = find_references(function.__code__)
+        self._follow(references, home.__package__ or "")
+        reads_own_module = "modules" in references.names and "__name__" in references.globals
+        if reads_own_module or references.globals & _READS_ANY_GLOBAL:
+            if home.__name__ == "__main__":  # among all its variables is the executor itself
+                used_globals.update(dict.fromkeys(references.strings & vars(home).keys()))
+            else:
+                self._whole.add(home)
+                self._reach(home.__name__)
+        for name in used_globals:
+            used_globals[name] = self._prepare_attribute(home, name)
+
+    def _follow(self, references: References, package: str) -> None:
+        self.references.add(references)
+        for name in references.imports:
+            with contextlib.suppress(ImportError):  # a relative import outside a package
+                self._reach(importlib.util.resolve_name(name, package))
+        if references.names & _IMPORTS_BY_TEXT:
+            for name in references.strings & self._own.keys() - {"__main__"}:
+                self._whole.add(self._own[name])
+                self._reach(name)
+
+    def _reach(self, module_name: str) -> None:
+        """Note that the code may import a module."""
+        for name in (*_list_parents(module_name), module_name):
+            if name in self._own and name != "__main__":
+                self._aliases[self._own[name]].add(name.rpartition(".")[2])
+            elif name not in sys.modules and name not in self._scanned and (location := _locate_unloaded(name)):
+                file, is_package = location
+                linecache.checkcache(file)
+                _unloaded[name] = location
+                _sources[file] = "".join(linecache.getlines(file))
+                self._follow_source(name, _sources[file], is_package)
+
+    def _follow_source(self, name: str, source: str, is_package: bool) -> None:
+        """Send what a module needs when the node runs its source."""
+        if name not in self._scanned:
+            self._scanned.add(name)
+            self._follow(_find_source_references(source), name if is_package else name.rpartition(".")[0])
+
+    def _take_assignments(self) -> list[_NodeCall]:
+        """Return calls that set the attributes which have become reachable."""
+        assignments = []
+        if self.references.names & _READS_COMMAND_LINE and not self._sent[sys]:
+            self._sent[sys].add("argv")
+            assignments.append(_NodeCall(setattr, sys, "argv", sys.argv))
+        # Preparing an attribute can make further modules reachable.
+        while unsent := [(module, name) for module in self._aliases for name in self._list_unsent(module)]:
+            for module, name in unsent:
+                self._sent[module].add(name)
+            assignments += [self._assign(module, name) for module, name in unsent]
+        return assignments
+
+    def _list_unsent(self, module: ModuleType) -> list[str]:
+        attributes = vars(module).copy()
+        names = attributes.keys() & self.references.names
+        if module in self._whole or self._aliases[module] & self.references.values:
+            # A package's other modules may need what the node lacks.
+            names |= {name for name, value in attributes.items() if not self._is_submodule(value, module)}
+        names |= attributes.keys() & {"__getattr__"}
+        return sorted(names - self._sent[module] - on_node.MODULE_MACHINERY)
+
+    def _is_submodule(self, value: Any, package: ModuleType) -> bool:
+        return isinstance(value, ModuleType) and value.__name__.startswith(f"{package.__name__}.")
+
+    def _assign(self, module: ModuleType, name: str) -> _NodeCall:
+        self._sent[module].add(name)
+        return _NodeCall(on_node.set_global, module.__name__, name, self._prepare_attribute(module, name))
+
+    def _prepare_attribute(self, module: ModuleType, name: str) -> Any:
+        """Return what to pickle for a global variable."""
+        value = vars(module)[name]
+        if self._is_own_module(value):
+            self._aliases[value].add(name)
+            return _NodeCall(on_node.get_module, value.__name__)
+        return value if self._can_send(module, value) else self._import_on_node(module, name)
+
+    def _can_send(self, module: ModuleType, value: Any) -> bool:
+        """Whether to try it. The node cannot run the script itself in order to get a value."""
+        return not self._is_lenient or module.__name__ == "__main__" or self._can_pickle(value)
+
+    def _can_pickle(self, value: Any) -> bool:
+        try:
+            _TrialPickler(io.BytesIO(), self._own, self._is_lenient).dump(value)
+        except Exception:
+            return False
+        return True
+
+    def _import_on_node(self, module: ModuleType, name: str) -> _NodeCall:
+        self._sent[module].add(name)
+        self._follow_source(module.__name__, _read_source(_get_file(module)), hasattr(module, "__path__"))
+        return _NodeCall(on_node.import_attribute, self._take_assignments(), module.__name__, name)
+
+
+class PickledValue(NamedTuple):
+    data: bytes
+    variables: Variables
+
+
+def pickle_value(value: Any, what: str) -> PickledValue:
+    """Pickle a value for nodes, within `send_own_code`. Raises UsageError."""
+    own = _find_own_modules()
+    try:
+        try:
+            return _pickle(value, own, is_lenient=False)
+        except Exception:
+            # A lock among the arguments would exclude nobody, so it stays an error.
+            _DataPickler(io.BytesIO(), own, is_lenient=False).dump(value)
+            return _pickle(value, own, is_lenient=True)
+    except Exception as error:
+        raise UsageError(
+            f"cannot send {what} to nodes: {clean(str(error), 300) or type(error).__name__}",
+            hint="open files, locks and connections within the function",
+        ) from error
+
+
+def _pickle(value: Any, own: dict[str, ModuleType], is_lenient: bool) -> PickledValue:
+    stream = io.BytesIO()
+    pickler = _StatePickler(stream, own, is_lenient)
+    pickler.dump(value)
+    sources = [_read_source(_get_file(module)) for module in own.values()]
+    return PickledValue(stream.getvalue(), choose_variables(pickler.references, sources))

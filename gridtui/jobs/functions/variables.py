@@ -1,0 +1,68 @@
+"""Decide which environment variables of the caller its function gets.
+
+A job has the environment of its node. It also gets what the calling program has set itself, unless that looks like a secret.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Iterable
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
+
+from ...ops.audit.masking import mask_secrets
+from ..model import VARIABLE_NAME
+from .references import References
+
+_OF_THE_NODE = re.compile(
+    r"_|HOME|USER|LOGNAME|SHELL|HOSTNAME|PWD|TMPDIR|TERM|LANG|VIRTUAL_ENV|PATH|PYTHON(PATH|HOME)"
+    r"|(GRIDTUI|XDG|LD|LC|SSH|SLURM|PBS)_.*|.*_VISIBLE_DEVICES"
+)
+"""The caller's values would be wrong there."""
+
+
+class Variables(NamedTuple):
+    """The environment variables that matter to a function."""
+
+    sent: tuple[tuple[str, str], ...] = ()
+    withheld: frozenset[str] = frozenset()
+    """The function reads them, but they are secrets, or come from the caller's shell and may describe this machine."""
+
+
+def choose_variables(references: References, sources: Collection[str]) -> Variables:
+    """`references` are those of the function, and `sources` are the texts of the calling program."""
+    inherited = _read_inherited()
+    reads_variables = not references.names.isdisjoint(("environ", "getenv"))
+    sent, withheld = [], set()
+    for name, value in sorted(os.environ.items()):
+        if _OF_THE_NODE.fullmatch(name) or not VARIABLE_NAME.fullmatch(name):
+            continue
+        is_changed = inherited is not None and inherited.get(name) != value
+        # Libraries set variables too, and do that again on the node.
+        is_ours = is_changed and _is_mentioned(name, (*references.strings, *sources))
+        if is_ours and not _looks_secret(name, value):
+            sent.append((name, value))
+        elif reads_variables and name in references.strings:
+            withheld.add(name)
+    return Variables(tuple(sent), frozenset(withheld))
+
+
+@cache
+def _read_inherited() -> dict[str, str] | None:
+    """Return the variables with which this process has started, or None if the system does not tell."""
+    try:
+        entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
+    except OSError:
+        return None
+    return dict(entry.split("=", 1) for entry in entries if "=" in entry)
+
+
+def _is_mentioned(name: str, texts: Iterable[str]) -> bool:
+    return any(name in text and re.search(rf"\b{name}\b", text) for text in texts)
+
+
+def _looks_secret(name: str, value: str) -> bool:
+    assignment = f"{name}={value}"
+    return name.upper().endswith("_KEY") or mask_secrets(assignment) != assignment

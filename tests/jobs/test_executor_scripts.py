@@ -1,0 +1,391 @@
+"""Ordinary scripts give the same results under `Executor` as under `ProcessPoolExecutor`, or their user is told.
+
+All cases form one script, because each start of a pool takes seconds. A case defines the function `NAME(pool)`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.programs import need
+
+from .. import leftovers
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+MODULES = {
+    "config.py": """
+        import dataclasses, enum
+        LR, DEPTH, UNNAMED, REMOVED, COUNT = 0.1, 1, "old", "old", 0
+        OPTIONS = {"batch": 1}
+        MISSING = object()
+
+        class Defaults:
+            epochs = 1
+
+        class Colour(enum.Enum):
+            RED = 1
+
+        @dataclasses.dataclass
+        class Score:
+            value: float
+            colour: Colour
+
+        class Diverged(Exception):
+            pass
+
+        def read_count():
+            return COUNT
+
+        def is_missing(value=MISSING):
+            return value is MISSING
+
+        class Model:
+            def predict(self):
+                return COUNT, is_missing()
+    """,
+    "helpers.py": """
+        import functools
+        import config
+        from random import random
+
+        def read_rate():
+            return config.LR
+
+        @functools.lru_cache(maxsize=None)
+        def add_rates(count):
+            return config.LR + add_rates(count - 1) if count else 0
+    """,
+    "package/__init__.py": "from . import plots, settings",
+    "package/plots.py": "import only_here",
+    "package/settings.py": "SIZE = 1",
+    "package/model.py": """
+        def read_size():
+            from .settings import SIZE
+            return SIZE
+    """,
+    "plain_folder/values.py": "WIDTH = 1",
+    "small.py": "FIRST, SECOND = 1, 2",
+    "never_imported.py": "import config, package.unused\nRATE = config.LR * package.unused.FACTOR",
+    "package/unused.py": "FACTOR = 2",
+    "guarded.py": """
+        import threading
+        LIMIT = 1
+
+        class Counter:
+            lock = threading.Lock()
+            start = 0
+
+        def read():
+            with Counter.lock:
+                return LIMIT, Counter.start
+    """,
+    "database.py": """
+        import sqlite3
+        OFFSET = 0
+        CONNECTION = sqlite3.connect(":memory:")
+
+        def query():
+            return CONNECTION.execute("SELECT 1").fetchone()[0] + OFFSET
+    """,
+    "plugin.py": "NAME = 'old'",
+    "../site-packages/only_here.py": "",
+}
+
+SAME = {
+    "module_attribute": """
+        def read_rate(): return config.LR
+        def module_attribute(pool):
+            config.LR = 0.001
+            return pool.submit(read_rate).result()
+    """,
+    "mutated_dictionary_and_class": """
+        def read_options(_): return config.OPTIONS, config.Defaults.epochs
+        def mutated_dictionary_and_class(pool):
+            config.OPTIONS["batch"] = 64
+            config.Defaults.epochs = 9
+            return list(pool.map(read_options, range(2)))
+    """,
+    "added_and_deleted_attribute": """
+        def read_added():
+            try:
+                return config.ADDED, config.REMOVED
+            except AttributeError:
+                return config.ADDED
+        def added_and_deleted_attribute(pool):
+            config.ADDED = "new"
+            del config.REMOVED
+            return pool.submit(read_added).result()
+    """,
+    "from_import": """
+        from config import DEPTH, OPTIONS
+        def read_depths(): return DEPTH, config.DEPTH, OPTIONS is config.OPTIONS
+        def from_import(pool):
+            config.DEPTH = 5
+            return pool.submit(read_depths).result()
+    """,
+    "import_in_function": """
+        def import_rate():
+            import config as settings
+            from config import DEPTH
+            return settings.LR, DEPTH
+        def import_in_function(pool):
+            config.LR, config.DEPTH = 0.002, 6
+            return pool.submit(import_rate).result()
+    """,
+    "module_that_only_the_function_imports": """
+        def import_late():
+            import never_imported
+            return never_imported.RATE
+        def module_that_only_the_function_imports(pool):
+            config.LR = 0.25
+            return pool.submit(import_late).result()
+    """,
+    "second_module": """
+        def use_helpers(): return helpers.read_rate(), helpers.add_rates(2)
+        def second_module(pool):
+            config.LR = 0.5
+            return pool.submit(use_helpers).result(), pool.submit(helpers.read_rate).result()
+    """,
+    "packages": """
+        import package.model, plain_folder.values
+        def use_packages(): return package.model.read_size(), package.settings.SIZE, plain_folder.values.WIDTH
+        def packages(pool):
+            package.settings.SIZE = plain_folder.values.WIDTH = 7
+            return pool.submit(use_packages).result()
+    """,
+    "computed_attribute": """
+        import small
+        def look_up(name): return getattr(config, name), {key: value for key, value in vars(small).items() if key.isupper()}
+        def computed_attribute(pool):
+            config.UNNAMED = small.SECOND = "new"
+            return pool.submit(look_up, "UNNAMED").result()
+    """,
+    "replaced_function": """
+        def call_replaced(): return small.FIRST()
+        def replaced_function(pool):
+            small.FIRST = lambda: "replaced"
+            return pool.submit(call_replaced).result()
+    """,
+    "main_globals": """
+        SCALE = SHIFT = 1
+        def scale(item): return item * SCALE + globals().get("SHIFT", 0)
+        def main_globals(pool):
+            global SCALE, SHIFT
+            SCALE, SHIFT = 3, 100
+            return list(pool.map(scale, range(2)))
+    """,
+    "change_after_map": """
+        def add_rate(item): return item + config.LR
+        def change_after_map(pool):
+            config.LR = 0.5
+            results = pool.map(add_rate, range(2))
+            config.LR = 100
+            return list(results)
+    """,
+    "command_line": """
+        parser = argparse.ArgumentParser()
+        parser.add_argument("--seed", type=int, default=0)
+        def read_seeds(): return ARGUMENTS.seed, config.ARGUMENTS.seed, sys.argv[1:]
+        def command_line(pool):
+            global ARGUMENTS
+            ARGUMENTS = config.ARGUMENTS = parser.parse_args()
+            return pool.submit(read_seeds).result()
+    """,
+    "variables": """
+        def read_variables(): return os.environ.get("DATA_SET"), subprocess.getoutput("echo $FOR_PROGRAMS")
+        def variables(pool):
+            os.environ["DATA_SET"], os.environ["FOR_PROGRAMS"] = "large", "yes"
+            return pool.submit(read_variables).result(), list(pool.map(operator.call, [read_variables]))
+    """,
+    "initializer": """
+        def set_count(count): config.COUNT = count
+        def read_counts(model): return config.read_count(), model.predict(), config.is_missing()
+        def initializer(pool):
+            with open_pool(initializer=set_count, initargs=(8,)) as pool:
+                return list(pool.map(read_counts, [config.Model()]))
+    """,
+    "dataclass_and_enum": """
+        def rescore(score): return config.Score(score.value + 1, score.colour), isinstance(score, config.Score), score.colour is config.Colour.RED
+        def dataclass_and_enum(pool):
+            (result,) = pool.map(rescore, [config.Score(1, config.Colour.RED)])
+            return result, type(result[0]) is config.Score
+    """,
+    "exception": """
+        def diverge(): raise config.Diverged(config.LR)
+        def exception(pool):
+            config.LR = 9
+            error = pool.submit(diverge).exception()
+            return type(error) is config.Diverged, error.args
+    """,
+    "lock": """
+        import guarded
+        def lock(pool):
+            guarded.LIMIT, guarded.Counter.start = 2, 3
+            return pool.submit(guarded.read).result()
+    """,
+    "connection": """
+        import database
+        def connection(pool):
+            database.OFFSET = 10
+            return pool.submit(database.query).result()
+    """,
+    "random_numbers": """
+        def draw(seed):
+            random.seed(seed)
+            return helpers.random()
+        def random_numbers(pool):
+            return pool.submit(draw, 1).result()
+    """,
+    "large_results": """
+        def large_results(pool):
+            return [len(pool.submit(operator.mul, "x", 100_000).result()) for _ in range(2)]
+    """,
+}
+
+OTHERS = """
+    def read_unsent(): return os.environ.get("FROM_SHELL"), os.environ.get("API_TOKEN")
+    def unsent_variables(pool):
+        os.environ["API_TOKEN"] = "hunter" + str(2)
+        return pool.submit(read_unsent).result()
+
+    def read_step(): return os.environ["STEP"]
+    def variable_per_call(pool):
+        futures = []
+        for step in "ab":
+            os.environ["STEP"] = step
+            futures.append(pool.submit(read_step))
+        return [future.result() for future in futures]
+
+    import plugin
+    def load_plugin(name): return importlib.import_module(name).NAME
+    def computed_import(pool):
+        plugin.NAME = "new"
+        return pool.submit(load_plugin, "plugin").result()
+
+    def save(name): return pathlib.Path(name).write_text("saved")
+    def write_files(pool):
+        return list(pool.map(save, ["first.txt", "second.txt"]))
+
+    def load(name): return pathlib.Path(name).read_text()
+    def read_file(pool):
+        return pool.submit(load, "input.txt").result()
+
+    def joblib_backend(pool):
+        import gridtui.joblib, joblib
+        config.LR = 0.75
+        with joblib.parallel_config("gridtui", **OPTIONS_OF_POOL):
+            return [joblib.Parallel(2)(joblib.delayed(add_rate)(item) for item in range(2)) for _ in range(2)]
+"""
+OTHER_NAMES = ["unsent_variables", "variable_per_call", "computed_import", "write_files", "read_file", "joblib_backend"]
+
+IMPORTS = """
+    import argparse, importlib, json, multiprocessing, operator, os, pathlib, random, subprocess, sys, traceback
+    from concurrent.futures import ProcessPoolExecutor
+    sys.path.append("../site-packages")
+    import config, helpers
+"""
+MAIN = """
+    OPTIONS_OF_POOL = json.loads(os.environ["POOL"])
+
+    def open_pool(**options):
+        if OPTIONS_OF_POOL is None:
+            return ProcessPoolExecutor(2, multiprocessing.get_context("fork"), **options)
+        import gridtui
+        return gridtui.Executor(**OPTIONS_OF_POOL, **options)
+
+    outcomes, grid = {}, OPTIONS_OF_POOL and open_pool()
+    for case in os.environ["CASES"].split():
+        print(f"case {case}", file=sys.stderr)
+        try:
+            outcomes[case] = repr(globals()[case](grid or open_pool()))  # a forked worker never sees later changes
+        except Exception as error:
+            outcomes[case] = "".join(traceback.format_exception_only(error))
+    print(json.dumps(outcomes))
+"""
+
+
+@dataclass
+class ScriptRun:
+    folder: Path
+    outcomes: dict[str, str]
+    warnings: dict[str, str]
+
+
+def run_script(root: Path, options: dict[str, str] | None, cases: list[str]) -> ScriptRun:
+    folder = root / "project"
+    script = "\n".join(map(textwrap.dedent, [IMPORTS, *SAME.values(), OTHERS, MAIN]))
+    for name, text in {**MODULES, "main.py": script, "input.txt": "content"}.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(textwrap.dedent(text))
+    variables = {"POOL": json.dumps(options), "CASES": " ".join(cases), "FROM_SHELL": "1"}
+    variables["XDG_STATE_HOME"] = str(root / "state")
+    command = [sys.executable, "main.py", "--seed", "4"]
+    done = subprocess.run(command, cwd=folder, env=os.environ | variables, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    warnings = dict(part.split("\n", 1) for part in done.stderr.split("case ")[1:])
+    return ScriptRun(folder, json.loads(done.stdout), warnings)
+
+
+@pytest.fixture(scope="module")
+def expected(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return run_script(tmp_path_factory.mktemp("fork"), None, list(SAME)).outcomes
+
+
+@pytest.fixture(scope="module", params=[{}, {"project": "."}], ids=["alone", "project"])
+def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScriptRun]:
+    need("rsync")
+    root = tmp_path_factory.mktemp("grid")
+    inventory = root / "inventory.yaml"
+    inventory.write_text("all:\n  hosts:\n    here: {ansible_connection: local, gridtui_slots: 64}\n")
+    try:
+        yield run_script(root, {"inventory": str(inventory), **request.param}, [*SAME, *OTHER_NAMES])
+    finally:
+        leftovers.end(root)
+
+
+@pytest.mark.parametrize("case", SAME)
+def test_the_result_is_that_of_a_process_pool(run: ScriptRun, expected: dict[str, str], case: str) -> None:
+    assert "Error" not in expected[case]
+    assert run.outcomes[case] == expected[case]
+    assert case == "connection" or "fix:" not in run.warnings[case]
+
+
+def test_a_module_that_the_node_imports_again_is_named(run: ScriptRun) -> None:
+    assert "has imported the module database again" in run.warnings["connection"]
+    assert "has imported the module plugin again" in run.warnings["computed_import"]
+
+
+def test_variables_that_are_not_sent_are_named(run: ScriptRun) -> None:
+    assert "API_TOKEN" in run.warnings["unsent_variables"]
+    assert "FROM_SHELL" in run.warnings["unsent_variables"]
+    stored = [path for path in (run.folder.parent / "state").rglob("*") if path.is_file()]
+    assert not [path for path in stored if b"hunter2" in path.read_bytes()]
+
+
+def test_each_call_has_the_variables_of_its_moment(run: ScriptRun) -> None:
+    assert run.outcomes["variable_per_call"] == "['a', 'b']"
+
+
+def test_the_joblib_backend(run: ScriptRun) -> None:
+    assert run.outcomes["joblib_backend"] == "[[0.75, 1.75], [0.75, 1.75]]"
+
+
+def test_files_travel_with_a_project_or_the_option_is_named(run: ScriptRun, request: pytest.FixtureRequest) -> None:
+    if "project" in request.node.callspec.params["run"]:
+        assert run.outcomes["read_file"] == "'content'"
+        assert [(run.folder / name).read_text() for name in ("first.txt", "second.txt")] == ["saved", "saved"]
+        assert "fix:" not in run.warnings["write_files"]
+        assert not list(run.folder.glob(".gridtui-*"))
+    else:
+        assert 'project="."' in run.outcomes["read_file"]
+        assert run.warnings["write_files"].count('project="."') == 1
