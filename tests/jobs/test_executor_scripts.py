@@ -97,6 +97,30 @@ MODULES = {
         def query():
             return CONNECTION.execute("SELECT 1").fetchone()[0] + OFFSET
     """,
+    "models.py": """
+        import dataclasses
+        BY_NAME, CREATED = {}, []
+
+        class Registered(type):
+            def __init__(cls, name, *others, **options):
+                BY_NAME[name] = cls
+
+        class Base(metaclass=Registered):
+            def __init_subclass__(cls, size):
+                CREATED.append(size)
+
+        class Small(Base, size=1):
+            pass
+
+        @dataclasses.dataclass(frozen=True, slots=True)
+        class Setting:
+            rate: float
+
+            def is_current(self):
+                return self in CURRENT
+
+        CURRENT = {Setting(1)}
+    """,
     "plugin.py": "NAME = 'old'",
     "../site-packages/only_here.py": "",
 }
@@ -219,6 +243,13 @@ SAME = {
         def dataclass_and_enum(pool):
             (result,) = pool.map(rescore, [config.Score(1, config.Colour.RED)])
             return result, type(result[0]) is config.Score
+    """,
+    "classes_that_refer_to_their_module": """
+        import models
+        def use_models(model): return models.BY_NAME["Small"] is type(model), models.CREATED, models.Setting(2).is_current()
+        def classes_that_refer_to_their_module(pool):
+            models.CURRENT.add(models.Setting(2))
+            return pool.submit(use_models, models.Small()).result(), list(pool.map(use_models, [models.Small()]))
     """,
     "exception": """
         def diverge(): raise config.Diverged(config.LR)

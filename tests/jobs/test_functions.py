@@ -11,6 +11,7 @@ import os
 import pickle
 import shutil
 import struct
+import subprocess
 import sys
 import threading
 import zipfile
@@ -263,6 +264,33 @@ def test_another_python_recompiles_functions(monkeypatch: pytest.MonkeyPatch) ->
     assert read(times)(2) == 6
     with pytest.raises(ValueError, match="no source of `<lambda>` in <string>"):
         read(eval("lambda: 1"))
+
+
+@pytest.mark.slow
+def test_another_python_gets_dataclasses_from_their_module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The version in the pickle is patched. The module's other attributes keep the caller's values."""
+    (tmp_path / "own_shapes.py").write_text(
+        "import dataclasses\nSCALE = 1\n@dataclasses.dataclass\nclass Square:\n    side: int\n"
+        "    def scale(self):\n        return self.side * SCALE\ndef measure(side):\n    return Square(side).scale()\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    import own_shapes  # type: ignore[import-not-found]
+
+    try:
+        own_shapes.SCALE = 10
+        ((_, arguments),) = payload.pack_arguments([payload.pack_calls([((2,), {})])], payload.BLOCK)
+        function = payload.build_function_file(payload.pack_function(own_shapes.measure))
+    finally:
+        del sys.modules["own_shapes"]
+    (tmp_path / ".gridtui").mkdir()
+    (tmp_path / ".gridtui/run").write_bytes(payload.build_program())
+    (tmp_path / ".gridtui/function").write_bytes(function.replace(payload.VERSION.encode(), b"3.99"))
+    (tmp_path / ".gridtui/arguments").write_bytes(arguments)
+    variables = {"GRIDTUI_JOB": "1", "GRIDTUI_ATTEMPT": "1", "GRIDTUI_NODE": "here"}
+    log = tmp_path / "log"
+    log.write_bytes(subprocess.check_output([sys.executable, ".gridtui/run"], cwd=tmp_path, env=variables))
+    assert results.read(log, tmp_path / "none", False) == [20]
+    assert results.read_imported_modules(log) == ["own_shapes"]
 
 
 @pytest.mark.slow

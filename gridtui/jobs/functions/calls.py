@@ -45,7 +45,8 @@ from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
-from .on_node import PAYLOAD_DIR, RESULTS, TIMED
+from .on_node import PAYLOAD_DIR, RESULTS, TIMED, VERSION
+from .pickling import send_own_code
 from .results import CallFailure, JobError
 
 if TYPE_CHECKING:
@@ -232,7 +233,7 @@ class FunctionCalls:
             self._warn_once(
                 f"module {name}",
                 f"job {job.id} has imported the module {name} again, so it may lack this program's changes to it; "
-                "fix: use an import statement for it, and open files and connections within the function",
+                f"fix: import it by a statement, open files and connections within the function, and give nodes Python {VERSION}",
             )
 
     def _warn_of_files(self, jobs: Sequence[Job], spec: Spec) -> None:
@@ -498,7 +499,8 @@ def _write_payload(
     """Write the payload files. Return submissions, each with the number of calls per job, and the withheld variables."""
     limit = math.inf if submission.spec.at_once else payload.BLOCK  # `at_once` applies per submission, so do not split
     (directory / "run").write_bytes(payload.build_program())
-    sent, withheld = dict(function.variables.sent), set(function.variables.withheld)
+    sent = dict(function.variables.sent)
+    withheld = set(function.variables.withheld)
 
     def note_variables(calls: payload.PackedCalls) -> payload.PackedCalls:
         for name, value in calls.variables.sent:
@@ -507,16 +509,17 @@ def _write_payload(
         return calls
 
     parts = []
-    for at, (counts, data) in enumerate(payload.pack_arguments(map(note_variables, jobs()), limit)):
-        (directory / f"arguments-{at}").write_bytes(data)
-        files = {"run": "run", "function": "function", "arguments": f"arguments-{at}"}
-        inputs = tuple(Input(str(directory / path), f"{PAYLOAD_DIR}/{name}") for name, path in files.items())
-        env = {name: value for name, value in sent.items() if name not in submission.spec.secrets}
-        env |= {**submission.spec.env, _ITEMS: str(sum(counts)), _BUNDLE: str(counts[0])}
-        spec = replace(submission.spec, inputs=(*submission.spec.inputs, *inputs), env=env)
-        array = range(1, len(counts) + 1) if len(counts) > 1 else ()
-        parts.append((replace(submission, spec=spec, array=array), counts))
-    (directory / "function").write_bytes(payload.build_function_file(function))
+    with send_own_code():  # once for all jobs
+        for at, (counts, data) in enumerate(payload.pack_arguments(map(note_variables, jobs()), limit)):
+            (directory / f"arguments-{at}").write_bytes(data)
+            files = {"run": "run", "function": "function", "arguments": f"arguments-{at}"}
+            inputs = tuple(Input(str(directory / path), f"{PAYLOAD_DIR}/{name}") for name, path in files.items())
+            env = {name: value for name, value in sent.items() if name not in submission.spec.secrets}
+            env |= {**submission.spec.env, _ITEMS: str(sum(counts)), _BUNDLE: str(counts[0])}
+            spec = replace(submission.spec, inputs=(*submission.spec.inputs, *inputs), env=env)
+            array = range(1, len(counts) + 1) if len(counts) > 1 else ()
+            parts.append((replace(submission, spec=spec, array=array), counts))
+        (directory / "function").write_bytes(payload.build_function_file(function))
     return parts, withheld
 
 

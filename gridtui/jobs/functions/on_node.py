@@ -56,7 +56,7 @@ MODULE_MACHINERY = frozenset(
     ("__builtins__", "__cached__", "__file__", "__loader__", "__name__", "__path__", "__spec__")
 )
 """Attributes that are never sent."""
-script_globals: Dict[str, Any] = {"__name__": "__main__", "__package__": None}  # noqa: UP006
+script_globals: Dict[str, Any] = {"__name__": "__main__"}  # noqa: UP006
 """The caller's `__main__`."""
 sent_modules: Dict[str, ModuleType] = {}  # noqa: UP006
 imported_again: List[str] = []  # noqa: UP006
@@ -104,11 +104,11 @@ def get_module(name: str) -> ModuleType:
     return sent_modules.get(name) or importlib.import_module(name)
 
 
-def get_globals(module: str, file: str = "") -> Dict[str, Any]:  # noqa: UP006
+def get_globals(module: str, identity: Any = ()) -> Dict[str, Any]:  # noqa: UP006
+    """`identity` has the script's `__file__` and `__package__`."""
     if module != "__main__":
         return vars(get_module(module))
-    if file:
-        script_globals["__file__"] = file
+    script_globals.update(identity)
     return script_globals
 
 
@@ -127,11 +127,25 @@ def import_attribute(_assignments: Any, module_name: str, name: str) -> Any:
     return getattr(module, name)
 
 
-def restore_state(value: Any, parts: Any) -> None:
-    """Complete a function or class. The last part is there for the calls of `set_global` that loading it has made."""
-    set_state, state, _assignments = parts
-    if set_state:
-        set_state(value, state)
+def ignore(*_arguments: Any) -> None:
+    """For parts of a pickle that matter only for the calls that loading them makes."""
+
+
+def create_class(hooks: Any, create: Any, *arguments: Any) -> Any:
+    """Create a class without its (class, method name) `hooks`. They have run for the original, and their effects are sent."""
+    hidden = [(owner, name, vars(owner)[name]) for owner, name in hooks if name in vars(owner)]
+    for owner, name, _ in hidden:
+        delattr(owner, name)
+    try:
+        return create(*arguments)
+    finally:
+        for owner, name, method in hidden:
+            setattr(owner, name, method)
+
+
+def load_for_version(version: str, native: bytes, portable: bytes) -> Any:
+    """Load the pickle that suits this Python."""
+    return PayloadUnpickler(io.BytesIO(native if version == VERSION else portable)).load()
 
 
 def restore_cached(function: Any, parameters: Any) -> Any:

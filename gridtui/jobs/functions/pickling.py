@@ -7,15 +7,18 @@ packages or files that the node lacks. Each becomes an empty module there, which
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import importlib.util
+import inspect
 import io
 import linecache
 import marshal
+import pickle
 import sys
 import sysconfig
 import threading
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from functools import cache, lru_cache
 from importlib.machinery import PathFinder
@@ -40,7 +43,12 @@ _PER_PROCESS = (("os", "environ"), ("random", "_inst"), ("numpy.random.mtrand", 
 _LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
 _CACHED_FUNCTION = type(cache(len))
 
-_pickling = threading.Lock()
+MAX_DOUBLED_BYTES = 1 << 20
+"""A larger pickle gets no second form for other Python versions."""
+
+_pickling = threading.RLock()
+_own_modules: dict[str, ModuleType] = {}
+"""The caller's modules, while `send_own_code` lasts. Finding them takes longer than pickling a small value."""
 _sources: dict[str, str] = {}
 """Sources of pickled functions, and of the modules that these import, by their files."""
 _unloaded: dict[str, tuple[str, bool]] = {}
@@ -76,30 +84,37 @@ def _find_own_modules() -> dict[str, ModuleType]:
 
 @contextmanager
 def send_own_code() -> Iterator[None]:
-    """Pickle the caller's own modules by value within this context."""
+    """Pickle the caller's own modules by value within this context. It can be nested."""
     with _pickling:
+        if _own_modules:
+            yield
+            return
         modules = _find_own_modules()
         for name, module in modules.items():
             if _specs.setdefault(name, module.__spec__) is not module.__spec__:
                 _specs[name] = module.__spec__
-                linecache.checkcache(module.__file__)
+                linecache.checkcache(_get_file(module))
                 _read_source.cache_clear()
                 _reduce_code.cache_clear()
         known = cloudpickle.list_registry_pickle_by_value()
         own = [module for name, module in modules.items() if name not in known]
         for module in own:
             cloudpickle.register_pickle_by_value(module)
+        _own_modules.update(modules)
         try:
             yield
         finally:
+            _own_modules.clear()
             for module in own:
                 cloudpickle.unregister_pickle_by_value(module)
 
 
 def describe_modules() -> tuple[dict[str, tuple[str, bool]], dict[str, list[str]], dict[str, str]]:
-    """Return `modules`, `loaded_names` and `sources` of `on_node.py`, for all that has been pickled so far."""
-    modules, loaded_names, sources = _unloaded.copy(), {}, _sources.copy()
-    for name, module in _find_own_modules().items():
+    """Return `modules`, `loaded_names` and `sources` of `on_node.py`, for all that has been pickled. Needs `send_own_code`."""
+    modules = _unloaded.copy()
+    loaded_names = {}
+    sources = _sources.copy()
+    for name, module in _own_modules.items():
         if name != "__main__":
             file = _get_file(module)
             modules[name] = file, hasattr(module, "__path__")
@@ -144,7 +159,8 @@ def _locate_unloaded(name: str) -> tuple[str, bool] | None:
 @cache
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     """Reduce a code object to its bytecode and its source location, which other Python versions need."""
-    file, known = code.co_filename, False
+    file = code.co_filename
+    known = False
     with contextlib.suppress(SyntaxError, ValueError):
         # The file may have been changed since it was loaded.
         known = on_node.find_code(_read_source(file), file, code.co_name, code.co_firstlineno) == [code]
@@ -164,15 +180,24 @@ class _NodeCall:
         return self._function, self._arguments
 
 
+class _Step:
+    """Calls a function when the pickler gets this far, and pickles its result."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self._function = function
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return on_node.ignore, (self._function(),)
+
+
 class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles functions, classes and the standard objects that cloudpickle gets wrong."""
 
     dispatch_table = cloudpickle.Pickler.dispatch_table.new_child({CodeType: _reduce_code})
 
-    def __init__(self, file: io.BytesIO, own: dict[str, ModuleType], is_lenient: bool) -> None:
+    def __init__(self, file: io.BytesIO, is_lenient: bool) -> None:
         """If `is_lenient`, the node creates locks anew, and gets other unpicklable globals from their module's source."""
         super().__init__(file, 5)
-        self._own = own
         self._is_lenient = is_lenient
         self._per_process = {
             id(vars(sys.modules[module]).get(name)): (sys.modules[module], name)
@@ -186,30 +211,44 @@ class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return getattr, self._per_process[id(value)]
         if kind is object:
             return on_node.get_sentinel, (id(value),)
-        if kind is _CACHED_FUNCTION and value.__module__ in self._own:
+        if kind is _CACHED_FUNCTION and value.__module__ in _own_modules:
             return on_node.restore_cached, (value.__wrapped__, value.cache_parameters())
         if kind in _LOCKS and self._is_lenient:
             return on_node.create_lock, (_LOCKS[kind],)
         return super().reducer_override(value)
 
-    def _is_own_module(self, value: Any) -> bool:
-        return isinstance(value, ModuleType) and value.__name__ != "__main__" and self._own.get(value.__name__) is value
 
-    def _find_home(self, function: Any) -> ModuleType | None:
-        """Return the caller's module whose global variables a function uses."""
-        if not isinstance(function, FunctionType):
-            return None
-        module = self._own.get(function.__globals__.get("__name__", ""))
-        return module if module and vars(module) is function.__globals__ else None
+def _is_own_module(value: Any) -> bool:
+    return isinstance(value, ModuleType) and value.__name__ != "__main__" and _own_modules.get(value.__name__) is value
+
+
+def _find_home(function: Any) -> ModuleType | None:
+    """Return the caller's module whose global variables a function uses."""
+    if not isinstance(function, FunctionType):
+        return None
+    module = _own_modules.get(function.__globals__.get("__name__", ""))
+    return module if module and vars(module) is function.__globals__ else None
+
+
+def _list_creation_hooks(kind: type) -> list[tuple[type, str]]:
+    """Return the caller's methods that run when this class is created. They often add it to a registry."""
+    hooks = [(base, "__init_subclass__") for base in kind.__mro__[1:]]
+    hooks += [(metaclass, name) for metaclass in inspect.getmro(type(kind)) for name in ("__new__", "__init__")]
+    return [(owner, name) for owner, name in hooks if owner.__module__ in _own_modules and name in vars(owner)]
+
+
+def _add_steps(creation: tuple[Any, tuple[Any, ...]], *steps: Any) -> tuple[Any, ...]:
+    """Return a reduction whose steps are pickled after the object exists, so that they can refer to it."""
+    return (*creation, steps, None, None, on_node.ignore)
 
 
 class _TrialPickler(_CodePickler):
     """Finds out whether one value can be pickled, apart from the global variables that its code uses."""
 
     def reducer_override(self, value: Any) -> Any:
-        if self._is_own_module(value):
+        if _is_own_module(value):
             return str, ()
-        if self._find_home(value):
+        if _find_home(value):
             reduced = super().reducer_override(value)
             _get_globals(reduced).clear()
             return reduced
@@ -234,42 +273,70 @@ def _get_globals(reduced_function: tuple[Any, ...]) -> dict[str, Any]:
 class _StatePickler(_CodePickler):
     """Follows the code that it pickles, and adds the attributes of the caller's modules that this code can reach."""
 
-    def __init__(self, file: io.BytesIO, own: dict[str, ModuleType], is_lenient: bool) -> None:
-        super().__init__(file, own, is_lenient)
+    def __init__(self, file: io.BytesIO, is_lenient: bool, from_source: Collection[str] = ()) -> None:
+        """The node gets the classes of the modules `from_source` by running their source."""
+        super().__init__(file, is_lenient)
+        self._from_source = from_source
         self.references = References()
+        self.unportable: set[str] = set()
+        """Modules with a pickled dataclass or named tuple. No source has their methods, so no other Python version can load them."""
         self._aliases: dict[ModuleType, set[str]] = defaultdict(set)
         """The modules that the code can reach, and its names for them."""
         self._whole: set[ModuleType] = set()
         """Modules of which any attribute may be read."""
         self._sent: dict[ModuleType, set[str]] = defaultdict(set)
         self._scanned: set[str] = set()
+        self._open_classes = 0
+        """Classes whose attributes are being pickled. Variables wait for them, because a variable may hold an instance."""
+        self._waiting: list[tuple[ModuleType, str]] = []
 
     def reducer_override(self, value: Any) -> Any:
-        if self._is_own_module(value):  # not in a global variable, so its uses cannot be followed
+        if _is_own_module(value):  # not in a global variable, so its uses cannot be followed
             self._whole.add(value)
             self._reach(value.__name__)
-            assignments = self._take_assignments()
-            return on_node.get_module, (value.__name__,), (None, None, assignments), None, None, on_node.restore_state
+            return _add_steps((on_node.get_module, (value.__name__,)), _Step(self._assign_variables))
         if not isinstance(value, FunctionType | type):
             return super().reducer_override(value)
 
-        module = self._own.get(value.__module__)
+        module = _own_modules.get(value.__module__)
         is_member = module is not None and vars(module).get(value.__qualname__) is value
-        if module and is_member and not self._can_send(module, value):
-            return self._import_on_node(module, value.__qualname__).__reduce__()
+        is_class = isinstance(value, type)
+        if module and is_member and module.__name__ != "__main__":
+            if (is_class and module.__name__ in self._from_source) or not self._can_send(value):
+                return self._import_on_node(module, value.__qualname__).__reduce__()
+            if is_class and (dataclasses.is_dataclass(value) or hasattr(value, "_fields")):
+                self.unportable.add(module.__name__)
         reduced = super().reducer_override(value)
         if reduced is NotImplemented or len(reduced) < 6:  # by name
             return reduced
 
         create, arguments, state, _, _, set_state = reduced
-        if home := self._find_home(value):
+        steps: list[Any] = [_NodeCall(set_state, value, state)]
+        if is_class:
+            arguments = (_list_creation_hooks(value), create, *arguments)
+            create = on_node.create_class
+            steps = [_Step(self._open_class), *steps, _Step(self._close_class)]
+        elif home := _find_home(value):
             self._follow_function(value, home, _get_globals(reduced))
             code, _, *others = arguments
-            arguments = (code, _NodeCall(on_node.get_globals, home.__name__, _get_file(home)), *others)
-        # The function may pickle an instance itself, which needs the class in its module.
-        assignments = [self._assign(module, value.__qualname__)] if module and is_member else []
-        assignments += self._take_assignments()
-        return create, arguments, (set_state, state, assignments), None, None, on_node.restore_state
+            identity = {name: vars(home)[name] for name in ("__file__", "__package__") if name in vars(home)}
+            arguments = (code, _NodeCall(on_node.get_globals, home.__name__, identity), *others)
+        if module and is_member:  # the function may pickle an instance itself, which needs the class in its module
+            steps.append(_NodeCall(on_node.set_global, module.__name__, value.__qualname__, value))
+        return _add_steps((create, arguments), *steps, _Step(self._assign_variables))
+
+    def _open_class(self) -> None:
+        self._open_classes += 1
+
+    def _close_class(self) -> None:
+        self._open_classes -= 1
+
+    def _assign_variables(self) -> list[_NodeCall]:
+        if self._open_classes:
+            return []
+        waiting = dict.fromkeys(self._waiting)
+        self._waiting.clear()
+        return [self._assign(module, name) for module, name in waiting] + self._take_assignments()
 
     def _follow_function(self, function: FunctionType, home: ModuleType, used_globals: dict[str, Any]) -> None:
         references = find_references(function.__code__)
@@ -281,6 +348,9 @@ class _StatePickler(_CodePickler):
             else:
                 self._whole.add(home)
                 self._reach(home.__name__)
+        if self._open_classes:
+            self._waiting += [(home, name) for name in used_globals]
+            used_globals.clear()
         for name in used_globals:
             used_globals[name] = self._prepare_attribute(home, name)
 
@@ -290,15 +360,15 @@ class _StatePickler(_CodePickler):
             with contextlib.suppress(ImportError):  # a relative import outside a package
                 self._reach(importlib.util.resolve_name(name, package))
         if references.names & _IMPORTS_BY_TEXT:
-            for name in references.strings & self._own.keys() - {"__main__"}:
-                self._whole.add(self._own[name])
+            for name in references.strings & _own_modules.keys() - {"__main__"}:
+                self._whole.add(_own_modules[name])
                 self._reach(name)
 
     def _reach(self, module_name: str) -> None:
         """Note that the code may import a module."""
         for name in (*_list_parents(module_name), module_name):
-            if name in self._own and name != "__main__":
-                self._aliases[self._own[name]].add(name.rpartition(".")[2])
+            if name in _own_modules and name != "__main__":
+                self._aliases[_own_modules[name]].add(name.rpartition(".")[2])
             elif name not in sys.modules and name not in self._scanned and (location := _locate_unloaded(name)):
                 file, is_package = location
                 linecache.checkcache(file)
@@ -344,24 +414,29 @@ class _StatePickler(_CodePickler):
     def _prepare_attribute(self, module: ModuleType, name: str) -> Any:
         """Return what to pickle for a global variable."""
         value = vars(module)[name]
-        if self._is_own_module(value):
+        if _is_own_module(value):
             self._aliases[value].add(name)
             return _NodeCall(on_node.get_module, value.__name__)
-        return value if self._can_send(module, value) else self._import_on_node(module, name)
+        if self._can_send(value):
+            return value
+        # Modules are listed in the order in which their imports have ended, so the first one has defined the value.
+        for origin in _own_modules.values():
+            if origin.__name__ != "__main__" and vars(origin).get(name) is value:
+                return self._import_on_node(origin, name)
+        return value  # it raises the error: the node cannot run the script itself
 
-    def _can_send(self, module: ModuleType, value: Any) -> bool:
-        """Whether to try it. The node cannot run the script itself in order to get a value."""
-        return not self._is_lenient or module.__name__ == "__main__" or self._can_pickle(value)
-
-    def _can_pickle(self, value: Any) -> bool:
+    def _can_send(self, value: Any) -> bool:
+        if not self._is_lenient:
+            return True  # trials are slow, so they are made only after a failure
         try:
-            _TrialPickler(io.BytesIO(), self._own, self._is_lenient).dump(value)
+            _TrialPickler(io.BytesIO(), self._is_lenient).dump(value)
         except Exception:
             return False
         return True
 
     def _import_on_node(self, module: ModuleType, name: str) -> _NodeCall:
         self._sent[module].add(name)
+        self._reach(module.__name__)
         self._follow_source(module.__name__, _read_source(_get_file(module)), hasattr(module, "__path__"))
         return _NodeCall(on_node.import_attribute, self._take_assignments(), module.__name__, name)
 
@@ -373,14 +448,13 @@ class PickledValue(NamedTuple):
 
 def pickle_value(value: Any, what: str) -> PickledValue:
     """Pickle a value for nodes, within `send_own_code`. Raises UsageError."""
-    own = _find_own_modules()
     try:
         try:
-            return _pickle(value, own, is_lenient=False)
+            return _pickle(value, is_lenient=False)
         except Exception:
             # A lock among the arguments would exclude nobody, so it stays an error.
-            _DataPickler(io.BytesIO(), own, is_lenient=False).dump(value)
-            return _pickle(value, own, is_lenient=True)
+            _DataPickler(io.BytesIO(), is_lenient=False).dump(value)
+            return _pickle(value, is_lenient=True)
     except Exception as error:
         raise UsageError(
             f"cannot send {what} to nodes: {clean(str(error), 300) or type(error).__name__}",
@@ -388,9 +462,15 @@ def pickle_value(value: Any, what: str) -> PickledValue:
         ) from error
 
 
-def _pickle(value: Any, own: dict[str, ModuleType], is_lenient: bool) -> PickledValue:
+def _pickle(value: Any, is_lenient: bool) -> PickledValue:
     stream = io.BytesIO()
-    pickler = _StatePickler(stream, own, is_lenient)
+    pickler = _StatePickler(stream, is_lenient)
     pickler.dump(value)
-    sources = [_read_source(_get_file(module)) for module in own.values()]
-    return PickledValue(stream.getvalue(), choose_variables(pickler.references, sources))
+    data = stream.getvalue()
+    if pickler.unportable and len(data) <= MAX_DOUBLED_BYTES:
+        portable = io.BytesIO()
+        with contextlib.suppress(Exception):  # a node with another Python then says which one it needs
+            _StatePickler(portable, is_lenient=True, from_source=pickler.unportable).dump(value)
+            data = pickle.dumps(_NodeCall(on_node.load_for_version, on_node.VERSION, data, portable.getvalue()), 5)
+    sources = [_read_source(_get_file(module)) for module in _own_modules.values()]
+    return PickledValue(data, choose_variables(pickler.references, sources))

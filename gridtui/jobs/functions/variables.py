@@ -35,7 +35,8 @@ def choose_variables(references: References, sources: Collection[str]) -> Variab
     """`references` are those of the function, and `sources` are the texts of the calling program."""
     inherited = _read_inherited()
     reads_variables = not references.names.isdisjoint(("environ", "getenv"))
-    sent, withheld = [], set()
+    sent = []
+    withheld = set()
     for name, value in sorted(os.environ.items()):
         if _OF_THE_NODE.fullmatch(name) or not VARIABLE_NAME.fullmatch(name):
             continue
