@@ -23,7 +23,13 @@ _MAX_LISTED_JOBS = 3
 
 
 @subcommand("fetch", short_help="Fetch what running jobs have written, or ended ones have left.")
-@click.option("--output", "outputs", multiple=True, metavar="GLOB", help="Fetch only matching files.  [default: all]")
+@click.option(
+    "--output",
+    "outputs",
+    multiple=True,
+    metavar="GLOB",
+    help="Fetch only matching files.  [default: all; for a running job, its own --output if it has one]",
+)
 @click.option(
     "--into",
     default="",
@@ -88,11 +94,23 @@ def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bo
             errors.setdefault(output.format_error(result.error), []).append(result.key.id)
     for text, ids in errors.items():
         output.note(output.styled(f"{format_ids(ids)}: {text}", "red", sys.stderr))
-    if line := format_fetch_hint((result.key.id, result.remaining) for result in results):
+    if line := format_fetch_hint((result.key.id, result.remaining) for result in results if not result._is_exhausted):
         output.note(line)
+    for result in results:
+        if result._is_exhausted and result.remaining:
+            output.note(_advise_on_links(result.key.id, result.node, result.remaining))
     if any(isinstance(result.error, SshError) for result in results):
         return exits.UNREACHABLE
     return exits.FAILED if errors else exits.OK
+
+
+def _advise_on_links(id: JobId, node: str, remaining: UnfetchedFiles) -> str:
+    from ...jobs.files.results import format_files
+
+    return (
+        f"left on {node}: {format_files(remaining)}; special files and links that leave a job's directory are never fetched\n"
+        f"fix: get a link's target with gridtui pull, or let the job copy it. To delete the rest: gridtui job discard {id}"
+    )
 
 
 def _describe_result(result: LeftoverResult) -> dict[str, Any]:

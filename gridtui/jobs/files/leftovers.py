@@ -51,6 +51,8 @@ class LeftoverResult:
     error: GridtuiError | None = None
     """An SshError if the node is unreachable."""
     _note: str = ""
+    _is_exhausted: bool = False
+    """Whether `remaining` was asked for and refused, so that another fetch would not help."""
 
 
 class LeftoverFiles:
@@ -79,10 +81,13 @@ class LeftoverFiles:
             engine = cast("SshEngine", self._engines.get("ssh").unguarded)
             try:
                 async with self._slots:
-                    directory, moved, note = await fetch_running(self._queue, engine, attempt, outputs, into)
+                    early = await fetch_running(self._queue, engine, attempt, outputs, into)
             except GridtuiError as error:
                 return LeftoverResult(attempt.key, attempt.node, error=error)
-            return LeftoverResult(attempt.key, attempt.node, str(directory), moved, _note=note)
+            directory = str(early.directory)
+            return LeftoverResult(
+                attempt.key, attempt.node, directory, early.moved, error=early.error, _note=early.note
+            )
 
         attempts = [placed.attempt for placed in self._queue.placed() if placed.attempt.key.id._is_in(ids)]
         attempts = [
@@ -163,9 +168,10 @@ class LeftoverFiles:
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
             if outputs:
                 raise StagingError(f"no file matches {clean(', '.join(outputs), 150)}; {node} has {format_files(kept)}")
-            raise StagingError(
+            error = StagingError(
                 f"cannot fetch {format_files(kept)} from {node}: only special files or links outside the job's directory"
             )
+            return LeftoverResult(key, node, remaining=kept, error=error, _is_exhausted=True)
 
         guard = ReplacementGuard(directory, key.id, early=self._logs.early(key))
         counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files) if whole else 0
@@ -175,7 +181,7 @@ class LeftoverFiles:
             )
         remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
         await self._record_remaining(attempt, remaining)
-        return LeftoverResult(key, node, str(directory), moved, remaining)
+        return LeftoverResult(key, node, str(directory), moved, remaining, _is_exhausted=not (outputs or whole))
 
 
 install_aliases(__name__)

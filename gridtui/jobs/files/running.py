@@ -10,11 +10,12 @@ import shutil
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
 from ..._base.store import files
-from ...errors import LockedError, StagingError
+from ...errors import GridtuiError, LockedError, StagingError
 from ..engines.ssh import SshEngine
-from ..model import PROJECT_OUTPUTS, Attempt, AttemptKey, Spec, with_absolute_paths
+from ..model import PROJECT_OUTPUTS, Attempt, AttemptKey, SandboxLevel, Spec, with_absolute_paths
 from ..queue import Queue
 from ..staging import expand_placeholders, parse_patterns
 from ..staging.model import OWN_DIRECTORY
@@ -35,6 +36,17 @@ DEFAULT_DIRECTORY = "job-{number}/{index}"
 _LINE = re.compile(r"([0-9]+ [-0-9.]+) \./(.+)")
 
 
+class EarlyFetch(NamedTuple):
+    """What one fetch from a running job has achieved."""
+
+    directory: Path
+    moved: MovedFiles
+    """The files that were new or changed."""
+    note: str = ""
+    error: StagingError | None = None
+    """Names the files that the job has, but that did not arrive."""
+
+
 @contextlib.asynccontextmanager
 async def lock_delivery(logs: JobLogStore, key: AttemptKey) -> AsyncIterator[None]:
     """Keep other processes from delivering this job's files. Raises StateError."""
@@ -49,8 +61,8 @@ async def lock_delivery(logs: JobLogStore, key: AttemptKey) -> AsyncIterator[Non
 
 async def fetch_running(
     queue: Queue, engine: SshEngine, attempt: Attempt, outputs: Sequence[str], into: str
-) -> tuple[Path, MovedFiles, str]:
-    """Return the local directory, the files that were new or changed, and a note. Raises GridtuiError."""
+) -> EarlyFetch:
+    """Fetch the files that match `outputs`, or else the job's own outputs, or else all. Raises GridtuiError."""
     key, spec, logs = attempt.key, queue.spec(attempt.key.id.number), JobLogStore(queue.id)
     is_merged = bool(spec.project) and not (into or spec.into)
     into = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
@@ -63,12 +75,14 @@ async def fetch_running(
         guard = ReplacementGuard(directory, key.id, early=logs.early(key))
         written = _select(listing if folder else "", outputs or spec.outputs, guard)
         if not written:
-            return directory, MovedFiles((), {}), ""
+            return EarlyFetch(directory, MovedFiles((), {}))
         arrived, fetched = incoming_directory(directory, key), list[str]()
-        known = {name for name in written if guard.is_early(directory / name)}
         try:
-            for names, basis in ((sorted(known), directory), (sorted(written.keys() - known), None)):
-                fetched += await engine.fetch_written(attempt.node, key, folder, names, arrived, basis) if names else ()
+            async with _pin_files(engine, attempt, folder, set(written)) as (source, readable):
+                known = {name for name in readable if guard.is_early(directory / name)}
+                for names, basis in ((known, directory), (readable - known, None)):
+                    if names:
+                        fetched += await engine.fetch_written(attempt.node, key, source, sorted(names), arrived, basis)
             parts, note = await asyncio.to_thread(_divert_databases, directory, key, fetched)
             others = [name for name in fetched if name not in parts]
             moved, notes = await asyncio.to_thread(_deliver, spec, key, directory, others, guard, is_merged)
@@ -76,13 +90,50 @@ async def fetch_running(
             await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
         await asyncio.to_thread(guard.record_early, moved.names, {name: written[name] for name in fetched})
     moved = replace(moved, names=(*moved.names, *sorted(parts.intersection(fetched))))
-    return directory, moved, "; ".join(filter(None, (guard.describe(spec.project), *notes, note)))
+    note = "; ".join(filter(None, (guard.describe(spec.project), *notes, note)))
+    return EarlyFetch(directory, moved, note, await _explain_missing(engine, attempt, written.keys() - fetched))
+
+
+@contextlib.asynccontextmanager
+async def _pin_files(
+    engine: SshEngine, attempt: Attempt, folder: str, names: set[str]
+) -> AsyncIterator[tuple[str, set[str]]]:
+    """Yield a directory on the node from which no job can redirect a transfer, and those of the names that it has."""
+    if attempt.level is SandboxLevel.PLAIN:  # the job can read whatever the login can
+        yield folder, names
+        return
+    try:
+        reply = await engine.pin_written(attempt.node, attempt.key, sorted(names, key=os.path.split))
+        pinned, *paths = os.fsdecode(reply).split("\n")
+        yield pinned, names.intersection(path.removeprefix("./") for path in paths)
+    finally:
+        with contextlib.suppress(GridtuiError):  # the next fetch or the job's end removes them too
+            await engine.pin_written(attempt.node, attempt.key, ())
+
+
+async def _explain_missing(engine: SshEngine, attempt: Attempt, missing: set[str]) -> StagingError | None:
+    """Return an error for the files that did not arrive, unless the job has deleted them meanwhile."""
+    if not missing:
+        return None
+    listing = os.fsdecode(await engine.list_written(attempt.node, attempt.key))
+    remaining = sorted(missing & _parse_listing(listing).keys())
+    if not remaining:
+        return None
+    return StagingError(
+        f"cannot fetch {format_names(remaining)} from {attempt.node} while the job runs",
+        hint="check that the login can read them, or wait for the job's end",
+    )
+
+
+def _parse_listing(listing: str) -> dict[str, str]:
+    """Return the size and time of each file."""
+    return {match[2]: match[1] for match in map(_LINE.fullmatch, listing.split("\n")) if match}
 
 
 def _select(listing: str, outputs: Sequence[str], guard: ReplacementGuard) -> dict[str, str]:
     """Return the size and time of the matching files that differ from the last fetch."""
     patterns = parse_patterns(outputs or PROJECT_OUTPUTS)
-    statuses = {match[2]: match[1] for match in map(_LINE.fullmatch, listing.split("\n")) if match}
+    statuses = _parse_listing(listing)
     if not all({"", ".", ".."}.isdisjoint(name.split("/")) for name in statuses):
         raise StagingError("cannot list the job's files: unexpected reply")
     written: dict[str, str] = {}

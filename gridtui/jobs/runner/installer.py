@@ -24,6 +24,7 @@ PARTS = (
     "claims",
     "files",
     "changes",
+    "pins",
     "workspace",
     "update",
     "checkpoints",

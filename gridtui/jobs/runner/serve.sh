@@ -132,6 +132,7 @@ case ${1-} in
     survey) survey_workspace "$2" "$3" ;;
     check) check_data "$2" ;;
     written) list_written "$2" ;;
+    pin) pin_files "$2" ;;
     receive) receive_objects ;;
     results) send_results "$2" "$3" ;;
     probe) store_probe ;;
