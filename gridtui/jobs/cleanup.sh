@@ -40,6 +40,14 @@ for backlog in "$jobs"/backlog/*@*; do
     done
 done
 
+# From here on, no job starts (check_cleaning). On a full disk, it works without the marker.
+marker=$jobs/cleaning.$host.$$
+if [ -z "$dry" ]; then
+    trap 'rm -f "$marker"' EXIT
+    trap 'exit 1' HUP INT PIPE TERM
+    touch "$marker" 2>/dev/null
+fi
+
 # Only this node can tell the others that its earlier boots are over.
 [ "$dry" ] || for path in "$jobs/run/$host"@*; do [ "$path" = "$run" ] || rm -rf "$path"; done
 
@@ -106,6 +114,7 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
         grep -qF " $jobs/runner-" "$path" || continue # of another XDG_STATE_HOME
         [ "$dry" ] || rm -f "${path%/*}"/*.wants/"${path##*/}"
     esac
+    [ "$dry" ] || touch -c "$marker"
     space=''
     [ "$path" != "$own/workspaces" ] || space=" ($(du -sh "$path" 2>/dev/null | cut -f 1))"
     if [ "$dry" ]; then
@@ -117,6 +126,8 @@ for path in "$jobs"/runner-* "$jobs"/.runner-* "$jobs"/probe.* "$jobs/spool" "$j
     fi
 done
 [ -z "$dry" ] || exit 0
+rm -f "$marker"
+find "$jobs" -maxdepth 1 -name 'cleaning.*' -mmin +10 -exec rm -f {} + 2>/dev/null
 for path in "$jobs" "$shared/htcondor" "$own" "$shared"; do
     rmdir "$path" && case $path in "$shared") rmdir "${shared%/*}" "${shared%/*/*}" ;; esac
 done 2>/dev/null

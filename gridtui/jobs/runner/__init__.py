@@ -18,12 +18,13 @@ Files in `~/.local/state/gridtui/jobs`, which older releases share:
     kept/<key>/            an ended attempt with remaining files: work/, report
     cache/                 inputs by digest
     backlog/               attempts that the node starts by itself (backlog.sh)
+    cleaning.<host>.<pid>  while `clean` runs; no job starts (../cleanup.sh)
     replicas/ controllers/ copies of queues, and who has adopted them (../replicas.sh)
     run/<host>@<boot id>/  levels-<version> (sandbox probe), ears/ (channels), live/, pulse, owner
 
 An attempt starts exactly once, because its file `keeper` is created with O_EXCL. A keeper is identified by PID, start time and boot
 id. If it dies without a report, the job is killed, or prevented from starting, before the attempt is reported as lost. Space for `report`
-is allocated at the start and `ended` is created after it, so reports are complete even on a full disk.
+is allocated at the start and `ended` is created after it, so reports are complete even on a full disk. A channel then moves to /dev/shm.
 """
 
 from __future__ import annotations

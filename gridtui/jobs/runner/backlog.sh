@@ -24,7 +24,7 @@ write_entry() { # relative path, hours, the arguments of `start`
     select_backlog "$queue"
     printf 1 >"$run/ears/$channel/storing"
     while find_process "$run/closing-$queue"; do sleep 0.02 || sleep 1; done
-    write_entry_files "$@" && ensure_feeder
+    write_entry_files "$@" && check_cleaning && ensure_feeder
     status=$?
     [ $status = 0 ] || rm -f "$backlog/$1"
     printf '' >"$run/ears/$channel/storing"

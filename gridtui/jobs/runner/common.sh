@@ -64,6 +64,12 @@ find_other_host() { # key: sets other_host if the attempt may be running on anot
     return 1
 }
 
+# `clean` announces itself and then looks for jobs. A job does the reverse, so at least one of them sees the other.
+check_cleaning() { # or refuses. The marker of a killed `clean` expires
+    set -- "$home"/cleaning.*
+    [ ! -e "$1" ] || [ -z "$(find "$@" -mmin -10 2>/dev/null)" ] || refuse 'gridtui clean is running'
+}
+
 # Neither blocks nor raises SIGPIPE if there is no reader. Only for readers that are never stopped.
 write_fifo() { printf '%s\n' "$2" 2>/dev/null 1<>"$1"; } # path, line
 

@@ -16,7 +16,7 @@ cause='' reason='' exit_status='' cpu_time='' throttled_time='' peak_memory='' o
 # The table of transitions; docs/DEVELOPMENT.md explains it. The first matching line counts.
 handle_event() { # name, arguments
     case $state:$1 in
-        :gate) state=gated; printf waiting >state ;;
+        :gate) state=gated; write_state waiting ;;
         :go) state=starting; post_event begin ;; # behind earlier requests, so that a cancelled job does not start
         gated:go) state=starting; open_gate ;;
         gated:tick) has_dispatcher "${key%%.*}" || handle_event end '0 refused the start was interrupted' ;;
@@ -60,6 +60,8 @@ record_event() { # name, arguments: for events that mean the same in all states
         drained) output_bytes=${2%% *}; [ "${2#* }" = - ] || is_disk_full=1 ;;
     esac
 }
+
+write_state() { printf '%s\n' "$1" 1<>state; } # only the first line counts. In place, so that it works on a full disk
 
 post_event() { printf '%s\n' "$1" >&8; }
 
@@ -107,8 +109,8 @@ prepare_attempt() { # writes its files, reserves its resources and places its in
         exit
     fi
     trap 'got_sigterm=1 && write_fifo "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
-    if reserve_resources; then
-        [ -z "$is_gated" ] || printf held >state
+    if check_cleaning && reserve_resources; then
+        [ -z "$is_gated" ] || write_state held
         if [ -z "$inputs" ] || error=$( (eval "$inputs") 2>&1 >/dev/null); then
             [ "$level" = plain ] || [ ! -L workspace ] || work=$(cd -P workspace/root/project && pwd)
             return
@@ -126,7 +128,7 @@ write_job_files() { # optional shell text that precedes the command
     local environment="$login_environment"
     [ "$level" != container ] || environment=''
     printf '%s %s %s %s %s\n' "$keeper_id" "$keeper_start" "$started_at" "$boot" "$level" >keeper &&
-        printf '%4000s\n' '' >report && printf %s "$launcher" >launcher &&
+        printf '%4000s\n' '' >report && write_state '' && printf %s "$launcher" >launcher &&
         printf '%s\n%s' "${inputs:+$MARK_START}$environment$variables${1:+$nl$1}" "$job_command" >cmd &&
         { [ -z "$job_script" ] || printf %s "$job_script" >script; }
 } 2>/dev/null
@@ -135,7 +137,7 @@ open_gate() { # starts a rank, now that all ranks of its job are ready
     read_clock
     started_at=$now
     write_job_files "$(cat go)" || handle_event end '0 refused no space left for the job directory'
-    printf '' >state
+    write_state ''
     post_event begin
 }
 
@@ -232,7 +234,7 @@ yield_to_owner() { # throttles an idle job, freezes it, then refuses it; resumes
 apply_hold() { if [ "$is_held$yielded_at" ]; then handle_event suspend; else handle_event resume; fi; }
 
 announce_state() { # running or frozen
-    printf %s "${state#running}" >state
+    write_state "${state#running}"
     (send_report "$state") &
 }
 
@@ -377,7 +379,7 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     line="$line${throttled_time:+ throttled=$throttled_time} wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
     ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
     printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
-    printf '' >"$job/ended"
+    printf '' >"$job/ended" || mv -f "$job/cmd" "$job/ended" # the job may have taken the last inode
     send_report "ended $line"
 }
 

@@ -23,10 +23,10 @@ has_dispatcher() { # queue
     return 1
 }
 
-listen() { # channel, why jobs end with the login, the login's PATH, shell
-    local name="$1" logout_problem="$2" path="$3" line beat_at=0
+listen() { # channel, why jobs end with the login, the login's PATH, shell, the channel's directory
+    local name="$1" logout_problem="$2" path="$3" directory="$5" line beat_at=0
     runner_shell=$4
-    read_process self && printf '%s %s\n' "$process_id" "$process_start" >"$run/ears/$name/main"
+    read_process self && printf '%s %s\n' "$process_id" "$process_start" 1<>"$directory/main"
     while IFS= read -r line <&3; do
         case $line in
             '! '*) send_line "$line"; continue ;;
@@ -53,11 +53,11 @@ listen() { # channel, why jobs end with the login, the login's PATH, shell
         read_clock
         if [ $((now - beat_at)) -ge 500 ]; then
             beat_at=$now
-            printf '%012d\n' "$now" 1<>"$run/ears/$name/beat"
+            printf '%012d\n' "$now" 1<>"$directory/beat"
         fi
         case $request_number in *[!0-9]* | '' | 0) ;; *) reply . ;; esac
     done
-    rm -rf "$run/pool.$name".* "$run/ears/$name" ${advance_claim:+"$advance_claim"}
+    rm -rf "$run/pool.$name".* "$run/ears/$name" "$directory" ${advance_claim:+"$advance_claim"}
     select_backlog "$queue"
     [ "$line" != bye ] || [ ! -e "$backlog/attended" ] || rm -f "$backlog/attended"
     stop_idle_units
@@ -138,6 +138,8 @@ handle_store() { # the arguments of `start`
         report_attempts "$1"
     elif write_entry $next_entry "$@"; then
         reply "$1 waiting"
+    elif ! check_cleaning; then
+        reply "$1 unknown $refusal"
     else
         reply "$1 unknown cannot write to $home$(explain_write_error)"
     fi

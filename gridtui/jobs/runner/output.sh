@@ -45,7 +45,7 @@ limit_output() { # stores the start of standard input in out, and the rest alter
     copy_output $((output_limit - tail_bytes)) "$job/out" || error=disk
     total=$copied_bytes
     while [ $error = - ] && [ -z "$is_output_closed" ]; do
-        : >"$job/end.$((rounds % 2))"
+        printf '' >"$job/end.$((rounds % 2))"
         copy_output $((tail_bytes < 262144 ? 262144 : tail_bytes)) "$job/end.$((rounds % 2))" || { error=disk && break; }
         total=$((total + copied_bytes)) rounds=$((rounds + 1))
         # After 32 rounds, throttle the job to 1/16 of the limit per quarter second.

@@ -75,7 +75,7 @@ store_probe() {
     read_process self
     printf '%s %s\n' "$process_id" "$process_start" >"$run/prober"
     find "$home" -maxdepth 1 -name 'probe.*' -mtime +0 -exec rm -rf {} + # left by a power cut
-    (probe) >"$levels.$$" && mv -f "$levels.$$" "$levels"
+    (probe) >"$levels.$$" && [ -s "$levels.$$" ] && mv -f "$levels.$$" "$levels"
     rm -f "$levels.$$" "$run/prober"
 }
 
@@ -87,8 +87,34 @@ admit_controller() { # queue: exits if another controller has adopted it (see jo
     [ "$epoch" = "${controller%% *}" ] || { mkdir -p "${file%/*}" && echo "$controller" >"$file.$$" && mv -f "$file.$$" "$file"; }
 }
 
+furnish_channel() { # directory
+    read_clock
+    mkfifo "$1/fifo" && printf '%012d\n' "$now" >"$1/beat" && echo >"$1/main"
+} 2>/dev/null
+
+# A job that has filled the disk can be stopped only through a channel, so that must not need the disk.
+create_channel() { # name: prints its directory, or fails
+    local directory="$run/ears/$1" parent
+    if mkdir "$directory" && furnish_channel "$directory"; then
+        echo "$directory"
+        return
+    fi
+    rm -rf "$directory"
+    for parent in /dev/shm /tmp; do
+        directory=$(mktemp -d "$parent/gridtui-channel.XXXXXX") || continue
+        if furnish_channel "$directory"; then
+            # Without a free inode for this link, keepers send no reports, and the controller's polls find their ends.
+            ln -s "$directory" "$run/ears/$1"
+            echo "$directory"
+            return
+        fi
+        rm -rf "$directory"
+    done
+    return 1
+} 2>/dev/null
+
 serve() { # queue, shell: forwards requests into the listener's FIFO, because a shell cannot wait on two inputs
-    local queue="$1" shell program directory manager=--user logout_problem='' line forwarder
+    local queue="$1" shell program name directory manager=--user logout_problem='' line forwarder
     shift
     shell=$*
     create_directories
@@ -99,10 +125,8 @@ serve() { # queue, shell: forwards requests into the listener's FIFO, because a 
     remove_stale_channels "$queue"
     is_probe_current || await_probe "$@"
     read_process self
-    read_clock
-    directory=$run/ears/$queue.$process_id.$process_start
-    { mkdir "$directory" && mkfifo "$directory/fifo" && printf '%012d\n' "$now" >"$directory/beat"; } 2>/dev/null ||
-        exit_unfit "cannot write to $home$(explain_write_error)"
+    name=$queue.$process_id.$process_start
+    directory=$(create_channel "$name") || exit_unfit "cannot write to $home$(explain_write_error)"
     set -- setsid "$@"
     # Some busybox builds lack nice. Our load then cannot be distinguished from other load.
     command -v nice >/dev/null && set -- nice -n 1 "$@"
@@ -119,10 +143,11 @@ serve() { # queue, shell: forwards requests into the listener's FIFO, because a 
     ) &
     forwarder=$!
     exec 5>&- 6<&-
-    (restore_login && exec "$@" "$0" listen "${directory##*/}" "$logout_problem" "$login_path" "$shell") </dev/null 2>/dev/null &
+    (restore_login && exec "$@" "$0" listen "$name" "$logout_problem" "$login_path" "$shell" "$directory") </dev/null 2>/dev/null &
     exec 3<&-
     wait $!
     kill "$forwarder" 2>/dev/null
+    [ ! -d "$directory" ] || rm -rf "$directory" "$run/ears/$name" # the listener was killed
 }
 
 case ${1-} in

@@ -57,7 +57,7 @@ check_admission() { # whether the owner allows jobs now. Also reads the policy's
 
 check_request() {
     local free
-    check_admission || return
+    check_admission && check_cleaning || return
     [ "$policy_sandbox$level" != 1plain ] || refuse 'its owner requires a sandbox' || return
     [ -z "$idle_after" ] || check_idle "$idle_after" "$idle_load" "$idle_battery" || return
     if [ "$policy_wall" != 0 ]; then

@@ -256,7 +256,7 @@ box_freeze() {
         return
     done
     if [ "$1" = 1 ]; then
-        : >"$job/box.stopped"
+        printf '' >"$job/box.stopped" # if the disk is full, `:` would end this shell
         for box_pid in $(box_members); do kill -s STOP "$box_pid" 2>/dev/null; done
     else
         box_continue
