@@ -25,6 +25,7 @@ remove_stale_channels() { # queue. It has one controller, so any other channel o
         fi
         # A directory may be moving to an attempt right now. Rename the pool first, so that it moves complete or not at all.
         for pool in "$run/pool.$name".*; do mv "$pool" "$run/old.${pool##*/}" 2>/dev/null; done
+        [ ! -L "$directory" ] || rm -rf "$(readlink "$directory")" # see create_channel
         rm -rf "$directory" "$run/old.pool.$name".*
     done
     for directory in "$home/run/$host"@*; do [ "$directory" = "$run" ] || rm -rf "$directory"; done
@@ -147,7 +148,6 @@ serve() { # queue, shell: forwards requests into the listener's FIFO, because a 
     exec 3<&-
     wait $!
     kill "$forwarder" 2>/dev/null
-    [ ! -d "$directory" ] || rm -rf "$directory" "$run/ears/$name" # the listener was killed
 }
 
 case ${1-} in
