@@ -12,25 +12,38 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Container,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from .._base.compat import renamed_keywords, renamed_members
 from .._base.fanout import Stop
 from .._base.store import database
-from ..errors import LockedError, StateError, UsageError
+from ..errors import LockedError, SelectionError, StateError, UsageError
 from ..model import list_names
 from ..settings import state_folder
 from .dispatch.routing import EngineRouter, engines_in_use
 from .dispatch.validation import validate_submissions
+from .inventories import STEP_BACK, InventoryQueues, StandIns
 from .model import (
     ENDED,
+    PLACED,
     After,
     Attempt,
     EngineNode,
@@ -44,6 +57,7 @@ from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, Submis
 from .queue.queue import NAME
 from .queue.waiting import AwaitedJobs, ProgressCallback
 from .secrets import SecretStore, read_secrets
+from .spec.arrays import format_ids
 from .spec.submission import Submission
 
 if TYPE_CHECKING:
@@ -97,7 +111,7 @@ def queue_exists() -> bool:
     hear="on_warning",
 )
 class Jobs:
-    """The current user's job queue on this machine.
+    """The current user's job queue on this machine. It lists the jobs of all inventories, and each runs only on the nodes of its own.
 
     Methods raise StateError if the queue is unusable, and UsageError for an unknown job or a change in read-only mode. `cancel`, `retry`,
     `hold`, `release` and `prioritise` take an id without an index as the whole submission, and return the ids that changed.
@@ -106,7 +120,8 @@ class Jobs:
 
     def __init__(self, fleet: JobView) -> None:
         self._fleet: JobView = getattr(fleet, "job_view", fleet)  # callers may pass a whole `Fleet`
-        self._opened: Queue | None = None
+        self._queues = InventoryQueues(self._fleet)
+        self._stand_ins = StandIns(self._queues, self._open_dispatcher, partial(self._warn, None))
         self.on_warning: Callable[[str], None] = lambda text: None
         """Receives one-line warnings from the dispatcher and about engines, for callers that do not read the fleet's events."""
         self._dispatcher: Dispatcher | None = None
@@ -121,13 +136,12 @@ class Jobs:
 
     @property
     def _queue(self) -> Queue:
-        if self._opened is None:
-            self._opened = Queue.open()
-        return self._opened
+        """The queue as the fleet's inventory sees it."""
+        return self._queues.own
 
     @property
     def queue_id(self) -> str:
-        """Eight hexadecimal digits that prefix the keys of this queue's attempts."""
+        """Eight hexadecimal digits that prefix the keys of this inventory's attempts."""
         return self._queue.id
 
     async def stop_dispatcher(self) -> None:
@@ -154,9 +168,7 @@ class Jobs:
 
     def close(self) -> None:
         """Close the queue."""
-        if self._opened is not None:
-            self._opened.close()
-            self._opened = None
+        self._queues.close()
 
     # ---- queries ----
 
@@ -267,59 +279,48 @@ class Jobs:
         from .staging import snapshots
 
         self._queue.controllers.require_current()
-        self._queue.owners.claim("submit", hosts := self._host_list, holder := self.dispatcher_info())
-        if warning := self._queue.owners.note_inventory(self._sources, holder):
-            self.on_warning(warning)
-        async with self._open_replicas() as replicas:
+        queue = await self.when_unlocked(self._queues.store_own)
+        async with self._open_replicas(queue) as replicas:
             if self.dispatcher_info():
                 replicas = None  # it copies within a second
             if replicas:
                 await replicas.copy()  # notices an adoption
             async with snapshots.attach_snapshots(valid) as ready:
-                numbers = await self.when_unlocked(lambda: self._queue.submit_all(ready, detach=detach))
+                numbers = await self.when_unlocked(lambda: queue.submit_all(ready, detach=detach))
             known = {number: values for number, values in zip(numbers, secrets, strict=True) if values is not None}
             self._secrets.values |= known
             self._share_secrets(known)
-            self._queue.owners.note_submissions(numbers, hosts)
             if replicas:
                 await replicas.copy()
         return numbers
 
     def _share_secrets(self, numbers: Iterable[int]) -> None:
         for number in numbers:
-            self._queue.tell_dispatcher(self._secrets.encode(number))
+            self._queue.wake(self._secrets.encode(number))  # any dispatcher may stand in
 
     def _recover_secrets(self, ids: Sequence[JobId]) -> Sequence[int]:
         """Read the secrets of these jobs again, as far as this process has them. Return the submissions that have some."""
-        numbers = [id.number for id in ids] or [submission.number for submission in self._queue.active_submissions()]
+        numbers = [id.number for id in ids]
         for number in self._queue.list_with_secrets(numbers):
             if number not in self._secrets.values:
                 with contextlib.suppress(UsageError):  # the job then says what it lacks
                     self._secrets.values[number] = read_secrets(self._queue.spec(number))
         return [number for number in numbers if number in self._secrets.values]
 
-    @property
-    def _host_list(self) -> str:
-        from ..inventory.host_list import find_host_list
-
-        return find_host_list(self._sources)
-
-    @property
-    def _sources(self) -> Sequence[Path]:
-        return self._fleet.access.inventory.sources
-
     def _is_handover_affected(self, names: Container[str]) -> bool:
         """Whether handed-over jobs wait on these nodes, or for any node."""
         if any(map(self._queue.count_waiting, self._queue.handovers.read())):
             return True
-        return any(placed.is_in_backlog and placed.attempt.node in names for placed in self._queue.placed())
+        return any(
+            placed.is_in_backlog and self._is_on(placed.attempt, names) for placed in self._queues.whole.placed()
+        )
 
     async def when_unlocked(self, change: Callable[[], R]) -> R:
         """Make one change, such as `lambda: jobs.cancel(ids)`. If the queue is locked, wait up to 10 s without blocking the event loop."""
         until = time.monotonic() + database.BUSY_TIMEOUT
         while True:
             try:
-                with self._queue.nonblocking(0):
+                with self._queue.nonblocking(0), self._queues.whole.nonblocking(0):
                     return change()
             except StateError as error:
                 if not database.is_locked(error) or time.monotonic() > until:
@@ -335,8 +336,10 @@ class Jobs:
             seconds = database.BUSY_TIMEOUT
         else:
             seconds = _LOCK_WAIT_ON_LOOP
-        with self._queue.nonblocking(seconds):
-            yield self._queue
+        with self._queues.whole.nonblocking(seconds):
+            queue = self._queues.store_own()
+        with queue.nonblocking(seconds):
+            yield queue
 
     def cancel(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Cancel waiting jobs and terminate running ones."""
@@ -357,7 +360,7 @@ class Jobs:
         """Hold queued jobs and freeze running ones. Raises UsageError if one is in an engine that cannot hold jobs."""
         self._fleet.require_writable()
         wanted = set(ids)
-        active = {placed.attempt.key.id: placed.attempt.engine for placed in reversed(self._queue.placed())}
+        active = {placed.attempt.key.id: placed.attempt.engine for placed in reversed(self._queues.whole.placed())}
         for engine, id in {engine: id for id, engine in active.items() if wanted & {id, JobId(id.number)}}.items():
             if engine not in ("", "ssh") and not self._open_engines().get(engine).can_hold:  # opens no connection
                 raise UsageError(
@@ -399,66 +402,119 @@ class Jobs:
     async def _dispatch(self, stop: Stop | None, until: Callable[[], bool] | None) -> None:
         stop = stop or Stop()
 
-        def should_end() -> bool:
-            return self._resumed is not resumed or (until is not None and until())
+        def is_interrupted() -> bool:
+            """By Ctrl-Z, or because the inventory's files now have another fleet."""
+            return self._resumed is not resumed or self._queues.store_own() is not queue
 
+        def should_end() -> bool:
+            with self._queues.whole.nonblocking():
+                return is_interrupted() or (until is not None and until())
+
+        self._fleet.require_writable()
         async with contextlib.AsyncExitStack() as stack:
             while True:
                 await (resumed := self._resumed).wait()
-                async with self._open_dispatcher(stop) as dispatcher:
+                queue = await self.when_unlocked(self._queues.store_own)
+                async with self._open_dispatcher(queue, stop) as dispatcher, self._stand_ins.running():
                     await dispatcher.run(stop, should_end)
-                    if self._resumed is resumed:
+                    if stop.count or not is_interrupted():
                         return
                     await stack.enter_async_context(self._fleet.hold_connections())  # some jobs end with theirs
 
     @asynccontextmanager
-    async def _open_dispatcher(self, stop: Stop) -> AsyncIterator[Dispatcher]:
+    async def _open_dispatcher(self, queue: Queue, stop: Stop) -> AsyncIterator[Dispatcher]:
+        """Raises LockedError if the queue's inventory has one, and UsageError if the fleet cannot stand in for it."""
         from .dispatch.dispatcher import Dispatcher
 
         self._fleet.require_writable()
-        self._queue.controllers.require_current()
-        try:
-            with self._queue.lease() as waker:
-                waker.on_message = self._secrets.receive
-                self._queue.owners.claim("dispatch", self._host_list)
-                warning = self._queue.owners.note_inventory(self._sources, None)
+        queue.controllers.require_current()
+        is_own = queue is self._queue
+        if is_own:
+            await self._dismiss_stand_in()
+
+        def on_message(message: bytes) -> None:
+            if message != STEP_BACK:
+                self._secrets.receive(message)
+            elif not is_own:
+                stop.ask()
+
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self._note_stop, stop)
+            waker = stack.enter_context(queue.lease(is_stand_in=not is_own))
+            waker.on_message = on_message
+            if not self._queues.can_dispatch(queue):  # only with the lease is that certain
+                hint = self._queues.format_fix(queue, "job wait")
+                raise UsageError("cannot dispatch the jobs of another inventory", hint=hint)
+            if is_own:
                 self._stop = stop
                 self._stopped.clear()
-                async with self._open_engines(self._queue.id) as engines, self._open_replicas() as replicas:
-                    self._dispatcher = Dispatcher(self._queue, waker, engines, self._fleet, self._warn, replicas)
-                    try:
-                        async with self._fleet.monitoring():
-                            if warning:
-                                self._warn(None, warning)
-                            yield self._dispatcher
-                    finally:
-                        self._dispatcher = None
-        finally:
-            if self._stop is stop:  # otherwise another call holds the lease
-                self._stop = None
-                self._stopped.set()
+            engines = await stack.enter_async_context(self._open_engines(queue, is_dispatching=True))
+            replicas = await stack.enter_async_context(self._open_replicas(queue))
+            dispatcher = Dispatcher(queue, waker, engines, self._queues.build_view(queue), self._warn, replicas)
+            if is_own:
+                self._dispatcher = dispatcher
+                stack.callback(setattr, self, "_dispatcher", None)
+            await stack.enter_async_context(self._fleet.monitoring())
+            yield dispatcher
+
+    def _note_stop(self, stop: Stop) -> None:
+        if self._stop is stop:  # otherwise another call holds the lease
+            self._stop = None
+            self._stopped.set()
+
+    async def _dismiss_stand_in(self) -> None:
+        """A process with another inventory may lack nodes or groups of this one, and may stay open for days."""
+        deadline = time.monotonic() + STOP_TIMEOUT
+        while (holder := self.dispatcher_info()) and holder._is_stand_in and time.monotonic() < deadline:
+            self._queue.tell_dispatcher(STEP_BACK)
+            await asyncio.sleep(POLL_INTERVAL)
 
     @asynccontextmanager
-    async def _open_replicas(self) -> AsyncIterator[Replicas | None]:
+    async def _open_replicas(self, queue: Queue) -> AsyncIterator[Replicas | None]:
         if not self._fleet.settings.jobs.replicas:
             yield None
             return
         from .replicas import Replicas
 
-        async with contextlib.aclosing(Replicas(self._fleet, self._queue, self._warn)) as replicas:
+        replicas = None
+        try:
+            replicas = Replicas(self._queues.build_view(queue), queue, self._warn)
+        except (UsageError, SelectionError) as error:
+            if len(queue.inventories.list_ids()) == 1:
+                raise
+            # All inventories share the setting, which may name the nodes of only one.
+            self._warn(None, f"the jobs of this inventory have no copy on nodes: {error}")
+        try:
             yield replicas
+        finally:
+            if replicas:
+                await replicas.aclose()
 
-    def _prepare_visit(self) -> NodeVisit:
+    def _prepare_visit(self, inventory: str = "") -> NodeVisit:
+        """`inventory` is the id of the one whose jobs the visit is about; by default the fleet's."""
         from .visits import NodeVisit
 
-        return NodeVisit(self._fleet, self._queue, self._open_dispatcher, self._open_replicas)
+        own = self._queues.store_own()
+        queue = self._queues.get(inventory) if inventory else own
+        view = self._queues.build_view(queue)
+        return NodeVisit(view, queue, partial(self._open_dispatcher, queue), partial(self._open_replicas, queue))
 
     async def hand_over(self) -> Handover:
         """For `gridtui job handover`; not a stable interface. Raises like `dispatch`."""
+        from .visits import Handover
+
         self._fleet.require_writable()
-        numbers = [submission.number for submission in self._queue.active_submissions()]
-        await self.when_unlocked(lambda: self._queue.request_handover(numbers))
-        return await self._prepare_visit().hand_over(numbers, starts=False)
+        result = Handover()
+        for queue in map(self._queues.get, self._queues.whole.inventories.list_active()):
+            numbers = queue.list_unfinished()
+            if self._queues.can_dispatch(queue):
+                await self.when_unlocked(partial(self._queue.request_handover, numbers))
+                result.add(await self._prepare_visit(queue.id).hand_over(numbers, starts=False))
+            else:
+                fix = self._queues.format_fix(queue, "job handover")
+                for number in filter(queue.count_waiting, numbers):
+                    result.remaining[number] = f"it belongs to another inventory; {fix}"
+        return result
 
     async def adopt(self, queue: str = "", *, force: bool = False) -> Adoption:
         """For `gridtui job adopt`; not a stable interface. Raises GridtuiError."""
@@ -467,7 +523,7 @@ class Jobs:
         self._fleet.require_writable()
         self.close()
         result = await adopt(self._fleet, queue, force)
-        async with self._open_replicas() as replicas:
+        async with self._open_replicas(self._queues.get(result.queue)) as replicas:
             if replicas:
                 await replicas.copy()
         return result
@@ -492,15 +548,14 @@ class Jobs:
         return session_bound_warnings(new, fold)
 
     def _is_idle(self) -> bool:
-        counts = self._queue.counts()
-        if any(count for state, count in counts.items() if state not in ENDED and state is not JobState.HELD):
+        if self._queue.list_unfinished(limit=1, with_held=False) or not self._stand_ins.is_idle:
             return False
         requests = self._queue.cancel_requests() or self._queue.release_requests()  # for jobs that an engine holds
         return not requests and self._dispatcher is not None and self._dispatcher.is_current
 
     def has_active_jobs(self) -> bool:
         """Whether any job has not ended."""
-        return self._queue.has_active_jobs()
+        return self._queues.whole.has_active_jobs()
 
     @renamed_keywords(say="on_progress")
     @asynccontextmanager
@@ -510,16 +565,18 @@ class Jobs:
         """Drain nodes for the duration of the context, which begins when their jobs have ended. `on_progress` receives progress messages.
 
         Waits at most `jobs.drain` seconds; jobs that are lost after that are queued again. Nodes that were already drained stay drained.
-        Dispatches unless another process does.
+        Dispatches unless another process does. If this process is killed, its drains end too.
         """
         self._fleet.require_writable()
         names = list_names(names)
 
         def list_free(names: Iterable[str]) -> list[str]:
-            """Leave out what a person has drained. A drain with our reason may be that of a process that was killed."""
-            drains = {name: old.why for name, old in self._queue.node_restrictions().items() if old.drained}
-            return [name for name in names if drains.get(name, _REBOOT_REASON) == _REBOOT_REASON]
+            """Leave out what a person has drained."""
+            restrictions = self._queue.node_restrictions()
+            lasting = {name for name, old in restrictions.items() if old.drained and not old._is_temporary}
+            return [name for name in names if name not in lasting]
 
+        queue = await self.when_unlocked(self._queues.store_own)
         names = [name for name in names if name not in self._draining]  # an outer context has waited for these
         ours = list_free(names)
         until = time.monotonic() + (self._fleet.settings.jobs.drain if _patience is None else _patience)
@@ -532,7 +589,7 @@ class Jobs:
         self._draining.update(ours)
         try:
             for name in ours:
-                await self.when_unlocked(partial(self.drain, name, _REBOOT_REASON))
+                await self.when_unlocked(partial(queue.drain, name, _REBOOT_REASON, is_temporary=True))
             await forward(True)
             while left := self._count_placed(names):
                 if stop.count:
@@ -554,17 +611,20 @@ class Jobs:
             self._draining.difference_update(ours)
             ours = list_free(ours)
             for name in ours:
-                await self.when_unlocked(partial(self._queue.undrain, name, clear_quarantine=False))
+                await self.when_unlocked(partial(queue.undrain, name, clear_quarantine=False))
             await forward(False)
             if not stop.count and (recalled := list(filter(self._queue.count_waiting, self._queue.handovers.read()))):
                 for number, reason in (await self._prepare_visit().hand_over(recalled, starts=False)).remaining.items():
                     on_progress(f"job {number} waits on this machine: {reason}")
 
     def _count_placed(self, names: Sequence[str]) -> int:
-        return sum(
-            any(name in names for name in (placed.attempt.node, *placed.attempt.peers))
-            for placed in self._queue.placed()
-        )
+        """Count the jobs of all inventories on the machines of these nodes."""
+        return sum(self._is_on(placed.attempt, names) for placed in self._queues.whole.placed())
+
+    def _is_on(self, attempt: Attempt, names: Container[str]) -> bool:
+        translate = self._queue.nodes.translate
+        aliases = (alias for node in (attempt.node, *attempt.peers) for alias in translate(attempt.key.queue, node))
+        return any(alias in names for alias in aliases)
 
     @renamed_keywords(told="on_progress")
     async def wait(
@@ -573,13 +633,30 @@ class Jobs:
         """Wait for jobs (default: all) to end, and return them. `on_progress` is called whenever their progress changes.
 
         Dispatches unless another process does. Jobs keep running if this call is cancelled or `stop` is requested.
+
+        Raises UsageError for a job of another inventory that nobody dispatches, and that the fleet cannot serve. Without `ids`, such jobs
+        are left out with a warning.
         """
         stop = stop or Stop()
-        waiter, stalled_polls = AwaitedJobs(self._queue, ids, on_progress), 0
-        with_secrets, shared_at = self._recover_secrets(ids), 0.0
-        while not waiter.done() and not stop.count:
+        awaited = ids or self._list_servable()
+        waiter = AwaitedJobs(self._queue, awaited, on_progress)
+        with_secrets = self._recover_secrets(awaited)
+        stalled_polls = 0
+        shared_at = checked_at = -math.inf
+
+        def is_done() -> bool:
+            nonlocal checked_at
+            if waiter.done():
+                return True
+            if time.monotonic() - checked_at > 1:  # the dispatcher of another inventory may end at any time
+                checked_at = time.monotonic()
+                if unserved := self._find_unserved(waiter.pending):
+                    raise self._queues.build_error(min(unserved), "wait")
+            return False
+
+        while not is_done() and not stop.count:
             try:
-                await self._dispatch(stop, waiter.done)
+                await self._dispatch(stop, is_done)
             except LockedError:
                 if time.monotonic() - shared_at > 1:  # the dispatcher may change
                     shared_at = time.monotonic()
@@ -590,6 +667,31 @@ class Jobs:
                     self.on_warning(f"{stall}; fix: resume or end it")
                 await asyncio.sleep(POLL_INTERVAL)
         return waiter.jobs()
+
+    def _list_servable(self) -> Sequence[JobId]:
+        """Return the unfinished submissions that the fleet can serve, and warn about the others."""
+        numbers = self._queues.whole.list_unfinished()
+        foreign: dict[Queue, list[JobId]] = {}
+        for number, queue in self._find_unserved(numbers, counts_dispatchers=False).items():
+            foreign.setdefault(queue, []).append(JobId(number))
+        for queue, ids in foreign.items():
+            fix = self._queues.format_fix(queue, "job wait")
+            self.on_warning(f"not waiting for job {format_ids(ids, 200)} of another inventory; {fix}")
+        left_out = {id for ids in foreign.values() for id in ids}
+        return [id for id in map(JobId, numbers) if id not in left_out]
+
+    def _find_unserved(self, numbers: Collection[int], *, counts_dispatchers: bool = True) -> dict[int, Queue]:
+        """Return those of the submissions that belong to another inventory, and that neither the fleet nor its dispatcher serves."""
+        unserved = {}
+        for queue in map(self._queues.get, self._queues.whole.inventories.list_active()):
+            holder = queue.dispatcher_info()
+            if queue is self._queue or (counts_dispatchers and holder and holder.pid != os.getpid()):
+                continue
+            can_dispatch = self._queues.can_dispatch(queue)
+            for number in sorted(set(queue.list_unfinished()).intersection(numbers)):
+                if not (can_dispatch and self._queues.can_place(queue, number)):
+                    unserved[number] = queue
+        return unserved
 
     # ---- operations that connect to nodes ----
 
@@ -615,7 +717,7 @@ class Jobs:
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
         """Explain why each node of the job's engine can or cannot run it now. Raises SelectionError or EngineError."""
-        async with self._open_survey() as survey:
+        async with self._open_survey(self._require_reach(id.number, "explain", ())) as survey:
             return await survey.explain(id)
 
     async def preview(self, spec: Spec) -> Sequence[placement.NodeExplanation]:
@@ -659,9 +761,16 @@ class Jobs:
         """Like `logs`, with whether each chunk is standard error. That is known only for projects."""
         from .files.logs import read_streams
 
+        queue = self._queues.get_owner(id.number)
+        job = queue.job(id)
+        is_stored = (
+            job.state in ENDED or (not follow and job.state not in PLACED) or (attempt or job.attempt) < job.attempt
+        )
+        if not is_stored:
+            self._require_reach(id.number, "logs", queue.list_busy_nodes().intersection((job.node, *job.peers)))
         async with (
-            self._open_engines() as engines,
-            contextlib.aclosing(read_streams(self._queue, engines, id, attempt, follow, on_note)) as pairs,
+            self._open_engines(queue) as engines,
+            contextlib.aclosing(read_streams(queue, engines, id, attempt, follow, on_note)) as pairs,
         ):
             async for pair in pairs:
                 yield pair
@@ -681,44 +790,69 @@ class Jobs:
         one result per attempt with files; an unreachable node is an error in that result. Fully fetched attempts are removed from their
         nodes.
         """
-        self._fleet.require_writable()
-        async with self._open_leftovers() as files:
-            return await files.fetch(ids, outputs, into)
+        return await self._visit_leftovers(ids, "fetch", lambda files, own: files.fetch(own, outputs, into))
 
     async def discard(self, ids: Sequence[JobId]) -> Sequence[LeftoverResult]:
         """Delete the files that ended jobs left on their nodes. Returns results as `fetch` does."""
+        return await self._visit_leftovers(ids, "discard", lambda files, own: files.discard(own))
+
+    async def _visit_leftovers(
+        self,
+        ids: Sequence[JobId],
+        verb: str,
+        work: Callable[[LeftoverFiles, Sequence[JobId]], Awaitable[Sequence[LeftoverResult]]],
+    ) -> Sequence[LeftoverResult]:
+        """Do the work for the jobs of each inventory, through the nodes that the fleet shares with it."""
         self._fleet.require_writable()
-        async with self._open_leftovers() as files:
-            return await files.discard(ids)
+        by_queue: dict[Queue, list[JobId]] = {} if ids else {self._queue: []}
+        for id in ids:
+            by_queue.setdefault(self._require_reach(id.number, verb, ()), []).append(id)
+        results: list[LeftoverResult] = []
+        for queue, own in by_queue.items():
+            async with self._open_leftovers(queue) as files:
+                results += await work(files, own)
+        return results
 
     @asynccontextmanager
-    async def _open_leftovers(self) -> AsyncIterator[LeftoverFiles]:
+    async def _open_leftovers(self, queue: Queue | None = None) -> AsyncIterator[LeftoverFiles]:
         from .files.leftovers import LeftoverFiles
 
-        async with self._open_engines() as engines:
-            yield LeftoverFiles(self._queue, engines, self._fleet.settings.jobs.fetches)
+        queue = queue or self._queue
+        async with self._open_engines(queue) as engines:
+            yield LeftoverFiles(queue, engines, self._fleet.settings.jobs.fetches)
+
+    def _require_reach(self, number: int, verb: str, names: Collection[str]) -> Queue:
+        """Return the queue for a submission's inventory. Raises UsageError if the fleet lacks these of its nodes, or all."""
+        queue = self._queues.get_owner(number)
+        if not self._queues.can_reach(queue, names):
+            raise self._queues.build_error(number, verb)
+        return queue
 
     @asynccontextmanager
-    async def _open_survey(self) -> AsyncIterator[NodeSurvey]:
+    async def _open_survey(self, queue: Queue | None = None) -> AsyncIterator[NodeSurvey]:
         from .dispatch.survey import NodeSurvey
 
-        async with self._open_engines() as engines:
-            yield NodeSurvey(
-                self._fleet, self._queue, engines, self._dispatcher.reserved_nodes if self._dispatcher else {}
-            )
+        queue = queue or self._queue
+        reserved = self._dispatcher.reserved_nodes if self._dispatcher and queue is self._queue else {}
+        async with self._open_engines(queue) as engines:
+            yield NodeSurvey(self._queues.build_view(queue), queue, engines, reserved)
 
-    def _open_engines(self, queue: str = "") -> EngineSet:
-        """Return a set that uses the dispatcher's engines where it can."""
+    def _open_engines(self, queue: Queue | None = None, *, is_dispatching: bool = False) -> EngineSet:
+        """Return the engines for a queue's inventory; by default the fleet's. They are the running dispatcher's where possible."""
         from .dispatch.engine_set import EngineSet
         from .engines import create_engine
 
-        fleet, borrowed = self._fleet, self._dispatcher.engines.loaded if self._dispatcher else {}
+        fleet = self._queues.build_view(queue) if queue else self._fleet
+        dispatched = queue if is_dispatching else None
+        borrowed = (
+            self._dispatcher.engines.loaded if self._dispatcher and fleet is self._fleet and not dispatched else {}
+        )
 
         def create(name: str) -> Engine:
-            engine = create_engine(name, fleet, queue)
+            engine = create_engine(name, fleet, dispatched.id if dispatched else "")
             if isinstance(getattr(engine, "secrets", None), SecretStore):
                 engine.secrets = self._secrets  # type: ignore[attr-defined]
-            if queue and hasattr(engine, "controller") and (adoption := self._queue.controllers.read())[0]:
+            if dispatched and hasattr(engine, "controller") and (adoption := dispatched.controllers.read())[0]:
                 engine.controller = "{} {}".format(*adoption)
             return engine
 

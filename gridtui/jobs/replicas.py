@@ -4,6 +4,8 @@ A copy precedes the messages that depend on it: an attempt is in a copy before i
 deletes it. An adoption first downloads a copy and compares it with the nodes, which changes nothing. Then it raises the queue's epoch
 and stores that on the nodes, which refuse lower ones from then on. It looks at the copies again afterwards, and a controller checks the
 epoch after it has written one, so no change is missed by both. The local queue is replaced last.
+
+A copy has the jobs of one inventory, and is named by that inventory's id. Those of other inventories must not reach its nodes.
 """
 
 from __future__ import annotations
@@ -35,8 +37,9 @@ from ..ssh import portable
 from .dispatch.routing import accepts_engine, find_candidates
 from .engines.guarded import WarningCallback
 from .files.replacement import is_same_file
-from .model import ENDED, AttemptKey, JobState
-from .queue import Queue, lease
+from .model import AttemptKey, JobState
+from .queue import Queue
+from .queue.inventories import StoredInventory
 from .staging.sessions import StagingSessions, run_script
 
 if TYPE_CHECKING:
@@ -75,6 +78,8 @@ class Replicas:
         self._lock = asyncio.Lock()
         self._rounds = 0
         self._checked_at = -math.inf
+        self._linked: Mapping[str, bool] | None = None
+        """The snapshots for which `_link_inputs` has last worked."""
 
     async def run(self) -> None:
         while True:
@@ -119,14 +124,32 @@ class Replicas:
             shutil.rmtree(bundle, ignore_errors=True)
             bundle.mkdir(mode=0o700, parents=True)
             change = queue.controllers.write_copy(bundle / "queue.db")
+            inputs = bundle.parent / "inputs"
+            inputs.mkdir(mode=0o700, exist_ok=True)
+            if len(queue.inventories.list_ids()) > 1:
+                with Queue.open(bundle, queue.id) as copy:
+                    copy.controllers.remove_others()
+                inputs = self._link_inputs(inputs, queue.snapshots(queue.id))
             about = QueueCopy(queue.id, queue.controllers.read()[0], change, time.time(), str(Path.home()), str(state))
             (bundle / "about.json").write_text(json.dumps(about._asdict() | {"schema": 1}))
             for name in ("queue.db", "about.json"):  # rsync compares whole seconds
                 os.utime(bundle / name, (10**9 + change,) * 2)
-            for name, target in (("inputs", "inputs"), ("logs", queue.id)):
-                (bundle.parent / target).mkdir(mode=0o700, exist_ok=True)
-                (bundle / name).symlink_to(bundle.parent / target)
+            (bundle.parent / queue.id).mkdir(mode=0o700, exist_ok=True)
+            (bundle / "logs").symlink_to(bundle.parent / queue.id)
+            (bundle / "inputs").symlink_to(inputs)
         return change
+
+    def _link_inputs(self, inputs: Path, snapshots: Mapping[str, bool]) -> Path:
+        """Return a directory like `inputs` that has only the files of these snapshots, as links."""
+        links = inputs.with_name(f"outgoing-inputs-{self._queue.id}")
+        if snapshots != self._linked:
+            shutil.rmtree(links, ignore_errors=True)
+            for name in ("snapshots", "objects"):
+                (links / name).mkdir(mode=0o700, parents=True)
+            for name in _list_snapshot_files(inputs, snapshots):
+                (links / name).symlink_to(inputs / name)
+            self._linked = snapshots
+        return links
 
     async def _update(self, node: Node, bundle: Path | None, change: int) -> None:
         epoch = self._queue.controllers.read()[0]
@@ -162,6 +185,24 @@ class Replicas:
 
     async def aclose(self) -> None:
         await self._sessions.close()
+
+
+def _list_snapshot_files(inputs: Path, snapshots: Mapping[str, bool]) -> set[str]:
+    """Return the files below `inputs` that snapshots consist of. Contents count only where a job can still start with them."""
+    names: set[str] = set()
+    pending = sorted(snapshots.items(), key=lambda pair: pair[1])
+    while pending:
+        snapshot, can_start = pending.pop()
+        name = f"snapshots/{snapshot}"
+        if name in names or not (inputs / name).exists():
+            continue
+        names.add(name)
+        with contextlib.suppress(ValueError):  # a job reports its damaged snapshot
+            document = json.loads((inputs / name).read_bytes())
+            further = (*document.get("parts", ()), *document.get("notes", {}).get("data", {}).values())
+            pending += [(other, can_start) for other in further]
+            names.update(f"objects/{row[2]}" for row in document.get("files", ()) if can_start)
+    return {name for name in names if (inputs / name).exists()}
 
 
 def _build_filters(changed: Sequence[int] | None) -> tuple[str, ...]:
@@ -255,12 +296,15 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
     name = re.sub(r"[^\w.@-]", "_", f"{getpass.getuser()}@{socket.gethostname()}", flags=re.ASCII)[:80]
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(sessions.close)
-        with lease.hold_lease(state), Queue.open() as own, tempfile.TemporaryDirectory(dir=state) as scratch:
-            copies, errors = await _list_copies(sessions, replicas)
-            id = _choose_queue({copy.about.queue for copy in copies}, wanted, own, errors)
+        loaded = StoredInventory.describe(fleet.access.inventory.sources, fleet.nodes)
+        own_id = _hold_leases(stack, loaded)
+        copies, errors = await _list_copies(sessions, replicas)
+        id = _choose_queue({copy.about.queue for copy in copies}, wanted, own_id, errors)
+        with Queue.open(state, id) as own, tempfile.TemporaryDirectory(dir=state) as scratch:
             copy, replies = _choose_newest(copies, id), await _ask_nodes(fleet, replicas, "inspect", id)
             folder = await _download(sessions, copy, scratch)
-            with Queue.open(folder) as queue:
+            with Queue.open(folder, id) as queue:
+                _require_room(queue, own)
                 is_settled = queue.controllers.read_change() == copy.about.change
                 doubts = _compare_local(queue, own, fleet.settings.jobs.keep)
                 doubts += _compare_nodes(queue, replies, name, is_settled)
@@ -284,6 +328,7 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
                 result = Adoption(id, copy.node.name, copy.about.time, warnings=[*_describe_unread(errors), *doubts])
                 attempts = replies.attempts | claimed.attempts
                 await asyncio.to_thread(_install, folder, state, copy.about, epoch, name, attempts, result)
+                _bind_adopted(id, loaded)
             except GridtuiError as error:
                 hint = "nodes may already refuse the previous controller; fix: repeat `gridtui job adopt`"
                 raise StateError(f"cannot finish the adoption: {error}", hint=hint) from error
@@ -294,6 +339,32 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
             _join_first(claim_errors) + "; jobs that wait only in a backlog there are dropped" * bool(reasons)
         )
     return result
+
+
+def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> str:
+    """Keep all dispatchers away from the file that is to be replaced. Returns the id of the loaded inventory. Raises LockedError."""
+    with Queue.open() as whole:
+        for id in whole.inventories.list_ids():
+            with Queue.open(inventory=id) as queue:
+                stack.enter_context(queue.lease())
+        return whole.inventories.find(loaded)
+
+
+def _require_room(copy: Queue, own: Queue) -> None:
+    """Raise UsageError if the copy would displace unfinished jobs."""
+    if set(own.inventories.list_active()) - {copy.id} and not copy.controllers.can_add_others(own.controllers):
+        raise UsageError(
+            "cannot adopt: this machine has unfinished jobs in a queue of its own",
+            hint="fix: gridtui job wait, or gridtui job cancel --all",
+        )
+
+
+def _bind_adopted(id: str, loaded: StoredInventory) -> None:
+    """On this machine, the adopted inventory may have other files, and its nodes other addresses and logins."""
+    with Queue.open(inventory=id) as queue:
+        stored = queue.inventories.get(id)
+        if not stored.nodes or stored.list_shared(loaded) != stored.nodes.keys():
+            queue.inventories.replace(id, loaded)
 
 
 def _choose_newest(copies: Iterable[_StoredCopy], id: str) -> _StoredCopy:
@@ -308,7 +379,7 @@ async def _download(sessions: StagingSessions, copy: _StoredCopy, scratch: str) 
     await _transfer(sessions, copy.node, plan := TransferPlan((source,), scratch, Direction.PULL, options))
     hint = "fix: leave that node out of jobs.replicas to use another copy"
     with Queue.open(folder := Path(pull_directory(plan, copy.node.name))) as queue:
-        if queue.id != copy.about.queue or not queue.controllers.is_intact():
+        if copy.about.queue not in queue.inventories.list_ids() or not queue.controllers.is_intact():
             raise StateError(f"the copy on {copy.node.name} is damaged", hint=hint)
     return folder
 
@@ -316,12 +387,17 @@ async def _download(sessions: StagingSessions, copy: _StoredCopy, scratch: str) 
 def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
     """Say what this machine knows that the copy `queue` does not."""
     copied, local = queue.controllers, own.controllers
-    if own.id != queue.id:
+    inventories = own.inventories.list_ids()
+    if queue.id not in inventories:
         return []
     if extra := local.list_submissions(time.time() - keep_days * 86400) - copied.list_submissions():
         jobs = _join_first(f"job {number}" for number, _ in sorted(extra))
         return [f"this machine's queue has {jobs}, which the copy lacks"]
     is_newer = (local.read()[0], local.read_change()) > (copied.read()[0], copied.read_change())
+    if (
+        len(inventories) > 1 and local.read()[0] == copied.read()[0]
+    ):  # the changes of all inventories are counted together
+        is_newer = bool(local.list_changed(copied.read_change()))
     return ["this machine's queue is newer than the copy"] * is_newer
 
 
@@ -382,7 +458,7 @@ async def _list_copies(sessions: StagingSessions, nodes: Sequence[Node]) -> tupl
     return copies, errors
 
 
-def _choose_queue(queues: set[str], wanted: str, own: Queue, errors: Mapping[str, str]) -> str:
+def _choose_queue(queues: set[str], wanted: str, own_id: str, errors: Mapping[str, str]) -> str:
     if not queues:
         reasons = [f"; {node}: {error}" for node, error in errors.items()]
         raise StateError(f"cannot find a copy of a queue on jobs.replicas{''.join(reasons[:3])}")
@@ -391,15 +467,9 @@ def _choose_queue(queues: set[str], wanted: str, own: Queue, errors: Mapping[str
     if not wanted and len(queues) > 1:
         raise UsageError(
             f"the replicas have several queues: {', '.join(sorted(queues))}",
-            hint=f"name one; this machine's is {own.id}" if own.id in queues else "name one: gridtui job adopt QUEUE",
+            hint=f"name one; this machine's is {own_id}" if own_id in queues else "name one: gridtui job adopt QUEUE",
         )
-    id = wanted or min(queues)
-    if id != own.id and any(state not in ENDED for state in own.counts()):
-        raise UsageError(
-            "cannot adopt: this machine has unfinished jobs in a queue of its own",
-            hint="fix: gridtui job wait, or gridtui job cancel --all",
-        )
-    return id
+    return wanted or min(queues)
 
 
 async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: str, *more: str) -> _NodeReplies:
@@ -436,20 +506,27 @@ def _install(
     attempts: Mapping[AttemptKey, str],
     result: Adoption,
 ) -> None:
-    with Queue.open(folder) as queue, Queue.open(state) as own:
+    with Queue.open(folder, copy.queue) as queue, Queue.open(state, copy.queue) as own:
         missed = _find_missed(queue, attempts)
         consequence = "those that have started stay in ~/.local/state/gridtui/jobs there, and the others are dropped"
         result.warnings += [f"{text}; {consequence}" for text in _describe_missed(missed)]
-        numbers = [known.controllers.read_last_number() for known in (queue, own) if known.id == queue.id]
+        first_id = own.inventories.first_id
+        numbers = [
+            known.controllers.read_last_number()
+            for known in (queue, own)
+            if known.inventories.first_id == queue.inventories.first_id
+        ]
         last_number = max(numbers + [key.id.number for key in missed])
         if result.warnings:
             last_number += _NUMBER_GAP
             result.warnings.append(f"jobs may run twice; new ones are numbered from {last_number + 1}")
         moved = {copy.state: str(state), copy.home: str(Path.home())}
+        if queue.controllers.can_add_others(own.controllers):
+            queue.controllers.add_others(own.controllers)
         queue.controllers.take_over(epoch, name, moved, missed, last_number)
         if engines := sorted(set(queue.engines.active()) - {"", "ssh"}):
             result.warnings.append(f"jobs that {' and '.join(engines)} already had may be submitted again")
-        aside = state / f"queue-{own.id}-{epoch}"
+        aside = state / f"queue-{first_id}-{epoch}"
         with files.translate_errors(state / "jobs", "hold the adopted files"):
             for part, target in (("inputs", "inputs"), ("logs", queue.id)):
                 if (folder / part).is_dir():

@@ -44,6 +44,14 @@ class Handover:
     volatile: list[str] = field(default_factory=list)
     """Nodes that are known not to resume after a reboot."""
 
+    def add(self, other: Handover) -> None:
+        """Add the result for another inventory."""
+        self.nodes = dict(Counter(self.nodes) + Counter(other.nodes))
+        self.remaining |= other.remaining
+        self.independent.update(other.independent)
+        self.dependent += other.dependent
+        self.volatile = sorted({*self.volatile, *other.volatile})
+
 
 class NodeVisit:
     """Methods raise like `Jobs.dispatch`."""
@@ -76,7 +84,7 @@ class NodeVisit:
                     self._holder = self._queue.dispatcher_info()
                     return silent
             holder = self._holder = self._queue.dispatcher_info()
-            is_stalled = holder is None or time.time() - holder.beat > timeout
+            is_stalled = holder is None or holder._silence > timeout
             extension = 0.0 if is_stalled or awaited is None else self._fleet.settings.jobs.lost_after
             if is_done() or time.monotonic() > deadline + extension:
                 return set()

@@ -11,7 +11,6 @@ from gridtui.fleet import Fleet
 from gridtui.inventory.edit import InventoryDraft
 from gridtui.inventory.host_list import find_host_list
 from gridtui.jobs import JobId, Spec
-from gridtui.jobs.queue import Queue
 from gridtui.settings import Settings
 
 
@@ -66,47 +65,13 @@ def test_a_list_cannot_be_edited():
 
 @pytest.mark.invariant
 @pytest.mark.parametrize(("first", "second"), [("a,", "b,"), ("a,", "hosts"), ("hosts", "a,")])
-async def test_a_list_never_shares_the_queue(first, second, tmp_path, monkeypatch):
+async def test_a_list_keeps_its_jobs(first, second, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    (tmp_path / "hosts").write_text("a\n")
+    (tmp_path / "hosts").write_text("a ansible_host=192.0.2.1\n")
     one, other = (Fleet(load(source), Settings()).jobs for source in (first, second))
-    number = await one.submit(Spec("true"), held=True)
-    for attempt in (lambda: other.submit(Spec("true")), other.dispatch):
-        with pytest.raises(UsageError, match="the queue has unfinished jobs for"):
-            await attempt()
-    other.cancel([JobId(number)])
-    with one._queue.lease(), pytest.raises(UsageError, match="dispatches for"):
-        await other.submit(Spec("true"))
-    assert await other.submit(Spec("true")) == number + 1
-    with pytest.raises(UsageError, match="cannot retry: the queue has unfinished jobs"):
-        other.retry([JobId(number)])
-    other.cancel([JobId(number + 1)])
-    with pytest.raises(UsageError, match="cannot retry these jobs together"):
-        other.retry([JobId(number), JobId(number + 1)])
-    assert other.retry([JobId(number)])  # it returns to its own nodes
-    with pytest.raises(UsageError, match="cannot dispatch"):
-        await other.dispatch()
-    one.close()
-    other.close()
-
-
-async def test_two_files_share_the_queue_with_a_warning(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    for name in ("staging", "production"):
-        (tmp_path / name).write_text("a\n")
-    (tmp_path / "link").symlink_to("staging")
-
-    async def submit(source):
-        with closing(Fleet(load(source), Settings()).jobs) as jobs:
-            jobs.on_warning = (warnings := []).append
-            await jobs.submit(Spec("true"), held=True)
-            return "".join(warnings)
-
-    assert await submit("staging") == await submit("link") == ""
-    with Queue.open() as queue:
-        with queue.lease():
-            for _ in range(2):
-                assert f"dispatches for another inventory, {tmp_path}/staging;" in await submit("production")
-        assert f"unfinished jobs for another inventory, {tmp_path}/staging;" in await submit("production")
-        queue.cancel([JobId(number) for number in range(1, 6)])
-    assert await submit("staging") == ""
+    with closing(one), closing(other):
+        number = await one.submit(Spec("true"), held=True)
+        assert await other.submit(Spec("true"), held=True) == number + 1
+        with pytest.raises(UsageError, match="belongs to another inventory") as error:
+            await other.wait([JobId(number)])
+    assert error.value.hint.endswith(f"{first} job wait {number}")

@@ -1,6 +1,7 @@
 """Copies of the queue. tests/lab/test_handover.py has them on real nodes."""
 
-from contextlib import aclosing
+import shutil
+from contextlib import aclosing, closing
 
 import pytest
 
@@ -9,6 +10,7 @@ from gridtui.errors import StateError
 from gridtui.fleet import Fleet
 from gridtui.inventory import from_nodes
 from gridtui.jobs import Spec
+from gridtui.jobs.model import Input
 from gridtui.jobs.queue import Queue
 from gridtui.jobs.replicas import Replicas
 from gridtui.model import Node
@@ -32,3 +34,35 @@ async def test_a_queue_that_is_deleted_during_a_copy_does_not_replace_its_copies
         async with aclosing(Replicas(fleet, queue, pytest.fail)) as replicas:
             with pytest.raises(StateError, match="was deleted"):
                 await replicas.copy()
+
+
+@pytest.mark.invariant
+async def test_a_copy_has_one_inventory_and_its_adoption_keeps_the_others(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    settings = Settings(jobs=JobSettings(replicas="nas"))
+    fleets = {
+        site: Fleet(from_nodes([Node("nas", f"nas.{site}")]), Settings()) for site in ("private-home", "shared-lab")
+    }
+    for site, fleet in fleets.items():
+        (tmp_path / site).write_text(f"data of the {site}")
+        with closing(fleet.jobs) as jobs:
+            await jobs.submit(Spec(f"echo {site}", inputs=(Input(str(tmp_path / site), "data"),)))
+            jobs.drain("nas", f"drained in the {site}")
+            lab_id = jobs.queue_id
+
+    bundle = tmp_path / "gridtui/jobs/outgoing"
+    with Queue.open(inventory=lab_id) as own:
+        async with aclosing(Replicas(Fleet(fleet.inventory, settings), own, pytest.fail)) as replicas:
+            replicas._write_bundle(bundle)
+        shutil.copytree(bundle, tmp_path / "copy")
+        sent = b"".join(path.read_bytes() for path in (tmp_path / "copy").rglob("*") if path.is_file())
+        assert b"data of the shared-lab" in sent
+        assert b"private-home" not in sent
+
+        with Queue.open(tmp_path / "copy", lab_id) as copy:
+            assert copy.counts() == {"queued": 1}
+            assert copy.controllers.can_add_others(own.controllers)
+            copy.controllers.add_others(own.controllers)
+            assert (copy.jobs(), copy.counts(), copy.groups()) == (own.jobs(), own.counts(), own.groups())
+    with Queue.open(tmp_path / "copy") as home:
+        assert home.node_restrictions()["nas"].why == "drained in the private-home"

@@ -1,14 +1,18 @@
 """Random sequences of what people and machines do to handed-over jobs. CI always runs this module, so keep it short.
 
+A second inventory uses the same queue meanwhile. Its node names lead to other machines, with another login.
+
 A longer walk: GRIDTUI_WALK=SEED:STEPS pytest -s tests/lab/test_unattended_walk.py
 """
 
+import json
 import os
 import random
 import shutil
 import signal
 import time
 from collections import Counter
+from pathlib import Path
 
 import pytest
 
@@ -17,7 +21,41 @@ from .lab import narrate
 from .test_unattended import JOBS, LIST_CHANNELS, NODES
 from .test_unattended import laptop as laptop
 
-SEED, STEPS = map(int, os.environ.get("GRIDTUI_WALK", "1:14").split(":"))
+SEED, STEPS = map(int, os.environ.get("GRIDTUI_WALK", "1:15").split(":"))
+
+
+class Home:
+    """The second inventory. Its node1 and node2 are the lab's node2 and node3, as the login `grid`."""
+
+    def __init__(self, laptop):
+        self.laptop = laptop
+        self.numbers = []
+        group = json.loads(Path(laptop.env["GRIDTUI_INVENTORY"]).read_text())["lab"]
+        hosts = {"node1": group["hosts"]["node2"], "node2": group["hosts"]["node3"]}
+        variables = {name: value for name, value in group["vars"].items() if name.startswith("ansible_")}
+        variables |= {"ansible_user": "grid", "gridtui_slots": 8}
+        self.inventory = laptop.inventory(json.dumps({"home": {"hosts": hosts, "vars": variables}}), "home.yaml")
+        self.project = laptop.folder / "diary"
+        self.project.mkdir()
+        (self.project / "private").write_text("only-for-home")
+        (laptop.project / "private").write_text("only-for-lab")
+
+    def call(self, *words):
+        done = self.laptop.run("-i", self.inventory, *words, cwd=self.project, timeout=240)
+        assert done.status == 0, done
+        return done
+
+    def submit(self):
+        work = "echo $GRIDTUI_JOB >>~/ran; sleep 1; echo only-for-home >result$GRIDTUI_JOB"
+        self.numbers.append(self.call("run", "--detach", "--array", "1-3", "--", work).stdout.strip())
+
+    def check(self):
+        """Each job, its project and the copy of its queue are only in the homes of its own inventory."""
+        ask = self.laptop.ask
+        assert not ask("ls /home/grid/ran /home/grid/.local/state/gridtui", ["node1"])
+        assert {id.partition(".")[0] for id in ask("cat /home/grid/ran")} <= set(self.numbers)
+        assert {id.partition(".")[0] for id in self.laptop.list_starts()}.isdisjoint(self.numbers)
+        assert not ask("grep -rlD skip only-for-home /home/lab; grep -rlD skip only-for-lab /home/grid")
 
 
 class Walk:
@@ -29,6 +67,13 @@ class Walk:
         self.stopped = {}
         """By submission or node: the attempts that had begun when the request was confirmed."""
         self.undo = []
+        self.home = Home(laptop)
+
+    def list_jobs(self):
+        return [job for job in self.laptop.list_jobs() if job["id"].partition(".")[0] not in self.home.numbers]
+
+    def use_home(self):
+        self.kill(self.home.submit)  # while the lab has a dispatcher
 
     def list_attempts(self, pattern, nodes=NODES):
         paths = self.laptop.ask(f"cd {JOBS}; ls -d {pattern}", nodes)
@@ -87,7 +132,7 @@ class Walk:
         until(lambda: not self.laptop.ask(LIST_CHANNELS), timeout=30)
         # A job that was just moving to another node waits for the next dispatcher.
         if moving := self.find_missing() - self.moving:
-            narrate(f"killed during a move: {[job for job in self.laptop.list_jobs() if job['id'] in moving]}")
+            narrate(f"killed during a move: {[job for job in self.list_jobs() if job['id'] in moving]}")
         assert len(moving) <= 4, "more than the free slots of two nodes"
         self.moving |= moving
 
@@ -114,10 +159,11 @@ class Walk:
         for path in self.laptop.state.glob("gridtui/queue.db*"):
             shutil.move(path, self.laptop.folder / path.name)
         self.call("job", "adopt")
+        self.home.call("job", "adopt")
 
     def find_missing(self):
         """Return the jobs that the queue has on a node that does not know them."""
-        jobs = [job for job in self.laptop.list_jobs() if job["state"] in ("queued", "starting", "running", "frozen")]
+        jobs = [job for job in self.list_jobs() if job["state"] in ("queued", "starting", "running", "frozen")]
         known = {
             node: self.list_attempts("backlog/*/*,*", [node]) | self.list_attempts("spool/*/keeper", [node])
             for node in NODES
@@ -134,8 +180,9 @@ class Walk:
         }
 
     def check(self):
+        self.home.check()
         self.moving |= {
-            job["id"] for job in self.laptop.list_jobs() if job["state"] == "queued" and job["exit"]
+            job["id"] for job in self.list_jobs() if job["state"] == "queued" and job["exit"]
         }  # failed on a drained node
         assert self.find_missing() <= self.moving
         waiting = {node: self.list_attempts("backlog/*/*,*", [node]) for node in NODES}
@@ -173,7 +220,9 @@ def test_a_random_walk(laptop):
         "sleep",
         "clean",
         "adopt",
+        "use_home",
     ]
+    walk.home.submit()
     while len(steps) < STEPS:
         steps += walk.random.sample(kinds, len(kinds))
     for step in steps[:STEPS]:
@@ -183,9 +232,12 @@ def test_a_random_walk(laptop):
         getattr(walk, step)()
         walk.check()
     walk.resume()
-    laptop.call("job", "wait", status=(0, 1))
+    laptop.call("job", "wait", *walk.numbers, status=(0, 1))
+    walk.home.call("job", "wait")
     walk.check()
     for job in laptop.list_jobs():
-        if job["id"].partition(".")[0] not in walk.cancelled:
-            assert job["state"] == "succeeded" and (laptop.project / f"result{job['id']}").exists(), job
+        number = job["id"].partition(".")[0]
+        project = walk.home.project if number in walk.home.numbers else laptop.project
+        if number not in walk.cancelled:
+            assert job["state"] == "succeeded" and (project / f"result{job['id']}").exists(), job
     narrate(f"{len(laptop.list_starts())} attempts")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...errors import StateError, UsageError
+from ...errors import InventoryError, StateError, UsageError
 from ...model import clean
 from .. import exits, output, passwords
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
@@ -22,7 +22,9 @@ from ..targets import confirm_nodes, reject_misplaced, require_selected
 
 if TYPE_CHECKING:
     from ...exec import ExecPlan, ExecResult, Task
+    from ...exec.log import LoggedRun
     from ...fleet.core import FleetCore
+    from ...inventory import Inventory
 
 _MAX_INPUT = 256 << 20
 """Bytes. Standard input is held in memory."""
@@ -122,7 +124,7 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
     fleet = context.prompting_fleet()
     fleet.access.require_writable()
     if last:
-        _compare_inventories(last.command, last._sources, fleet.inventory.sources)
+        _compare_inventories(last, fleet.inventory)
     reject_misplaced(context, fleet, words)
     Task(text)  # validate before reading input or prompting
     passwords.require_sudo(sudo, options.ask_become_pass, options.become_password_fd)
@@ -136,17 +138,39 @@ command.allow_interspersed_args = False
 """Options after the first word of COMMAND belong to COMMAND: `gridtui exec -w web uname -a` works as with ssh."""
 
 
-def _compare_inventories(last_command: str, last_sources: Sequence[str], sources: Sequence[Path]) -> None:
-    """Refuse to retry with another list of hosts. Another file may be a corrected copy, and gets a warning."""
+def _compare_inventories(last: LoggedRun, inventory: Inventory) -> None:
+    """Refuse to retry with another inventory, unless the failed nodes are the same machines and logins in it."""
+    import shlex
+
     from ...inventory.host_list import find_host_list
 
-    last_run = f"the last run, `{clean(last_command, 60)}`,"
-    if (hosts := find_host_list(last_sources)) != find_host_list(sources):
+    last_run = f"the last run, `{clean(last.command, 60)}`,"
+    if (hosts := find_host_list(last._sources)) != find_host_list(inventory.sources):
         raise UsageError(
             f"cannot retry: {last_run} had other hosts", hint=f"add -i {hosts}" if hosts else "leave out -i"
         )
-    if last_sources and not hosts and set(map(os.path.realpath, last_sources)) != set(map(os.path.realpath, sources)):
-        output.warning(f"{last_run} used another inventory: {clean(', '.join(last_sources))}")
+    has_same_files = set(map(os.path.realpath, last._sources)) == set(map(os.path.realpath, inventory.sources))
+    if last._sources and not (hosts or has_same_files or _has_same_logins(last, inventory)):
+        options = " ".join(f"-i {shlex.quote(source)}" for source in last._sources)
+        raise UsageError(
+            f"cannot retry: {last_run} used another inventory",
+            hint=clean(f"add {options}, or name the nodes with -w instead of --retry-failed", 1000),
+        )
+
+
+def _has_same_logins(last: LoggedRun, inventory: Inventory) -> bool:
+    from ...inventory import identity, load
+    from ...jobs.queue.inventories import identify_node
+
+    sources = list(map(Path, last._sources))
+    try:
+        before = load(list(identity.find_move(sources)) or sources).nodes
+    except InventoryError:
+        return False
+    pairs = [(before.get(name), inventory.nodes[name]) for name in last.failed if name in inventory.nodes]
+    return all(
+        old and (identify_node(old).machine, old.user) == (identify_node(new).machine, new.user) for old, new in pairs
+    )
 
 
 async def _exec(

@@ -6,8 +6,11 @@ from ...jobs.queue import Queue
 from ..base import CliContext
 
 
-def open_queue(context: CliContext, *, changes: bool = False) -> Queue:
-    """Open the user's queue without reading the inventory. Raises StateError, and UsageError for `changes` in read-only mode."""
+def open_queue(context: CliContext, *, changes: bool = False, inventory: str = "") -> Queue:
+    """Open the user's queue without reading the inventory. Raises StateError, and UsageError for `changes` in read-only mode.
+
+    `inventory` is as for `Queue.open`.
+    """
     if changes:
         context.settings().guard.allow_changes()
-    return Queue.open()
+    return Queue.open(inventory=inventory)

@@ -42,7 +42,8 @@ def _apply_change(
             ids = tuple(sorted(JobId(submission.number) for submission in queue.active_submissions()))
         changed = change(queue, ids) if ids else []
         is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
-        no_dispatcher = queue.dispatcher_info() is None
+        owners = {queue.inventories.find_owner(number) for number in {id.number for id in changed}}
+        no_dispatcher = not all(map(queue.dispatcher_info, owners))
         placements = queue.placed()
         on_nodes = {placed.attempt.key.id for placed in placements}
         active = {placed.attempt.key.id: notable_engine(placed.attempt.engine) for placed in placements}
@@ -95,12 +96,8 @@ def cancel_command(context: CliContext, **options: Any) -> int:
 @click.argument("words", nargs=-1, required=True, metavar="ID...")
 def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> int:
     """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run again."""
-    from ...inventory import find
-    from ...inventory.host_list import find_host_list
 
     def retry(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
-        if context.sources:  # otherwise the jobs return to their own hosts, even if the inventory is unreadable
-            queue.owners.require_owner((id.number for id in ids), find_host_list(find(context.sources)))
         if pending := [key.id for key in queue.cancel_requests() if key.id._is_in(ids)]:
             output.warning(
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
@@ -108,6 +105,10 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
         retried = queue.retry(ids)
         if any(queue.spec(number).snapshot for number in {id.number for id in retried}):
             output.note("a retry uses the same files as before; to send your edits, submit the job again")
+        foreign = formats.ForeignJobs(context, queue)
+        for number in sorted({id.number for id in retried}):
+            if text := foreign.describe(number):
+                output.note(f"job {number} {text}")
         return retried
 
     return _apply_change(context, "queued", retry, words, as_json)

@@ -55,6 +55,9 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
         kept = [attempt for attempt in find_leftovers(queue, [id]) if attempt.kept]
         if not is_current and any(job.state not in ENDED for job in jobs):
             formats.note_if_outdated(queue)
+        foreign = formats.ForeignJobs(context, queue).describe(id.number)
+        if foreign and any(job.state not in ENDED for job in jobs):
+            output.note(f"job {id.number} {foreign}")
     if as_json:
         output.document(
             {
@@ -282,8 +285,8 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
 
     Exits with 0 if a node can run the job, and with 1 otherwise.
     """
-    fleet = context.prompting_fleet()
     id = JobId.parse(word)
+    fleet = visits.choose_fleet(context, [id])
     with open_queue(context) as queue:
         submissions = queue.progress(numbers=[id.number])
         if submissions and submissions[0].array and id.index is None:

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from ...errors import GridtuiError
 from ...jobs.model import ENDED, PLACED, Attempt, Job, JobLimits, JobState, Spec, SubmissionStage
+from ...jobs.queue import Queue
 from ...jobs.queue.handovers import WAITS_FOR_NODE
+from ...jobs.queue.inventories import resolve_sources
 from ...jobs.summaries import notable_engine, overall_state
 from ...model import clean, duration, size
 from .. import output
 
 if TYPE_CHECKING:
-    from ...jobs.queue import JobUsage, Queue, SubmissionProgress
+    from ...jobs.queue import JobUsage, SubmissionProgress
+    from ..base import CliContext
 
 STYLES: Mapping[JobState, str] = {
     **dict.fromkeys(PLACED, "cyan"),
@@ -42,8 +48,50 @@ def list_busy_engines(queue: Queue) -> list[str]:
     return sorted(filter(notable_engine, queue.engines.active()))
 
 
-def note_if_outdated(queue: Queue) -> None:
+class ForeignJobs:
+    """Says how to continue the jobs that belong to other files than those of the current inventory. Loads no inventory."""
+
+    def __init__(self, context: CliContext, queue: Queue) -> None:
+        self._context = context
+        self._queue = queue
+        self._commands: dict[str, str] = {}
+        """By inventory: how a command for it begins, or "" if it needs no other."""
+
+    def describe(self, number: int) -> str:
+        """Return "" for a job of the current inventory, and for one that has a dispatcher."""
+        inventory = self._queue.inventories.find_owner(number)
+        if inventory not in self._commands:
+            self._commands[inventory] = self._find_command(inventory)
+        command = self._commands[inventory]
+        return f"belongs to another inventory; to continue it: {command} {number}" if command else ""
+
+    def _find_command(self, inventory: str) -> str:
+        records = self._queue.inventories
+        stored = records.get(inventory)
+        may_have_moved = stored.is_gone and len(records.list_ids()) == 1
+        if may_have_moved or self._queue.dispatcher_info(inventory) or stored.files == self._current_files:
+            return ""
+        return stored.format_command("job wait")
+
+    @cached_property
+    def _current_files(self) -> tuple[str, ...]:
+        from ...inventory import find
+
+        with contextlib.suppress(GridtuiError):
+            return resolve_sources(find(self._context.sources))
+        return ()
+
+
+def note_if_outdated(whole: Queue) -> None:
     """Jobs start and end by themselves, but only a dispatcher records that."""
+    inventories = whole.inventories.list_ids()
+    for inventory in whole.inventories.list_active() if len(inventories) > 1 else inventories:
+        with Queue.open(inventory=inventory) as queue:
+            command = queue.inventories.get(inventory).format_command("job wait")
+            _note_if_outdated(queue, command if len(inventories) > 1 else "gridtui job wait")
+
+
+def _note_if_outdated(queue: Queue, command: str) -> None:
     if adoption := queue.controllers.describe_adoption():
         output.warning(f"{adoption}, so these states are outdated")
     elif holder := queue.dispatcher_info():
@@ -54,7 +102,7 @@ def note_if_outdated(queue: Queue) -> None:
     elif queue.engines.active():
         last = queue.read_last_heartbeat()
         age = "may be outdated" if last is None else f"are {duration(max(0.0, time.time() - last))} old"
-        output.note(f"no dispatcher is running, so these states {age}; run gridtui job wait")
+        output.note(f"no dispatcher is running, so these states {age}; run {command}")
 
 
 def count_ended(counts: Mapping[JobState, int]) -> int:

@@ -42,7 +42,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
     if not ids:
         output.note("no output yet: the job has not started")
         return exits.OK
-    fleet = visits.open_fleet(context) if follow and not context.sources else context.prompting_fleet()
+    fleet = visits.choose_fleet(context, ids)
     return run_and_close(fleet, _print_interruptibly(fleet, ids, attempt, follow, raw))
 
 
@@ -63,11 +63,12 @@ async def _print_interruptibly(
     task = asyncio.create_task(_print_logs(fleet, ids, attempt, follow, raw))
     jobs = fleet.jobs
     # Only a dispatcher learns that a node has started or ended the job.
-    must_dispatch = follow and ids[0].number in jobs._queue.handovers.read() and not fleet.settings.guard.read_only
+    queue = jobs._queues.get_owner(ids[0].number)
+    must_dispatch = follow and ids[0].number in queue.handovers.read() and not fleet.settings.guard.read_only
     tasks: list[asyncio.Task[object]] = [task]
     if must_dispatch:
         tasks.append(asyncio.create_task(jobs.wait(ids)))
-    elif follow and not jobs.dispatcher_info() and jobs._queue.count_waiting(ids[0].number):
+    elif follow and not queue.dispatcher_info() and queue.count_waiting(ids[0].number):
         output.note(f"no dispatcher is running, so waiting jobs do not start; run gridtui job wait {ids[0]}")
     pause_dispatcher_on_suspend(jobs)
     loop = asyncio.get_running_loop()

@@ -124,9 +124,9 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     """
     from ...inventory.names import fold
 
-    offers, listed, workspaces = _fetch_nodes(context, engine)
+    offers, listed, workspaces, inventory = _fetch_nodes(context, engine)
     now = time.time()
-    with open_queue(context) as queue:
+    with open_queue(context, inventory=inventory) as queue:
         restrictions = queue.node_restrictions()
         running = [
             placed
@@ -196,8 +196,10 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     return exits.OK
 
 
-def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int]]:
-    """Return the current offers, the nodes of schedulers, and the bytes of workspaces; none if the inventory is unreadable."""
+def _fetch_nodes(
+    context: CliContext, engine: str
+) -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int], str]:
+    """Return the current offers, the nodes of schedulers, the bytes of workspaces and the inventory's id; none if it is unreadable."""
     import asyncio
 
     from ...jobs.workspaces.sender import measure_workspaces
@@ -206,7 +208,7 @@ def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer]
         fleet = context.prompting_fleet()
     except InventoryError as problem:
         output.warning(output.format_error(problem))  # the queue's data is still shown
-        return {}, (), {}
+        return {}, (), {}, ""
 
     async def ask() -> tuple[Sequence[NodeOffer], Sequence[EngineNode]]:
         if not engine:
@@ -220,7 +222,7 @@ def _fetch_nodes(context: CliContext, engine: str) -> tuple[dict[str, NodeOffer]
             return {offer.node: offer for offer in offers}, listed, await measure_workspaces(pool, logins)
 
     with contextlib.closing(fleet.jobs) as jobs:
-        return run(ask_and_measure())
+        return *run(ask_and_measure()), jobs.queue_id
 
 
 def _node_fields(node: EngineNode) -> dict[str, Any]:

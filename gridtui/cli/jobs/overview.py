@@ -51,7 +51,7 @@ def list_command(
     with open_queue(context) as queue:
         if not is_current:
             formats.note_if_outdated(queue)
-        reasons = _Reasons(queue)
+        reasons = _Reasons(queue, formats.ForeignJobs(context, queue))
         submissions = _select_submissions(queue, [id.number for id in ids], everything or bool(wanted), name)
         if as_json or elements or node or label or any(id.index is not None for id in ids):
             jobs = _select_jobs(queue, submissions, wanted, node or "")
@@ -138,28 +138,48 @@ def _has_label(job: Job, label: str | None) -> bool:
 class _Reasons:
     """Fills the column WHY."""
 
-    def __init__(self, queue: Queue) -> None:
-        self._has_dispatcher, self._handed = queue.dispatcher_info() is not None, queue.handovers.read()
+    def __init__(self, queue: Queue, foreign: formats.ForeignJobs) -> None:
+        self._inventories = queue.inventories
+        self._attended = {
+            inventory for inventory in queue.inventories.list_active() if queue.dispatcher_info(inventory)
+        }
+        self._foreign = foreign
+        self._handed = queue.handovers.read()
         self._cancelled = {key.id for key in queue.cancel_requests()}
 
+    def _has_dispatcher(self, number: int) -> bool:
+        return self._inventories.find_owner(number) in self._attended
+
     def describe(self, job: Job) -> str:
+        foreign = "" if job.state in ENDED else self._foreign.describe(job.id.number)
+        return "; ".join(filter(None, (self._describe_state(job), foreign)))
+
+    def describe_array(self, queue: Queue, submission: SubmissionProgress) -> str:
+        foreign = "" if submission.group is SubmissionStage.ENDED else self._foreign.describe(submission.number)
+        return "; ".join(filter(None, (self._describe_states(queue, submission), foreign)))
+
+    def _describe_state(self, job: Job) -> str:
         if job.id in self._cancelled:
             return "; ".join(filter(None, ("being cancelled", job.why)))
-        if (reason := formats.format_reason(job)) or job.state is not JobState.QUEUED or self._has_dispatcher:
+        reason = formats.format_reason(job)
+        if reason or job.state is not JobState.QUEUED or self._has_dispatcher(job.id.number):
             return reason
         handed = self._handed.get(job.id.number)
         return f"not handed over: {handed.unsent}" if handed and handed.unsent else "no dispatcher"
 
-    def describe_array(self, queue: Queue, submission: SubmissionProgress) -> str:
+    def _describe_states(self, queue: Queue, submission: SubmissionProgress) -> str:
         if count := sum(id.number == submission.number for id in self._cancelled):
             return "; ".join(filter(None, (f"{count:,} being cancelled", submission.why)))
         queued, handed = submission.counts.get(JobState.QUEUED, 0), self._handed.get(submission.number)
-        if handed and not self._has_dispatcher and 0 < (count := queue.count_waiting(submission.number)) < queued:
+        count = queue.count_waiting(submission.number) if handed else 0
+        if handed and 0 < count < queued and not self._has_dispatcher(submission.number):
             return f"{count:,} not handed over: {handed.unsent or 'not ready to start yet'}"
         if submission.why or not queued:
             return submission.why
         # Ready jobs share the submission's reason; a job that waits for a retry has its own.
-        return "".join(map(self.describe, queue.jobs(numbers=[submission.number], states=[JobState.QUEUED], limit=1)))
+        return "".join(
+            map(self._describe_state, queue.jobs(numbers=[submission.number], states=[JobState.QUEUED], limit=1))
+        )
 
 
 def _job_row(job: Job, reasons: _Reasons) -> tuple[str, ...]:

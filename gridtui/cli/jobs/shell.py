@@ -154,7 +154,9 @@ async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.
     from ...ssh import system
 
     jobs, messages = fleet.jobs, list[str]()
-    (request,) = jobs._queue.start_requests([AttemptKey(jobs.queue_id, id, jobs.show(id).job.attempt)])
+    job = jobs.show(id).job
+    queue = jobs._require_reach(id.number, "shell", [job.node])
+    (request,) = queue.start_requests([AttemptKey(queue.id, id, job.attempt)])
     async with fleet.access.hold_connections() as pool:
         login, remote = await _prepare_session(fleet, pool, request, command, waiting is not None)
         argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote)

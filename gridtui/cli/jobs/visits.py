@@ -20,6 +20,8 @@ from . import open_queue
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
     from ...jobs.jobs import Jobs
+    from ...jobs.queue import Queue
+    from ...jobs.queue.inventories import StoredInventory
     from ...jobs.visits import Handover, NodeVisit
 
 
@@ -48,7 +50,8 @@ class UnattendedJobs:
 
 
 @contextlib.asynccontextmanager
-async def open_visit(fleet: FleetCore, activity: str) -> AsyncIterator[NodeVisit]:
+async def open_visit(fleet: FleetCore, activity: str, inventory: str = "") -> AsyncIterator[NodeVisit]:
+    """`inventory` is the id of the one whose jobs are meant; by default the fleet's."""
     unattended, warnings = UnattendedJobs(fleet.jobs), set[str]()
 
     def on_warning(text: str) -> None:
@@ -61,17 +64,26 @@ async def open_visit(fleet: FleetCore, activity: str) -> AsyncIterator[NodeVisit
     output.progress(activity)
     try:
         async with fleet.access.hold_connections():
-            yield fleet.jobs._prepare_visit()
+            yield fleet.jobs._prepare_visit(inventory)
     finally:
         output.progress("")
     unattended.print_deliveries()
 
 
-def open_fleet(context: CliContext) -> FleetCore:
-    """Use the queue's own inventory. In another one, the same names may be other machines."""
-    with open_queue(context) as queue:
-        sources = queue.owners.find_sources() or context.sources
-    return replace(context, sources=sources).prompting_fleet(warn=False)
+def open_fleet(context: CliContext, inventory: StoredInventory) -> FleetCore:
+    """Open the inventory of some jobs, or else the current one, which may be a copy of it."""
+    return replace(context, sources=inventory.find_sources() or context.sources).prompting_fleet(warn=False)
+
+
+def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
+    """Open the inventory of `-i`. Without that option, open that of these jobs (default: all unfinished), if they have the same."""
+    if not context.sources:
+        with open_queue(context) as queue:
+            records = queue.inventories
+            owners = {records.find_owner(id.number) for id in ids} or set(records.list_active())
+            if len(owners) == 1:
+                context = replace(context, sources=records.get(owners.pop()).find_sources())
+    return context.prompting_fleet()
 
 
 def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
@@ -81,23 +93,28 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
     with open_queue(context) as queue:
         active = {placed.attempt.key.id.number for placed in queue.placed()}
         active.update(number for number, handover in queue.handovers.read().items() if handover.unsent)
-        if (
-            queue.dispatcher_info()
-            or queue.controllers.describe_adoption()
-            or not active & ({id.number for id in ids} or active)
-        ):
+        wanted = active & ({id.number for id in ids} or active)
+        inventories = sorted(set(map(queue.inventories.find_owner, wanted)))
+    answers = [_refresh_inventory(context, inventory) for inventory in inventories]
+    return bool(answers) and all(answers)
+
+
+def _refresh_inventory(context: CliContext, inventory: str) -> bool:
+    with open_queue(context, inventory=inventory) as queue:
+        if queue.dispatcher_info() or queue.controllers.describe_adoption():
             return False
+        stored = queue.inventories.get(inventory)
 
     async def ask(fleet: FleetCore) -> None:
-        async with open_visit(fleet, "asking the nodes") as visit:
+        async with open_visit(fleet, "asking the nodes", inventory) as visit:
             silent = await visit.collect()
         if silent:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state"))
-        if count := sum(placed.attempt.ended is not None for placed in fleet.jobs._queue.placed()):
+        if count := sum(placed.attempt.ended is not None for placed in fleet.jobs._queues.get(inventory).placed()):
             output.note(f"{_count_jobs(count)} shown as running ended already; gridtui job wait fetches the results")
 
     try:
-        fleet = open_fleet(context)
+        fleet = open_fleet(context, stored)
         run_and_close(fleet, ask(fleet))
     except GridtuiError as error:
         output.warning(f"cannot ask the nodes: {output.format_error(error)}")
@@ -107,11 +124,21 @@ def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
 
 async def collect_project(fleet: FleetCore, project: str) -> None:
     """Fetch the finished jobs of a project, so that the next snapshot has their files."""
-    queue = fleet.jobs._queue
+    queues = fleet.jobs._queues
+    for queue in map(queues.get, queues.whole.inventories.list_active()):
+        await _collect_project(fleet, queue, project)
+
+
+async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None:
     attempts = [placed.attempt for placed in queue.placed()]
     specs = {number: queue.spec(number) for number in {attempt.key.id.number for attempt in attempts}}
     if numbers := {number for number, spec in specs.items() if project in (spec.project, spec._root)}:
-        async with open_visit(fleet, "collecting finished jobs") as visit:
+        if not fleet.jobs._queues.can_dispatch(queue):
+            if not queue.dispatcher_info():
+                command = queue.inventories.get(queue.id).format_command(f"job wait {min(numbers)}")
+                output.warning(f"this run lacks the results of a job of another inventory; they arrive with {command}")
+            return
+        async with open_visit(fleet, "collecting finished jobs", queue.id) as visit:
             silent = await visit.collect(numbers)
         if silent := silent & {attempt.node for attempt in attempts if attempt.key.id.number in numbers}:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
@@ -129,9 +156,10 @@ async def detach(
 ) -> None:
     """Hand submissions over, and say what runs without this machine. The caller has spoken of the `omitted` nodes."""
     result, obstacle = None, "the handover was interrupted"
+    inventory = fleet.jobs._queue.inventories.find_owner(numbers[0])
     try:
         warn_of_ranks(fleet, numbers)
-        async with open_visit(fleet, "handing the jobs over") as visit:
+        async with open_visit(fleet, "handing the jobs over", inventory) as visit:
             result = await visit.hand_over(numbers, starts=starts)
         for node in omitted:
             del result.independent[node]
@@ -139,7 +167,9 @@ async def detach(
         obstacle = output.format_error(error)
     finally:
         output.note(
-            _describe_handover(fleet, numbers, result or fleet.jobs._prepare_visit().describe(numbers, obstacle))
+            _describe_handover(
+                fleet, numbers, result or fleet.jobs._prepare_visit(inventory).describe(numbers, obstacle)
+            )
         )
 
 
@@ -182,11 +212,15 @@ def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
     with open_queue(context) as queue:
         if not (handed := queue.handovers.read()) and not queue.engines.active():
             return exits.OK
-        from ...jobs.dispatch.backlog import find_closed
-
         jobs = [placed for placed in queue.placed() if placed.attempt.engine == "ssh"]
-        closed = find_closed(fleet.job_view, queue, {placed.attempt.node for placed in jobs if placed.is_in_backlog})
         ready = {submission.number for submission in queue.ready_jobs(time.time())}
+    from ...jobs.dispatch.backlog import find_closed
+
+    with contextlib.closing(fleet.jobs):
+        own = fleet.jobs._queue
+        backlogs = [placed.attempt for placed in jobs if placed.is_in_backlog]
+        names = {name for attempt in backlogs for name in own.nodes.translate(attempt.key.queue, attempt.node)}
+        closed = find_closed(fleet.job_view, own, names)
     ids = [
         placed.attempt.key.id for placed in jobs if placed.cancelled or placed.held != (placed.state is JobState.FROZEN)
     ]
@@ -211,9 +245,43 @@ def deliver_change(
 
     `changed` are cancelled, held or released jobs, and `resumed` submissions that may go on. `closed` nodes accept no more jobs, and
     `opened` ones do again. `advice` is printed for an unreachable node; by default, it says to repeat the command.
+    The nodes are those of the current inventory, and the change also reaches the jobs that other inventories have on their machines.
     """
+    current = None
     with open_queue(context) as queue:
-        handed, is_attended, ids = queue.handovers.read(), queue.dispatcher_info() is not None, set(changed)
+        records = queue.inventories
+        owners = {records.find_owner(number) for number in {*(id.number for id in changed), *resumed}}
+        if closed or opened:
+            with contextlib.closing(context.fleet(warn=False, explain=False).jobs) as jobs:
+                current = replace(jobs._queues.loaded, id=jobs.queue_id)
+            owners.update([current.id, *records.list_active()])
+        inventories = [records.get(id) for id in sorted(owners or records.list_active())]
+
+    def translate(names: Collection[str], stored: StoredInventory) -> set[str]:
+        if current is None or stored.id == current.id:
+            return set(names)
+        return {alias for name in names for alias in current.translate(name, stored)}
+
+    statuses = [
+        _deliver_to_inventory(
+            context, stored, set(changed), translate(closed, stored), translate(opened, stored), resumed, advice
+        )
+        for stored in inventories
+    ]
+    return max(statuses, default=exits.OK)
+
+
+def _deliver_to_inventory(
+    context: CliContext,
+    inventory: StoredInventory,
+    ids: set[JobId],
+    closed: Collection[str],
+    opened: Collection[str],
+    resumed: Collection[int],
+    advice: str,
+) -> int:
+    with open_queue(context, inventory=inventory.id) as queue:
+        handed, is_attended = queue.handovers.read(), queue.dispatcher_info() is not None
         attempts = [
             placed.attempt
             for placed in queue.placed()
@@ -229,14 +297,14 @@ def deliver_change(
         return exits.OK  # works without a readable inventory
 
     async def deliver(fleet: FleetCore) -> int:
-        async with open_visit(fleet, "telling the nodes") as visit:
+        async with open_visit(fleet, "telling the nodes", inventory.id) as visit:
             await visit.copy_queue()
             errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}
             numbers.update(await visit.recall_share(opened) if may_share else ())
         reached = set(closed) - errors.keys()
         if ids and is_on_nodes and not errors:
             output.note("the nodes have confirmed it")
-        elif busy := reached & {placed.attempt.node for placed in fleet.jobs._queue.placed()}:
+        elif busy := reached & {placed.attempt.node for placed in fleet.jobs._queues.get(inventory.id).placed()}:
             output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
         if numbers:
             await detach(fleet, sorted(numbers), starts=not closed, omitted={*errors, *closed})
@@ -247,7 +315,7 @@ def deliver_change(
         return exits.UNREACHABLE if errors else exits.OK
 
     try:
-        fleet = open_fleet(context)
+        fleet = open_fleet(context, inventory)
         return run_and_close(fleet, deliver(fleet))
     except GridtuiError as error:
         output.warning(f"the change is stored, but has not reached the nodes: {output.format_error(error)}")

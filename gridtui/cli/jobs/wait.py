@@ -23,6 +23,7 @@ from ..progress import ProgressBoard, ProgressRow, format_bar
 from . import formats
 from .fetch import describe_remaining_files, format_fetch_hint
 from .live import LivePrinter, follow_job, report_retries
+from .visits import choose_fleet
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -45,8 +46,8 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
 
     Exit status: 0 all succeeded, 1 any did not, 2 usage error, 130 interrupted.
     """
-    fleet = context.prompting_fleet()
-    return run(wait_for_jobs(fleet, parse_ids(words), as_json=as_json))
+    ids = parse_ids(words)
+    return run(wait_for_jobs(choose_fleet(context, ids), ids, as_json=as_json))
 
 
 async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:

@@ -65,7 +65,7 @@ FAST_RETRY, SLOW_RETRY = 0.1, 2.0
 
 
 class Dispatcher:
-    """Dispatches one queue through all engines that its jobs use. The lease holder calls `run` once."""
+    """Dispatches the jobs of one inventory through all engines that its jobs use. The lease holder calls `run` once."""
 
     def __init__(
         self,
@@ -86,6 +86,8 @@ class Dispatcher:
         self._audit_step = AuditStep(queue, fleet)
         self._notify_step = NotifyStep(queue, fleet.settings.notify, on_warning)
         self._licences: Counter[str] = Counter()
+        self._foreign_licences: Counter[str] = Counter()
+        """The part of `_licences` that the jobs of other inventories hold."""
         self._restored = self._drains_forwarded = False
         self._queue_failed_at: float | None = None
         self._queue_warned = False
@@ -264,6 +266,8 @@ class Dispatcher:
         for engine_loop in tuple(self._engine_loops.values()):
             yield from (engine_loop.receive, engine_loop.publish, engine_loop.send_requests)
         with self._queue.nonblocking():
+            if self._settings.licences:
+                self._count_foreign_licences()
             routed = self._route(self._queue.ready_jobs(time.time()))[0]
             engine_loops = [self._get_engine_loop(name) for name in dict.fromkeys([*self._engine_loops, *routed])]
         for engine_loop in engine_loops:
@@ -273,6 +277,12 @@ class Dispatcher:
                     submission for submission in ready if not submission.spec.licences
                 ]  # that plan may count on the free units
             yield from (partial(engine_loop.plan, ready), engine_loop.place)
+
+    def _count_foreign_licences(self) -> None:
+        held = self._queue.count_foreign_licences()
+        self._licences.subtract(self._foreign_licences)
+        self._licences.update(held)
+        self._foreign_licences = held
 
     async def _run_round(self) -> None:
         """Run each step once, leaving half of the time to node messages and other tasks on the event loop."""
@@ -330,6 +340,8 @@ class Dispatcher:
         tried_at = 0.0
         while True:
             with contextlib.suppress(StateError):
+                with self._queue.nonblocking():
+                    self._queue.end_abandoned_drains()
                 requests = self._queue.engines.drain_requests()
                 if requests != tried or self._loop.time() - tried_at >= poll.POLL_INTERVAL:
                     for (drained, why), names in requests.items():
@@ -378,12 +390,18 @@ class Dispatcher:
         """Delete one batch of old submissions, and return whether more may be left."""
         try:
             with self._queue.nonblocking():
+                inventories = self._queue.inventories.list_ids()
                 numbers = self._queue.prune(time.time(), days=self._settings.keep, limit=PRUNE_BATCH)
         except StateError:
             return True
         if numbers:
             # Shielded: the submissions are gone, so nothing would remove their logs later.
-            await asyncio.shield(self._loop.run_in_executor(None, self._logs.remove, numbers))
+            await asyncio.shield(self._loop.run_in_executor(None, _remove_logs, inventories, numbers))
         if len(numbers) < PRUNE_BATCH:
             self._background.spawn(asyncio.to_thread(snapshots.prune, self._queue.snapshots))
         return len(numbers) == PRUNE_BATCH
+
+
+def _remove_logs(inventories: Iterable[str], numbers: Sequence[int]) -> None:
+    for inventory in inventories:
+        JobLogStore(inventory).remove(numbers)

@@ -162,30 +162,32 @@ class JobLogins:
     @cached_property
     def _history(self) -> dict[str, list[str]]:
         """The users that ran jobs on each node, newest first. An empty name leaves the user to ssh_config."""
-        try:
-            nodes = store.read_json(store.ensure_state_dir() / _LOGINS_FILE)["nodes"]
-            return {name: [user for user in users if isinstance(user, str)] for name, users in nodes.items()}
-        except (StateError, TypeError, KeyError, AttributeError):
-            return {}
+        return _read_history()
 
     def remember(self, nodes: Iterable[Node]) -> None:
-        """Store the current job logins. Only the dispatcher calls this, so the file has one writer."""
-        before = dict(self._history)
+        """Store the current job logins."""
+        changed = {}
         for node in map(Node.for_jobs, nodes):
             if not node.local and "user" not in node.encrypted:
-                users = dict.fromkeys([node.user or "", *before.get(_history_key(node), ())])
-                self._history[_history_key(node)] = list(users)[:_MAX_LOGINS]
-        if self._history != before:
-            with contextlib.suppress(StateError):  # the queue reports an unwritable state directory
-                store.write_json(store.ensure_state_dir() / _LOGINS_FILE, {"schema": 1, "nodes": self._history})
+                before = self._history.get(_history_key(node), [])
+                users = list(dict.fromkeys([node.user or "", *before]))[:_MAX_LOGINS]
+                if users != before:
+                    changed[_history_key(node)] = users
+        self._store(changed)
 
     def remember_other(self, login: Node) -> None:
         """Store a login that a job has asked for. These have a history of their own."""
         key = f"{_history_key(login)} --user"
         if login.user and login.user not in self._history.get(key, ()):
-            self._history[key] = [*self._history.get(key, ()), login.user]
-            with contextlib.suppress(StateError):
-                store.write_json(store.ensure_state_dir() / _LOGINS_FILE, {"schema": 1, "nodes": self._history})
+            self._store({key: list(dict.fromkeys([*_read_history().get(key, ()), login.user]))})
+
+    def _store(self, changed: dict[str, list[str]]) -> None:
+        """Read the file again, because the dispatchers of other inventories write it too."""
+        if changed:
+            self._history.update(changed)
+            with contextlib.suppress(StateError):  # the queue reports an unwritable state directory
+                document = {"schema": 1, "nodes": _read_history() | changed}
+                store.write_json(store.ensure_state_dir() / _LOGINS_FILE, document)
 
     async def find(self, node: Node, key: AttemptKey) -> Node:
         """The node with the login that has the attempt; with the job login if none has it. Raises SshError while that is unknown."""
@@ -231,6 +233,14 @@ class JobLogins:
                 return frozenset()
             self._listings[login.name, login.user] = frozenset(done.stdout.split())
         return self._listings[login.name, login.user]
+
+
+def _read_history() -> dict[str, list[str]]:
+    try:
+        nodes = store.read_json(store.ensure_state_dir() / _LOGINS_FILE)["nodes"]
+        return {name: [user for user in users if isinstance(user, str)] for name, users in nodes.items()}
+    except (StateError, TypeError, KeyError, AttributeError):
+        return {}
 
 
 def _history_key(node: Node) -> str:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class JobLogStore:
-    """The stored logs of one queue."""
+    """The stored logs. Each inventory has a directory, which is named like the prefix of its attempts' keys."""
 
     def __init__(self, queue: str) -> None:
         self._root = ensure_state_dir() / "jobs" / queue
@@ -138,7 +138,11 @@ class JobLogStore:
 
     def _path(self, key: AttemptKey, suffix: str) -> Path:
         index = "-" if key.id.index is None else key.id.index
-        return self._root / str(key.id.number) / f"{index}.{key.attempt}{f'-{key.rank}' if key.rank else ''}{suffix}"
+        return (
+            self._root.with_name(key.queue)
+            / str(key.id.number)
+            / f"{index}.{key.attempt}{f'-{key.rank}' if key.rank else ''}{suffix}"
+        )
 
 
 CHUNK_SIZE = 64 << 10

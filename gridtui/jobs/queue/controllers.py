@@ -8,31 +8,47 @@ import time
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from ..._base.store.database import Database
 from ...errors import StateError
 from ..model import AttemptKey, SandboxLevel
+from .inventories import NO_INVENTORY
 from .schema import decode_spec, encode_spec, to_utf8
+from .scope import Scope
 from .transaction import element_of
+
+if TYPE_CHECKING:
+    import sqlite3
 
 _ORPHAN = "started by the previous controller, and left on its node"
 """The stored reason of an attempt that an adopted copy lacked. Its row only keeps the key from being used again."""
+_NAMED_TABLES = {
+    "node": "name",
+    "reliability": "node",
+    "drain_request": "node",
+    "engine_drain": "engine",
+    "engine_use": "engine",
+    "outage": "engine",
+}
+"""The tables whose rows belong to an inventory by a qualified name, and the column that has it."""
 
 
 class ControllerRecords:
     """`Queue.controllers`. Methods raise StateError."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, scope: Scope) -> None:
         self._database, self._inode = database, _read_inode(database.path)
+        self._scope = scope
 
     def read(self) -> tuple[int, str]:
         """Return the epoch, which is 0 until an adoption, and who has adopted the queue then."""
-        ((epoch, name),) = self._database.rows("SELECT epoch, controller FROM queue")
-        return epoch, name
+        rows = self._database.rows("SELECT epoch, controller FROM inventory WHERE id = ?", (self._scope.id,))
+        return rows[0] if rows else (0, "")
 
     def describe_adoption(self) -> str:
         """Return why this machine no longer controls the queue, or ""."""
-        adopter = self._database.value("SELECT adopter FROM queue")
+        adopter = self._database.value("SELECT adopter FROM inventory WHERE id = ?", (self._scope.id,))
         return f"{adopter} has adopted this queue, and the nodes refuse this machine" if adopter else ""
 
     def require_current(self) -> None:
@@ -45,15 +61,14 @@ class ControllerRecords:
 
     def record_adopter(self, name: str) -> None:
         with self._database.write() as cursor:
-            cursor.execute("UPDATE queue SET adopter = ?", (name or "another machine",))
+            cursor.execute("UPDATE inventory SET adopter = ? WHERE id = ?", (name or "another machine", self._scope.id))
 
     def read_change(self) -> int:
         return int(self._database.value("SELECT changes FROM queue"))
 
     def list_changed(self, after: int) -> list[int]:
-        return [
-            number for (number,) in self._database.rows("SELECT number FROM submission WHERE changed > ?", (after,))
-        ]
+        sql = f"SELECT number FROM submission WHERE changed > ? AND {self._scope.condition}"
+        return [number for (number,) in self._database.rows(sql, (after,))]
 
     def write_copy(self, path: Path) -> int:
         """Write a consistent copy, and return its change number."""
@@ -61,6 +76,47 @@ class ControllerRecords:
             (change,) = cursor.execute("SELECT changes FROM queue").fetchone()
             self._database.copy_to(path)
         return int(change)
+
+    def remove_others(self) -> None:
+        """Delete everything about the other inventories from a copy, which goes to the nodes of this one."""
+        with self._database.write() as cursor:
+            cursor.execute("DELETE FROM submission WHERE inventory <> ?", (self._scope.id,))
+            cursor.execute("DELETE FROM inventory WHERE id NOT IN (?, (SELECT id FROM queue))", (self._scope.id,))
+            cursor.execute("UPDATE inventory SET body = ? WHERE id <> ?", (NO_INVENTORY, self._scope.id))
+            cursor.connection.create_function("is_own", 1, self._is_own)
+            for table, column in _NAMED_TABLES.items():
+                cursor.execute(f"DELETE FROM {table} WHERE NOT is_own({column})")
+            _recount(cursor)
+        self._database.rows("VACUUM")  # free pages still have the deleted rows
+
+    def can_add_others(self, local: ControllerRecords) -> bool:
+        """Whether this copy comes from the `local` queue, and has none of the numbers of its other inventories."""
+        if self._database.value("SELECT id FROM queue") != local._database.value("SELECT id FROM queue"):
+            return False
+        others = local._database.rows("SELECT number FROM submission WHERE inventory <> ?", (self._scope.id,))
+        return set(others).isdisjoint(self._database.rows("SELECT number FROM submission"))
+
+    def add_others(self, local: ControllerRecords) -> None:
+        """Add everything about the other inventories to a copy that is about to replace the `local` queue."""
+        others = "number IN (SELECT number FROM local.submission WHERE inventory <> ?)"
+        self._database.rows("ATTACH ? AS local", (str(local._database.path),))
+        with self._database.write() as cursor:
+            cursor.execute(
+                "UPDATE queue SET changes = max(changes, (SELECT changes FROM local.queue)),"
+                " last_unbound = max(last_unbound, (SELECT last_unbound FROM local.queue))"
+            )
+            cursor.execute("REPLACE INTO inventory SELECT * FROM local.inventory WHERE id <> ?", (self._scope.id,))
+            # Specifications come last: the triggers against earlier versions read them, and would reject ended attempts.
+            for table in ("submission", "awaited", "job", "output", "attempt", "spec"):
+                cursor.execute(f"INSERT INTO {table} SELECT * FROM local.{table} WHERE {others}", (self._scope.id,))
+            cursor.connection.create_function("is_own", 1, self._is_own)
+            for table, column in _NAMED_TABLES.items():
+                cursor.execute(f"REPLACE INTO {table} SELECT * FROM local.{table} WHERE NOT is_own({column})")
+            _recount(cursor)
+        self._database.rows("DETACH local")
+
+    def _is_own(self, stored: str) -> bool:
+        return self._scope.find_name(stored) is not None
 
     def is_intact(self) -> bool:
         return bool(self._database.value("PRAGMA quick_check") == "ok")
@@ -70,7 +126,7 @@ class ControllerRecords:
 
     def list_submissions(self, ended_after: float = 0.0) -> set[tuple[int, float]]:
         """Return numbers with their times of submission, because two controllers may have given out the same number."""
-        sql = "SELECT number, submitted FROM submission WHERE stage <> 'ended' OR ended > ?"
+        sql = f"SELECT number, submitted FROM submission WHERE (stage <> 'ended' OR ended > ?) AND {self._scope.condition}"
         return {(number, submitted) for number, submitted in self._database.rows(sql, (ended_after,))}
 
     def _read_reason(self, key: AttemptKey) -> str | None:
@@ -98,10 +154,13 @@ class ControllerRecords:
             return path if old is None else moved[old] + path[len(old) :]
 
         with self._database.write() as cursor:
+            cursor.execute("UPDATE queue SET changes = changes + 1")
             cursor.execute(
-                "UPDATE queue SET epoch = ?, controller = ?, adopter = '', changes = changes + 1", (epoch, name)
+                "UPDATE inventory SET epoch = ?, controller = ?, adopter = '' WHERE id = ?",
+                (epoch, name, self._scope.id),
             )
-            for number, body in cursor.execute("SELECT number, body FROM spec").fetchall():
+            own = f"number IN (SELECT number FROM submission WHERE {self._scope.condition})"
+            for number, body in cursor.execute(f"SELECT number, body FROM spec WHERE {own}").fetchall():
                 spec = decode_spec(body)
                 inputs = tuple(replace(item, path=move(item.path)) for item in spec.inputs)
                 spec = replace(
@@ -111,14 +170,20 @@ class ControllerRecords:
                 spec = replace(spec, _root=move(spec._root), data=paths["data"], secret_files=paths["secret_files"])
                 cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (encode_spec(spec), number))
             cursor.connection.create_function("move", 1, lambda path: to_utf8(move(path)))
-            cursor.execute("UPDATE attempt SET fetched = move(fetched) WHERE fetched <> ''")
+            cursor.execute(f"UPDATE attempt SET fetched = move(fetched) WHERE fetched <> '' AND {own}")
             cursor.execute("UPDATE sqlite_sequence SET seq = ? WHERE name = 'submission'", (last_number,))
             for key, node in missed.items():
                 cursor.execute(
-                    "INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine)"
-                    " SELECT number, element, ?3, ?4, 0, ?5, ?6, ?6, ?7, 'ssh' FROM job WHERE number = ?1 AND element = ?2",
+                    "INSERT OR IGNORE INTO attempt (number, element, attempt, node, cpus, level, placed, ended, why, engine, bound)"
+                    " SELECT number, element, ?3, ?4, 0, ?5, ?6, ?6, ?7, 'ssh', 1 FROM job WHERE number = ?1 AND element = ?2",
                     (key.id.number, element_of(key.id), key.attempt, node, SandboxLevel.PLAIN, time.time(), _ORPHAN),
                 )
+
+
+def _recount(cursor: sqlite3.Cursor) -> None:
+    cursor.execute("DELETE FROM total")
+    cursor.execute("INSERT INTO total SELECT 'jobs ' || state, count(*) FROM job GROUP BY state")
+    cursor.execute("INSERT INTO total SELECT 'submissions ' || stage, count(*) FROM submission GROUP BY stage")
 
 
 def _read_inode(path: Path) -> int:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
 from ..._base.store.database import Database
 from ...model import clean
 from ..model import AttemptKey
 from .queries import select_engines
 from .schema import decode_spec, name_peers
+from .scope import Scope
 from .transaction import ACTIVE, element_of, job_id
 
 _KEY = "number = ? AND element = ? AND attempt = ?"
@@ -17,8 +19,14 @@ _KEY = "number = ? AND element = ? AND attempt = ?"
 class EngineRecords:
     """`Queue.engines`. Nothing here changes the state of a job. Methods raise StateError."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, scope: Scope) -> None:
         self._database = database
+        self._scope = scope
+
+    def _read_own(self, sql: str, parameters: Sequence[object] = ()) -> list[tuple[Any, ...]]:
+        """Return this inventory's rows of a query whose first column is a qualified name, with the plain name."""
+        rows = [(self._scope.find_name(stored), *rest) for stored, *rest in self._database.rows(sql, parameters)]
+        return [row for row in rows if row[0] is not None]
 
     def _write(self, sql: str, rows: Iterable[tuple[object, ...]]) -> None:
         if values := list(rows):
@@ -28,19 +36,23 @@ class EngineRecords:
     def active(self) -> list[str]:
         """Return the engines that have attempts."""
         with self._database.read() as cursor:
-            return select_engines(cursor)
+            return select_engines(cursor, self._scope)
 
     def used_nodes(self, engine: str) -> set[str]:
         """Return the nodes that have had attempts of the engine, or of an unrecorded one."""
-        rows = self._database.rows("SELECT DISTINCT node, peers FROM attempt WHERE engine IN (?, '')", (engine,))
+        rows = self._database.rows(
+            "SELECT DISTINCT node, peers FROM attempt JOIN submission USING (number)"
+            f" WHERE engine IN (?, '') AND {self._scope.condition}",
+            (engine,),
+        )
         return {name for node, peers in rows for name in (node, *name_peers(peers))}
 
     def list_unfetched(self) -> dict[AttemptKey, str]:
         """Return the attempts that have left files or may still return with a result, and their nodes unless a scheduler chose them."""
         rows = self._database.rows(
-            "SELECT id, number, element, a.attempt, CASE WHEN self_placed THEN '' ELSE a.node END"
-            " FROM attempt a JOIN job USING (number, element), queue"
-            " WHERE kept <> '' OR (lost AND state NOT IN ('succeeded', 'cancelled'))"
+            "SELECT inventory, number, element, a.attempt, CASE WHEN self_placed THEN '' ELSE a.node END"
+            " FROM attempt a JOIN job USING (number, element) JOIN submission USING (number)"
+            f" WHERE (kept <> '' OR (a.lost AND state NOT IN ('succeeded', 'cancelled'))) AND {self._scope.condition}"
         )
         known = {AttemptKey(id, job_id(number, element), attempt): node for id, number, element, attempt, node in rows}
         return known | self.list_stranded()
@@ -48,8 +60,10 @@ class EngineRecords:
     def list_stranded(self) -> dict[AttemptKey, str]:
         """Return the lost attempts whose nodes may have files worth keeping (dispatch/salvage.py), but have named none."""
         rows = self._database.rows(
-            "SELECT id, number, element, attempt, node, body FROM attempt JOIN spec USING (number), queue"
-            " WHERE attempt.engine = 'ssh' AND kept = '' AND (lost OR ended AND cause IS NULL AND exit IS NULL)"
+            "SELECT inventory, number, element, attempt, node, body"
+            " FROM attempt a JOIN spec USING (number) JOIN submission USING (number)"
+            " WHERE engine = 'ssh' AND kept = '' AND (a.lost OR a.ended AND cause IS NULL AND exit IS NULL)"
+            f" AND {self._scope.condition}"
         )
         return {
             AttemptKey(id, job_id(number, element), attempt): node
@@ -59,13 +73,13 @@ class EngineRecords:
 
     def used(self, since: float = 0.0) -> list[str]:
         """Return the self-placing engines that got attempts after `since`, and may still have some."""
-        return [name for (name,) in self._database.rows("SELECT engine FROM engine_use WHERE last > ?", (since,))]
+        return [name for (name,) in self._read_own("SELECT engine FROM engine_use WHERE last > ?", (since,))]
 
     def add_use(self, engine: str, now: float) -> None:
-        self._write("REPLACE INTO engine_use VALUES (?, ?)", [(engine, now)])
+        self._write("REPLACE INTO engine_use VALUES (?, ?)", [(self._scope.qualify(engine), now)])
 
     def drop_use(self, engine: str) -> None:
-        self._write("DELETE FROM engine_use WHERE engine = ?", [(engine,)])
+        self._write("DELETE FROM engine_use WHERE engine = ?", [(self._scope.qualify(engine),)])
 
     def adopt(self, keys: Iterable[AttemptKey], engine: str, self_placed: bool) -> None:
         """Set the engine of those attempts that were stored without one."""
@@ -77,9 +91,13 @@ class EngineRecords:
     def set_outage(self, engine: str, reason: str) -> None:
         """Store why an engine is unavailable, which its jobs then show. An empty reason ends the outage."""
         if reason:
-            self._write("REPLACE INTO outage VALUES (?, ?)", [(engine, clean(reason, 400))])
+            self._write("REPLACE INTO outage VALUES (?, ?)", [(self._scope.qualify(engine), clean(reason, 400))])
         else:
-            self._write("DELETE FROM outage WHERE engine = ?", [(engine,)])
+            self._write("DELETE FROM outage WHERE engine = ?", [(self._scope.qualify(engine),)])
+
+    def clear_outages(self) -> None:
+        for (engine,) in self._read_own("SELECT engine FROM outage"):
+            self.set_outage(engine, "")
 
     def set_notes(self, notes: Mapping[AttemptKey, str]) -> None:
         """Show notes as the reasons of active jobs, until the next change or request."""
@@ -95,25 +113,28 @@ class EngineRecords:
     def drain_requests(self) -> dict[tuple[bool, str], list[str]]:
         """Return the nodes whose drain or undrain is not forwarded yet, by (drained, reason)."""
         requests: dict[tuple[bool, str], list[str]] = {}
-        for node, drained, why in self._database.rows("SELECT node, drained, why FROM drain_request"):
+        for node, drained, why in self._read_own("SELECT node, drained, why FROM drain_request"):
             requests.setdefault((bool(drained), why), []).append(node)
         return requests
 
     def drop_drain_requests(self, nodes: Iterable[str], drained: bool) -> None:
-        self._write("DELETE FROM drain_request WHERE node = ? AND drained = ?", ((node, drained) for node in nodes))
+        rows = ((self._scope.qualify(node), drained) for node in nodes)
+        self._write("DELETE FROM drain_request WHERE node = ? AND drained = ?", rows)
 
     def own_drains(self) -> dict[str, dict[str, bool]]:
         """Return the nodes that this queue has drained, by engine, and for each whether the engine showed gridtui's reason."""
         drains: dict[str, dict[str, bool]] = {}
-        for engine, node, marked in self._database.rows("SELECT engine, node, marked FROM engine_drain"):
+        for engine, node, marked in self._read_own("SELECT engine, node, marked FROM engine_drain"):
             drains.setdefault(engine, {})[node] = bool(marked)
         return drains
 
     def add_own_drains(self, engine: str, marked: Mapping[str, bool]) -> None:
-        self._write("REPLACE INTO engine_drain VALUES (?, ?, ?)", ((engine, *pair) for pair in marked.items()))
+        rows = ((self._scope.qualify(engine), *pair) for pair in marked.items())
+        self._write("REPLACE INTO engine_drain VALUES (?, ?, ?)", rows)
 
     def drop_own_drains(self, engine: str, nodes: Iterable[str]) -> None:
-        self._write("DELETE FROM engine_drain WHERE engine = ? AND node = ?", ((engine, node) for node in nodes))
+        rows = ((self._scope.qualify(engine), node) for node in nodes)
+        self._write("DELETE FROM engine_drain WHERE engine = ? AND node = ?", rows)
 
 
 def _columns(key: AttemptKey) -> tuple[int, int, int]:

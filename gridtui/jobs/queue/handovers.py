@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple
 from ..._base.store.database import Database
 from ...model import clean
 from ..model import AttemptKey, JobId
+from .scope import Scope
 from .transaction import QueueTransaction, element_of, job_id
 from .transitions import SENDING
 
@@ -37,14 +38,16 @@ def set_mode(tx: QueueTransaction, numbers: Iterable[int], mode: HandoverMode) -
 class HandoverRecords:
     """`Queue.handovers`. Methods raise StateError."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, scope: Scope) -> None:
         self._database = database
+        self._scope = scope
 
     def read(self) -> dict[int, HandedSubmission]:
         """Return those that have not ended, by number."""
         rows = self._database.rows(
             "SELECT number, handover, unsent, user, priority, submitted, starting + running + frozen + engine_queued"
-            " FROM submission INDEXED BY submission_handover WHERE handover <> '' AND stage <> 'ended'"
+            " FROM submission INDEXED BY submission_handover"
+            f" WHERE handover <> '' AND stage <> 'ended' AND {self._scope.condition}"
         )
         return {number: HandedSubmission(*row) for number, *row in rows}
 
@@ -66,8 +69,9 @@ class HandoverRecords:
     def list_abandoned(self, numbers: Iterable[int]) -> dict[AttemptKey, str]:
         """Return the attempts that were given up with their silent nodes, which may still start them."""
         sql = (
-            "SELECT id, element, attempt, node FROM queue, submission JOIN attempt USING (number)"
+            "SELECT inventory, element, attempt, node FROM submission JOIN attempt USING (number)"
             " WHERE number = ? AND handover <> '' AND attempt.lost AND why = replace(?, '{}', node)"
+            f" AND {self._scope.condition}"
         )
         return {
             AttemptKey(queue, job_id(number, element), attempt): node
@@ -80,7 +84,8 @@ class HandoverRecords:
         return bool(
             self._database.value(
                 "SELECT 1 FROM submission INDEXED BY submission_handover CROSS JOIN job USING (number)"
-                " WHERE handover <> '' AND stage <> 'ended' AND state = 'queued' AND not_before BETWEEN ? AND ? LIMIT 1",
+                " WHERE handover <> '' AND stage <> 'ended' AND state = 'queued' AND not_before BETWEEN ? AND ?"
+                f" AND {self._scope.condition} LIMIT 1",
                 (now - 0.5, now + seconds),
             )
         )

@@ -1,13 +1,15 @@
-"""The lease that allows one dispatcher at a time, and the socket that wakes it.
+"""The lease that allows one dispatcher for each inventory, and the socket that wakes it.
 
 The kernel releases `dispatcher.lock` when its holder dies. `dispatcher.json` only describes the holder. A datagram to `dispatcher.wake`
-makes new jobs start at once; if it is lost, the dispatcher notices them within a second.
+makes new jobs start at once; if it is lost, the dispatcher notices them within a second. `Scope.lease_name` has the names for
+further inventories. Times never decide who holds a lease.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -40,16 +42,23 @@ class DispatcherInfo:
     """Nodes whose backlogs wait for a dispatcher after a reboot."""
     _silent: frozenset[str] = frozenset()
     """Nodes that keep their handed-over jobs although they do not answer."""
+    _is_stand_in: bool = False
+    """It was started with another inventory that has some of the same nodes."""
+
+    @property
+    def _silence(self) -> float:
+        """Seconds since the last heartbeat. One from the future is as old: the holder has not run since the clock was set back."""
+        return abs(time.time() - self.beat)
 
     def _describe_stall(self) -> str:
-        is_stalled = time.time() - self.beat > _STALL_TIMEOUT
+        is_stalled = self._silence > _STALL_TIMEOUT
         return f"the dispatcher, process {self.pid}, is stopped or hangs" if is_stalled else ""
 
 
 @contextlib.contextmanager
-def hold_lease(directory: Path) -> Iterator[None]:
+def hold_lease(directory: Path, name: str, is_stand_in: bool = False) -> Iterator[None]:
     """Hold the lease. Raises LockedError at once if another process holds it."""
-    with lock(NAME, directory):
+    with lock(name, directory):
         document = {
             "pid": os.getpid(),
             "host": socket.gethostname(),
@@ -61,58 +70,67 @@ def hold_lease(directory: Path) -> Iterator[None]:
             "ranks": True,
             "backlogs": True,
             "workspaces": True,
+            "inventories": True,
+            "stand_in": is_stand_in,
         }
-        files.write_json(directory / f"{NAME}.json", document)
+        files.write_json(directory / f"{name}.json", document)
         try:
             yield
         finally:
             with contextlib.suppress(OSError):
-                (directory / f"{NAME}.json").unlink()
-                os.utime(directory / f"{NAME}.lock")
+                (directory / f"{name}.json").unlink()
+                os.utime(directory / f"{name}.lock")
 
 
-def update_holder(directory: Path, **values: object) -> None:
+def update_holder(directory: Path, name: str, **values: object) -> None:
     """Store what `DispatcherInfo` says about nodes. Raises StateError."""
-    path = directory / f"{NAME}.json"
+    path = directory / f"{name}.json"
     files.write_json(path, {**(files.read_json(path) or {}), **values})
 
 
-def update_heartbeat(directory: Path) -> None:
+def update_heartbeat(directory: Path, name: str) -> None:
     """Update the heartbeat without waiting for the disk."""
     with contextlib.suppress(OSError):
-        os.utime(directory / f"{NAME}.json")
+        os.utime(directory / f"{name}.json")
 
 
-def read_holder(directory: Path) -> DispatcherInfo | None:
+def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
     """Return the lease holder, if any, without touching the lock."""
-    path = directory / f"{NAME}.json"
+    path = directory / f"{name}.json"
     try:
         document = files.read_json(path)
         heartbeat = path.stat().st_mtime
-        reasons = {str(name): str(reason) for name, reason in document.get("fleeting", {}).items()}
-        volatile, silent = (frozenset(map(str, document.get(name, ()))) for name in ("volatile", "silent"))
+        reasons = {str(node): str(reason) for node, reason in document.get("fleeting", {}).items()}
+        volatile, silent = (frozenset(map(str, document.get(key, ()))) for key in ("volatile", "silent"))
         dispatcher = DispatcherInfo(
-            int(document["pid"]), str(document["host"]), float(document["since"]), heartbeat, reasons, volatile, silent
+            int(document["pid"]),
+            str(document["host"]),
+            float(document["since"]),
+            heartbeat,
+            reasons,
+            volatile,
+            silent,
+            bool(document.get("stand_in")),
         )
     except (StateError, FileNotFoundError, AttributeError, KeyError, TypeError, ValueError):
         return None
     if dispatcher.host == socket.gethostname():
         # A killed process leaves the file behind. The start time detects a reused pid.
         return dispatcher if platform.read_start_time(dispatcher.pid) == document.get("born") else None
-    return dispatcher if time.time() - heartbeat < _HEARTBEAT_TIMEOUT else None
+    return dispatcher if dispatcher._silence < _HEARTBEAT_TIMEOUT else None
 
 
-def read_last_heartbeat(directory: Path) -> float | None:
+def read_last_heartbeat(directory: Path, name: str) -> float | None:
     """Return when a dispatcher last ran. A killed one leaves its file behind; the others touch the lock."""
     for suffix in ("json", "lock"):
         with contextlib.suppress(OSError):
-            return (directory / f"{NAME}.{suffix}").stat().st_mtime
+            return (directory / f"{name}.{suffix}").stat().st_mtime
     return None
 
 
 def require_support(directory: Path, feature: str, action: str) -> None:
     """Raise UsageError if the lease holder is of a version that lacks a feature that `hold_lease` lists."""
-    holder = read_holder(directory)
+    holder = read_holder(directory, NAME)
     if holder and (document := files.read_json(directory / f"{NAME}.json")) and feature not in document:
         raise UsageError(
             f"cannot {action}: the dispatcher (pid {holder.pid} on {holder.host}) is an older gridtui",
@@ -120,13 +138,23 @@ def require_support(directory: Path, feature: str, action: str) -> None:
         )
 
 
-SOCKET_NAME = "dispatcher.wake"
+def identify_process() -> str:
+    """Return a name for this process that no later one has."""
+    return f"{socket.gethostname()} {os.getpid()} {platform.read_start_time(os.getpid())}"
+
+
+def is_process_gone(identity: str) -> bool:
+    """Whether a process of `identify_process` has ended. One on another machine that shares the state directory cannot be seen."""
+    match = re.fullmatch(r"(.*) ([0-9]+) (-?[0-9]+)", identity)
+    if match is None:
+        return True
+    return match[1] == socket.gethostname() and platform.read_start_time(int(match[2])) != int(match[3])
 
 
 _MAX_MESSAGE = 64 << 10
 
 
-def wake_dispatcher(directory: Path, message: bytes = b"") -> None:
+def wake_dispatcher(directory: Path, name: str, message: bytes = b"") -> None:
     """Wake the dispatcher. Never fails, and blocks only for a message, briefly."""
     with (
         contextlib.suppress(OSError),
@@ -135,14 +163,16 @@ def wake_dispatcher(directory: Path, message: bytes = b"") -> None:
         sender.settimeout(0.2 if message else 0)
         if message:
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * _MAX_MESSAGE)  # macOS allows 2 kB
-        platform.call_with_socket_path(str(directory), SOCKET_NAME, lambda path: sender.sendto(message or b"\0", path))
+        platform.call_with_socket_path(
+            str(directory), f"{name}.wake", lambda path: sender.sendto(message or b"\0", path)
+        )
 
 
 class WakeSocket:
     """The lease holder's end of the wake-up socket; a context manager. Raises StateError."""
 
-    def __init__(self, directory: Path) -> None:
-        self._path = directory / SOCKET_NAME
+    def __init__(self, directory: Path, name: str = NAME) -> None:
+        self._path = directory / f"{name}.wake"
         self.on_message: Callable[[bytes], None] = lambda message: None
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         try:
@@ -150,7 +180,7 @@ class WakeSocket:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * _MAX_MESSAGE)
             # This process holds the lease, so an existing socket is stale.
             self._path.unlink(missing_ok=True)
-            platform.call_with_socket_path(str(directory), SOCKET_NAME, self._socket.bind)
+            platform.call_with_socket_path(str(directory), self._path.name, self._socket.bind)
         except OSError as error:
             self._socket.close()
             raise StateError(f"cannot create {self._path}: {error.strerror}") from error

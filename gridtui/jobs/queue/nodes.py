@@ -2,17 +2,22 @@
 
 The job itself may be at fault. So a failure counts against the node only if the submission's recent jobs have all failed there, and have all
 succeeded on another node.
+
+Both are stored under the node's name in one inventory. A drain is about the machine, so it holds in every inventory that has that machine.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import time
 from dataclasses import replace
-from typing import Any
 
+from ..._base.store.database import Database
 from ...model import clean
 from ..model import Cause
+from .inventories import InventoryRecords
+from .lease import is_process_gone
 from .model import NodeRestriction
+from .scope import Scope, split_name
 from .transaction import QueueTransaction
 
 RECENT_ATTEMPTS = 500
@@ -29,8 +34,6 @@ EX_DATAERR = 65
 
 _COUNT_CHANGE = "UPDATE queue SET changes = changes + 1 WHERE changes > 0"
 """So that replicas get a new copy, unless the queue has never had a job."""
-COLUMNS = "name, drained, drained_why, why, quarantined, failures, broken, quarantines"
-WRONG_RESULTS = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHERE wrong > 0 ORDER BY node"
 
 
 def record_failure(tx: QueueTransaction, node: str, number: int, cause: Cause | None, reason: str) -> None:
@@ -52,11 +55,13 @@ def record_sandbox_failure(tx: QueueTransaction, node: str, reason: str) -> None
 
 
 def _count_failure(tx: QueueTransaction, node: str, column: str, limit: int, reason: str) -> None:
+    node = tx.scope.qualify(node)
     tx.cursor.execute("INSERT OR IGNORE INTO node (name) VALUES (?)", (node,))
     count, until, quarantines = tx.cursor.execute(
         f"SELECT {column}, quarantined, quarantines FROM node WHERE name = ?", (node,)
     ).fetchone()
     count += 1
+    until = check_quarantine(until, tx.now)
     if count >= limit and until <= tx.now:
         until = tx.now + min(MAX_QUARANTINE, FIRST_QUARANTINE * 2 ** min(quarantines, 10))
         quarantines += 1
@@ -72,43 +77,89 @@ def record_success(tx: QueueTransaction, node: str) -> None:
     tx.cursor.execute(
         "UPDATE node SET failures = 0, broken = 0, quarantines = 0, quarantined = 0, why = ''"
         " WHERE name = ? AND (failures > 0 OR broken > 0 OR quarantines > 0)",
-        (node,),
+        (tx.scope.qualify(node),),
     )
 
 
-def drain(step: QueueTransaction, node: str, why: str) -> None:
-    step.cursor.execute(
-        "INSERT INTO node (name, drained, drained_why) VALUES (?, 1, ?)"
-        " ON CONFLICT (name) DO UPDATE SET drained = 1, drained_why = excluded.drained_why",
-        (node, clean(why, 200)),
+def check_quarantine(until: float, now: float) -> float:
+    """Return the stored end of a quarantine, or 0 if it is impossibly late, because the clock was set back."""
+    return until if until <= now + MAX_QUARANTINE else 0.0
+
+
+def drain(tx: QueueTransaction, node: str, why: str, process: str) -> None:
+    """The drain ends with `process`, if that is not empty."""
+    stored = tx.scope.qualify(node)
+    tx.cursor.execute(
+        "INSERT INTO node (name, drained, drained_why, drained_by) VALUES (?1, 1, ?2, ?3)"
+        " ON CONFLICT (name) DO UPDATE SET drained = 1, drained_why = ?2, drained_by = ?3",
+        (stored, clean(why, 200), process),
     )
-    step.cursor.execute("REPLACE INTO drain_request VALUES (?, 1, ?)", (node, clean(why, 200)))
-    step.cursor.execute(_COUNT_CHANGE)
-
-
-def undrain(tx: QueueTransaction, node: str) -> None:
-    tx.cursor.execute("DELETE FROM node WHERE name = ?", (node,))
-    tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 0, '')", (node,))
+    tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 1, ?)", (stored, clean(why, 200)))
     tx.cursor.execute(_COUNT_CHANGE)
 
 
-def parse_restrictions(rows: Iterable[tuple[Any, ...]]) -> dict[str, NodeRestriction]:
-    """Convert rows of COLUMNS, omitting unrestricted nodes."""
-    restrictions = {}
-    for name, drained, drained_why, why, quarantined, failures, bad, quarantines in rows:
-        if drained or quarantined or failures or bad:
-            reason = drained_why if drained else why
-            restrictions[name] = NodeRestriction(name, bool(drained), reason, quarantined, failures, bad, quarantines)
-    return restrictions
+def undrain(tx: QueueTransaction, stored: str) -> None:
+    """`stored` is the qualified name."""
+    tx.cursor.execute("DELETE FROM node WHERE name = ?", (stored,))
+    tx.cursor.execute("REPLACE INTO drain_request VALUES (?, 0, '')", (stored,))
+    tx.cursor.execute(_COUNT_CHANGE)
 
 
-def add_wrong_results(
-    restrictions: dict[str, NodeRestriction], rows: Iterable[tuple[Any, ...]]
-) -> dict[str, NodeRestriction]:
-    """Add rows of WRONG_RESULTS to the restrictions."""
-    for name, wrong, job, unchecked in rows:
-        known = restrictions.get(name, NodeRestriction(name))
-        reason = f"wrong result in job {job}" if wrong == 1 else f"{wrong} wrong results, the last in job {job}"
-        reason += f"; {unchecked} of its results were accepted unchecked" if unchecked else ""
-        restrictions[name] = replace(known, wrong_results=wrong, why=known.why if known.drained else reason)
-    return restrictions
+class NodeRecords:
+    """Reads the restrictions of nodes as one inventory sees them. Methods raise StateError."""
+
+    def __init__(self, database: Database, scope: Scope, inventories: InventoryRecords) -> None:
+        self._database = database
+        self._scope = scope
+        self._inventories = inventories
+
+    def read_restrictions(self) -> dict[str, NodeRestriction]:
+        restrictions = self._read_failures()
+        for stored, why, process in self._read_drains():
+            if process and is_process_gone(process):
+                continue
+            for name in self._translate_stored(stored):
+                known = restrictions.get(name, NodeRestriction(name))
+                restrictions[name] = replace(known, drained=True, why=why, _is_temporary=bool(process))
+        return dict(sorted(restrictions.items()))
+
+    def list_drains(self, name: str) -> list[str]:
+        """Return the qualified names under which any inventory has drained a node's machine."""
+        return [stored for stored, _, _ in self._read_drains() if name in self._translate_stored(stored)]
+
+    def list_abandoned_drains(self) -> list[str]:
+        """Return the qualified names of the drains whose process was killed."""
+        return [stored for stored, _, process in self._read_drains() if process and is_process_gone(process)]
+
+    def translate(self, inventory: str, name: str) -> list[str]:
+        """Return the names that a node of any inventory has in this one."""
+        if inventory == self._scope.id:
+            return [name]
+        return self._inventories.get(inventory).translate(name, self._inventories.get(self._scope.id))
+
+    def _translate_stored(self, stored: str) -> list[str]:
+        return self.translate(*split_name(stored, self._inventories.first_id))
+
+    def _read_drains(self) -> list[tuple[str, str, str]]:
+        """Return name, reason and process of each. Those of people come last, and so prevail."""
+        sql = "SELECT name, drained_why, drained_by FROM node WHERE drained ORDER BY drained_by DESC"
+        return self._database.rows(sql)
+
+    def _read_failures(self) -> dict[str, NodeRestriction]:
+        restrictions = {}
+        sql = "SELECT name, why, quarantined, failures, broken, quarantines FROM node WHERE quarantined OR failures OR broken"
+        for stored, why, until, failures, broken, quarantines in self._database.rows(sql):
+            if name := self._scope.find_name(stored):
+                quarantined = check_quarantine(until, time.time())
+                restrictions[name] = NodeRestriction(name, False, why, quarantined, failures, broken, quarantines)
+        sql = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHERE wrong > 0"
+        for stored, wrong, job, unchecked in self._database.rows(sql):
+            if name := self._scope.find_name(stored):
+                known = restrictions.get(name, NodeRestriction(name))
+                restrictions[name] = replace(known, wrong_results=wrong, why=_describe_wrong(wrong, job, unchecked))
+        return restrictions
+
+
+def _describe_wrong(count: int, job: str, unchecked: int) -> str:
+    reason = f"wrong result in job {job}" if count == 1 else f"{count} wrong results, the last in job {job}"
+    return f"{reason}; {unchecked} of its results were accepted unchecked" if unchecked else reason

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -39,6 +39,7 @@ from .model import (
     unknown_job_error,
 )
 from .schema import attempt_column, name_peers
+from .scope import Scope, split_name
 from .transaction import ACTIVE, SHOWN_STATES, STATES, PendingState, element_of, job_id
 from .transitions import decode_files, decode_item, is_due
 
@@ -47,7 +48,8 @@ if TYPE_CHECKING:
 
 _JOB = "number, element, state, item, attempt, node, exit, why, started, ended, not_before, "
 _JOB += ", ".join(map(attempt_column, ("engine", "engine_id", "gpus", "peers")))
-_ATTEMPT = "a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
+_INVENTORY = "(SELECT inventory FROM submission WHERE number = a.number)"
+_ATTEMPT = f"{_INVENTORY}, a.number, a.element, a.attempt, a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.level, a.cpu, a.memory, a.fetched, a.kept"
 _ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits, a.gpus, a.peers"
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
@@ -66,7 +68,7 @@ class _SubmissionFields:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
-        self.outages = _select_outages(cursor)
+        self.outages = _Outages(cursor)
         self._known: dict[int, tuple[str, str, float, int, float, str, Mapping[str, str], str]] = {}
 
     def __getitem__(self, number: int) -> tuple[str, str, float, int, float, str, Mapping[str, str], str]:
@@ -81,8 +83,20 @@ class _SubmissionFields:
         return self._known[number]
 
 
-def _select_outages(cursor: sqlite3.Cursor) -> dict[str, str]:
-    return dict(cursor.execute("SELECT engine, why FROM outage"))
+class _Outages:
+    """Why the running dispatchers cannot use their engines."""
+
+    def __init__(self, cursor: sqlite3.Cursor) -> None:
+        self._cursor = cursor
+        rows = cursor.execute("SELECT engine, id, why FROM outage, queue")
+        self.reasons: dict[tuple[str, str], str] = {split_name(engine, first): why for engine, first, why in rows}
+        """By inventory and engine."""
+
+    def find(self, number: int, engine: str) -> str:
+        if not self.reasons:
+            return ""
+        (inventory,) = self._cursor.execute("SELECT inventory FROM submission WHERE number = ?", (number,)).fetchone()
+        return self.reasons.get((inventory, engine), "")
 
 
 def merge_counts(stored: Iterable[tuple[str, int]]) -> dict[JobState, int]:
@@ -164,7 +178,7 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
     elif state == PendingState.QUEUED and engine == "ssh" and wait_reason:
         reason = f"{reason}; {wait_reason}".removeprefix("; ")
     elif state in ACTIVE:
-        reason = submissions.outages.get(engine, reason)
+        reason = submissions.outages.find(number, engine) or reason
     return Job(
         id=job_id(number, element),
         name=name,
@@ -212,26 +226,26 @@ def _describe_dependencies(cursor: sqlite3.Cursor, number: int) -> str:
     return f"depends on {', '.join(pending[:3])}{more}"
 
 
-def select_attempts(cursor: sqlite3.Cursor, queue: str, id: JobId) -> list[Attempt]:
+def select_attempts(cursor: sqlite3.Cursor, id: JobId) -> list[Attempt]:
     rows = cursor.execute(
         f"SELECT {_ATTEMPT} FROM attempt a WHERE number = ? AND element = ? ORDER BY attempt",
         (id.number, element_of(id)),
     )
-    return [_build_attempt(queue, row) for row in rows]
+    return [_build_attempt(row) for row in rows]
 
 
-def select_leftovers(cursor: sqlite3.Cursor, queue: str, number: int) -> list[Attempt]:
+def select_leftovers(cursor: sqlite3.Cursor, number: int) -> list[Attempt]:
     rows = cursor.execute(
         f"SELECT {_ATTEMPT} FROM attempt a WHERE number = ? AND (kept <> '' OR (why <> '' AND exit = 0 AND bad = 0))"
         " ORDER BY element, attempt DESC",
         (number,),
     )
-    return [_build_attempt(queue, row) for row in rows]
+    return [_build_attempt(row) for row in rows]
 
 
-def _build_attempt(queue: str, row: tuple[Any, ...]) -> Attempt:
-    number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, cpu, memory, *rest = row
-    path, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus, peers = rest
+def _build_attempt(row: tuple[Any, ...]) -> Attempt:
+    queue, number, element, attempt, node, placed_at, started, ended, status, cause, reason, level, *rest = row
+    cpu, memory, path, kept, engine, engine_id, earlier_nodes, verdict, limits, gpus, peers = rest
     enforced, unlimited = json.loads(limits) if limits else ((), "")
     key = AttemptKey(queue, job_id(number, element), attempt)
     cause = Cause(cause) if cause else None
@@ -263,11 +277,11 @@ def _name_gpus(stored: str | None) -> tuple[str, ...]:
     return tuple(name_gpu(int(number)) for number in stored.split()) if stored else ()
 
 
-def select_unaudited(cursor: sqlite3.Cursor, queue: str, limit: int) -> list[tuple[AttemptKey, str, str]]:
+def select_unaudited(cursor: sqlite3.Cursor, scope: Scope, limit: int) -> list[tuple[AttemptKey, str, str]]:
     rows = cursor.execute(
-        "SELECT number, element, attempt, coalesce(nullif(node, ''), engine), ended, exit, cause FROM attempt INDEXED BY attempt_unaudited"
-        " WHERE unaudited > 0 AND (ended IS NOT NULL OR unaudited = 2 AND started IS NOT NULL) LIMIT ?",
-        (limit,),
+        "SELECT number, element, attempt, coalesce(nullif(node, ''), engine), ended, exit, cause FROM attempt a INDEXED BY attempt_unaudited"
+        f" WHERE unaudited > 0 AND (ended IS NOT NULL OR unaudited = 2 AND started IS NOT NULL) AND {_INVENTORY} = ? LIMIT ?",
+        (scope.id, limit),
     )
     attempts = []
     for number, element, attempt, node, ended, status, cause in rows:
@@ -279,7 +293,7 @@ def select_unaudited(cursor: sqlite3.Cursor, queue: str, limit: int) -> list[tup
             )
         attempts.append(
             (
-                AttemptKey(queue, job_id(number, element), attempt),
+                AttemptKey(scope.id, job_id(number, element), attempt),
                 node,
                 "lost" if ended and status is cause is None else word,
             )
@@ -287,14 +301,14 @@ def select_unaudited(cursor: sqlite3.Cursor, queue: str, limit: int) -> list[tup
     return attempts
 
 
-def select_placed(cursor: sqlite3.Cursor, queue: str) -> list[PlacedAttempt]:
+def select_placed(cursor: sqlite3.Cursor, scope: Scope) -> list[PlacedAttempt]:
     rows = cursor.execute(
         f"SELECT j.state, s.user, j.wish, {_ATTEMPT} FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
-        f" WHERE {_IS_ACTIVE} ORDER BY number, element"
+        f" WHERE {_IS_ACTIVE} AND {scope.condition} ORDER BY number, element"
     )
     return [
         PlacedAttempt(
-            _build_attempt(queue, tuple(row)),
+            _build_attempt(tuple(row)),
             SHOWN_STATES[state],
             user,
             request in ("cancel", "interrupt"),
@@ -304,31 +318,45 @@ def select_placed(cursor: sqlite3.Cursor, queue: str) -> list[PlacedAttempt]:
     ]
 
 
-def select_engines(cursor: sqlite3.Cursor) -> list[str]:
+def select_engines(cursor: sqlite3.Cursor, scope: Scope) -> list[str]:
     rows = cursor.execute(
-        f"SELECT DISTINCT engine FROM {_ACTIVE_JOBS} CROSS JOIN attempt USING (number, element, attempt) WHERE {_IS_ACTIVE}"
+        f"SELECT DISTINCT engine FROM {_ACTIVE_JOBS} CROSS JOIN attempt USING (number, element, attempt)"
+        f" WHERE {_IS_ACTIVE} AND {scope.condition}"
     )
     return [engine for (engine,) in rows]
 
 
-def select_by_node(cursor: sqlite3.Cursor) -> dict[tuple[str, str], list[JobId]]:
+def select_busy_nodes(cursor: sqlite3.Cursor, scope: Scope) -> set[str]:
+    rows = cursor.execute(
+        f"SELECT DISTINCT a.node, a.peers FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
+        f" WHERE {_IS_ACTIVE} AND {scope.condition} AND a.node <> '' AND NOT a.self_placed"
+    )
+    return {name for node, peers in rows for name in (node, *name_peers(peers))}
+
+
+def select_by_node(
+    cursor: sqlite3.Cursor, translate: Callable[[str, str], Iterable[str]]
+) -> dict[tuple[str, str], list[JobId]]:
+    """`translate` gets an inventory's id and one of its nodes, and returns the names under which to list its jobs."""
     by_node: dict[tuple[str, str], list[JobId]] = {}
-    for engine, node, peers, number, element in cursor.execute(
-        f"SELECT a.engine, a.node, a.peers, number, element FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
+    for inventory, engine, node, peers, number, element in cursor.execute(
+        f"SELECT inventory, a.engine, a.node, a.peers, number, element FROM {_ACTIVE_JOBS} CROSS JOIN attempt a USING (number, element, attempt)"
         f" WHERE {_IS_ACTIVE} AND a.node <> '' AND a.ended IS NULL AND (a.self_placed OR j.state <> 'engine_queued') ORDER BY number, element"
     ):
         for name in (node, *name_peers(peers)):
-            by_node.setdefault((engine or "ssh", name), []).append(job_id(number, element))
+            for alias in translate(inventory, name):
+                by_node.setdefault((engine or "ssh", alias), []).append(job_id(number, element))
     return by_node
 
 
-def select_requests(cursor: sqlite3.Cursor, queue: str, *requests: str) -> list[AttemptKey]:
+def select_requests(cursor: sqlite3.Cursor, scope: Scope, *requests: str) -> list[AttemptKey]:
     """Return the placed attempts that have one of these requests."""
     rows = cursor.execute(
-        f"SELECT number, element, attempt FROM {_ACTIVE_JOBS} WHERE {_IS_ACTIVE} AND j.wish IN ({', '.join('?' * len(requests))})",
+        f"SELECT inventory, number, element, attempt FROM {_ACTIVE_JOBS}"
+        f" WHERE {_IS_ACTIVE} AND {scope.condition} AND j.wish IN ({_placeholders(requests)})",
         requests,
     )
-    return [AttemptKey(queue, job_id(number, element), attempt) for number, element, attempt in rows]
+    return [AttemptKey(queue, job_id(number, element), attempt) for queue, number, element, attempt in rows]
 
 
 def select_progress(cursor: sqlite3.Cursor, query: SubmissionQuery) -> list[SubmissionProgress]:
@@ -356,16 +384,16 @@ def select_progress(cursor: sqlite3.Cursor, query: SubmissionQuery) -> list[Subm
     rows = cursor.execute(
         f"SELECT {_PROGRESS} FROM submission WHERE number IN ({sql}) ORDER BY {order}", (*values, *_page(query))
     ).fetchall()
-    outages = _select_outages(cursor)
+    outages = _Outages(cursor)
     return [_build_progress(cursor, row, outages) for row in rows]
 
 
-def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: Mapping[str, str]) -> SubmissionProgress:
+def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: _Outages) -> SubmissionProgress:
     number, name, user, priority, submitted, stage, array, cpus, waits, started, ended, wait_reason, *values = row
     counts = dict(zip(STATES, values, strict=True))
     reason = "" if not counts[JobState.QUEUED] else _describe_dependencies(cursor, number) if waits else wait_reason
     # The first job that an engine has represents the others.
-    telling = (PendingState.HELD, PendingState.QUEUED, *(sorted(PLACED) if outages else ()))
+    telling = (PendingState.HELD, PendingState.QUEUED, *(sorted(PLACED) if outages.reasons else ()))
     if state := next((candidate for candidate in telling if counts[candidate]), None):
         engine, why = cursor.execute(
             f"SELECT {attempt_column('engine')}, why FROM job INDEXED BY job_state WHERE number = ? AND state = ? LIMIT 1",
@@ -373,7 +401,7 @@ def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: Mappi
         ).fetchone()
         if engine == "ssh":  # the dispatcher knows why a backlog waits
             why = wait_reason or why
-        reason = outages.get(engine) or (reason if state in PLACED else why)
+        reason = outages.find(number, engine) or (reason if state in PLACED else why)
     return SubmissionProgress(
         number=number,
         name=name,

@@ -10,6 +10,7 @@ import contextlib
 import getpass
 import json
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -18,9 +19,9 @@ from typing import TYPE_CHECKING, Self, Unpack
 from ..._base.compat import renamed_members
 from ..._base.store import files
 from ..._base.store.database import Database
+from ...errors import StateError
 from ...model import clean
 from ..model import (
-    ENDED,
     After,
     Attempt,
     AttemptKey,
@@ -38,6 +39,7 @@ from ..model import (
 from . import control, handovers, lease, nodes, queries, schema, submissions, transitions, verification
 from .controllers import ControllerRecords
 from .engines import EngineRecords
+from .inventories import InventoryRecords
 from .lease import DispatcherInfo, WakeSocket
 from .model import (
     JobDependency,
@@ -50,10 +52,10 @@ from .model import (
     SubmissionQuery,
     unknown_job_error,
 )
-from .owners import QueueOwners
 from .ready import ReadyCache, SpecCache
 from .reports import apply_reports
 from .schema import MIGRATIONS
+from .scope import Scope
 from .transaction import STATES, QueueTransaction, element_of
 from .verification import VerificationResult, Vote
 
@@ -68,28 +70,32 @@ SHORT_LOCK_TIMEOUT = 0.05
 
 @renamed_members(orders="start_requests")
 class Queue:
-    """An open queue. Not thread-safe."""
+    """An open queue, as one inventory sees it. Not thread-safe.
 
-    def __init__(self, database: Database, folder: Path) -> None:
+    Listings, and requests that name a job, cover all inventories. The rest covers only this one. Without an `inventory`, the queue acts
+    as the first, but reports the attempts of all.
+    """
+
+    def __init__(self, database: Database, folder: Path, inventory: str = "") -> None:
         self._database = database
         self._directory = folder
         self._specs = SpecCache()
         self._ready: ReadyCache | None = None
-        self.engines = EngineRecords(database)
-        self.controllers = ControllerRecords(database)
-        self.handovers = handovers.HandoverRecords(database)
-        self.id: str = database.value("SELECT id FROM queue")
-        """Eight hexadecimal digits that prefix all attempt keys."""
+        first_id = database.value("SELECT id FROM queue")
+        self.id: str = inventory or first_id
+        """Eight hexadecimal digits that prefix the keys of the inventory's attempts."""
+        self._scope = Scope(self.id, is_first=self.id == first_id, shows_all=not inventory)
+        self.inventories = InventoryRecords(database, first_id)
+        self.nodes = nodes.NodeRecords(database, self._scope, self.inventories)
+        self.engines = EngineRecords(database, self._scope)
+        self.controllers = ControllerRecords(database, self._scope)
+        self.handovers = handovers.HandoverRecords(database, self._scope)
 
     @classmethod
-    def open(cls, folder: Path | None = None) -> Self:
-        """Open or create the queue, by default in the state directory."""
+    def open(cls, folder: Path | None = None, inventory: str = "") -> Self:
+        """Open or create the queue, by default in the state directory. `inventory` is an id of `inventories`."""
         folder = folder or files.ensure_state_dir()
-        return cls(Database.open(NAME, MIGRATIONS, folder), folder)
-
-    @property
-    def owners(self) -> QueueOwners:
-        return QueueOwners(self._directory, self.counts)
+        return cls(Database.open(NAME, MIGRATIONS, folder), folder, inventory)
 
     def close(self) -> None:
         self._database.close()
@@ -103,7 +109,7 @@ class Queue:
     @contextlib.contextmanager
     def _transaction(self, now: float | None = None) -> Iterator[QueueTransaction]:
         with self._database.write() as cursor:
-            tx = QueueTransaction(cursor, self.id, time.time() if now is None else now)
+            tx = QueueTransaction(cursor, self._scope, time.time() if now is None else now)
             yield tx
             submissions.update_dependants(tx)
             tx.close()
@@ -133,16 +139,7 @@ class Queue:
         self, batch: Sequence[Submission], *, user: str = "", now: float | None = None, detach: bool = False
     ) -> list[int]:
         """Submit all or nothing, and return the numbers. `follows` may name earlier entries. `detach` hands them over."""
-        if any(other.spec.engine not in ("", "ssh") for other in batch):
-            lease.require_support(self._directory, "engines", "choose an engine")
-        if any(other.spec.project or other.spec.checkpoints for other in batch):
-            lease.require_support(self._directory, "projects", "submit a project or checkpoints")
-        if any(other.spec.needs.gpu_share or other.spec.needs.gpu_id for other in batch):
-            lease.require_support(self._directory, "cards", "share or choose a GPU")
-        if any(other.spec.has_ranks for other in batch):
-            lease.require_support(self._directory, "ranks", "run on several nodes")
-        if any(other.spec._root or other.spec.user or other.spec.secrets or other.spec.secret_files for other in batch):
-            lease.require_support(self._directory, "workspaces", "run a project, or pass secrets or a login")
+        lease.require_support(self._directory, "inventories", "submit")
         user = user or _login()
         numbers: dict[str, int] = {}
         submitted = []
@@ -193,8 +190,8 @@ class Queue:
         candidates = (number for (number,) in self._database.rows(sql, (json.dumps(list(numbers)),)))
         return [number for number in candidates if self.spec(number).secrets or self.spec(number).secret_files]
 
-    def snapshots(self) -> dict[str, bool]:
-        """Return the snapshots in use, and for each whether a job that has not succeeded needs it.
+    def snapshots(self, inventory: str = "") -> dict[str, bool]:
+        """Return the snapshots that one or all inventories use, and for each whether a job that has not succeeded needs it.
 
         Opens its own connection, so that it can run in a thread: 100,000 submissions take about 100 ms.
         """
@@ -204,7 +201,8 @@ class Queue:
         with contextlib.closing(Database.open(NAME, MIGRATIONS, self._directory)) as database:
             rows = database.rows(
                 f"SELECT json_extract({body}, '$.snapshot') AS snapshot, max({starts}) FROM spec JOIN submission USING (number)"
-                " WHERE snapshot <> '' GROUP BY snapshot"
+                " WHERE snapshot <> '' AND ? IN ('', inventory) GROUP BY snapshot",
+                (inventory,),
             )
         return {snapshot: bool(jobs) for snapshot, jobs in rows}
 
@@ -221,7 +219,7 @@ class Queue:
 
     def retry(self, ids: Sequence[JobId], now: float | None = None) -> list[JobId]:
         """Requeue failed, lost or cancelled jobs with all retries, and end retry delays. Raises UsageError for a failed dependency."""
-        self.owners.claim_for_retry((id.number for id in ids), self.dispatcher_info())
+        self.inventories.require_retry({id.number for id in ids})
         return self._change(lambda tx: control.retry(tx, ids), now)
 
     def hold(self, ids: Sequence[JobId]) -> list[JobId]:
@@ -235,27 +233,41 @@ class Queue:
         """Set the priority (-1000 to 1000) of whole submissions, even if an id names an element."""
         return self._change(lambda tx: control.prioritise(tx, ids, priority))
 
-    def drain(self, node: str, why: str = "") -> None:
-        """Stop placing jobs on a node."""
+    def drain(self, node: str, why: str = "", *, is_temporary: bool = False) -> None:
+        """Stop placing jobs on a node. A temporary drain ends with this process."""
         with self._transaction() as tx:
-            nodes.drain(tx, node, why)
+            nodes.drain(tx, node, why, lease.identify_process() if is_temporary else "")
         self.wake()
 
     def undrain(self, node: str, *, clear_quarantine: bool = True) -> None:
         """Resume placing jobs on a node, and end its quarantine. Without `clear_quarantine`, its wrong results still count."""
+        own = self._scope.qualify(node)
         with self._transaction() as tx:
-            nodes.undrain(tx, node)
+            for stored in {own, *self.nodes.list_drains(node)}:
+                nodes.undrain(tx, stored)
             if clear_quarantine:
-                tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (node,))
+                tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (own,))
         self.wake()
 
-    def tell_dispatcher(self, message: bytes) -> None:
-        """Like `wake`, with a message for `WakeSocket.on_message`."""
-        lease.wake_dispatcher(self._directory, message)
+    def end_abandoned_drains(self) -> None:
+        """Undrain the nodes whose temporary drain has lost its process. They count as open already, but not yet in their engines."""
+        if self.nodes.list_abandoned_drains():
+            with self._transaction() as tx:
+                for stored in self.nodes.list_abandoned_drains():  # again, because a person may have drained one since
+                    nodes.undrain(tx, stored)
 
-    def wake(self) -> None:
-        """Wake the dispatcher. Never blocks or fails."""
-        lease.wake_dispatcher(self._directory)
+    def tell_dispatcher(self, message: bytes) -> None:
+        """Send a message to `WakeSocket.on_message` of this inventory's dispatcher."""
+        lease.wake_dispatcher(self._directory, self._scope.lease_name, message)
+
+    def wake(self, message: bytes = b"") -> None:
+        """Wake the dispatchers of all inventories: their jobs may share nodes, or depend on each other. Never fails."""
+        with contextlib.suppress(StateError):
+            for id in self.inventories.list_ids():
+                lease.wake_dispatcher(self._directory, self._name_lease(id), message)
+
+    def _name_lease(self, inventory: str) -> str:
+        return Scope(inventory, is_first=inventory == self.inventories.first_id).lease_name
 
     def _change(self, request: Callable[[QueueTransaction], list[JobId]], now: float | None = None) -> list[JobId]:
         with self._transaction(now) as tx:
@@ -267,9 +279,10 @@ class Queue:
     # ---- dispatcher ----
 
     @contextlib.contextmanager
-    def lease(self) -> Iterator[WakeSocket]:
+    def lease(self, *, is_stand_in: bool = False) -> Iterator[WakeSocket]:
         """Hold the dispatcher's lease. Raises LockedError at once if it is taken."""
-        with lease.hold_lease(self._directory), WakeSocket(self._directory) as waker:
+        name = self._scope.lease_name
+        with lease.hold_lease(self._directory, name, is_stand_in), WakeSocket(self._directory, name) as waker:
             yield waker
 
     @contextlib.contextmanager
@@ -279,24 +292,45 @@ class Queue:
             yield
 
     def has_active_jobs(self) -> bool:
-        return any(count for state, count in self.counts().items() if state not in ENDED)
+        return bool(self.list_unfinished(limit=1))
+
+    def list_unfinished(self, *, limit: int = -1, with_held: bool = True) -> list[int]:
+        """Return the numbers of the submissions that have not ended. Without `with_held`, omit those that only have held jobs."""
+        jobs = "1" if with_held else "queued + starting + running + frozen + engine_queued > 0"
+        sql = (
+            "SELECT number FROM submission INDEXED BY submission_inventory"
+            f" WHERE stage <> 'ended' AND {self._scope.condition} AND {jobs} LIMIT ?"
+        )
+        return [number for (number,) in self._database.rows(sql, (limit,))]
+
+    def count_foreign_licences(self) -> Counter[str]:
+        """Count the units of licences that the jobs of the other inventories hold."""
+        units = Counter[str]()
+        with self._database.read() as cursor:
+            for number, jobs in cursor.execute(
+                "SELECT number, starting + running + frozen + engine_queued + engine_held FROM submission"
+                " INDEXED BY submission_active WHERE (stage = 'running' OR engine_queued + engine_held > 0) AND inventory <> ?",
+                (self.id,),
+            ).fetchall():
+                units.update({name: jobs * count for name, count in self._specs.get(cursor, number).licences.items()})
+        return units
 
     def update_heartbeat(self) -> None:
         """Update the dispatcher's heartbeat. Call every few seconds."""
-        lease.update_heartbeat(self._directory)
+        lease.update_heartbeat(self._directory, self._scope.lease_name)
 
     def set_session_bound(self, reasons: Mapping[str, str]) -> None:
         """Publish why jobs end with the dispatcher's connection, by node."""
-        lease.update_holder(self._directory, fleeting=dict(reasons))
+        lease.update_holder(self._directory, self._scope.lease_name, fleeting=dict(reasons))
 
     def set_backlog_problems(self, volatile: Collection[str], silent: Collection[str]) -> None:
         """Store these fields of `DispatcherInfo`. Raises StateError."""
-        lease.update_holder(self._directory, volatile=sorted(volatile), silent=sorted(silent))
+        lease.update_holder(self._directory, self._scope.lease_name, volatile=sorted(volatile), silent=sorted(silent))
 
     def ready_jobs(self, now: float) -> list[ReadyJobs]:
         """Return the queued jobs without pending dependencies or retry delays, unordered. Cached after the first call."""
         if self._ready is None:
-            self._ready = ReadyCache(self._database, self._specs)
+            self._ready = ReadyCache(self._database, self._specs, self._scope)
         return self._ready.list_submissions(now)
 
     def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[StartRequest]:
@@ -333,38 +367,43 @@ class Queue:
     def start_requests(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
         """Rebuild the start requests of placed attempts, to send them again."""
         with self._database.read() as cursor:
-            tx = QueueTransaction(cursor, self.id, 0.0)
+            tx = QueueTransaction(cursor, self._scope, 0.0)
             return transitions.load_requests(tx, keys, lambda number: self._specs.get(cursor, number))
 
     def reopen(self) -> Queue:
         """Return another connection, for a thread."""
-        return Queue.open(self._directory)
+        return Queue.open(self._directory, "" if self._scope.shows_all else self.id)
 
     def by_node(self) -> dict[tuple[str, str], list[JobId]]:
         """See `Jobs.by_node`. Opens its own connection, so that it can run in a thread."""
         with self.reopen() as queue, queue._database.read() as cursor:
-            return queries.select_by_node(cursor)
+            return queries.select_by_node(cursor, queue.nodes.translate)
 
     def placed(self) -> list[PlacedAttempt]:
         """Return the attempts that are on nodes or in an engine's own queue."""
         with self._database.read() as cursor:
-            return queries.select_placed(cursor, self.id)
+            return queries.select_placed(cursor, self._scope)
+
+    def list_busy_nodes(self) -> set[str]:
+        """Return the nodes that have attempts, except those that a scheduler has chosen."""
+        with self._database.read() as cursor:
+            return queries.select_busy_nodes(cursor, self._scope)
 
     def cancel_requests(self) -> list[AttemptKey]:
         with self._database.read() as cursor:
-            return queries.select_requests(cursor, self.id, "cancel", "interrupt")
+            return queries.select_requests(cursor, self._scope, "cancel", "interrupt")
 
     def interrupt_requests(self) -> list[AttemptKey]:
         with self._database.read() as cursor:
-            return queries.select_requests(cursor, self.id, "interrupt")
+            return queries.select_requests(cursor, self._scope, "interrupt")
 
     def hold_requests(self) -> list[AttemptKey]:
         with self._database.read() as cursor:
-            return queries.select_requests(cursor, self.id, "hold")
+            return queries.select_requests(cursor, self._scope, "hold")
 
     def release_requests(self) -> list[AttemptKey]:
         with self._database.read() as cursor:
-            return queries.select_requests(cursor, self.id, "release")
+            return queries.select_requests(cursor, self._scope, "release")
 
     def apply_reports(self, reports: Sequence[AttemptReport], now: float, engine: str = "") -> ReportActions:
         """Apply engine reports. An ended attempt stays `running` until `publish`; refused, evicted and lost ones are requeued."""
@@ -396,12 +435,12 @@ class Queue:
     def votes(self, key: AttemptKey, node: str) -> tuple[list[Vote], bool]:
         """Return the unconfirmed results of an attempt's job, and whether `node` is reliable."""
         with self._database.read() as cursor:
-            return verification.select_votes(cursor, key), verification.is_reliable(cursor, node)
+            return verification.select_votes(cursor, key), verification.is_reliable(cursor, self._scope.qualify(node))
 
     def unaudited(self, limit: int) -> list[tuple[AttemptKey, str, str]]:
         """Return the attempts whose start or end is missing from the audit log, each with its node and status."""
         with self._database.read() as cursor:
-            return queries.select_unaudited(cursor, self.id, limit)
+            return queries.select_unaudited(cursor, self._scope, limit)
 
     def ended_with_notify(self, after: int) -> tuple[int, list[SubmissionProgress]]:
         """Return the queue's change number, and the ended submissions with `notify` that changed `after` an earlier one."""
@@ -409,7 +448,7 @@ class Queue:
             (change,) = cursor.execute("SELECT changes FROM queue").fetchone()
             rows = cursor.execute(
                 "SELECT number FROM submission INDEXED BY submission_changed JOIN spec USING (number)"
-                """ WHERE changed > ? AND stage = 'ended' AND instr(body, '"notify":true')""",
+                f""" WHERE changed > ? AND stage = 'ended' AND {self._scope.condition} AND instr(body, '"notify":true')""",
                 (after,),
             ).fetchall()
             return change, [
@@ -484,10 +523,11 @@ class Queue:
                 cursor.executemany("UPDATE submission SET waits = ? WHERE number = ?", rows)
 
     def clear_wait_reasons(self) -> None:
-        if self._database.value("SELECT 1 FROM submission WHERE waits <> '' UNION ALL SELECT 1 FROM outage LIMIT 1"):
+        waiting = f"waits <> '' AND {self._scope.condition}"
+        if self._database.value(f"SELECT 1 FROM submission WHERE {waiting} LIMIT 1"):
             with self._database.write() as cursor:
-                cursor.execute("UPDATE submission SET waits = '' WHERE waits <> ''")
-                cursor.execute("DELETE FROM outage")
+                cursor.execute(f"UPDATE submission SET waits = '' WHERE {waiting}")
+        self.engines.clear_outages()
 
     # ---- queries ----
 
@@ -510,12 +550,12 @@ class Queue:
     def leftovers(self, number: int) -> list[Attempt]:
         """Return ended attempts with files on nodes or a note on their outputs, each job's newest first."""
         with self._database.read() as cursor:
-            return queries.select_leftovers(cursor, self.id, number)
+            return queries.select_leftovers(cursor, number)
 
     def attempts(self, id: JobId) -> list[Attempt]:
         """Return a job's attempts, oldest first."""
         with self._database.read() as cursor:
-            return queries.select_attempts(cursor, self.id, id)
+            return queries.select_attempts(cursor, id)
 
     def job_usage(self, numbers: Collection[int]) -> dict[JobId, JobUsage]:
         """Return the usage of these submissions' jobs, omitting jobs without an attempt."""
@@ -552,7 +592,8 @@ class Queue:
     def count_waiting(self, number: int | None = None) -> int:
         """Count the queued jobs that no node or scheduler has yet, of one submission or of all."""
         if number is None:
-            return self._database.value("SELECT jobs FROM total WHERE what = 'jobs queued'") or 0
+            sql = f"SELECT sum(queued) FROM submission WHERE stage <> 'ended' AND {self._scope.condition}"
+            return self._database.value(sql) or 0
         return self._database.value("SELECT queued FROM submission WHERE number = ?", (number,)) or 0
 
     def usage(self, since: float, until: float, step: float) -> list[float]:
@@ -567,16 +608,15 @@ class Queue:
 
     def node_restrictions(self) -> dict[str, NodeRestriction]:
         """Return the nodes that are drained, failing or in quarantine."""
-        restrictions = nodes.parse_restrictions(self._database.rows(f"SELECT {nodes.COLUMNS} FROM node ORDER BY name"))
-        return nodes.add_wrong_results(restrictions, self._database.rows(nodes.WRONG_RESULTS))
+        return self.nodes.read_restrictions()
 
-    def dispatcher_info(self) -> DispatcherInfo | None:
-        """Return the running dispatcher, if any."""
-        return lease.read_holder(self._directory)
+    def dispatcher_info(self, inventory: str = "") -> DispatcherInfo | None:
+        """Return the running dispatcher, if any, of this inventory or of the one with the given id."""
+        return lease.read_holder(self._directory, self._name_lease(inventory or self.id))
 
     def read_last_heartbeat(self) -> float | None:
         """Return when a dispatcher last ran."""
-        return lease.read_last_heartbeat(self._directory)
+        return lease.read_last_heartbeat(self._directory, self._scope.lease_name)
 
 
 def _login() -> str:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from ..model import NO_FAILURES, ReadyJobs, Spec
 from . import schema
+from .scope import Scope
 from .transaction import ACTIVE, NO_INDEX, QueueTransaction, StoredState
 from .transitions import is_due
 from .verification import select_voters
@@ -57,8 +58,9 @@ class SpecCache:
 class ReadyCache:
     """The jobs that could start now, by submission."""
 
-    def __init__(self, database: Database, specs: SpecCache) -> None:
+    def __init__(self, database: Database, specs: SpecCache, scope: Scope) -> None:
         self._database = database
+        self._scope = scope
         self._specs = specs
         self._version = -1
         self._seen = -1
@@ -139,7 +141,7 @@ class ReadyCache:
         self._forget(number)
         row = cursor.execute(
             "SELECT user, priority, submitted, starting + running + frozen + engine_queued + engine_held FROM submission"
-            " WHERE number = ? AND queued > 0 AND awaited = 0",
+            f" WHERE number = ? AND queued > 0 AND awaited = 0 AND {self._scope.condition}",
             (number,),
         ).fetchone()
         if row is None:

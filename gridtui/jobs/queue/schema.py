@@ -1,6 +1,7 @@
 """The tables of `queue.db`, and the stored form of a specification. Never change a released migration; add a new one.
 
 `element` is the array index, or -1 for a single job. States are `StoredState` values. `wish` is a pending request: "cancel", "interrupt", "hold" or "release".
+The tables without a submission's number have the names of nodes and engines as `Scope.qualify` returns them.
 `transaction.py` maintains the counts by state, per submission and in `total`.
 """
 
@@ -244,7 +245,41 @@ ALTER TABLE attempt ADD COLUMN continued INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE attempt ADD COLUMN destination TEXT NOT NULL DEFAULT '';
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH)
+NINTH = """
+-- see inventories.py. The first row has the id of the queue, and the jobs of earlier versions
+CREATE TABLE inventory (
+  id TEXT PRIMARY KEY,
+  -- its files, and the machines and logins of its nodes, as JSON; empty while they are unknown
+  body TEXT NOT NULL DEFAULT '',
+  -- as in the table queue, where these are no longer used
+  epoch INTEGER NOT NULL DEFAULT 0,
+  controller TEXT NOT NULL DEFAULT '',
+  adopter TEXT NOT NULL DEFAULT ''
+);
+INSERT INTO inventory (id, epoch, controller, adopter) SELECT id, epoch, controller, adopter FROM queue;
+ALTER TABLE submission ADD COLUMN inventory TEXT NOT NULL DEFAULT '';
+UPDATE submission SET inventory = (SELECT id FROM queue);
+CREATE INDEX submission_inventory ON submission (inventory, number) WHERE stage <> 'ended';
+-- the last submission of an earlier version
+ALTER TABLE queue ADD COLUMN last_unbound INTEGER NOT NULL DEFAULT 0;
+UPDATE queue SET last_unbound = (SELECT coalesce(max(number), 0) FROM submission);
+-- A process of an earlier version may still have the file open, and would treat the jobs of all inventories as its own.
+-- It reads this column before it becomes the dispatcher.
+ALTER TABLE queue RENAME COLUMN adopter TO former_adopter;
+-- placed by a version that knows inventories
+ALTER TABLE attempt ADD COLUMN bound INTEGER NOT NULL DEFAULT 0;
+CREATE TRIGGER attempt_bound BEFORE INSERT ON attempt WHEN NOT NEW.bound AND NEW.number > (SELECT last_unbound FROM queue) BEGIN
+  SELECT RAISE(ABORT, 'gridtui was upgraded; restart this process');
+END;
+CREATE TRIGGER submission_bound BEFORE INSERT ON submission WHEN NEW.inventory = '' BEGIN
+  SELECT RAISE(ABORT, 'gridtui was upgraded; restart this process');
+END;
+-- the process with which a drain ends (lease.identify_process); empty for a person's drain
+ALTER TABLE node ADD COLUMN drained_by TEXT NOT NULL DEFAULT '';
+UPDATE node SET drained_by = 'unknown' WHERE drained AND drained_why = 'reboot pending';
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")

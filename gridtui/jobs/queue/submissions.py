@@ -159,8 +159,8 @@ def submit(
         spec = replace(spec, command=command)
     state = JobState.HELD if held else JobState.QUEUED
     number = tx.cursor.execute(
-        "INSERT INTO submission (name, user, priority, submitted, cpus, labels, retries, is_array, stage)"
-        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, 'waiting')",
+        "INSERT INTO submission (name, user, priority, submitted, cpus, labels, retries, is_array, inventory, stage)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 'waiting')",
         (
             to_utf8(spec.name),
             to_utf8(user),
@@ -170,6 +170,7 @@ def submit(
             json.dumps(dict(spec.labels)),
             spec.retries,
             bool(array or each),
+            tx.scope.id,
         ),
     ).lastrowid
     assert number is not None

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from ..model import PLACED, AttemptKey, JobId, JobState, SubmissionStage
+from .scope import Scope
 
 if TYPE_CHECKING:
     import sqlite3
@@ -50,9 +51,10 @@ def stage_of(counts: dict[StoredState, int]) -> SubmissionStage:
 class QueueTransaction:
     """The changes of one open transaction."""
 
-    def __init__(self, cursor: sqlite3.Cursor, queue: str, now: float) -> None:
+    def __init__(self, cursor: sqlite3.Cursor, scope: Scope, now: float) -> None:
         self.cursor = cursor
-        self.queue = queue
+        self.scope = scope
+        self.queue = scope.id
         self.now = now
         self.change = 0
         """The queue's change number for this transaction; 0 if nothing changed."""

@@ -94,8 +94,8 @@ def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
         "SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures, j.losses, s.retries,"
         " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers, a.continued"
         " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
-        " WHERE j.number = ? AND j.element = ?",
-        (id.number, element_of(id)),
+        " WHERE j.number = ? AND j.element = ? AND s.inventory = ?",
+        (id.number, element_of(id), tx.scope.id),
     ).fetchone()
     if not columns:
         return None
@@ -113,8 +113,8 @@ def place(
         row = tx.cursor.execute(
             "SELECT j.state, j.not_before, j.item, s.awaited, s.cpus,"
             " (SELECT coalesce(max(attempt), 0) FROM attempt a WHERE a.number = j.number AND a.element = j.element)"
-            " FROM job j JOIN submission s USING (number) WHERE number = ? AND element = ?",
-            (number, element),
+            " FROM job j JOIN submission s USING (number) WHERE number = ? AND element = ? AND s.inventory = ?",
+            (number, element, tx.scope.id),
         ).fetchone()
         if row is None:
             continue
@@ -124,8 +124,8 @@ def place(
         attempt += 1
         gpus = " ".join(map(str, placement.gpus))
         tx.cursor.execute(
-            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits, peers, unaudited)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2)",
+            "INSERT INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, self_placed, limits, peers, unaudited, bound)"
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 2, 1)",
             (
                 number,
                 element,
@@ -200,8 +200,8 @@ def reassign(tx: QueueTransaction, key: AttemptKey, placement: Placement, is_rec
 def _follow_node(tx: QueueTransaction, row: JobRow, reason: str) -> JobState:
     """Record the next attempt, which the node has added to its backlog. A request stays, because that attempt may be running."""
     tx.cursor.execute(
-        "REPLACE INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, limits, unaudited)"
-        " SELECT number, element, attempt + 1, node, cpus, level, gpus, coalesce(?, started, placed), engine, limits, 2"
+        "REPLACE INTO attempt (number, element, attempt, node, cpus, level, gpus, placed, engine, limits, unaudited, bound)"
+        " SELECT number, element, attempt + 1, node, cpus, level, gpus, coalesce(?, started, placed), engine, limits, 2, 1"
         " FROM attempt WHERE number = ? AND element = ? AND attempt = ?",
         (row.ended, row.number, row.element, row.attempt),
     )
@@ -220,8 +220,8 @@ def _follow_move(tx: QueueTransaction, row: JobRow) -> bool:
     job = row.number, row.element
     is_moved = tx.cursor.execute(
         "UPDATE attempt SET node = destination WHERE number = ? AND element = ? AND attempt = ?"
-        " AND destination NOT IN ('', node) AND (SELECT epoch FROM queue) > 0",
-        (*job, row.attempt),
+        " AND destination NOT IN ('', node) AND (SELECT epoch FROM inventory WHERE id = ?) > 0",
+        (*job, row.attempt, tx.scope.id),
     ).rowcount
     if is_moved:
         tx.cursor.execute(f"UPDATE job SET node = {attempt_column('node')} WHERE number = ? AND element = ?", job)

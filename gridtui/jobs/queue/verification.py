@@ -90,10 +90,9 @@ def record_verification(tx: QueueTransaction, key: AttemptKey, verification: Ver
             (own, earlier_vote.attempt in verification.copies, *job, earlier_vote.attempt),
         )
         if change := _CHANGES.get(own):
-            tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (earlier_vote.node,))
-            tx.cursor.execute(
-                f"UPDATE reliability SET {change} WHERE node = :node", {"node": earlier_vote.node, "job": str(key.id)}
-            )
+            node = tx.scope.qualify(earlier_vote.node)
+            tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (node,))
+            tx.cursor.execute(f"UPDATE reliability SET {change} WHERE node = :node", {"node": node, "job": str(key.id)})
 
 
 _CHANGES = {

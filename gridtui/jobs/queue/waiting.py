@@ -22,11 +22,13 @@ class AwaitedJobs:
         self._single = {id for id in ids if id.index is not None and id.number not in self._whole}
         for id in ids:
             queue.job(id) if id.index is not None else queue.spec(id.number)  # raises for an unknown job
-        if not ids:
-            self._whole = {submission.number for submission in queue.active_submissions()}
         self._known: dict[int, SubmissionProgress] = {}
         self._pending = sorted({*self._whole, *(id.number for id in self._single)})
         """Submissions that had not ended at the last check."""
+
+    @property
+    def pending(self) -> Sequence[int]:
+        return self._pending
 
     def done(self) -> bool:
         """Whether all jobs have ended. Stops at the first batch with an unfinished submission."""

@@ -12,7 +12,7 @@ from gridtui.errors import StateError
 from gridtui.jobs.model import JobId, Placement, SandboxLevel
 from gridtui.jobs.queue import Queue
 from tests._base.store.disks import disk
-from tests.jobs.queue.steps import TRUE, finish, ready, start, states
+from tests.jobs.queue.steps import TRUE, UNDO_FORMAT_9, finish, ready, start, states
 
 
 @pytest.mark.slow
@@ -57,6 +57,7 @@ def test_a_backlog_of_format_7_counts_as_an_explicit_handover(tmp_path):
         queue.submit(TRUE)
         jobs = queue.jobs()
     with contextlib.closing(sqlite3.connect(tmp_path / "queue.db")) as file:
+        file.executescript(UNDO_FORMAT_9)
         file.executescript(
             "DROP INDEX submission_handover; ALTER TABLE submission DROP handover; ALTER TABLE submission DROP unsent;"
             " ALTER TABLE attempt DROP continued; ALTER TABLE attempt DROP destination; PRAGMA user_version = 7"

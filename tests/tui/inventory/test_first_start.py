@@ -1,7 +1,6 @@
 """The first start in a real terminal, with only an ssh_config and three real sshd."""
 
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
@@ -77,24 +76,13 @@ def test_hosts_on_the_command_line_need_no_file(site):
 
 def test_a_retry_names_the_hosts_of_the_first_try(site):
     program, _, _ = site
-    for name in ("staging", "production"):
-        (program.folder / name).write_text("new\n")
+    for name, address in {"staging": "new", "copy": "new", "production": "other"}.items():
+        (program.folder / name).write_text(f"new ansible_host={address}\n")
     program.run("-i", "staging", "exec", "--", "true")
-    assert "`true`, used another inventory" in program.run("-i", "production", "exec", "--retry-failed").stderr
-    assert "another inventory" not in program.run("-i", "./production", "exec", "--retry-failed").stderr
+    refused = program.run("-i", "production", "exec", "--retry-failed")
+    assert refused.status == 2
+    assert f"add -i {program.folder / 'staging'}" in refused.stderr
+    assert "cannot retry" not in program.run("-i", "copy", "exec", "--retry-failed").stderr
     program.run("-i", "new,", "job", "submit", "--hold", "--", "true")
-    assert "`gridtui -i new, job dispatch --until-done`" in program.run("-i", "other,", "job", "dispatch").stderr
-    program.run("job", "cancel", "1")
-    for source in ("other,", "staging"):
-        assert "submitted for `-i new,`" in program.run("-i", source, "job", "retry", "1").stderr
-    assert program.run("-i", "new,", "job", "retry", "--json", "1").json["changed"] == ["1"]
-
-
-def test_an_inventory_that_appears_during_the_question_is_loaded(site):
-    program, terminal, _ = site
-    terminal.run(["gridtui"])
-    terminal.until(lambda: "[ ] changed" in terminal.screen(), 30)
-    (folder := Path(program.env["XDG_CONFIG_HOME"], "gridtui")).mkdir(parents=True, exist_ok=True)
-    (folder / "inventory.yaml").write_text("all: {hosts: {changed: }}")
-    terminal.press("Space", "Enter")
-    terminal.until(lambda: "another program has created" in terminal.screen() and "down" in terminal.screen(), 30)
+    assert "gridtui -i new, job wait 1" in program.run("-i", "other,", "job", "list").stdout
+    assert "gridtui -i new, job wait 1" in program.run("-i", "other,", "job", "show", "1").stderr

@@ -1,0 +1,249 @@
+"""Keep each job on the nodes of the inventory for which it was submitted. `queue/inventories.py` stores these inventories.
+
+A process dispatches the jobs of the inventory that it has loaded. While no other process does, it also *stands in* for the inventories that
+have some of the same nodes: copies, parts and wholes. It then sees only the nodes that have the same name, machine and login in both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from typing import TYPE_CHECKING, Any, cast
+
+from .._base.fanout import Stop
+from .._base.ticks import wait_for_tick
+from ..errors import GridtuiError, LockedError, SelectionError, StateError, UsageError
+from ..events import Event, StatusUpdated
+from ..model import Node, clean
+from .dispatch.routing import find_candidates
+from .queue import Queue
+from .queue.inventories import StoredInventory
+
+if TYPE_CHECKING:
+    from ..inventory import Selection
+    from .dispatch.dispatcher import Dispatcher
+    from .view import JobView
+
+INTERVAL = 1.0
+"""Seconds between looks for jobs of other inventories."""
+STEP_BACK = b"step back"
+"""The message with which an inventory's own dispatcher asks a stand-in for the lease."""
+PAUSE = 10.0
+"""Seconds before a stand-in that has stepped back or failed tries again."""
+
+
+class SharedNodes:
+    """A `JobView` that has only some of the nodes, as they were when it was created."""
+
+    def __init__(self, fleet: JobView, names: Collection[str]) -> None:
+        self._fleet = fleet
+        self.nodes: Mapping[str, Node] = {name: node for name, node in fleet.nodes.items() if name in names}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._fleet, name)
+
+    def select(self, text: str) -> list[str]:
+        return [name for name in self._fleet.select(text) if name in self.nodes]
+
+    def candidates(self, chosen: Selection) -> list[str]:
+        return [name for name in self._fleet.candidates(chosen) if name in self.nodes]
+
+    async def events(self) -> AsyncIterator[Event]:
+        async for event in self._fleet.events():
+            if isinstance(event, StatusUpdated) and event.node in self.nodes:
+                yield event
+
+
+class InventoryQueues:
+    """Opens the queue for each inventory, and says what the loaded one may do for the others. Methods raise StateError."""
+
+    def __init__(self, fleet: JobView) -> None:
+        self._fleet = fleet
+        self._opened: dict[str, Queue] = {}
+        self._described: tuple[Mapping[str, Node], StoredInventory] | None = None
+        self._own_id = ""
+        self._stored: StoredInventory | None = None
+        """The description with which `_own_id` was stored."""
+        self._has_loaded_first = False
+
+    def close(self) -> None:
+        for queue in self._opened.values():
+            queue.close()
+        self._opened.clear()
+        self._stored = None
+
+    def get(self, inventory: str) -> Queue:
+        """Return the queue for the inventory with this id."""
+        if inventory not in self._opened:
+            self._opened[inventory] = Queue.open(inventory=inventory)
+        return self._opened[inventory]
+
+    @property
+    def whole(self) -> Queue:
+        """The queue with the attempts of all inventories."""
+        return self.get("")
+
+    @property
+    def loaded(self) -> StoredInventory:
+        """The description of the fleet's inventory. It is a new object after each reload."""
+        nodes = self._fleet.nodes
+        if self._described is None or self._described[0] is not nodes:
+            self._described = nodes, StoredInventory.describe(self._fleet.access.inventory.sources, nodes)
+        return self._described[1]
+
+    @property
+    def own(self) -> Queue:
+        """The queue for the fleet's inventory, which need not be stored yet."""
+        if self._stored is not self.loaded:
+            return self.get(self.whole.inventories.find(self.loaded, self._own_id))
+        return self.get(self._own_id)
+
+    def store_own(self) -> Queue:
+        """Like `own`, after storing the inventory's current nodes."""
+        loaded = self.loaded
+        if self._stored is not loaded:
+            self._own_id = self.whole.inventories.store(loaded, self._own_id)
+            self._stored = loaded
+        return self.get(self._own_id)
+
+    def get_owner(self, number: int) -> Queue:
+        """Return the queue for a submission's inventory. Raises UsageError for an unknown job."""
+        return self.get(self.whole.inventories.find_owner(number))
+
+    def describe(self, queue: Queue) -> StoredInventory:
+        if queue.id == queue.inventories.first_id and not self._has_loaded_first:
+            self._has_loaded_first = True
+            self.whole.inventories.load_first()
+        return queue.inventories.get(queue.id)
+
+    def build_view(self, queue: Queue) -> JobView:
+        """Return the nodes that may be contacted for the jobs of a queue."""
+        if queue is self.own:
+            return self._fleet
+        return cast("JobView", SharedNodes(self._fleet, self.describe(queue).list_shared(self.loaded)))
+
+    def can_reach(self, queue: Queue, names: Collection[str]) -> bool:
+        """Whether these nodes of a queue's inventory are also nodes of the fleet."""
+        if queue is self.own:
+            return True
+        shared = self.describe(queue).list_shared(self.loaded)
+        return bool(shared) and shared.issuperset(names)
+
+    def can_dispatch(self, queue: Queue) -> bool:
+        """A dispatcher has to reach all nodes that have attempts. Otherwise it would take them for lost."""
+        return self.can_reach(queue, ()) and self.can_reach(queue, queue.list_busy_nodes())
+
+    def can_place(self, queue: Queue, number: int) -> bool:
+        """Whether the fleet does not lack the nodes that a submission's waiting jobs need."""
+        if queue is self.own or not queue.count_waiting(number):
+            return True
+        spec = queue.spec(number)
+        try:
+            names = find_candidates(self.build_view(queue), spec.where)
+        except SelectionError:  # it names a node or a group that only its own inventory has
+            return False
+        return len(names) >= spec.nodes or self.can_reach(queue, self.describe(queue).nodes or ())
+
+    def build_error(self, number: int, verb: str) -> UsageError:
+        """Return the refusal of `gridtui job VERB NUMBER`, for a job that the fleet cannot serve."""
+        hint = self.format_fix(self.get_owner(number), f"job {verb} {number}")
+        return UsageError(f"job {number} belongs to another inventory", hint=hint)
+
+    def format_fix(self, queue: Queue, words: str) -> str:
+        """Say how to run a gridtui command for the jobs of a queue."""
+        stored = self.describe(queue)
+        if stored.files and (stored.is_gone or stored.files == self.loaded.files):
+            files = clean(", ".join(stored.files), 1000)
+            return f"fix: gridtui -i FILE {words}, where FILE has the nodes that {files} had at the submission"
+        return f"fix: {stored.format_command(words)}"
+
+    def list_unattended(self) -> list[Queue]:
+        """Return the other inventories' queues that have no dispatcher, and jobs that the fleet can bring forward."""
+        others = [self.get(id) for id in self.whole.inventories.list_active() if id != self.own.id]
+        return [
+            queue
+            for queue in others
+            if not queue.dispatcher_info() and self.can_dispatch(queue) and self.has_work(queue)
+        ]
+
+    def has_work(self, queue: Queue) -> bool:
+        if queue.controllers.describe_adoption():
+            return False
+        if queue.cancel_requests() or queue.release_requests():
+            return True
+        return any(self.can_place(queue, number) for number in queue.list_unfinished(with_held=False))
+
+
+OpenDispatcher = Callable[[Queue, Stop], contextlib.AbstractAsyncContextManager["Dispatcher"]]
+
+
+class StandIns:
+    """Dispatches the jobs of other inventories, as long as the process dispatches those of its own."""
+
+    def __init__(
+        self, queues: InventoryQueues, open_dispatcher: OpenDispatcher, on_warning: Callable[[str], None]
+    ) -> None:
+        self._queues = queues
+        self._open_dispatcher = open_dispatcher
+        self._on_warning = on_warning
+        self._running: dict[str, Stop] = {}
+        self._not_before: dict[str, float] = {}
+        self._errors: dict[str, str] = {}
+
+    @property
+    def is_idle(self) -> bool:
+        """Raises StateError."""
+        return not self._running and not self._list_due()
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        tasks: set[asyncio.Task[None]] = set()
+        watching = asyncio.create_task(self._watch(tasks))
+        try:
+            yield
+        finally:
+            watching.cancel()
+            for stop in self._running.values():
+                stop.ask()
+            await asyncio.gather(*tasks)
+
+    def _list_due(self) -> list[Queue]:
+        unattended = [queue for queue in self._queues.list_unattended() if queue.id not in self._running]
+        return [queue for queue in unattended if time.monotonic() >= self._not_before.get(queue.id, -math.inf)]
+
+    async def _watch(self, tasks: set[asyncio.Task[None]]) -> None:
+        while True:
+            with contextlib.suppress(StateError):  # the inventory's own dispatcher reports it
+                for queue in self._list_due():
+                    self._running[queue.id] = Stop()
+                    task = asyncio.create_task(self._stand_in(queue, self._running[queue.id]))
+                    tasks.add(task)
+                    task.add_done_callback(tasks.discard)
+            await wait_for_tick(INTERVAL)
+
+    async def _stand_in(self, queue: Queue, stop: Stop) -> None:
+        loaded = self._queues.loaded
+        stored = self._queues.describe(queue)
+
+        def is_done() -> bool:
+            is_outdated = self._queues.loaded is not loaded or self._queues.describe(queue) != stored
+            return is_outdated or (dispatcher.is_current and not self._queues.has_work(queue))
+
+        has_failed = False
+        try:
+            async with self._open_dispatcher(queue, stop) as dispatcher:
+                await dispatcher.run(stop, is_done)
+        except LockedError:
+            pass
+        except GridtuiError as error:
+            has_failed = True
+            if self._errors.get(queue.id) != str(error):
+                self._errors[queue.id] = str(error)
+                self._on_warning(f"cannot dispatch the jobs of another inventory: {error}")
+        finally:
+            del self._running[queue.id]
+            if stop.count or has_failed:
+                self._not_before[queue.id] = time.monotonic() + PAUSE

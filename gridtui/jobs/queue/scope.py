@@ -1,0 +1,53 @@
+"""The part of the queue that belongs to one inventory."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from ...errors import StateError
+
+_QUALIFIED = re.compile(r"([0-9a-f]{8})/(.*)", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """Says which rows of `queue.db`, and which files beside it, belong to one inventory."""
+
+    id: str
+    """Eight hexadecimal digits that prefix the keys of the inventory's attempts."""
+    is_first: bool
+    """The first inventory has the id of the queue itself, and with it everything that earlier releases have stored."""
+    shows_all: bool = False
+    """Queries also return the jobs of the other inventories."""
+
+    def __post_init__(self) -> None:
+        # The id becomes part of SQL and of paths, and an adopted queue has come from a node.
+        if not re.fullmatch(r"[0-9a-f]{8}", str(self.id)):
+            raise StateError("the job queue is damaged: invalid id of an inventory")
+
+    @property
+    def condition(self) -> str:
+        """SQL that selects the inventory's rows, in a statement on the table `submission`."""
+        return "1" if self.shows_all else f"inventory = '{self.id}'"
+
+    @property
+    def lease_name(self) -> str:
+        return "dispatcher" if self.is_first else f"dispatcher-{self.id}"
+
+    def qualify(self, name: str) -> str:
+        """Return the name under which a node or an engine is stored. Another inventory may use the same name for something else."""
+        return name if self.is_first else f"{self.id}/{name}"
+
+    def find_name(self, stored: str) -> str | None:
+        """Reverse `qualify`. Returns None for what another inventory has stored."""
+        match = _QUALIFIED.fullmatch(stored)
+        if match is None:
+            return stored if self.is_first else None
+        return match[2] if match[1] == self.id else None
+
+
+def split_name(stored: str, first_id: str) -> tuple[str, str]:
+    """Return the inventory and the plain name of the result of any scope's `qualify`."""
+    match = _QUALIFIED.fullmatch(stored)
+    return (match[1], match[2]) if match else (first_id, stored)
