@@ -794,7 +794,25 @@ class Jobs:
 
     async def discard(self, ids: Sequence[JobId]) -> Sequence[LeftoverResult]:
         """Delete the files that ended jobs left on their nodes. Returns results as `fetch` does."""
-        return await self._visit_leftovers(ids, "discard", lambda files, own: files.discard(own))
+        return await self._visit_leftovers(ids, "discard", self._discard_with_audit)
+
+    async def _discard_with_audit(self, files: LeftoverFiles, ids: Sequence[JobId]) -> Sequence[LeftoverResult]:
+        """`AuditTrail.record` does not fit, because a scheduler's nodes need not be in the inventory."""
+        from ..ops.audit import AuditRecord
+
+        nodes_by_status = {"unknown": {attempt.node for attempt in self.leftovers(ids) if attempt.kept}}
+        try:
+            results = await files.discard(ids)
+            failed = {result.node for result in results if result.error}
+            nodes_by_status = {"ok": {result.node for result in results} - failed, "failed": failed}
+            return results
+        finally:
+            outcome = {status: sorted(names) for status, names in nodes_by_status.items() if names}
+            reached = [
+                self._fleet.nodes[name].for_jobs() for name in outcome.get("ok", ()) if name in self._fleet.nodes
+            ]
+            if outcome:
+                await self._fleet.audit.add([AuditRecord("job", f"discard {format_ids(ids)}", outcome)], reached)
 
     async def _visit_leftovers(
         self,
