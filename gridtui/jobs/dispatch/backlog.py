@@ -77,7 +77,7 @@ class BacklogStep:
         self._choices = {}
         if not self._tracker.backlogs:
             return ready
-        self._refusals = {pair: until for pair, until in self._refusals.items() if not is_due(until, time.time())}
+        self._refusals = {pair: until for pair, until in self._refusals.items() if loop_time() < until}
         by_number = {submission.number: submission for submission in ready}
         for number in self._tracker.backlogs.keys() & self._context.handed_over.keys():
             handed = self._context.handed_over[number]
@@ -148,7 +148,7 @@ class BacklogStep:
             del record.arriving[key]
             record.version += 1
             if attempt.handed_over:
-                self._refusals[key.id.number, placement.node] = time.time() + RETRY_DELAY
+                self._refusals[key.id.number, placement.node] = loop_time() + RETRY_DELAY
             self._context.inbox.has_work.set()
 
         attempt.send_task, attempt.batch = self._context.spawn(self._start(attempt, placement)), (key,)

@@ -90,6 +90,8 @@ class PlaceStep:
             if name in self._cache and self._cache[name][0] == cache_key:
                 return self._cache[name][1]
         shares = self._tracker.shares(name)
+        for trace in filter(None, (record.trace, self._other_traces.get(name))):
+            trace.follow_clock(now)
         if capabilities is not None:
             cpus = running_cpus(other_reservations(capabilities, shares))
             if name not in self._other_traces:

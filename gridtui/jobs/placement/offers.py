@@ -63,6 +63,12 @@ class LoadTrace:
         if len(self._times) >= 2 * _TRACE_LENGTH:
             del self._times[:_TRACE_LENGTH], self._cpus[:_TRACE_LENGTH], self._loads[:_TRACE_LENGTH]
 
+    def follow_clock(self, now: float) -> None:
+        """If the clock was set back, move the history with it."""
+        if self._times and self._times[-1] > now + MAX_SAMPLE_AGE:
+            shift = self._times[-1] - now
+            self._times = [time - shift for time in self._times]
+
     def load(self, when: float) -> float:
         """Return the jobs' share of the load average at that time."""
         at = bisect_right(self._times, when) - 1

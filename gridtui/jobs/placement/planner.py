@@ -319,7 +319,8 @@ class _PlacementRound:
         )
 
     def _waits_long(self, submission: ReadyJobs) -> bool:
-        return self._now - submission.submitted > self._reserve_after
+        """A submission from the future is older than the last change of the clock."""
+        return abs(self._now - submission.submitted) > self._reserve_after
 
     def _reserve_if_due(self, turn: SubmissionTurn) -> bool:
         """Reserve a node if the submission has waited long and could run there later."""
