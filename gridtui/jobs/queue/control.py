@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from ...errors import UsageError
-from ..model import JobId, JobState
+from ..model import Cause, JobId, JobState
 from . import submissions
 from .model import unknown_job_error
 from .schema import attempt_column
@@ -48,6 +48,12 @@ def retry(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
             f"UPDATE attempt SET lost = 0 WHERE {where} AND lost = 1 AND (number, element) IN"
             f" (SELECT number, element FROM job WHERE {where} AND state IN (?, ?, ?))",
             (*values, *values, *_RETRYABLE),
+        )
+        # The cause of refused starts may have been repaired, so they no longer count.
+        tx.cursor.execute(
+            f"UPDATE attempt SET bad = 0 WHERE {where} AND bad = 1 AND cause = ? AND (number, element) IN"
+            f" (SELECT number, element FROM job WHERE {where} AND state IN (?, ?, ?))",
+            (*values, Cause.REFUSED, *values, *_RETRYABLE),
         )
         fresh = "failures = 0, losses = 0, exit = NULL, why = '', started = NULL, ended = NULL, not_before = 0"
         changed += _change_state(tx, id, _RETRYABLE, JobState.QUEUED, fresh, ())

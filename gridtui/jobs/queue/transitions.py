@@ -21,12 +21,16 @@ from ..model import (
     UnfetchedFiles,
 )
 from . import nodes
-from .schema import attempt_column, decode_peers, encode_peers, to_utf8
+from .schema import attempt_column, decode_peers, decode_spec, encode_peers, to_utf8
 from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of
 from .verification import VerificationResult, record_verification
 
 MAX_LOSSES = 20
 """Lost attempts and sandbox failures after which a job is given up."""
+MAX_REFUSALS = 8
+"""Starts that one node refuses before a job fails. With their delays, they take about two minutes."""
+MAX_IDLE_REFUSALS = 100
+"""The same for a job that waits for idle nodes, which also refuse it while their owners are active. About eight hours."""
 MAX_RETRY_DELAY = 300.0
 """Seconds."""
 
@@ -270,9 +274,33 @@ def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: st
         return finish_job(tx, row, JobState.FAILED, reason)
     if losses >= MAX_LOSSES:
         return finish_job(tx, row, JobState.FAILED, f"given up after {losses} attempts: {reason}")
+    if cause is Cause.REFUSED and not (occupied or row.self_placed):  # a scheduler refuses only what it may take later
+        refusals = _count_refusals(tx, row)
+        if refusals >= MAX_REFUSALS and (refusals >= MAX_IDLE_REFUSALS or not _waits_for_idle(tx, row)):
+            return finish_job(tx, row, JobState.FAILED, f"cannot start after {refusals} tries: {reason}")
+        return _requeue(tx, row, retry_delay(refusals), reason)
     quick = tx.now - row.placed < QUICK_REJECTION
     wait = retry_delay(1 if occupied else _count_rejections(tx, row)) if quick or cause is not Cause.EVICTED else 0.0
     return _requeue(tx, row, wait, reason, losses=losses)
+
+
+def _count_refusals(tx: QueueTransaction, row: JobRow) -> int:
+    """Count how often this node has refused the job since it last ran or was retried, without being occupied.
+
+    Other nodes do not count: the next may have the missing mount or space, and a job returns to a node only if no other is left.
+    """
+    attempts = tx.cursor.execute(
+        "SELECT cause, bad, coalesce(nullif(culprit, ''), node) FROM attempt"
+        " WHERE number = ? AND element = ? ORDER BY attempt DESC",
+        (row.number, row.element),
+    )
+    refusing = [node for _, is_bad, node in takewhile(lambda attempt: attempt[0] == Cause.REFUSED, attempts) if is_bad]
+    return refusing.count(refusing[0]) if refusing else 0
+
+
+def _waits_for_idle(tx: QueueTransaction, row: JobRow) -> bool:
+    (body,) = tx.cursor.execute("SELECT body FROM spec WHERE number = ?", (row.number,)).fetchone()
+    return decode_spec(body).idle is not None
 
 
 def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:

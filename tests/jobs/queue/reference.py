@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 from gridtui.jobs.model import (
     ENDED,
@@ -36,7 +37,17 @@ class ReferenceJob:
     """The final report of the current attempt, until it is published."""
     away: set[int] = field(default_factory=set)
     """Attempts that were rejected soon after placement."""
+    refused: set[int] = field(default_factory=set)
+    """Attempts that the node has refused."""
+    forgiven: set[int] = field(default_factory=set)
+    """Those of them before the last `retry`."""
     successes: int = 0
+
+    @property
+    def refusals(self) -> int:
+        """Consecutive refusals that count."""
+        attempts = takewhile(self.refused.__contains__, range(len(self.placed), 0, -1))
+        return len(set(attempts) - self.forgiven)
 
     @property
     def turns(self) -> int:
@@ -194,10 +205,14 @@ class ReferenceQueue:
         soon = now - job.placed[job.attempt] < 60
         if soon and report.cause is not Cause.INVALID:
             job.away.add(job.attempt)
+        if report.cause is Cause.REFUSED:
+            job.refused.add(job.attempt)
         if job.request == "cancel":
             self.end(job, JobState.CANCELLED)
-        elif job.losses >= 20 or report.cause is Cause.INVALID:
+        elif job.losses >= 20 or report.cause is Cause.INVALID or (report.cause is Cause.REFUSED and job.refusals >= 8):
             self.end(job, JobState.FAILED)
+        elif report.cause is Cause.REFUSED:
+            self.requeue(job, now + 2.0 ** (max(job.refusals, 1) - 1))
         else:
             at_once = report.cause is Cause.EVICTED and not soon
             self.requeue(job, now + (0.0 if at_once else min(300.0, 2.0 ** (max(job.turns, 1) - 1))))
@@ -298,6 +313,7 @@ class ReferenceQueue:
             if job.state in retryable:
                 job.failures = job.losses = 0
                 job.lost.clear()
+                job.forgiven = set(job.refused)
             job.state, job.not_before = JobState.QUEUED, 0.0
         return {each for each, _ in those}
 

@@ -150,15 +150,15 @@ def test_evictions_are_unlimited(queue: Queue) -> None:
     assert states(queue, number) == ["queued"] and ready(queue, now) == {number: [None]}
 
 
-@pytest.mark.parametrize("cause", [Cause.REFUSED, Cause.EVICTED])
-def test_quick_rejections_back_off(queue: Queue, cause: Cause) -> None:
+@pytest.mark.parametrize(("cause", "times"), [(Cause.REFUSED, 7), (Cause.EVICTED, 12)])
+def test_quick_rejections_back_off(queue: Queue, cause: Cause, times: int) -> None:
     number, now, pauses = queue.submit(TRUE), NOW, []
-    for _ in range(12):
+    for _ in range(times):
         (request,) = start(queue, JobId(number), now=now)
         finish(queue, request, exit=143, cause=cause, now=now)
         pauses.append(next(s for s in (0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 300) if ready(queue, now + s)))
         now += pauses[-1]
-    assert pauses == [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300]
+    assert pauses == [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300][:times]
 
 
 def test_a_node_that_others_have_reserved_is_asked_again_soon(queue: Queue) -> None:
