@@ -36,10 +36,12 @@ from ..push.rsync import Rsync, RsyncMissingError
 from ..ssh import portable
 from .dispatch.routing import accepts_engine, find_candidates
 from .engines.guarded import WarningCallback
+from .files.logs import JobLogStore
 from .files.replacement import is_same_file
-from .model import AttemptKey, JobState
+from .model import AttemptKey, JobId, JobState
 from .queue import Queue
 from .queue.inventories import StoredInventory
+from .spec.arrays import format_ids
 from .staging.sessions import StagingSessions, run_script
 
 if TYPE_CHECKING:
@@ -526,6 +528,9 @@ def _install(
         queue.controllers.take_over(epoch, name, moved, missed, last_number)
         if engines := sorted(set(queue.engines.active()) - {"", "ssh"}):
             result.warnings.append(f"jobs that {' and '.join(engines)} already had may be submitted again")
+        if ids := _list_without_checkpoint(queue):
+            text = f"the copy has no checkpoints, so job {format_ids(ids, 200)} would start from the beginning"
+            result.warnings.append(f"{text}; they are in {copy.state}/jobs/{queue.id} on the previous controller")
         aside = state / f"queue-{first_id}-{epoch}"
         with files.translate_errors(state / "jobs", "hold the adopted files"):
             for part, target in (("inputs", "inputs"), ("logs", queue.id)):
@@ -537,6 +542,22 @@ def _install(
             result.previous = f"{aside}.db"
             own.controllers.write_copy(Path(result.previous))
         queue.controllers.write_copy(state / "queue.db")
+
+
+def _list_without_checkpoint(queue: Queue) -> list[JobId]:
+    """Return the jobs that may run again, and whose checkpoint is neither on a node nor on this machine."""
+    logs = JobLogStore(queue.id)
+    states = (JobState.QUEUED, JobState.HELD, JobState.FAILED, JobState.LOST, JobState.CANCELLED)
+    on_nodes = {placed.attempt.key.id for placed in queue.placed()}
+    return [
+        job.id
+        for job in queue.jobs(states=states)
+        if job.attempt
+        and job.id not in on_nodes
+        and queue.inventories.find_owner(job.id.number) == queue.id
+        and queue.spec(job.id.number).checkpoints
+        and not logs.checkpoints(AttemptKey(queue.id, job.id, job.attempt)).exists()
+    ]
 
 
 def _merge_files(source: Path, target: Path, aside: Path) -> None:

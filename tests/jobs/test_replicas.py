@@ -10,11 +10,13 @@ from gridtui.errors import StateError
 from gridtui.fleet import Fleet
 from gridtui.inventory import from_nodes
 from gridtui.jobs import Spec
-from gridtui.jobs.model import Input
+from gridtui.jobs.files.logs import JobLogStore
+from gridtui.jobs.model import AttemptKey, Input, JobId
 from gridtui.jobs.queue import Queue
-from gridtui.jobs.replicas import Replicas
+from gridtui.jobs.replicas import Replicas, _list_without_checkpoint
 from gridtui.model import Node
 from gridtui.settings import JobSettings, Settings
+from tests.jobs.queue.steps import run, start
 
 
 @pytest.mark.invariant
@@ -66,3 +68,13 @@ async def test_a_copy_has_one_inventory_and_its_adoption_keeps_the_others(tmp_pa
             assert (copy.jobs(), copy.counts(), copy.groups()) == (own.jobs(), own.counts(), own.groups())
     with Queue.open(tmp_path / "copy") as home:
         assert home.node_restrictions()["nas"].why == "drained in the private-home"
+
+
+def test_an_adoption_names_the_jobs_that_have_lost_their_checkpoints(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    with Queue.open() as queue:
+        elsewhere, here, running, _ = (JobId(queue.submit(Spec("true", checkpoints=("*.pt",)))) for _ in range(4))
+        run(queue, elsewhere, here, JobId(queue.submit(Spec("true"))), exit=1)
+        start(queue, running)
+        JobLogStore(queue.id).checkpoints(AttemptKey(queue.id, here, 1)).mkdir(parents=True)
+        assert _list_without_checkpoint(queue) == [elsewhere]
