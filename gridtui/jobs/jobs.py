@@ -185,7 +185,8 @@ class Jobs:
         skip: int = 0,
     ) -> Sequence[Job]:
         """List the jobs that match all given filters, by number and index; `newest` reverses the order."""
-        return self._queue.jobs(
+        queue = self._queue
+        jobs = queue.jobs(
             numbers=numbers,
             states=tuple(states),
             name=name,
@@ -195,6 +196,14 @@ class Jobs:
             newest=newest,
             skip=skip,
         )
+        if not node:
+            return jobs
+        # Another inventory may use the name for another machine.
+        numbers = list({job.id.number for job in jobs})
+        same = {
+            number for number in numbers if node in queue.nodes.translate(queue.inventories.find_owner(number), node)
+        }
+        return [job for job in jobs if job.id.number in same]
 
     def show(self, id: JobId) -> JobDetails:
         """Return the details of one job."""

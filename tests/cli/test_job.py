@@ -491,7 +491,7 @@ def test_the_unit_is_installed_and_removed(program: Program, tmp_path: Path) -> 
 def test_one_dispatches_at_a_time(program: Program) -> None:
     inventory = program.inventory("all: {hosts: {here: {ansible_connection: local}}}\n")
     first = program.start("-i", inventory, "job", "dispatch", fresh=True)
-    _until_held(program)
+    _until_held(program, inventory)
     done = program.run("-i", inventory, "job", "dispatch")
     assert done.status == 1
     assert f"process {first.pid} on" in done.stderr and "--standby waits until it ends" in done.stderr
@@ -499,9 +499,9 @@ def test_one_dispatches_at_a_time(program: Program) -> None:
     assert first.wait().status == 143
 
 
-def _until_held(program: Program) -> None:
+def _until_held(program: Program, inventory: Path) -> None:
     deadline = time.monotonic() + 20
-    while not program.run("job", "nodes", "--json").json["dispatcher"]:
+    while not program.run("-i", inventory, "job", "nodes", "--json").json["dispatcher"]:
         assert time.monotonic() < deadline, "no dispatcher started"
 
 

@@ -111,6 +111,7 @@ async def test_both_inventories_run_their_own_jobs_at_the_same_time(sites):
         assert sites.list_places(await run(home, Spec("true", where="n1"))) == ["n1.home"]
         assert sites.list_places(await run(lab, Spec("true", where="n1"))) == ["n1.lab"]
     assert [job.id.number for job in home.list()] == [1, 2]
+    assert [job.id.number for job in home.list(node="n1")] == [1]
     assert b"".join([chunk async for chunk in lab.logs(JobId(1))]) == b""
 
 

@@ -281,7 +281,8 @@ def _deliver_to_inventory(
     advice: str,
 ) -> int:
     with open_queue(context, inventory=inventory.id) as queue:
-        handed, is_attended = queue.handovers.read(), queue.dispatcher_info() is not None
+        handed = queue.handovers.read()
+        is_attended = queue.dispatcher_info() is not None
         attempts = [
             placed.attempt
             for placed in queue.placed()

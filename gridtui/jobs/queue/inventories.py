@@ -87,7 +87,8 @@ class StoredInventory:
 
     def measure_overlap(self, other: StoredInventory) -> int:
         """Count the names and machines that both have. An edit keeps some, and another fleet in the same file has none."""
-        own, others = self.nodes or {}, other.nodes or {}
+        own = self.nodes or {}
+        others = other.nodes or {}
         machines = {node.machine for node in own.values()} & {node.machine for node in others.values()}
         return len(own.keys() & others.keys()) + len(machines)
 

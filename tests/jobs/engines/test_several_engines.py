@@ -126,10 +126,9 @@ async def test_an_older_dispatcher_gets_no_job_with_an_engine(site, tmp_path):
         with pytest.raises(sqlite3.IntegrityError, match="restart this process"):
             queue.place([Placement(id, "n1", SandboxLevel.PLAIN)], 0)
         holder = tmp_path / "state" / "gridtui" / "dispatcher.json"
-        holder.write_text(holder.read_text().replace('"engines"', '"other"'))
+        holder.write_text(holder.read_text().replace('"inventories"', '"other"'))
         with pytest.raises(UsageError, match="is an older gridtui"):
             await site.submit()
-        await site.submit(engine="")
 
 
 async def test_functions_select_python_only_without_a_scheduler(site):
