@@ -282,7 +282,7 @@ def _generic_cause(reason: str) -> _WaitCause:
 def _summarise(causes: Sequence[tuple[str, _WaitCause]]) -> str:
     """Summarise nodes that have the same cause."""
     node, cause = causes[0]
-    detail = cause.detail[:_MAX_DETAIL]
+    detail = _shorten(cause.detail)
     if len(causes) == 1:
         return cause.one.replace("{}", node) + (f": {detail}" if detail else "")
     text = cause.many.replace("{}", f"{len(causes)} nodes")
@@ -329,3 +329,9 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
     if offer.shunned:
         parts.append("last resort because of recent failures")
     return ", ".join(parts)
+
+
+def _shorten(error: str) -> str:
+    """Cut the description of an error, but not its fix."""
+    text, mark, rest = error.partition("; fix: ")
+    return text[:_MAX_DETAIL] + mark + rest.partition("; ")[0]

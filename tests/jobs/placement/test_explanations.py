@@ -20,6 +20,7 @@ from gridtui.jobs.placement import (
     explain_wait,
     idle_obstacle,
 )
+from gridtui.jobs.placement.explanations import _shorten
 
 from .builders import GB, NOW, node, nothing, submission
 
@@ -268,3 +269,7 @@ def test_reservations_are_explained() -> None:
     assert other.reason == "reserved for job 7"
     [free] = explain(submission(7, needs=Needs(gpus=1)), [node("n1", gpus=GPUS[3:])], nothing, NOW, kept=gpu)
     assert free.answer == "chosen"
+
+
+def test_a_long_error_keeps_its_fix():
+    assert _shorten("x" * 200 + "; fix: run this; more") == "x" * 120 + "; fix: run this"
