@@ -696,7 +696,7 @@ class Jobs:
             holder = queue.dispatcher_info()
             if queue is self._queue or (counts_dispatchers and holder and holder.pid != os.getpid()):
                 continue
-            can_dispatch = self._queues.can_dispatch(queue)
+            can_dispatch = self._queues.can_dispatch(queue) and not queue.controllers.describe_adoption()
             for number in sorted(set(queue.list_unfinished()).intersection(numbers)):
                 if not (can_dispatch and self._queues.can_place(queue, number)):
                     unserved[number] = queue

@@ -1,5 +1,7 @@
 """The job queue: submissions, jobs and attempts in `queue.db`, a SQLite file in the state directory. There is no daemon.
 
+Each submission belongs to one inventory (`inventories.py`), and a `Queue` is opened for one of them (`scope.py`).
+
     held <-> queued -> starting -> running <-> frozen
     starting, running, frozen -> succeeded, failed, cancelled, lost, or queued again
 
