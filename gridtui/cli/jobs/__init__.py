@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from ...jobs.model import JobId
 from ...jobs.queue import Queue
 from ..base import CliContext
+
+if TYPE_CHECKING:
+    from ...fleet.core import FleetCore
 
 
 def open_queue(context: CliContext, *, changes: bool = False, inventory: str = "") -> Queue:
@@ -14,3 +22,14 @@ def open_queue(context: CliContext, *, changes: bool = False, inventory: str = "
     if changes:
         context.settings().guard.allow_changes()
     return Queue.open(inventory=inventory)
+
+
+def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
+    """Open the inventory of `-i`. Without that option, open that of these jobs (default: all unfinished), if they have the same."""
+    if not context.sources:
+        with open_queue(context) as queue:
+            records = queue.inventories
+            owners = {records.find_owner(id.number) for id in ids} or set(records.list_active())
+            if len(owners) == 1:
+                context = replace(context, sources=records.get(owners.pop()).find_sources())
+    return context.prompting_fleet()

@@ -24,7 +24,7 @@ from ...jobs.summaries import (
 from ...model import clean, duration, size
 from .. import exits, output
 from ..base import CliContext, as_json, format_timestamp, run, subcommand
-from . import formats, open_queue, visits
+from . import choose_fleet, formats, open_queue, visits
 from .fetch import describe_remaining_files, format_fetch_hint
 
 if TYPE_CHECKING:
@@ -286,7 +286,7 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
     Exits with 0 if a node can run the job, and with 1 otherwise.
     """
     id = JobId.parse(word)
-    fleet = visits.choose_fleet(context, [id])
+    fleet = choose_fleet(context, [id])
     with open_queue(context) as queue:
         submissions = queue.progress(numbers=[id.number])
         if submissions and submissions[0].array and id.index is None:

@@ -16,7 +16,7 @@ from ...jobs.spec.arrays import parse_ids
 from .. import exits, output
 from ..base import CliContext, run_and_close, subcommand
 from ..interrupts import pause_dispatcher_on_suspend
-from . import open_queue, visits
+from . import choose_fleet, open_queue, visits
 from .live import LivePrinter
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
     if not ids:
         output.note("no output yet: the job has not started")
         return exits.OK
-    fleet = visits.choose_fleet(context, ids)
+    fleet = choose_fleet(context, ids)
     return run_and_close(fleet, _print_interruptibly(fleet, ids, attempt, follow, raw))
 
 

@@ -75,17 +75,6 @@ def open_fleet(context: CliContext, inventory: StoredInventory) -> FleetCore:
     return replace(context, sources=inventory.find_sources() or context.sources).prompting_fleet(warn=False)
 
 
-def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
-    """Open the inventory of `-i`. Without that option, open that of these jobs (default: all unfinished), if they have the same."""
-    if not context.sources:
-        with open_queue(context) as queue:
-            records = queue.inventories
-            owners = {records.find_owner(id.number) for id in ids} or set(records.list_active())
-            if len(owners) == 1:
-                context = replace(context, sources=records.get(owners.pop()).find_sources())
-    return context.prompting_fleet()
-
-
 def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
     """On a terminal, ask the nodes about these jobs (default: all) unless a dispatcher does. Returns whether it has asked."""
     if not is_interactive():

@@ -20,10 +20,9 @@ from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
 from ..interrupts import InterruptHandler, pause_dispatcher_on_suspend
 from ..progress import ProgressBoard, ProgressRow, format_bar
-from . import formats
+from . import choose_fleet, formats
 from .fetch import describe_remaining_files, format_fetch_hint
 from .live import LivePrinter, follow_job, report_retries
-from .visits import choose_fleet
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
