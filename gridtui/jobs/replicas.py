@@ -362,10 +362,14 @@ def _require_room(copy: Queue, own: Queue) -> None:
 
 
 def _bind_adopted(id: str, loaded: StoredInventory) -> None:
-    """On this machine, the adopted inventory may have other files, and its nodes other addresses and logins."""
+    """Give the adopted jobs to the loaded inventory, whose files, addresses and logins may differ from the previous controller's.
+
+    The jobs of a part of it stay on that part.
+    """
     with Queue.open(inventory=id) as queue:
-        stored = queue.inventories.get(id)
-        if not stored.nodes or stored.list_shared(loaded) != stored.nodes.keys():
+        nodes = queue.inventories.get(id).nodes
+        is_part = nodes and nodes.items() < (loaded.nodes or {}).items()
+        if not is_part:
             queue.inventories.replace(id, loaded)
 
 
