@@ -123,6 +123,7 @@ async def test_both_inventories_run_their_own_jobs_at_the_same_time(sites):
         pytest.param({"file": "guest", "site": "lab", "job_user": "guest"}, id="another login"),
         pytest.param({"file": "vpn", "site": "lab", "ssh_options": {"proxyjump": "gate"}}, id="another network"),
         pytest.param({"file": "lab", "site": "home", "names": ["n3"]}, id="another fleet in the same file"),
+        pytest.param({"file": "lab", "site": "home"}, id="the same names in the same file"),
         pytest.param({"file": "part", "site": "lab", "names": ["n1"]}, id="a part without the job's node"),
     ],
 )

@@ -34,7 +34,9 @@ NO_INVENTORY = json.dumps({"sources": [], "files": [], "nodes": {}})
 class NodeIdentity(NamedTuple):
     """Digests of where a node's name leads."""
 
+    address: str
     machine: str
+    """The address together with the port and the route."""
     login: str
     """The machine together with the user that runs jobs."""
 
@@ -44,7 +46,7 @@ def identify_node(node: Node) -> NodeIdentity:
     machine = ["local"] if node.local else [node.address, node.port or 22, *route]
     login = [*machine, node.for_jobs().user, node.ssh_options.get("user")]
     length = 5 if node.encrypted else 16  # too short to tell an encrypted address or user
-    return NodeIdentity(_digest(machine)[:length], _digest(login)[:length])
+    return NodeIdentity(_digest(machine[:1])[:length], _digest(machine)[:length], _digest(login)[:length])
 
 
 def _digest(values: Sequence[object]) -> str:
@@ -86,11 +88,15 @@ class StoredInventory:
         return {name for name, _ in (self.nodes or {}).items() & (other.nodes or {}).items()}
 
     def measure_overlap(self, other: StoredInventory) -> int:
-        """Count the names and machines that both have. An edit keeps some, and another fleet in the same file has none."""
-        own = self.nodes or {}
+        """Count the nodes that an edit may have kept: the same machine, or the same name and address.
+
+        Another fleet in the same file has none. A name alone is no evidence, because every fleet has a `node1`.
+        """
         others = other.nodes or {}
-        machines = {node.machine for node in own.values()} & {node.machine for node in others.values()}
-        return len(own.keys() & others.keys()) + len(machines)
+        machines = {node.machine for node in others.values()}
+        addresses = {(name, node.address) for name, node in others.items()}
+        own = self.nodes or {}
+        return sum(node.machine in machines or (name, node.address) in addresses for name, node in own.items())
 
     def translate(self, name: str, other: StoredInventory) -> list[str]:
         """Return the names that the machine of one of its nodes has in another inventory."""
