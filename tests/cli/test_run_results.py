@@ -75,7 +75,7 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
         notes = run_in(folder, "--", "mkdir", "-p", f"{folder}/results")
         assert "fix: write results" in notes and f": {folder}/results changed on far" in notes
         assert f": {folder} changed on far" in run_in(folder, "--", "sh save.sh")
-        notes = run_in(folder, "--env", f"OUT={private}/run1", "--", "echo 1 >$OUT.csv")
+        notes = run_in(folder, "--into", "o", "--env", f"OUT={private}/run1", "--", "echo 1 >$OUT.csv")
         assert f": {private}/run1.csv changed on far" in notes and "fix: write" not in notes
         assert "fix:" not in run_in(folder, "--", f"cat {private}/run1.csv >copy")
         done = program.run("job", "submit", "--project", ".", "--", f"echo 2 >{folder}/late", cwd=folder)

@@ -22,7 +22,7 @@ from ..engines.ssh import SshEngine
 from ..files import results
 from ..files.checkpoints import CheckpointStore
 from ..files.logs import JobLogStore
-from ..files.projects import ProjectMerge
+from ..files.projects import ProjectMerge, describe_unfetched
 from ..files.replacement import ReplacementGuard, format_names
 from ..files.running import lock_delivery, remove_database_copies
 from ..model import (
@@ -257,6 +257,7 @@ class FetchStep:
             fetched, is_all = await self._add_rank(rank, target, fetched, guard)
             emptied += [rank] * is_all
         notes = [_describe_incomplete(fetched)]
+        notes += describe_unfetched(changes, attempt.node) if changes else ()
         if is_gone and fetched:
             notes.append(f"the folder was moved or deleted, so these and all later results are in a new {spec.project}")
         if guard.invented:

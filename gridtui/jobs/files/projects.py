@@ -117,9 +117,7 @@ class ProjectMerge:
     ) -> None:
         """`checkpoint` adds the files that the node no longer has. Blocks. Raises as `move_into_place`."""
         with Queue.open() as queue:
-            job = queue.job(self._key.id)
-        self._submitted = job.submitted
-        self.notes += describe_unfetched(changes, job.node) if changes else ()
+            self._submitted = queue.job(self._key.id).submitted
         with contextlib.suppress(StateError, TypeError, KeyError):
             self._delivered = dict(files.read_json(self._record)["files"])
         self._guard.earlier.update(self._delivered if self._key.attempt > 1 else ())
