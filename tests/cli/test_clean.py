@@ -23,7 +23,7 @@ RUN = {"run/other@b/levels": ""}
 BACKLOG = {f"backlog/0123abcd@other/000000,k,{KEY}": "", "backlog/0123abcd@other/feeder": "1 x b"}
 ENDED = {"spool/OWN.1.-.1/ended": ""}
 LEFT_FILES = "UPDATE job SET state = 'succeeded'; UPDATE attempt SET kept = '[[], 1, 1]'"
-ADOPTED = "UPDATE queue SET epoch = 7"
+ADOPTED = "UPDATE inventory SET epoch = 7"
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from dataclasses import replace
 from importlib import resources
@@ -38,7 +39,7 @@ def command(context: CliContext, where: str, exclude: str, dry_run: bool, force:
     return run(_clean(fleet, force, where, exclude, dry_run, yes, as_json))
 
 
-def _build_task(dry_run: bool, force: bool, unselected: set[str]) -> Task:
+def _build_task(fleet: FleetCore, dry_run: bool, force: bool, unselected: set[str]) -> Task:
     from ...exec import Task
     from ...jobs.jobs import queue_exists
     from ...jobs.model import ENDED
@@ -47,11 +48,11 @@ def _build_task(dry_run: bool, force: bool, unselected: set[str]) -> Task:
 
     words = ["dry" * dry_run, "force" * force]
     if queue_exists():
-        with Queue.open() as queue:
+        with Queue.open() as queue, contextlib.closing(fleet.jobs) as jobs:
             unfetched = queue.engines.list_unfetched()
             active = [placed.attempt.key for placed in queue.placed()]
             spared = [key for key, node in unfetched.items() if node in unselected]
-            words += [queue.id, str(queue.controllers.read()[0])]
+            words += [jobs.queue_id, str(jobs._queue.controllers.read()[0])]
             words += [" ".join(map(str, keys)) for keys in (active, unfetched, spared)]
             words.append("unfinished" * any(count for state, count in queue.counts().items() if state not in ENDED))
     package = resources.files("gridtui.jobs")
@@ -69,7 +70,7 @@ async def _clean(
     if not dry_run and not confirm_nodes(fleet, names, "Clean", is_selected=bool(where or exclude), yes=yes):
         output.note("nothing was removed")
         return exits.INTERRUPTED
-    task = _build_task(dry_run, force, fleet.nodes.keys() - names)
+    task = _build_task(fleet, dry_run, force, fleet.nodes.keys() - names)
     nodes, timestamp, start = [fleet.nodes[name] for name in names], time.time(), time.monotonic()
     recording = fleet.audit.record("clean", "files of jobs and the audit log", () if dry_run else nodes, witness=False)
     async with fleet.access.hold_connections() as pool, recording as statuses:

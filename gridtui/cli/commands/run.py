@@ -238,7 +238,7 @@ async def _follow(
         reported = {""}
         while sync:
             await asyncio.sleep(_SYNC_INTERVAL)
-            async with jobs._open_leftovers() as files:
+            async with jobs._open_leftovers(jobs._queues.get_owner(ids[0].number)) as files:
                 for result in await files.fetch_running(ids, sync, ""):
                     text = f"cannot sync: {output.format_error(result.error)}" if result.error else result._note
                     if text not in reported:

@@ -14,6 +14,7 @@ from ...jobs.spec.arrays import format_ids, parse_ids
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run_and_close, subcommand
+from .visits import choose_fleet
 
 if TYPE_CHECKING:
     from ...jobs.files.leftovers import LeftoverResult
@@ -47,8 +48,9 @@ def fetch_command(context: CliContext, outputs: Sequence[str], into: str, as_jso
 
     Exit status: 0 on success, 1 if a file was not fetched, 3 if there is nothing to fetch, 4 if a node is unreachable.
     """
-    fleet = context.prompting_fleet()
-    results = run_and_close(fleet, fleet.jobs.fetch(parse_ids(words), outputs=outputs, into=into))
+    ids = parse_ids(words)
+    fleet = choose_fleet(context, ids)
+    results = run_and_close(fleet, fleet.jobs.fetch(ids, outputs=outputs, into=into))
     if not as_json and any(result.fetched for result in results):
         output.table(
             ("JOB", "NODE", "FILES", "DIRECTORY"),
@@ -70,8 +72,9 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
 
     Exit status: as for `gridtui job fetch`.
     """
-    fleet = context.prompting_fleet()
-    results = run_and_close(fleet, fleet.jobs.discard(parse_ids(words)))
+    ids = parse_ids(words)
+    fleet = choose_fleet(context, ids)
+    results = run_and_close(fleet, fleet.jobs.discard(ids))
     if done := [result.key.id for result in results if not result.error]:
         output.note(f"discarded: files of {format_ids(done)}")
     return _report(results, words, as_json)
