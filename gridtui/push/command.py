@@ -29,6 +29,8 @@ SUDO_FAILED = "gridtui-push-sudo-failed"
 
 FILE_LIST = ("--from0", "--no-implied-dirs")
 """With `--files-from`, rsync then leaves the directories above the listed names as they are, and follows those that are links."""
+_PULL_OPTIONS = ("--no-devices", "--chmod=Fug-s")
+"""A node's device files and set-user-ID programs must give nobody rights on this machine."""
 
 # The flock(1) file is in a directory private to the login user, because any user who can open a lock can hold it. After locking, the script
 # checks that the file still exists, since the previous holder removes it. Nothing is locked if the directory or file has an unexpected type
@@ -76,8 +78,14 @@ def build_remote_command(plan: TransferPlan, prints: bool = False, has_password:
 
 
 def build_file_options(wanted: TransferOptions) -> list[str]:
-    """Return the rsync options that determine how files are compared and written."""
+    """Return the rsync options that determine how files are compared and written.
+
+    Owners and groups are not copied, because a name or number means someone else on another machine.
+    """
+    user, _, group = wanted.chown.partition(":")
     flags = {
+        "--no-owner": not user,
+        "--no-group": not group,
         "--sparse": wanted.sparse,
         "--hard-links": wanted.hard_links,
         "--checksum": wanted.checksum,
@@ -108,6 +116,7 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
     wanted = plan.options
     words = [
         *build_file_options(wanted),
+        *(_PULL_OPTIONS if plan.direction is Direction.PULL else ()),
         "-s",  # the long name changed with 3.2.6
         "--partial",
         f"--partial-dir={PARTIAL_DIRECTORY}",

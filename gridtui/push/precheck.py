@@ -1,4 +1,4 @@
-"""Look at a node before a push, for every transport: which directories keep their owner and mode, and whether to refuse."""
+"""Look at a node before a transfer, for every transport: what keeps its owner and mode, and whether to refuse."""
 
 from __future__ import annotations
 
@@ -10,35 +10,41 @@ import posixpath
 import pwd
 import re
 import stat
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from ..errors import InputError
 from ..inventory.become import RunCommand, build_password_input, build_root_shell
 from ..model import clean
 from ..ssh import portable, quote
 from . import guard
+from .existing import COMPARED_BYTES, Destination, ExistingFile, parse_existing
 from .guard import is_within
 from .lockout import Account, NodeLogins, PushedFile, is_sshd_config
-from .model import remote_path
+from .model import TransferPlan, remote_path
 from .sources import PushSources, SourceEntry
 
 MAX_OUTPUT = 64 << 20
 _MARK = "gridtui-precheck"
 _MAX_TEXT = 4 << 20
 """Bytes of a file that are compared, as in precheck.sh."""
-_LOGIN = f'printf "%s\\0" {_MARK} "$(id -un)" "$(id -u)" "$HOME" "$(id -Gn)" "${{SSH_CONNECTION##* }}"; '
+_LOGIN = f'printf "%s\\0" {_MARK} "$(id -un)" "$(id -u)" "$HOME" "$(id -g)" "$(id -Gn)" "${{SSH_CONNECTION##* }}"; '
 # sudoers may allow only rsync. Unlike a refused command, `sudo -l` alarms no administrator.
 _COMMAND = _LOGIN + '{ [ "$1" ] && sudo -n -l /bin/sh >/dev/null && sudo -n /bin/sh -s || /bin/sh -s; } 2>/dev/null'
 _WITH_PASSWORD = _LOGIN + f"{{ {build_root_shell('')} || {build_root_shell('', '')}; }} 2>/dev/null"
-_FIELDS = {"look": 3}
+_FIELDS = {"look": 3, "find_foreign_link": 3, "find_foreign_source": 3}
+_NAMES_PER_CALL = 200
+"""Few enough for the command line of stat(1)."""
+_CALLS_PER_COMMAND = 200
+"""Few enough for MAX_OUTPUT and the time limit."""
 _CHMOD = re.compile(r"F?(?:([0-7]{3,4})|([ugoa]*)([-+=])([rwxXst]*))")
+_Item = TypeVar("_Item")
 
 
 class RefusedError(Exception):
-    """The push must not start on this node. The message is one sanitised line."""
+    """The transfer must not start on this node. The message is one sanitised line."""
 
 
 class _Place(NamedTuple):
@@ -52,34 +58,96 @@ class _Place(NamedTuple):
 _HIDDEN = _Place("?", "", "")
 
 
-async def find_kept_directories(
+class _Login(NamedTuple):
+    """The account on the node. Without an answer, as from an account for SFTP only, the paths alone decide."""
+
+    name: str = ""
+    uid: str = ""
+    home: str = "/home/~"
+    gid: str = ""
+    groups: str = ""
+    port: str = ""
+
+
+async def inspect_destination(
     sources: PushSources,
     run: RunCommand,
     *,
-    sets_owners: bool = True,
     password: str | None = None,
     on_no_aes: Callable[[], None] = lambda: None,
-) -> frozenset[str]:
-    """Return the existing directories that the push must leave as they are, by their names below the destination ("" is itself).
+) -> Destination:
+    """Return what the push must respect on this node.
 
     `on_no_aes` is called if the node lacks AES instructions. Raises RefusedError, and what `run` raises.
     """
     try:
-        return await _Precheck(sources, run, sets_owners, password).finish(on_no_aes)
+        return await _Precheck(sources, _NodeScript(sources.plan, run, password)).finish(on_no_aes)
     except InputError as error:
         raise RefusedError(str(error)) from None
 
 
+async def check_pull(plan: TransferPlan, run: RunCommand, password: str | None = None) -> None:
+    """Raise RefusedError if root would read through another user's link. Also raises what `run` raises."""
+    script = _NodeScript(plan, run, password)
+    for answer in await script.ask([("find_foreign_source", remote_path(source)) for source in plan.sources]):
+        script.refuse_foreign_link(*answer)
+
+
+def explain_link(path: str, target: str) -> str:
+    """Return why a push does not write to `path`."""
+    return f"{path} is a link to {target}; fix: push to the link's target, or remove the link first"
+
+
+class _NodeScript:
+    """Calls the functions of precheck.sh on one node, as root if the transfer uses sudo."""
+
+    def __init__(self, plan: TransferPlan, run: RunCommand, password: str | None) -> None:
+        self._sudo, self._run, self._password = plan.options.sudo, run, password
+        self.login = _Login()
+        """Known after the first answer."""
+
+    @property
+    def is_root(self) -> bool:
+        """Whether the transfer runs as root."""
+        return self._sudo or self.login.uid == "0"
+
+    async def ask(self, calls: Sequence[Sequence[str]]) -> list[list[str]]:
+        """Return the fields of each call's answer."""
+        script = await asyncio.to_thread(_build_script, calls)
+        if self._password:
+            output = await self._run(f"exec {portable(_WITH_PASSWORD)}", build_password_input(self._password) + script)
+        else:
+            output = await self._run(f"exec {portable(_COMMAND, 'sudo' if self._sudo else '')}", script)
+        fields = os.fsdecode(output).partition(f"{_MARK}\0")[2].split("\0")[:-1]
+        sizes = [_FIELDS.get(call[0], 1) for call in calls]
+        if len(fields) != len(_Login._fields) + sum(sizes):
+            if self.login.uid:
+                raise RefusedError("nothing was copied, because the node's answer about the destination is incomplete")
+            return [
+                list(_HIDDEN) if call[0] == "look" else [""] * size for call, size in zip(calls, sizes, strict=True)
+            ]
+        answers = iter(fields)
+        self.login = _Login(*(next(answers) for _ in _Login._fields))
+        return [[next(answers) for _ in range(size)] for size in sizes]
+
+    def refuse_foreign_link(self, link: str, owner: str, target: str) -> None:
+        """The owner of a link can point it at any file, which root would then read or write."""
+        if link and self.is_root:
+            raise RefusedError(
+                f"nothing was copied, because root would follow {clean(link)}, a link of the user {clean(owner)} "
+                f"to {clean(target)}; fix: if you mean that place, give its real path"
+            )
+
+
 class _Precheck:
-    def __init__(self, sources: PushSources, run: RunCommand, sets_owners: bool, password: str | None) -> None:
-        self._password = password
-        self._sources, self._plan, self._run, self._sets_owners = sources, sources.plan, run, sets_owners
-        self._login: Sequence[str] = ("", "", "/home/~", "", "")
-        """Name, uid, home, groups and port. Without an answer, as from an account for SFTP only, the paths alone decide."""
+    def __init__(self, sources: PushSources, script: _NodeScript) -> None:
+        self._sources, self._plan, self._script = sources, sources.plan, script
         self._aliases: dict[str, str] = {}
         """The usual path of each real one, where /home or ~/.ssh is a link."""
+        self._existing: dict[str, ExistingFile] = {}
+        """What the node has in the place of each entry of the sources. "." is the directory that receives them."""
 
-    async def finish(self, on_no_aes: Callable[[], None]) -> frozenset[str]:
+    async def finish(self, on_no_aes: Callable[[], None]) -> Destination:
         plan, written = self._plan, remote_path(self._plan.destination)
         targets = guard.find_targets(plan) if plan.options.careful and guard.deletes_on_nodes(plan) else []
         parent = posixpath.dirname(written.rstrip("/")) or "."
@@ -89,15 +157,17 @@ class _Precheck:
             ("show", "/etc/passwd"),
             ("key_settings",),
             ("lacks_aes",),
+            ("find_foreign_link", written),
             *(("look", path) for path in paths),
         ]
-        [attributes], [passwd], [key_settings], [lacks_aes], *answers = await self._ask(calls)
+        [attributes], [passwd], [key_settings], [lacks_aes], foreign_link, *answers = await self._script.ask(calls)
+        self._script.refuse_foreign_link(*foreign_link)
         if lacks_aes:
             on_no_aes()
         places = {path: _Place(*answer) for path, answer in zip(paths, answers, strict=True)}
-        name, uid, home, groups, port = self._login
-        own = Account(name, uid, posixpath.normpath(home))
-        logins = self._logins = NodeLogins.parse(own, groups.split(), port, passwd, key_settings)
+        login = self._script.login
+        own = Account(login.name, login.uid, posixpath.normpath(login.home))
+        logins = self._logins = NodeLogins.parse(own, login.groups.split(), login.port, passwd, key_settings)
         for usual, place in (("/home", places["/home"]), (f"{own.home}/.ssh", places["./.ssh"])):
             if place.real and place.real != usual:
                 self._aliases[place.real] = usual
@@ -121,26 +191,76 @@ class _Precheck:
             self._base = resolve(written)
         else:
             self._base = posixpath.join(resolve(parent), posixpath.basename(written.rstrip("/")))
-        kept = await self._check_entries(into_directory=places[written].kind in "dl" or written.endswith("/"))
+        into_directory = places[written].kind in "dl" or written.endswith("/")
+        first, *others = self._sources.roots
+        self._is_renamed = not (into_directory or others or first.is_directory)
+        local: Mapping[SourceEntry, os.stat_result] = {}
+        if places[written].kind == "?":
+            self._refuse_hidden(written)
+        elif places[written].kind != "-":
+            local = await self._sources.stat_all()
+            await self._find_existing(local, parent if self._is_renamed else written)
+        kept = await self._check_entries()
+        await self._check_links(local, kept)
         contents = [root for root in self._sources.roots if not root.name]
         is_altered = plan.options.chmod or plan.options.chown or kept
         if exists and contents and (is_altered or _describe(contents[0].path) != attributes):
             kept.add("")
-        return frozenset(kept)
+        return await asyncio.to_thread(self._build_destination, local, kept)
 
-    async def _ask(self, calls: Sequence[Sequence[str]]) -> list[list[str]]:
-        """Call functions of precheck.sh, and return the fields of each answer."""
-        script = os.fsencode("\n".join([_load_script(), *(quote(*call) for call in calls), "exit 0\n"]))
-        if self._password:
-            output = await self._run(f"exec {portable(_WITH_PASSWORD)}", build_password_input(self._password) + script)
+    async def _find_existing(self, local: Mapping[SourceEntry, os.stat_result], directory: str) -> None:
+        """Fill `_existing`. The entries go into `directory`."""
+        if self._is_renamed:
+            entry_names = {posixpath.basename(remote_path(self._plan.destination)): self._sources.roots[0].name}
         else:
-            output = await self._run(f"exec {portable(_COMMAND, 'sudo' if self._plan.options.sudo else '')}", script)
-        fields = os.fsdecode(output).partition(f"{_MARK}\0")[2].split("\0")[:-1]
-        sizes = [_FIELDS.get(call[0], 1) for call in calls]
-        if len(fields) != len(self._login) + sum(sizes):
-            return [list(_HIDDEN) if call[0] == "look" else [""] for call in calls]
-        self._login, answers = fields[: len(self._login)], iter(fields[len(self._login) :])
-        return [[next(answers) for _ in range(size)] for size in sizes]
+            entry_names = {entry.name: entry.name for entry in local if entry.name}
+        entry_names["."] = "."
+        paths = [f"./{name}" for name in entry_names]
+        calls = [("describe", directory, *some) for some in _split(paths, _NAMES_PER_CALL)]
+        for some_calls in _split(calls, _CALLS_PER_COMMAND):
+            text = "".join(text for [text] in await self._script.ask(some_calls))
+            found = await asyncio.to_thread(dict, parse_existing(text))
+            self._existing |= {entry_names[name]: file for name, file in found.items() if name in entry_names}
+        if self._plan.options.sudo:
+            inside = [f"{directory}/{name}" for name, file in self._existing.items() if stat.S_ISDIR(file.mode)]
+            [[hidden]] = await self._script.ask([("find_hidden", directory, *inside)])
+            if hidden:
+                self._refuse_hidden(hidden)
+
+    def _refuse_hidden(self, path: str) -> None:
+        """Where sudoers allows only rsync, we cannot see whose files root would take."""
+        if self._plan.options.sudo and not self._plan.options.chown:
+            raise RefusedError(
+                f"cannot see who owns the files in {clean(posixpath.normpath(path))}, because sudo runs no shell; "
+                "fix: add --chown USER:GROUP"
+            )
+
+    async def _check_links(self, local: Mapping[SourceEntry, os.stat_result], kept: set[str]) -> None:
+        """Refuse to replace a link with a file or directory. The links in the place of `kept` directories are followed."""
+        for entry, info in local.items():
+            file = self._existing.get(entry.name)
+            if not file or not stat.S_ISLNK(file.mode) or stat.S_ISLNK(info.st_mode):
+                continue
+            path = self._base if self._is_renamed else posixpath.join(self._base, entry.name)
+            [target], foreign_link = await self._script.ask([("show_link", path), ("find_foreign_link", path)])
+            if entry.name not in kept:
+                raise RefusedError(f"nothing was copied, because {explain_link(clean(path), clean(target.strip()))}")
+            self._script.refuse_foreign_link(*foreign_link)
+
+    def _build_destination(self, local: Mapping[SourceEntry, os.stat_result], kept: set[str]) -> Destination:
+        existing: dict[str, ExistingFile] = {}
+        is_small = sum(info.st_size for info in local.values() if stat.S_ISREG(info.st_mode)) <= COMPARED_BYTES
+        needs_checksum = False
+        for entry, info in local.items():
+            file = self._existing.get(entry.name)
+            if file and stat.S_IFMT(file.mode) == stat.S_IFMT(info.st_mode):
+                existing[entry.name] = file
+                if file.looks_like(info) and (is_small or file.has_other_millisecond(info)):
+                    needs_checksum = True
+        gid = "0" if self._plan.options.sudo else self._script.login.gid
+        is_inherited = any(stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID for file in self._existing.values())
+        new_group = int(gid) if gid.isdecimal() and not is_inherited else None
+        return Destination(frozenset(kept), existing, self._script.is_root, new_group, needs_checksum)
 
     def _locate(self, name: str) -> str:
         return self._unalias(posixpath.normpath(posixpath.join(self._base, name)))
@@ -168,11 +288,10 @@ class _Precheck:
         is_meant = self._plan.options.chown and not guard.explain_danger(self._locate(""))
         return guard.is_in_system(path) and not is_meant
 
-    async def _check_entries(self, into_directory: bool) -> set[str]:
+    async def _check_entries(self) -> set[str]:
         """Refuse files that would make a login fail, and return the kept directories below the destination."""
-        logins, [first, *others] = self._logins, self._sources.roots
+        logins = self._logins
         above_keys = set(_list_ancestors(posixpath.dirname(path) for path in logins.key_files))
-        is_renamed = not (into_directory or others or first.is_directory)
 
         def keeps(name: str) -> bool:
             return self._keeps(path := self._locate(name)) or path in above_keys
@@ -180,7 +299,7 @@ class _Precheck:
         def find_entries() -> list[tuple[SourceEntry, str]]:
             critical = []
             for entry in self._sources.walk(keeps):
-                path = self._locate("" if is_renamed else entry.name)
+                path = self._locate("" if self._is_renamed else entry.name)
                 is_vital = (
                     path in self._above_homes or path in above_keys or (path.count("/") <= 2 and self._keeps(path))
                 )
@@ -198,7 +317,7 @@ class _Precheck:
         calls = [
             ("try_sshd", new.text or "") if is_sshd_config(path) else ("show", path) for path, new in files.items()
         ]
-        answers = await self._ask([*calls, *(("look", path) for _, path in entries)])
+        answers = await self._script.ask([*calls, *(("look", path) for _, path in entries)])
         texts = {path: text for path, [text] in zip(files, answers, strict=False)}
         kept = set()
         for (entry, path), answer in zip(entries, answers[len(calls) :], strict=True):
@@ -227,14 +346,25 @@ class _Precheck:
                     text = os.fsdecode(file.read(_MAX_TEXT).replace(b"\0", b""))
         except OSError as error:
             raise InputError(f"cannot read {clean(entry.path)}: {(error.strerror or '').lower()}") from None
-        owner = logins.own.name
-        if self._sets_owners and (options.sudo or logins.own.uid == "0"):
-            # rsync maps owners by name, and by number if the node does not know the name.
-            wanted = options.chown.partition(":")[0] or _get_names(info)[0]
-            number = wanted if options.chown.partition(":")[0] else str(info.st_uid)
-            by_number = (account.name for account in logins.accounts.values() if account.uid == number)
-            owner = wanted if wanted in logins.accounts else next(by_number, wanted)
-        return PushedFile(path, owner, _apply_chmod(stat.S_IMODE(info.st_mode), options.chmod), text)
+        owner, mode = logins.own.name, stat.S_IMODE(info.st_mode)
+        if self._script.is_root:
+            file = self._existing.get(entry.name)
+            if file and stat.S_ISREG(file.mode):
+                uid, mode = str(file.uid), stat.S_IMODE(file.mode)
+            else:
+                uid = "0"
+            wanted = options.chown.partition(":")[0] or uid
+            owner = next((account.name for account in logins.accounts.values() if account.uid == wanted), wanted)
+        return PushedFile(path, owner, _apply_chmod(mode, options.chmod), text)
+
+
+def _split(items: Sequence[_Item], size: int) -> Iterator[Sequence[_Item]]:
+    for start in range(0, len(items), size):
+        yield items[start : start + size]
+
+
+def _build_script(calls: Sequence[Sequence[str]]) -> bytes:
+    return os.fsencode("\n".join([_load_script(), *(quote(*call) for call in calls), "exit 0\n"]))
 
 
 @cache

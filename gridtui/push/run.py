@@ -25,6 +25,7 @@ from ..ssh.masters import ControlMasters, MasterConnection
 from ..ssh.throttle import HeldSlot, SlotLimiter
 from . import command, guard, precheck
 from .command import install_hint
+from .existing import RsyncPass, plan_passes
 from .model import FANOUT, Direction, TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
 from .rsync import LOCK_RETRY, OnTransferProgress, Rsync, RsyncMissingError
 from .sources import PushSources
@@ -49,7 +50,7 @@ class SftpMode(StrEnum):
 
 
 def create_masters(plan: TransferPlan, settings: SshSettings, ask: PassphrasePrompt | None) -> ControlMasters:
-    """The logins of a transfer. Only a push prefers AES, because a pull has no precheck that could ask the node."""
+    """The logins of a transfer. Only a push prefers AES, because only its precheck asks whether the node has it."""
     return ControlMasters(settings, ask, aes=plan.direction is Direction.PUSH)
 
 
@@ -164,14 +165,16 @@ class TransferRun:
                 if self._plan.options.sudo:
                     self._passwords[node.name] = await self._sudo.verify(node, run_command, "rsync --version")
                 password = self._passwords.get(node.name)
-                kept: frozenset[str] = frozenset()
                 if self._plan.direction is Direction.PUSH:
                     avoid_aes = partial(self._masters.avoid_aes, link)
-                    kept = await precheck.find_kept_directories(
+                    destination = await precheck.inspect_destination(
                         self._sources, run_command, password=password, on_no_aes=avoid_aes
                     )
                     link = await self._masters.open(node)
-                names = await self._sources.build_file_list(kept) if kept else None
+                    passes = await plan_passes(self._sources, destination)
+                else:
+                    await precheck.check_pull(self._plan, run_command, password)
+                    passes = [RsyncPass(self._plan)]
         except TimeoutError:
             return TransferResult(
                 node.name, TransferStatus.TIMEOUT, error=f"no data received for {self._plan.options.timeout} s"
@@ -179,13 +182,37 @@ class TransferRun:
         except (precheck.RefusedError, NoPasswordError, InputError, OSError) as error:
             return _failed(node, str(error))
         try:
-            return await (self._supervise(self._plan, link) if names is None else self._send_listed(names, link))
+            return await self._run_passes(passes, link)
         except RsyncMissingError as missing:
             hint = install_hint(missing.distribution)
             if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
                 return _failed(node, f"rsync is not installed: {hint}", exit=127)
             result = await self._run_sftp(node)
             return result if result.ok else replace(result, error=f"rsync is not installed ({hint}): {result.error}")
+
+    async def _run_passes(self, passes: Sequence[RsyncPass], link: MasterConnection) -> TransferResult:
+        """Run rsync for each pass until one fails, and add up the results."""
+        first, *others = passes
+        total = await self._run_pass(first, link)
+        for rsync_pass in others:
+            if not total.ok:
+                break
+            try:
+                total = _add_results(total, await self._run_pass(rsync_pass, link))
+            except HaltedError as halt:
+                return replace(total, status=TransferStatus(halt.status), error=halt.reason)
+        return total
+
+    async def _run_pass(self, rsync_pass: RsyncPass, link: MasterConnection) -> TransferResult:
+        if rsync_pass.names is None:
+            return await self._supervise(rsync_pass.plan, link)
+        try:
+            with tempfile.NamedTemporaryFile(prefix="gridtui-push-") as file:
+                file.write(rsync_pass.names)
+                file.flush()
+                return await self._supervise(rsync_pass.plan, link, file.name)
+        except OSError as error:
+            return _failed(link.node, f"cannot write the file list: {error.strerror}")
 
     async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
         password = self._passwords.get(link.node.name)
@@ -194,27 +221,6 @@ class TransferRun:
         )
         with self._fanout.running(rsync):
             return await rsync.finish()
-
-    async def _send_listed(self, names: bytes, link: MasterConnection) -> TransferResult:
-        deletion, copy = command.split_plan(self._plan, self._sources.is_filtered)
-        first = await self._supervise(deletion, link) if deletion else TransferResult(link.node.name, TransferStatus.OK)
-        if not first.ok:
-            return first
-        try:
-            with tempfile.NamedTemporaryFile(prefix="gridtui-push-") as file:
-                file.write(names)
-                file.flush()
-                result = await self._supervise(copy, link, file.name)
-        except OSError as error:
-            return replace(first, status=TransferStatus.FAILED, error=f"cannot write the file list: {error.strerror}")
-        except HaltedError as halt:
-            return replace(first, status=TransferStatus(halt.status), error=halt.reason)
-        return replace(
-            result,
-            bytes=first.bytes + result.bytes,
-            deleted=first.deleted + result.deleted,
-            changes=first.changes + result.changes,
-        )
 
     async def _run_sftp(self, node: Node) -> TransferResult:
         from .sftp import transfer_files  # loads asyncssh
@@ -232,6 +238,18 @@ class TransferRun:
     def _report(self, progress: TransferProgress) -> None:
         if self._on_progress:
             self._on_progress(progress)
+
+
+def _add_results(earlier: TransferResult, last: TransferResult) -> TransferResult:
+    return replace(
+        last,
+        bytes=earlier.bytes + last.bytes,
+        size=earlier.size + last.size,
+        literal=earlier.literal + last.literal,
+        files=earlier.files + last.files,
+        deleted=earlier.deleted + last.deleted,
+        changes=earlier.changes + last.changes,
+    )
 
 
 def _failed(node: Node, reason: str, exit: int | None = None) -> TransferResult:

@@ -1,7 +1,7 @@
 """Transfer files over SFTP, for nodes without rsync. Loads asyncssh.
 
-Supports files, directories, symbolic links, modes and times. Files are written under a temporary name and renamed, and skipped if size and
-time match. There are no deltas, resuming or owners; unsupported options fail the transfer. Names and links from a node are untrusted:
+Supports files, directories, symbolic links, modes and times. Files are written under a temporary name and renamed, and skipped if they
+are unchanged. There are no deltas or resuming; unsupported options fail the transfer. Names and links from a node are untrusted:
 nothing is written through a link that it created.
 """
 
@@ -13,8 +13,9 @@ import os
 import secrets
 import stat
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
 
 import asyncssh
@@ -24,6 +25,7 @@ from ..errors import ShellError, SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble
 from . import command, precheck
+from .existing import COMPARED_BYTES, ROOT_MODE_MASK, Destination
 from .model import (
     Direction,
     TransferPlan,
@@ -94,10 +96,15 @@ async def transfer_files(
             return done.stdout
 
         is_push = plan.direction is Direction.PUSH
-        kept = await precheck.find_kept_directories(sources, run_command, sets_owners=False) if is_push else ()
+        if is_push:
+            found = await precheck.inspect_destination(sources, run_command)
+            if node.user == "root":  # the precheck gets no answer from an account for SFTP only
+                found = replace(found, is_root=True)
+        else:
+            await precheck.check_pull(plan, run_command)
         async with await _start_client(ssh) as client:
             copier = _SftpCopier(client, node.name, count, on_progress)
-            await (copier.push(plan, kept) if is_push else copier.pull(plan))
+            await (copier.push(plan, found) if is_push else copier.pull(plan))
     except SshError as error:
         return result(TransferStatus.UNREACHABLE, error.message, layer=error.layer)
     except (_SftpTransferError, precheck.RefusedError) as error:
@@ -176,11 +183,13 @@ class _SftpCopier:
         self._client, self._node, self._count, self._on_progress = client, node, count, on_progress
         self._reported_at = 0.0
         self._kept: set[bytes] = set()
+        self._found = Destination()
 
-    async def push(self, plan: TransferPlan, kept: Iterable[str]) -> None:
-        """Upload the sources to the same paths as rsync would (rsync(1), USAGE). The `kept` directories keep their modes."""
+    async def push(self, plan: TransferPlan, found: Destination) -> None:
+        """Upload the sources to the same paths as rsync would (rsync(1), USAGE)."""
+        self._found = found
         destination = os.fsencode(remote_path(plan.destination))
-        self._kept = {os.path.join(destination, os.fsencode(name)) if name else destination for name in kept}
+        self._kept = {os.path.join(destination, os.fsencode(name)) if name else destination for name in found.kept}
         several = len(plan.sources) > 1 or destination.endswith(b"/")
         for text in plan.sources:
             source = os.fsencode(text)
@@ -209,25 +218,70 @@ class _SftpCopier:
         if depth > _MAX_DEPTH:
             raise _SftpTransferError(f"directories are nested too deeply: {clean(source, 300)}")
         info = os.stat(source)
-        keeps_mode = await self._ensure_directory(target) and target in self._kept
+        existed = await self._ensure_directory(target)
         with os.scandir(source) as entries:
             names = sorted(entry.name for entry in entries)
         for name in names:
             await self._upload(os.path.join(source, name), os.path.join(target, name), depth + 1)
-        if not keeps_mode:  # set last: the directory may be read-only, and adding files changes its time
-            await self._client.setstat(target, _attributes(info))
+        if existed and target in self._kept:
+            return
+        # Set last: the directory may be read-only, and adding files changes its time.
+        attributes = self._build_attributes(info)
+        if existed and self._found.is_root:
+            attributes.permissions = None
+        await self._client.setstat(target, attributes)
+
+    def _build_attributes(self, info: os.stat_result) -> asyncssh.SFTPAttrs:
+        """Return the mode and times of a new file."""
+        mode = info.st_mode & ROOT_MODE_MASK if self._found.is_root else stat.S_IMODE(info.st_mode)
+        return asyncssh.SFTPAttrs(permissions=mode, atime=int(info.st_atime), mtime=int(info.st_mtime))
+
+    async def _is_unchanged(
+        self, source: bytes, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs
+    ) -> bool:
+        if (existing.size, existing.mtime) != (info.st_size, int(info.st_mtime)):
+            return False
+        if not self._found.needs_checksum:
+            return True
+        if info.st_size > COMPARED_BYTES:
+            return False  # reading it would take as long as sending it
+        content = await asyncio.to_thread(Path(os.fsdecode(source)).read_bytes)
+        try:
+            async with self._client.open(target, "rb") as file:
+                return bool(await file.read(len(content)) == content)
+        except asyncssh.SFTPPermissionDenied:
+            return False
+
+    async def _copy_owner(self, existing: asyncssh.SFTPAttrs, temporary: bytes) -> None:
+        """Give the new file the owner and group of the one that it replaces, as far as the login may."""
+        owner = asyncssh.SFTPAttrs(uid=existing.uid, gid=existing.gid)
+        try:
+            await self._client.setstat(temporary, owner)
+        except (asyncssh.SFTPPermissionDenied, asyncssh.SFTPOpUnsupported):
+            if self._found.is_root:
+                raise
 
     async def _upload_file(self, source: bytes, target: bytes, info: os.stat_result) -> None:
         existing = await self._stat(target)
-        if existing and existing.size == info.st_size and existing.mtime == int(info.st_mtime) and _is_file(existing):
+        if existing and stat.S_ISLNK(existing.permissions or 0):  # the precheck needs a shell to see it
+            link = clean(_bytes(await self._client.readlink(target)), 300)
+            raise _SftpTransferError(precheck.explain_link(clean(target, 300), link))
+        if existing and not _is_file(existing):
+            existing = None
+        if existing and await self._is_unchanged(source, target, info, existing):
             return
+        attributes = self._build_attributes(info)
+        if existing and self._found.is_root:
+            attributes.permissions = stat.S_IMODE(existing.permissions or 0)
         temporary = _temporary_name(target)
         try:
             # sshd would create it with mode 0644, and another user could open it before the mode is set.
             async with self._client.open(temporary, "xb", asyncssh.SFTPAttrs(permissions=0o600)):
                 pass
             await self._client.put(source, temporary, progress_handler=self._make_progress_handler(), sparse=False)
-            await self._client.setstat(temporary, _attributes(info))
+            if existing:
+                await self._copy_owner(existing, temporary)
+            await self._client.setstat(temporary, attributes)
             await self._rename(temporary, target)
         except BaseException:
             with contextlib.suppress(OSError, asyncssh.Error):
@@ -367,12 +421,6 @@ def _bytes(name: bytes | str | None) -> bytes:
 
 def _is_file(info: asyncssh.SFTPAttrs) -> bool:
     return stat.S_ISREG(info.permissions or 0)
-
-
-def _attributes(info: os.stat_result) -> asyncssh.SFTPAttrs:
-    return asyncssh.SFTPAttrs(
-        permissions=stat.S_IMODE(info.st_mode), atime=int(info.st_atime), mtime=int(info.st_mtime)
-    )
 
 
 def _apply_attributes(path: bytes, info: asyncssh.SFTPAttrs) -> None:

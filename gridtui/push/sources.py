@@ -6,7 +6,7 @@ import asyncio
 import os
 import re
 import tempfile
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
 from ..errors import InputError
@@ -47,6 +47,8 @@ class PushSources:
         self.is_filtered = bool(plan.options.filters or plan.options.more)
         self._all: list[SourceEntry] | None = None
         self._listing = asyncio.Lock()
+        self._statuses: dict[SourceEntry, os.stat_result] | None = None
+        self._reading_statuses = asyncio.Lock()
 
     def walk(self, enters: Callable[[str], bool]) -> Iterator[SourceEntry]:
         """Yield the entries without filters, and those inside the directories whose names `enters` accepts. Raises InputError."""
@@ -67,14 +69,27 @@ class PushSources:
                 self._all = [root._replace(name=name) for root in self.roots for name in await self._list_names(root)]
             return self._all
 
+    async def stat_all(self) -> dict[SourceEntry, os.stat_result]:
+        """Return the entries that pass the filters, each with its lstat(2). Raises InputError."""
+        async with self._reading_statuses:
+            if self._statuses is None:
+                entries = await self.list_all() if self.is_filtered else self.walk(lambda _: True)
+                self._statuses = await asyncio.to_thread(_stat_entries, entries)
+            return self._statuses
+
     async def build_file_list(self, kept: Container[str]) -> bytes:
         """Return rsync's `--files-from` list without the `kept` directories. If it `is_filtered`, the list is complete."""
         entries = await self.list_all() if self.is_filtered else self.walk(kept.__contains__)
+        return await self.format_file_list(
+            entry for entry in entries if not (entry.name in kept and entry.is_directory)
+        )
+
+    async def format_file_list(self, entries: Iterable[SourceEntry]) -> bytes:
+        """Return rsync's `--files-from` list of these entries."""
 
         def build() -> bytes:
             parents = {root.parent: os.path.realpath(root.parent).rstrip("/") for root in self.roots}
-            sent = (entry for entry in entries if entry.name and not (entry.name in kept and entry.is_directory))
-            return os.fsencode("".join(f"{parents[entry.parent]}/./{entry.name}\0" for entry in sent))
+            return os.fsencode("".join(f"{parents[entry.parent]}/./{entry.name}\0" for entry in entries if entry.name))
 
         return await asyncio.to_thread(build)
 
@@ -96,3 +111,15 @@ class PushSources:
         lines = (_ESCAPED.sub(lambda match: bytes([int(match[1], 8) & 255]), line) for line in stdout.split(b"\n"))
         names = [os.fsdecode(line).rstrip("/") for line in lines if line not in (b"", b"./")]
         return names if root.name else ["", *names]
+
+
+def _stat_entries(entries: Iterable[SourceEntry]) -> dict[SourceEntry, os.stat_result]:
+    statuses = {}
+    for entry in entries:
+        try:
+            statuses[entry] = os.lstat(entry.path)
+        except FileNotFoundError:
+            continue  # such as an editor's temporary file
+        except OSError as error:
+            raise InputError(f"cannot read {clean(entry.path)}: {(error.strerror or '').lower()}") from None
+    return statuses

@@ -7,7 +7,7 @@ import pytest
 
 from gridtui.push import TransferOptions, TransferPlan
 from gridtui.push.lockout import Account, NodeLogins, PushedFile
-from gridtui.push.precheck import RefusedError, find_kept_directories
+from gridtui.push.precheck import RefusedError, inspect_destination
 from gridtui.push.sources import PushSources
 
 pytestmark = pytest.mark.invariant
@@ -40,7 +40,7 @@ def check(tmp_path):
             return done.stdout * answers
 
         plan = TransferPlan((f"{source}/",), destination.format(tmp_path), options=TransferOptions(**options))
-        return await find_kept_directories(PushSources(plan), run)
+        return (await inspect_destination(PushSources(plan), run)).kept
 
     return check
 
@@ -108,7 +108,7 @@ async def test_deleting_checks_the_resolved_path(check, destination, reason):
             marks=pytest.mark.needs("rsync"),
         ),
         (".ssh/authorized_keys", OTHER, 0o600, "backup", {}, ""),
-        ("authorized_keys", KEY, 0o664, "{}/keys", {}, "--chmod go-w"),
+        ("authorized_keys", KEY, 0o664, "{}/keys", {}, "--chmod go-w" if os.geteuid() else ""),  # root keeps the mode
         ("authorized_keys", KEY, 0o664, "{}/keys", {"chmod": "D777,go-w"}, ""),
         ("authorized_keys", KEY, 0o600, "{}/keys", {"chmod": "F666"}, "--chmod go-w"),
         (".ssh", "", 0o644, "~", {}, "replace a directory"),

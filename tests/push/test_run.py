@@ -376,7 +376,9 @@ async def test_the_destination_keeps_its_mode_and_all_else_is_as_with_rsync(serv
         run = TransferRun(plan, [server.node("n")], server.settings(), pool=pool, sftp=sftp)
         result = (await run.finish())["n"]
         assert result.ok, result
-    subprocess.run(["rsync", *command.build_options(plan), f"{source}/", theirs], check=True, capture_output=True)  # noqa: ASYNC221
+    keeps_modes = ["--no-perms"] if os.geteuid() == 0 and not plan.options.chmod else []
+    argv = ["rsync", *command.build_options(plan), *keeps_modes, f"{source}/", theirs]
+    subprocess.run(argv, check=True, capture_output=True)  # noqa: ASYNC221
     listings = [
         {path.relative_to(top): (path.lstat().st_mode, path.is_file() and path.read_bytes()) for path in top.rglob("*")}
         for top in (ours, theirs)

@@ -42,3 +42,9 @@ def snapshot_tree(root: str | bytes | Path) -> dict[bytes, tuple[Any, ...]]:
 
     look(top)
     return found
+
+
+def read_attributes(path: Path) -> tuple[int, int, int]:
+    """Return the owner, group and mode."""
+    status = path.lstat()
+    return status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode)

@@ -12,7 +12,7 @@ from ...settings import SshSettings
 from ...ssh import Pool
 from .. import guard
 from ..command import find_rsync_problem
-from ..model import Direction, TransferPlan, TransferResult, TransferStatus
+from ..model import Direction, TransferPlan, TransferProgress, TransferResult, TransferStatus
 from ..rsync import OnTransferProgress
 from ..run import TransferRun
 from .payload import RelayError
@@ -40,14 +40,20 @@ async def broadcast(
 
     def unfinished(node: str, _: str) -> TransferResult:
         status, reason = fanout.halted or ("failed", "stopped")
-        return TransferResult(node, TransferStatus(status), error=reason, via="peers")
+        return TransferResult(node, TransferStatus(status), bytes=received.get(node, 0), error=reason, via="peers")
+
+    def on_relayed(progress: TransferProgress) -> None:
+        received[progress.node] = progress.bytes
+        if on_progress:
+            on_progress(progress)
 
     def time_left() -> float | None:
         return max(0.1, timeout - relay.elapsed) if timeout else None
 
+    received: dict[str, int] = {}
     on_note = on_notice or (lambda _: None)
     fanout: FanOut[TransferResult] = FanOut(nodes, unfinished, on_result=on_result, stop=stop)
-    relay = Relay(plan, pool, settings, fanout, on_progress or (lambda _: None), on_note)
+    relay = Relay(plan, pool, settings, fanout, on_relayed, on_note)
     with fanout.deadline(timeout or None), contextlib.suppress(HaltedError):
         try:
             _check_plan(plan, nodes)

@@ -140,7 +140,7 @@ unpack() {
         [ "$k" = end ] && exit
         cat "$stage/order/$k" || exit
         rm -f "$stage/order/$k"
-    done <"$tmp/order" | decompress 2>"$tmp/unpack" | tar -xpf - -C "$stage/out" 2>>"$tmp/unpack"
+    done <"$tmp/order" | decompress 2>"$tmp/unpack" | tar -xopf - -C "$stage/out" 2>>"$tmp/unpack"
     report "unpacked $? $(tail -n 2 "$tmp/unpack" | tr '\n' ' ' | head -c 400)"
 }
 

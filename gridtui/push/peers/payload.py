@@ -9,10 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import grp
 import hashlib
 import os
-import pwd
 import shutil
 import stat
 import tarfile
@@ -21,14 +19,14 @@ import threading
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
-from functools import cache
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from ...errors import InputError
 from ...model import clean
 from ...ssh import quote
 from .. import command
+from ..existing import Destination
 from ..model import TransferPlan, means_contents, remote_path
 from ..sources import PushSources, SourceEntry
 
@@ -276,8 +274,7 @@ class _PartWriter:
 
 def _build_header(entry: ArchiveEntry, path: bytes, status: os.stat_result) -> tarfile.TarInfo:
     info = tarfile.TarInfo(os.fsdecode(entry.name.rstrip(b"/")))
-    info.mode, info.uid, info.gid = stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid
-    info.uname, info.gname = _user_name(status.st_uid), _group_name(status.st_gid)
+    info.mode = stat.S_IMODE(status.st_mode)
     info.mtime = int(status.st_mtime)
     if stat.S_ISDIR(status.st_mode):
         info.type = tarfile.DIRTYPE
@@ -298,34 +295,30 @@ def _format_checksum(digest: str, name: bytes) -> bytes:
     return (b"\\" if escaped != name else b"") + digest.encode() + b"  " + escaped + b"\n"
 
 
-@cache
-def _user_name(uid: int) -> str:
-    with contextlib.suppress(KeyError):
-        return pwd.getpwuid(uid).pw_name
-    return ""
-
-
-@cache
-def _group_name(gid: int) -> str:
-    with contextlib.suppress(KeyError):
-        return grp.getgrgid(gid).gr_name
-    return ""
-
-
 _MAX_LINK_DESTS = 20
 """rsync's limit on `--link-dest` directories (rsync(1))."""
+_APPLY_UMASK = 'chmod -R go-w "$stage"/out/t && find "$stage"/out/t -type f -perm /6000 -exec chmod ug-s {} +'
+"""Root's new files get the modes that cp(1) would give them. rsync cannot do that, because it only links them."""
 
 
-def build_install_command(plan: TransferPlan, manifest: ArchiveManifest, keep: bool = False) -> tuple[str, str]:
+def build_install_command(
+    plan: TransferPlan, manifest: ArchiveManifest, found: Destination | None = None
+) -> tuple[str, str]:
     """Return the destination, and shell text that moves `$stage/out` there with the same result as a direct push.
-
-    With `keep`, the destination keeps its owner and mode.
 
     With `--link-dest` pointing at the source, rsync links instead of copying: each file appears atomically and is written only once.
     Existing files that differ are replaced by a rename. rsync holds the same lock as in a direct push.
     """
-    wanted = plan.options
-    text = [command.build_remote_command(plan), quote(*command.build_file_options(wanted))]
+    found = found or Destination()
+    text = _build_copy_command(plan, manifest, found)
+    if found.is_root and not plan.options.chmod:
+        text = f"{_APPLY_UMASK} && {{ {text}; }}"
+    return remote_path(plan.destination), text
+
+
+def _build_copy_command(plan: TransferPlan, manifest: ArchiveManifest, found: Destination) -> str:
+    wanted = found.adapt_options(replace(plan.options, more=()))
+    text = [command.build_remote_command(plan), quote(*command.build_file_options(wanted), *wanted.more)]
     sources = []
     for index, source in enumerate(plan.sources):
         name = "" if means_contents(source) else quote(os.path.basename(source))
@@ -333,16 +326,16 @@ def build_install_command(plan: TransferPlan, manifest: ArchiveManifest, keep: b
         if index < _MAX_LINK_DESTS and not wanted.sparse:
             text.append(f'--link-dest="$stage"/out/t/{index}')
     destination = remote_path(plan.destination)
-    if keep:
+    if found.kept:
         # Relative names, because rsync splits each at its first `/./`, and $stage may contain one.
         tops = " ".join(f"{index}/." for index in range(len(sources)))
         names = f'(cd "$stage"/out/t && find {tops} -mindepth 1 -maxdepth 1 -print0 2>/dev/null)'
         options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--")
-        return destination, f'{names} | {" ".join(text)} {options} "$stage"/out/t/ {quote(destination)}'
+        return f'{names} | {" ".join(text)} {options} "$stage"/out/t/ {quote(destination)}'
     copied = " ".join([*text, "--", *sources, quote(destination)])
     moved = _build_rename_command(plan, sources[0], destination) if len(sources) == 1 and manifest.entries else ""
     can_rename = moved and not (wanted.chmod or wanted.chown or wanted.sparse)
-    return destination, f"{moved} || {copied}" if can_rename else copied
+    return f"{moved} || {copied}" if can_rename else copied
 
 
 def _build_rename_command(plan: TransferPlan, source: str, destination: str) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import stat
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -19,6 +20,7 @@ from ...settings import SshSettings
 from ...ssh import Pool
 from ...ssh.masters import ControlMasters
 from .. import precheck
+from ..existing import ROOT_MODE_MASK, Destination
 from ..model import TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
 from ..rsync import OnTransferProgress, RateMeter
 from ..run import TransferRun
@@ -156,9 +158,9 @@ class Relay:
                 done = await connection.run(text, input=input, timeout=_READY_TIMEOUT, limit=precheck.MAX_OUTPUT)
                 return done.stdout
 
-            if (kept := await precheck.find_kept_directories(self._sources, run_command)) - {""}:
-                raise RelayError("the sources contain directories of the system or of a home")
-            destination, text = build_install_command(self._plan, self._manifest, keep=bool(kept))
+            found = await precheck.inspect_destination(self._sources, run_command)
+            await self._check_destination(found)
+            destination, text = build_install_command(self._plan, self._manifest, found)
             await member.open(
                 connection, destination, text, self._manifest.uses_gzip(self._plan), self._manifest.top_names
             )
@@ -181,6 +183,18 @@ class Relay:
             self._fanout.record(
                 TransferResult(node.name, TransferStatus.UNREACHABLE, layer=error.layer, error=reason, seconds=elapsed)
             )
+
+    async def _check_destination(self, found: Destination) -> None:
+        """Raise RelayError unless the relayed files can take the place of the existing ones as they are."""
+        if found.kept - {""}:
+            raise RelayError("the sources contain directories of the system or of a home")
+        if await asyncio.to_thread(found.group_files, self._plan.options):
+            raise RelayError("existing files must keep their owners or modes")
+        if found.is_root and found.existing:
+            for entry, info in (await self._sources.stat_all()).items():
+                file = found.existing.get(entry.name)
+                if file and stat.S_ISREG(file.mode) and stat.S_IMODE(file.mode) != info.st_mode & ROOT_MODE_MASK:
+                    raise RelayError("existing files must keep their owners or modes")
 
     async def _exclude_up_to_date(self) -> None:
         """Use a dry run to exclude the nodes that already have most of the data."""

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from gridtui.model import Node
-from gridtui.push import Stop, TransferOptions, TransferPlan, TransferProgress, TransferStage, TransferStatus
+from gridtui.push import Stop, TransferOptions, TransferPlan, TransferProgress, TransferStage, TransferStatus, summary
 from gridtui.push.peers import broadcast
 from gridtui.settings import SshSettings
 from gridtui.ssh import Pool
 from tests.push.conftest import needs_rsync
-from tests.push.trees import fill
+from tests.push.trees import fill, read_attributes
 from tests.ssh.openssh import Sshd
 
 pytestmark = [pytest.mark.slow, needs_rsync, pytest.mark.timeout(120)]
@@ -74,6 +74,27 @@ async def test_a_stop_cancels_all_nodes(cluster: Cluster, tmp_path: Path) -> Non
         TransferPlan((str(fill(tmp_path / "file", 20 << 20)),), "target"), *cluster, on_progress, stop=stop
     )
     assert [(one.status, one.error) for one in results] == [(TransferStatus.CANCELLED, "stopped")] * 2
+    assert "partial transfer" in summary.format_headline(results, 1)
     assert not [
         entry for name in "ab" for entry in os.listdir(tmp_path / name) if entry.startswith((".gridtui", "target"))
     ]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+async def test_root_keeps_owners_and_modes(cluster: Cluster, tmp_path: Path) -> None:
+    source = fill(tmp_path / "source" / "file", 3 << 20)
+    os.chown(source, 1000, 1000)
+    source.chmod(0o4664)
+    plan = TransferPlan((f"{source.parent}/",), "target")
+    copies = [tmp_path / name / "target" / "file" for name in "ab"]
+    for seed in (2, 3):  # a new file, then another with the same size and time
+        os.utime(fill(source, 3 << 20, seed), (5, 5))
+        assert [(result.ok, result.via) for result in await broadcast(plan, *cluster)] == [(True, "peers")] * 2
+        assert [read_attributes(copy) for copy in copies] == [(0, 0, 0o644)] * 2
+        assert [copy.read_bytes() == source.read_bytes() for copy in copies] == [True] * 2
+
+    os.chown(copies[0], 33, 34)
+    copies[1].chmod(0o600)
+    fill(source, 3 << 20, seed=4)
+    assert all(result.ok for result in await broadcast(plan, *cluster))
+    assert [read_attributes(copy) for copy in copies] == [(33, 34, 0o644), (0, 0, 0o600)]

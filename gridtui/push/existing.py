@@ -1,0 +1,147 @@
+"""What a push finds at its destination, and how rsync must run so that this survives.
+
+rsync replaces a file with a new one, which belongs to whoever runs rsync. So files of other owners are sent in passes of their own, each
+with a `--chown`. The result is that of cp(1), but every file is still replaced atomically.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import stat
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from .command import split_plan
+from .model import TransferOptions, TransferPlan
+from .sources import PushSources
+
+COMPARED_BYTES = 32 << 20
+"""Up to this total size, a push compares the contents of files whose size and time are equal."""
+ROOT_MODE_MASK = 0o755
+"""The bits of a source's mode that a new file of root gets, as from cp(1) with the usual umask."""
+
+_RECORD_END = "//\n"
+"""No path contains it, unlike a newline alone."""
+_RECORD = re.compile(
+    r"(?P<mode>[0-9a-f]{1,8}) (?P<uid>\d{1,10}) (?P<gid>\d{1,10}) (?P<size>\d{1,20}) (?P<second>-?\d{1,20}) "
+    r"\S+ [\d:]+(?:\.(?P<millisecond>\d{3})\d*)? (?:\S+ )??\./(?P<name>.*)",
+    re.DOTALL | re.ASCII,
+)
+
+
+class ExistingFile(NamedTuple):
+    """A file, directory or link on the node."""
+
+    mode: int
+    """With the type's bits, as in stat(2)."""
+    uid: int
+    gid: int
+    size: int
+    second: int
+    """The time of the last change, since 1970."""
+    millisecond: int
+    """0 also if the file system or an earlier transfer has dropped it."""
+
+    def looks_like(self, local: os.stat_result) -> bool:
+        """Whether rsync would skip the local file without reading it."""
+        return stat.S_ISREG(self.mode) and (self.size, self.second) == (local.st_size, int(local.st_mtime))
+
+    def has_other_millisecond(self, local: os.stat_result) -> bool:
+        return self.millisecond not in (0, local.st_mtime_ns // 1_000_000 % 1000)
+
+
+def parse_existing(text: str) -> Iterator[tuple[str, ExistingFile]]:
+    """Yield the names and files in an answer of `describe` in precheck.sh."""
+    for record in text.split(_RECORD_END):
+        if match := _RECORD.fullmatch(record):
+            numbers = (int(match[name] or 0) for name in ("uid", "gid", "size", "second", "millisecond"))
+            yield match["name"], ExistingFile(int(match["mode"], 16), *numbers)
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """What a push must respect on one node. Names are those of the sources' entries."""
+
+    kept: frozenset[str] = frozenset()
+    """Directories that stay as they are, even with `--chown` or `--chmod`. "" is the destination itself."""
+    existing: Mapping[str, ExistingFile] = field(default_factory=dict)
+    """The files that are already there, where the source has one of the same type."""
+    is_root: bool = False
+    """Whether root writes the files."""
+    new_group: int | None = None
+    """The group that new files get, or None if that depends on their directory."""
+    needs_checksum: bool = False
+    """Whether sizes and times could hide a change."""
+
+    def adapt_options(self, wanted: TransferOptions) -> TransferOptions:
+        """Return the options for all files of this node."""
+        keeps_modes = self.is_root and not wanted.chmod
+        more = (*wanted.more, "--no-perms") if keeps_modes else wanted.more
+        return replace(wanted, more=more, checksum=wanted.checksum or self.needs_checksum)
+
+    def group_files(self, wanted: TransferOptions) -> dict[tuple[str, str], set[str]]:
+        """Return the names that need another `--chown` and `--chmod` than the wanted ones, by these two values."""
+        groups: dict[tuple[str, str], set[str]] = {}
+        for name, file in self.existing.items():
+            values = self._choose_chown(file, wanted), self._choose_chmod(file, wanted)
+            if name not in self.kept and values != (wanted.chown, wanted.chmod):
+                groups.setdefault(values, set()).add(name)
+        return groups
+
+    def _choose_chown(self, file: ExistingFile, wanted: TransferOptions) -> str:
+        if not stat.S_ISREG(file.mode):
+            return wanted.chown
+        user, _, group = wanted.chown.partition(":")
+        if not user and self.is_root and file.uid != 0:
+            user = str(file.uid)
+        if not group and file.gid != self.new_group:
+            group = str(file.gid)
+        return f"{user}:{group}" if group else user
+
+    def _choose_chmod(self, file: ExistingFile, wanted: TransferOptions) -> str:
+        """A rule such as `go-w` or `D755` must start from the node's mode, not from that of the source."""
+        if self.is_root and wanted.chmod and not stat.S_ISLNK(file.mode):
+            return f"{stat.S_IMODE(file.mode):04o},{wanted.chmod}"
+        return wanted.chmod
+
+
+class RsyncPass(NamedTuple):
+    """One run of rsync."""
+
+    plan: TransferPlan
+    names: bytes | None = None
+    """The list for `--files-from`, or None for all sources."""
+
+
+async def plan_passes(sources: PushSources, destination: Destination) -> list[RsyncPass]:
+    """Return the runs of rsync that push the sources to one node. Usually, there is one. Raises InputError."""
+    plan = replace(sources.plan, options=destination.adapt_options(sources.plan.options))
+    groups = await asyncio.to_thread(destination.group_files, plan.options)
+    if not groups and not destination.kept:
+        return [RsyncPass(plan)]
+    if len(sources.roots) == 1 and not sources.roots[0].is_directory:
+        # A list cannot give a file another name.
+        [(chown, chmod)] = groups
+        return [RsyncPass(_with_attributes(plan, chown, chmod))]
+
+    deletion, copy = split_plan(plan, is_listed=sources.is_filtered or bool(groups))
+    passes = [RsyncPass(deletion)] if deletion else []
+    if not groups:
+        return [*passes, RsyncPass(copy, await sources.build_file_list(destination.kept))]
+    entries = await sources.stat_all()
+    rest = {entry.name for entry in entries if entry.name} - destination.kept.union(*groups.values())
+    if rest:
+        groups[plan.options.chown, plan.options.chmod] = rest
+    # Directories come last, because writing a file changes the time of its directory.
+    directories = {name for name, file in destination.existing.items() if stat.S_ISDIR(file.mode)}
+    for (chown, chmod), names in sorted(groups.items(), key=lambda group: not directories.isdisjoint(group[1])):
+        listed = await sources.format_file_list(entry for entry in entries if entry.name in names)
+        passes.append(RsyncPass(_with_attributes(copy, chown, chmod), listed))
+    return passes
+
+
+def _with_attributes(plan: TransferPlan, chown: str, chmod: str) -> TransferPlan:
+    return replace(plan, options=replace(plan.options, chown=chown, chmod=chmod))

@@ -1,0 +1,164 @@
+"""What a transfer as root does to owners, modes and links. The model is cp(1)."""
+
+import os
+import subprocess
+
+import pytest
+
+from gridtui.push import Direction, SftpMode, TransferOptions, TransferPlan, TransferRun, existing, precheck
+from gridtui.ssh import Pool
+
+from .conftest import needs_rsync
+from .trees import read_attributes
+
+pytestmark = [pytest.mark.slow, needs_rsync, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+
+LAPTOP, SERVICE = (1000, 1000), (33, 34)
+
+
+@pytest.fixture(params=[SftpMode.NEVER, SftpMode.ONLY], ids=["rsync", "sftp"])
+def transfer(request, server):
+    async def transfer(source, destination, direction=Direction.PUSH, **options):
+        plan = TransferPlan((str(source),), str(destination), direction, TransferOptions(**options))
+        async with Pool(server.settings()) as pool:
+            run = TransferRun(plan, [server.node("n")], server.settings(), pool=pool, sftp=request.param)
+            return (await run.finish())["n"]
+
+    return transfer
+
+
+only_rsync = pytest.mark.parametrize("transfer", [SftpMode.NEVER], indirect=True)
+
+
+def create(path, owner=(0, 0), mode=0o644, text="old"):
+    """Create a file, or a directory if `text` is None."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if text is None:
+        path.mkdir()
+    else:
+        path.write_text(text)
+    os.chown(path, *owner)
+    path.chmod(mode)
+    return path
+
+
+def link(path, target, uid=0):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.symlink_to(target)
+    os.lchown(path, uid, uid)
+    return path
+
+
+def describe_tree(top):
+    paths = (top, *top.rglob("*"))
+    return {path.relative_to(top): (read_attributes(path), path.is_file() and path.read_text()) for path in paths}
+
+
+@pytest.fixture
+def source(tmp_path):
+    top = create(tmp_path / "source", LAPTOP, 0o775, None)
+    for name in ("data", "shared", "new"):
+        create(top / name, LAPTOP, 0o775, None)
+    for name in ("app.conf", "secret", "data/a b\nc", "data/added", "shared/root", "shared/added", "new/file"):
+        create(top / name, LAPTOP, 0o664, "newer")
+    create(top / "program", LAPTOP, 0o4775, "newer")
+    return top
+
+
+def create_target(top):
+    create(top, (0, 34), 0o750, None)
+    create(top / "app.conf", (0, 34), 0o640)
+    create(top / "secret", (0, 0), 0o600)
+    create(top / "data", SERVICE, 0o700, None)
+    create(top / "data/a b\nc", SERVICE, 0o600)
+    create(top / "shared", (0, 50), 0o2775, None)
+    create(top / "shared/root")
+    return top
+
+
+@pytest.mark.parametrize(("name", "to"), [("/.", ""), ("", ""), ("/app.conf", ""), ("/secret", "/app.conf")])
+async def test_the_result_is_that_of_cp(transfer, source, tmp_path, name, to):
+    ours, theirs = create_target(tmp_path / "ours"), create_target(tmp_path / "theirs")
+    result = await transfer(f"{source}{name}", f"{ours}{to}")
+    assert result.ok, result
+    subprocess.run(["cp", "-r", f"{source}{name}", f"{theirs}{to}"], check=True, umask=0o022)  # noqa: ASYNC221
+    assert describe_tree(ours) == describe_tree(theirs)
+    assert result.files == sum(text == "newer" for _, text in describe_tree(ours).values())
+
+
+@only_rsync
+@pytest.mark.parametrize(
+    ("options", "replaced", "added"),
+    [
+        ({"chown": "7"}, (7, 34, 0o600), (7, 0, 0o644)),
+        ({"chown": ":8"}, (33, 8, 0o600), (0, 8, 0o644)),
+        ({"chmod": "D755"}, (33, 34, 0o600), (0, 0, 0o664)),
+        ({"chmod": "Fg+r,g-w"}, (33, 34, 0o640), (0, 0, 0o644)),
+        ({"delete": True, "filters": ("--exclude=secret",)}, (33, 34, 0o600), (0, 0, 0o644)),
+    ],
+)
+async def test_options_change_only_what_they_name(transfer, source, tmp_path, options, replaced, added):
+    target = create_target(tmp_path / "target")
+    assert (await transfer(f"{source}/", target, **options)).ok
+    assert read_attributes(target / "data/a b\nc") == replaced
+    assert read_attributes(target / "data/added") == added
+    assert (await transfer(f"{source}/", target, dry_run=True, **options)).changes == ()
+
+
+async def test_a_pull_gives_nobody_rights_here(transfer, source, tmp_path):
+    assert (await transfer(source, tmp_path / "out", Direction.PULL)).ok
+    assert read_attributes(tmp_path / "out/n/source") == (0, 0, 0o775)
+    assert read_attributes(tmp_path / "out/n/source/program") == (0, 0, 0o775)
+
+
+@pytest.mark.parametrize(
+    ("name", "to", "linked", "points_to"),
+    [
+        ("app.conf", "resolv.conf", "resolv.conf", "file"),
+        ("app.conf", "", "app.conf", "nowhere"),
+        ("", "", "data/added", "file"),
+        ("", "", "data", "."),
+    ],
+)
+async def test_a_link_is_named_and_not_replaced(transfer, source, tmp_path, name, to, linked, points_to):
+    target, real = tmp_path / "target", create(tmp_path / "real/file").parent
+    path = link(target / linked, real / points_to)
+    before = describe_tree(target), describe_tree(real)
+    result = await transfer(f"{source}/{name}", f"{target}/{to}")
+    assert f"{path} is a link to {real / points_to};" in result.error
+    assert (describe_tree(target), describe_tree(real)) == before
+
+
+async def test_a_link_replaces_a_link(transfer, tmp_path):
+    current = link(tmp_path / "target/current", "1")
+    assert (await transfer(link(tmp_path / "current", "2"), current.parent)).ok
+    assert os.readlink(current) == "2"
+
+
+@pytest.mark.parametrize("path", ["theirs", "theirs/", "theirs/sub/new", "ours/sub"])
+async def test_root_writes_through_no_link_of_another_user(transfer, source, tmp_path, path):
+    real = create(tmp_path / "real/sub/file").parents[1]
+    link(tmp_path / "ours", link(tmp_path / "theirs", "real", uid=12345))
+    before = describe_tree(real)
+    result = await transfer(source / "app.conf", f"{tmp_path}/{path}")
+    assert f"root would follow {tmp_path}/theirs" in result.error
+    assert describe_tree(real) == before
+
+
+@pytest.mark.parametrize(("path", "is_refused"), [("theirs/", True), ("th*/file", True), ("theirs", False)])
+async def test_root_reads_through_no_link_of_another_user(transfer, tmp_path, path, is_refused):
+    link(tmp_path / "theirs", create(tmp_path / "real/file").parent, uid=12345)
+    result = await transfer(f"{tmp_path}/{path}", tmp_path / "out", Direction.PULL)
+    assert (f"root would follow {tmp_path}/theirs" in result.error) is is_refused
+    assert result.ok is not is_refused
+
+
+@pytest.mark.parametrize(("compared_bytes", "milliseconds"), [(existing.COMPARED_BYTES, 100), (0, 900)])
+async def test_a_change_with_the_same_size_and_second(transfer, tmp_path, monkeypatch, compared_bytes, milliseconds):
+    monkeypatch.setattr(precheck, "COMPARED_BYTES", compared_bytes)
+    new, old = create(tmp_path / "new", text="new"), create(tmp_path / "old", text="old")
+    os.utime(old, (5.1, 5.1005))
+    os.utime(new, (5, 5.0005 + milliseconds / 1000))
+    assert (await transfer(new, old)).files == 1
+    assert old.read_text() == "new"
+    assert (await transfer(new, old)).files == 0
