@@ -18,6 +18,8 @@ from ..ssh import quote
 BLOCK = 512
 MAX_LINES = 500_000
 """Stored per node; more than the script sends."""
+TIME_LIMIT = 3600
+"""Seconds. It ends the count of a file system that invents directories without end."""
 CACHES = {
     r"\.cache/huggingface": ("Hugging Face", "hf cache ls, then hf cache rm NAME"),
     r"\.cache/pip": ("pip", "pip cache purge"),
@@ -218,6 +220,8 @@ class SpaceReader:
         elif word in ("unreadable", "other"):
             (report.unreadable if word == "unreadable" else report.other_systems).append(self._locate(rest))
             report.unreadable_count = len(report.unreadable)
+        elif word == "growing":
+            report.error = f"the result is partial: {clean(self._locate(rest), 200)} grows as fast as it is counted"
         elif word == "error":
             report.error = report.error or clean(rest, 300)
 
@@ -265,9 +269,14 @@ async def measure_space(
     names = "/".join(pattern.rpartition("/")[2] for pattern in CACHES)
     script = read_script(Path(__file__).with_suffix(".sh"))
     done = await runner.run(
-        node, script, "gridtui-du", path, names, root=root, timeout=None, limit=1 << 14, on_lines=reader.feed
+        node, script, "gridtui-du", path, names, root=root, timeout=TIME_LIMIT, limit=1 << 14, on_lines=reader.feed
     )
-    report.error = done.error or report.error or "incomplete reply from the node" * (not reader.has_ended)
+    if done.status is ExecStatus.TIMEOUT:
+        report.error = (
+            f"the result is partial: stopped after {TIME_LIMIT // 60} minutes; fix: measure a smaller directory"
+        )
+    else:
+        report.error = done.error or report.error or "incomplete reply from the node" * (not reader.has_ended)
     report.status = "unreachable" if done.status is ExecStatus.UNREACHABLE else "failed" if report.error else "ok"
     if cache := identify_cache(node.name, report.path, report.top.bytes):
         report.caches.append(cache)

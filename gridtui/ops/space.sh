@@ -4,6 +4,8 @@
 LC_ALL=C
 export LC_ALL
 caches=$3
+started=$(date +%s)
+chase_seconds=10
 renice -n 19 -p $$ >/dev/null 2>&1
 ionice -c 3 -p $$ 2>/dev/null
 
@@ -21,6 +23,7 @@ list_deleted_files() {
 } 2>/dev/null
 
 # Prints DEPTH BLOCKS UID KIND NAME. KIND is f, d, x (unreadable), or the inode of a file with several links.
+# The word `new` precedes each entry that has changed since the start.
 list_entries() {
     local point
     # -xdev alone would count a bind mount twice.
@@ -31,14 +34,16 @@ list_entries() {
     done <<END
 $(awk 'NR == FNR { if ($5 == ENVIRON["mount"]) device = $3; next } $3 == device' /proc/self/mountinfo /proc/self/mountinfo)
 END
-    find . -xdev -type d \( \( -false "$@" \) -prune -o -readable -executable -printf '%d %b %U d%D %f\0' -o -printf '%d %b %U x%D %f\0' -prune \) \
+    # The upper bound is for a clock that is far behind.
+    find . -xdev \( -newerct "@$started" ! -newerct "@$((started + 86400))" -printf 'new\0' -o -true \) \
+        -type d \( \( -false "$@" \) -prune -o -readable -executable -printf '%d %b %U d%D %f\0' -o -printf '%d %b %U x%D %f\0' -prune \) \
         -o ! -type d \( -links 1 -printf '%d %b %U f %f\0' -o -printf '%d %b %U %i %f\0' \)
 }
 
 # Memory grows with the depth and with hard links, but not with the number of files. Only large directories are described,
 # each by its largest entries: a directory's `floor` rises until few enough are above it.
 add_up() {
-    awk -v device="$device" -v caches="/$caches/" '
+    awk -v device="$device" -v caches="/$caches/" -v chase_seconds="$chase_seconds" '
     function get_name() { return substr($0, length($1 $2 $3 $4) + 5) }
     function settle() { # the hot path adds to these variables only
         if (run) own(depth, uid, run)
@@ -90,8 +95,19 @@ add_up() {
         if (depth) printf "entry %.0f %.0f d %s %s\n", blocks, count, uids[1], names[1]
         print "complete"; fflush()
     }
+    # If nearly all entries are new for some time, we are following a program that creates them, and might never catch up.
+    function is_chasing() {
+        if (new_entries < 460 || !chase_start) chase_start = now # of at most 512 since the last call
+        new_entries = 0
+        return now - chase_start > chase_seconds
+    }
     BEGIN { depth = -1; uid = -1 }
-    NR % 1024 == 0 { srand(); now = srand(); if (now != reported) { reported = now; report() } }
+    NR % 1024 == 0 {
+        srand(); now = srand()
+        if (now != reported) { reported = now; report() }
+        if (is_chasing()) { print "growing", paths[depth]; exit }
+    }
+    $0 == "new" { new_entries++; next }
     $4 == "f" && $1 == below && $3 == uid { run += $2; count++; if ($2 > floor) keep(depth, $2, "1 f " uid " " get_name()); next }
     {
         if (NR > 1) settle()

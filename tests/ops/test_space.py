@@ -78,3 +78,18 @@ def test_a_large_directory_lists_its_largest_files_and_adds_up_the_rest(tmp_path
 )
 def test_caches(path, name):
     assert getattr(identify_cache("a", path, 1), "name", None) == name
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(30)
+def test_a_directory_that_never_stops_growing(tmp_path):
+    """Only the endless part of find's output is faked."""
+    (tmp_path / "spool").mkdir()
+    endless = r"""find() { command find "$@"; [ "$2" != -xdev ] || yes 'new,2 8 0 f name' | tr ',\n' '\0\0'; }"""
+    script = Path(space.__file__).with_suffix(".sh").read_text().replace("chase_seconds=10", "chase_seconds=0")
+    words = ["timeout", "20", "sh", "-c", f"{endless}\n{script}", "sh", "du", tmp_path, "pip"]
+    output = subprocess.run(words, capture_output=True, check=True).stdout
+    reader = SpaceReader(report := SpaceReport("a", str(tmp_path)), lambda: None)
+    reader.feed("a", "stdout", output.split(b"\n"))
+    assert report.error == f"the result is partial: {tmp_path}/spool grows as fast as it is counted"
+    assert report.top.files > 500
