@@ -2,7 +2,7 @@
 # People: accounts, keys, groups and sudo from the variable gridtui_users
 #
 # Creates the listed accounts with the same uid on all nodes, and locks those with `state: locked`, which keep their homes.
-# Touches no other account, and takes nothing away from the login that runs it.
+# Revokes the keys of these leavers in all accounts. It never locks out the login that runs it.
 #
 # gridtui: can be undone
 - name: Manage people

@@ -325,6 +325,8 @@ def _check_users(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Itera
     leavers = [name for name in facts["locked"].split() if records.get(name, {}).get("expiry", 1) != 1]
     if leavers := [name for name in leavers if name not in created]:
         yield f"unlocks {', '.join(leavers)}", keep
+    if revoked := facts["revoked"].split():
+        yield f"restores the keys of {', '.join(revoked)} in the accounts that they opened", keep
     others = {name: record for name, record in records.items() if name not in created}
     for name, record in others.items():
         if record.get("left"):

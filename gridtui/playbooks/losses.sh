@@ -60,6 +60,8 @@ inspect_updates() {
 inspect_users() {
     section people
     cat /var/lib/gridtui/users.json
+    section revoked
+    cut -d ' ' -f 2 /var/lib/gridtui/leavers-keys | sort -u
     section locked
     awk -F : '$8 == 1 { print $1 }' /etc/shadow
 }

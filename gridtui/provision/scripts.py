@@ -101,6 +101,10 @@ LC_ALL=C; export LC_ALL; umask 077
 read -r key || exit 1
 words=$(printf '%s\n' "$key" | cut -d' ' -f1-2)
 d="$HOME/.ssh"; f="$d/authorized_keys"
+if { grep '^# Revoked by gridtui_users (leaver)' "$f"; cat /var/lib/gridtui/leavers-keys; } 2>/dev/null | grep -qF -- "${words#* }"; then
+    echo "it is a leaver's key; fix: use another, or list its owner as present in gridtui_users and run the playbook users" >&2
+    exit 1
+fi
 mkdir -p "$d" || exit 1
 [ -e "$f" ] || : >"$f" || exit 1
 if grep -v '^[[:space:]]*#' "$f" | grep -qF -- "$words"; then result=present; else
@@ -112,7 +116,7 @@ chmod go-w "$d" "$f" || exit 1
 if command -v restorecon >/dev/null 2>&1; then restorecon -R "$d" >/dev/null 2>&1; fi
 echo "$result"
 """
-"""Adds the key on standard input to authorized_keys. sshd (StrictModes) ignores a file that others can write."""
+"""Adds the key on standard input to authorized_keys, unless the role users has revoked it. sshd (StrictModes) ignores a file that others can write."""
 
 LOCK_SCRIPT = r"""
 umask 077; f=/run/gridtui-provision.lock

@@ -10,6 +10,8 @@ LC_ALL=C
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 RECORD=/var/lib/gridtui/record/base
+LEAVERS_KEYS=/var/lib/gridtui/leavers-keys
+REVOKED='# Revoked by gridtui_users (leaver): '
 BPF=/proc/sys/kernel/unprivileged_bpf_disabled
 
 die() {
@@ -73,6 +75,21 @@ set_sysctls() {
     [ "$CHECK" = 1 ] || printf '%s\n' "$wanted" "$earlier" | awk 'NF && seen[$1]++' >$RECORD/sysctls
 }
 
+# Prints the name of the leaver whose key is in this line of authorized_keys. The role users lists them.
+find_leaver() {
+    [ ! -f $LEAVERS_KEYS ] || LINE=$1 awk 'index(ENVIRON["LINE"], $1) { print $2; exit }' $LEAVERS_KEYS
+}
+
+# Copies lines of authorized_keys, and turns those of leavers into comments, as the role users does.
+revoke_leavers_keys() {
+    while IFS= read -r line; do
+        if [ -n "$(find_leaver "$line")" ]; then
+            line=$REVOKED$line
+        fi
+        printf '%s\n' "$line"
+    done
+}
+
 # Reads and writes as the user, whose home may hold links to root's files.
 set_keys() {
     mode=$1 keys=$2
@@ -86,6 +103,10 @@ set_keys() {
     file=$home/.ssh/authorized_keys
     old=$(runuser -u "$user" -- cat "$file" 2>/dev/null) || :
     block='/^# begin gridtui$/,/^# end gridtui$/'
+    printf '%s\n' "$keys" | while IFS= read -r line; do
+        leaver=$(find_leaver "$line")
+        [ -z "$leaver" ] || echo "note: $user does not get the key of $leaver, who is a leaver in gridtui_users"
+    done
     if [ "$mode" = add ]; then
         # A key that is listed again, with whatever options, replaces its old line.
         others=$(printf '%s\n' "$old" | sed -n "${block}p" | grep -v '^#' |
@@ -93,8 +114,11 @@ set_keys() {
         if [ -n "$others" ]; then
             echo "note: $user keeps $(printf '%s\n' "$others" | wc -l) key(s) of earlier runs; to revoke any, run base with the remaining ones in base_authorized_keys"
         fi
+        revoked=$(printf '%s\n' "$old" | sed -n "${block}p" | grep -F "$REVOKED") || :
         keys=$(printf '%s\n' "$keys" "$others")
     fi
+    keys=$(printf '%s\n' "$keys" | revoke_leavers_keys)
+    [ -z "${revoked-}" ] || keys=$(printf '%s\n' "$keys" "$revoked")
     new=$(printf '%s\n' "$old" | sed "${block}d")
     [ -z "$keys" ] || new=$(printf '%s\n' "$new" '# begin gridtui' "$(printf '%s\n' "$keys" | sort -u)" '# end gridtui' | sed '/^$/d')
     [ "$new" != "$old" ] || return 0

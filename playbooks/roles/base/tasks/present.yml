@@ -51,9 +51,7 @@
     password: "*"
     update_password: on_create
     shell: "{{ base_is_new | bool | ternary(base_shell, omit) }}"
-    home: "{{ (base_is_new | bool and 'home locked' in base_inspection.stdout_lines) | ternary('/var/lib/' ~ base_user, omit) }}"
-  vars:
-    base_is_new: "{{ ('missing user ' ~ base_user) in record_kept.stdout_lines }}"
+    home: "{{ base_needs_other_home | bool | ternary('/var/lib/' ~ base_user, omit) }}"
 
 # Before the files: a value that the kernel rejects must not reach the next boot.
 - name: Apply the keys, the kernel settings and the time service

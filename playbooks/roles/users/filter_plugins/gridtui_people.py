@@ -1,9 +1,12 @@
-"""Check the variable gridtui_users, and choose the uids. Runs on the controller."""
+"""Check the variable gridtui_users, choose the uids, and find the controller's own keys. Runs on the controller."""
 
 import base64
 import datetime
 import difflib
+import os
 import re
+import shlex
+import subprocess
 import zlib
 from collections import Counter
 from collections.abc import Mapping
@@ -110,20 +113,28 @@ def is_public_key(line):
 
 def find_states(lists):
     """Return the names that are locked wherever they are listed, and those that are not. A group's own list must not let a leaver stay."""
-    states = {}
+    states, keys = {}, {}
     for entry in (entry for value in lists for entry in list_entries(value or []) if isinstance(entry, Mapping)):
         states.setdefault(str(entry.get("name")), set()).add(STATES.get(str(entry.get("state")).strip()))
+        keys.setdefault(str(entry.get("name")), []).extend(list_entries(entry.get("keys") or []))
     leavers = [name for name, own in states.items() if own == {"locked"} and NAME.fullmatch(name)]
-    return {"leavers": leavers, "active": [name for name in states if name not in leavers]}
+    return {
+        "leavers": leavers,
+        "active": [name for name in states if name not in leavers],
+        "leavers_keys": {name: keys[name] for name in leavers},
+    }
 
 
-def complete_people(people, leavers, passwds):
+def complete_people(people, leavers, passwds, leavers_keys=None):
     """Add the other leavers, and `new_uid`: the given one, else the one that most nodes have, else one that follows from the name."""
     uids = {}
     for name, uid in re.findall(r"^([^:\n]+):[^:]*:(\d+):", "\n".join(passwds), re.M):
         uids.setdefault(name, Counter())[int(uid)] += 1
     listed = {person["name"] for person in people}
-    people = [*people, *(parse_person({"name": name, "state": "locked"}) for name in leavers if name not in listed)]
+    people = list(people)
+    for name in leavers:
+        if name not in listed:
+            people.append(parse_person({"name": name, "state": "locked", "keys": (leavers_keys or {}).get(name)}))
 
     def choose_uid(name):
         return uids[name].most_common(1)[0][0] if name in uids else FIRST_UID + zlib.crc32(name.encode()) % UIDS
@@ -135,10 +146,34 @@ def complete_people(people, leavers, passwds):
     ]
 
 
+def read_output(*argv):
+    """Return what a program prints, or "" if it fails."""
+    try:
+        done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=10, check=True)
+    except (OSError, subprocess.SubprocessError):
+        return ""
+    return done.stdout.decode(errors="replace")
+
+
+def find_own_keys(options, host):
+    """Return the public keys that ssh may offer to the host with these options: the agent's, and those of its files."""
+    settings = read_output("ssh", "-G", *shlex.split(options), "--", host)
+    texts = [] if re.search(r"(?im)^identitiesonly yes$", settings) else [read_output("ssh-add", "-L")]
+    for name in re.findall(r"(?im)^identityfile (.+)$", settings):
+        path = os.path.expanduser(name).removesuffix(".pub")
+        if os.path.isfile(f"{path}.pub"):
+            with open(f"{path}.pub", errors="replace") as file:
+                texts.append(file.read())
+        elif os.path.isfile(path):
+            texts.append(read_output("ssh-keygen", "-y", "-P", "", "-f", path))
+    return [match[0].strip() for line in "\n".join(texts).splitlines() if (match := KEY.search(line))]
+
+
 class FilterModule:
     def filters(self):
         return {
             "gridtui_parse_people": parse_people,
             "gridtui_find_states": find_states,
             "gridtui_complete_people": complete_people,
+            "gridtui_find_own_keys": find_own_keys,
         }

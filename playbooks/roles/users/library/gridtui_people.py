@@ -26,6 +26,7 @@ options:
   people: {description: The result of the filter gridtui_complete_people., type: list, elements: dict, required: true}
   active: {description: Who is listed for some node and is no leaver there., type: list, elements: str, default: []}
   login: {description: The administrator's account., type: str, default: ""}
+  own_keys: {description: The public keys with which the controller can log in., type: list, elements: str, default: []}
   login_group: {description: The group that the playbook ssh has put into AllowGroups., type: str, default: ""}
   undo: {description: Restore what earlier runs have changed., type: bool, default: false}
 """
@@ -35,6 +36,10 @@ RECORD = "/var/lib/gridtui/users.json"
 `locked`, `password`."""
 BEGIN, END = "# Keys from gridtui_users", "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
+LEAVERS_KEYS = "/var/lib/gridtui/leavers-keys"
+"""Lines `KEY NAME`: the keys that must open no account. The role base and `gridtui provision` add none of them."""
+REVOKED_EVERYWHERE = "# Revoked by gridtui_users (leaver): "
+DEFAULT_KEY_FILES = (".ssh/authorized_keys", ".ssh/authorized_keys2")
 SUDO_GROUPS = ("sudo", "wheel", "admin")
 LOCKED = 1
 """The expiry date of a leaver. Unlike a locked password, it also stops keys and cron."""
@@ -42,6 +47,13 @@ LOCKED = 1
 WRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); new=$file.gridtui.$(uname -n)
 mkdir -p "${file%/*}" && cat >"$new" && mv -f "$new" "$file" || { rm -f "$new" 2>/dev/null; exit 1; }
 ! command -v restorecon >/dev/null || restorecon "${file%/*}" "$file" || true"""
+REWRITE_KEYS = """umask 077; file=$(readlink -m -- "$1"); new=$file.gridtui.$(uname -n)
+cp -p -- "$file" "$new" && chmod u+w "$new" && cat >"$new" && chmod --reference="$file" "$new" && mv -f "$new" "$file" ||
+{ rm -f "$new" 2>/dev/null; exit 1; }
+! command -v restorecon >/dev/null || restorecon "$file" || true"""
+# sshd reads the file as its user too, and ignores it if it cannot.
+READ_KEYS = '[ ! -f "$1" ] || [ ! -r "$1" ] || cat -- "$1"'
+FIND_WRITABLE = '[ ! -f "$1" ] || find -H "$1" "${1%/*}" -maxdepth 0 -perm -o+w'
 
 
 class Problem(Exception):
@@ -122,6 +134,15 @@ def list_processes(uid):
     statuses = (read(path) for path in glob.glob("/proc/[0-9]*/status"))
     own = (text for text in statuses if re.search(rf"^Uid:\s{uid}\s", text, re.M) and "State:\tZ" not in text)
     return ["{} ({})".format(*re.findall(r"^(?:Name|Pid):\s(.*)", text, re.M)) for text in own]
+
+
+def locate_keys(account, pattern):
+    """Return the path of one of sshd's AuthorizedKeysFile, and the account that writes it (None for root)."""
+    home, path = account.pw_dir, pattern
+    for token, value in (("%h", home), ("%u", account.pw_name), ("%U", str(account.pw_uid))):
+        path = path.replace(token, value)
+    path = os.path.join(home, path)
+    return path, account if path.startswith(home.rstrip("/") + "/") else None
 
 
 def format_day(days):
@@ -273,11 +294,7 @@ class Person:
 
     def read_keys(self, pattern):
         """Return the path of one of sshd's AuthorizedKeysFile, the account that writes it (None for root), and its lines."""
-        home, path = self.account.pw_dir, pattern
-        for token, value in (("%h", home), ("%u", self.name), ("%U", str(self.account.pw_uid))):
-            path = path.replace(token, value)
-        path = os.path.join(home, path)
-        owner = self.account if path.startswith(home.rstrip("/") + "/") else None
+        path, owner = locate_keys(self.account, pattern)
         return path, owner, run("sh", "-c", '[ ! -f "$1" ] || cat -- "$1"', "sh", path, account=owner).splitlines()
 
     def write_keys(self, what, path, owner, lines, **record):
@@ -287,8 +304,15 @@ class Person:
         else:
             self.change(what, lambda: write(path, text, 0o644), **record)
 
+    def omit_leavers_keys(self, keys):
+        owners = {key: self.site.leavers.find_owner(key, self.account) for key in keys}
+        for owner in sorted(set(filter(None, owners.values()))):
+            self.note(f"does not get the key of the leaver {owner}; remove it from the list")
+        return [key for key in keys if not owners[key]]
+
     def set_keys(self, keys, sshd):
         """Replace our block in authorized_keys, and return the other keys. People edit the file, so the record says which keys are ours."""
+        keys = self.omit_leavers_keys(keys)
         if not self.account:  # a dry run
             self.changes += [f"add {count_keys(keys)}"] * bool(keys)
             return []
@@ -297,9 +321,10 @@ class Person:
             raise Problem(f"keys not changed, because all accounts share {first}")
         path, owner, lines = self.read_keys(first)
         dropped = [key for key in self.record.get("keys", ()) if key not in keys]
-        if dropped and self.is_admin:
-            self.note(f"{count_keys(dropped)} not removed, because this playbook logs in as {self.name}")
-            keys = keys + dropped
+        spared = [key for key in dropped if self.is_admin and not self.site.leavers.find_owner(key, self.account)]
+        if spared:
+            self.note(f"{count_keys(spared)} not removed, because this playbook logs in as {self.name}")
+            keys = keys + spared
         listed = set(map(find_blob, keys))
         gone = set(map(find_blob, dropped)).union(self.record.get("revoked", ())) - listed
         is_restoring = self.site.is_undo and not self.record.get("created")  # a kept home may get an account again
@@ -399,6 +424,10 @@ class Person:
             and os.stat(self.account.pw_dir).st_mode & 0o002
         ):
             self.note(f"cannot log in with a key, because others can write to {self.account.pw_dir}")
+        for pattern in sshd["authorizedkeysfile"] if self.account else ():
+            path, owner = locate_keys(self.account, pattern)
+            for place in run("sh", "-c", FIND_WRITABLE, "sh", path, account=owner).splitlines():
+                self.note(f"anyone can write to {place}, so sshd ignores its keys; fix: chmod o-w {place}")
         if wanted["sudo"] == "yes" and not self.hash.strip("!*") and not self.is_admin:
             self.note("has no password for sudo; set `password`, or `sudo: nopasswd`")
         if wanted["sudo"] == "no" and self.has_sudo():
@@ -452,6 +481,180 @@ def count_keys(keys):
     return f"{len(keys)} key{'s' * (len(keys) != 1)}"
 
 
+class KeyFile:
+    """One authorized_keys, and the accounts that it opens."""
+
+    def __init__(self, path, owner):
+        self.path, self.owner = path, owner
+        self.accounts = []
+
+    @property
+    def names(self):
+        return [account.pw_name for account in self.accounts]
+
+    def read(self):
+        return run("sh", "-c", READ_KEYS, "sh", self.path, account=self.owner).split("\n")
+
+    def write(self, lines):
+        """Replace the file, and keep its mode."""
+        run("sh", "-c", REWRITE_KEYS, "sh", self.path, text="\n".join(lines), account=self.owner)
+
+
+def list_key_files(logins):
+    """Return the files in which sshd may look for the keys of any account."""
+    patterns = [*DEFAULT_KEY_FILES, *read_sshd(logins[0].pw_name)["authorizedkeysfile"]]
+    for path in ("/etc/ssh/sshd_config", *glob.glob("/etc/ssh/sshd_config.d/*")):  # for their Match blocks
+        for value in re.findall(r"(?im)^[ \t]*AuthorizedKeysFile[ \t=]+([^#\n]+)", read(path)):
+            patterns += [quoted or plain for quoted, plain in re.findall(r'"([^"]+)"|(\S+)', value)]
+    files = {}
+    for account in {account.pw_name: account for account in (*pwd.getpwall(), *logins)}.values():
+        for pattern in sorted(set(patterns) - {"none"}):
+            path, owner = locate_keys(account, pattern)
+            file = files.setdefault(path, KeyFile(path, None if is_shared(pattern) else owner))
+            if account not in file.accounts:
+                file.accounts.append(account)
+    return list(files.values())
+
+
+def list_blobs(line):
+    """Return what could be the key in a line of authorized_keys. Options can hold similar words."""
+    return set() if line.lstrip().startswith("#") else set(re.findall(r"AAAA[A-Za-z0-9+/]+=*", line))
+
+
+class Leavers:
+    """Revokes the keys of leavers in all accounts, such as root, the job login and shared ones.
+
+    A revoked line becomes a comment, so that it can be restored with its options.
+    """
+
+    def __init__(self, site, people, own_keys):
+        self.site, self.people = site, people
+        self.own = set(map(find_blob, own_keys))
+        self.stored = dict(line.split() for line in read(LEAVERS_KEYS).splitlines() if len(line.split()) == 2)
+        self.revoked = {}
+        """The leaver's name for each key that must open no account."""
+        self.doubtful = {}
+        """The same for keys that may be someone else's, which are only named."""
+        self.files = []
+        self.has_other_login_key = False
+        self.is_prepared = False
+
+    def prepare(self):
+        """Choose the keys and store them, before the accounts change and forget theirs."""
+        leavers = [wanted for wanted in self.people if wanted["locked"]]
+        if not (leavers or self.stored):
+            return
+        self.files = list_key_files(self.site.logins)
+        active = {
+            (find_blob(key), wanted["name"]) for wanted in self.people if not wanted["locked"] for key in wanted["keys"]
+        }
+        if not self.site.is_undo:
+            self.revoked = {blob: name for blob, name in self.stored.items() if (blob, name) not in active}
+        for wanted in leavers:
+            self.add_leaver(wanted, {blob for blob, _ in active})
+        for blob in sorted(self.own.intersection(self.revoked).difference(self.stored)):
+            name = self.revoked[blob]
+            self.site.problems.append(f"{name}: a key is not revoked, because this playbook may log in with it")
+        self.has_other_login_key = all(map(self.is_opened_by_own_key, self.site.logins))
+        self.save({**self.stored, **self.revoked})
+        self.is_prepared = True
+
+    def add_leaver(self, wanted, active):
+        name = wanted["name"]
+        record = self.site.records.get(name, {})
+        earlier = set(map(find_blob, record.get("keys", ())))
+        for blob in set(map(find_blob, wanted["keys"])) | (earlier - active - self.own):
+            self.revoked[blob] = name
+        others = earlier.union(record.get("revoked", ()))
+        for file in self.files:
+            if file.names == [name]:
+                others.update(*map(list_blobs, self.read(file)))
+        self.doubtful.update(dict.fromkeys(others - self.own, name))
+
+    def is_opened_by_own_key(self, login):
+        """Whether one of the controller's keys, without restrictions, will still open this account."""
+        usable = self.own - set(self.revoked)
+        paths = {locate_keys(login, pattern)[0] for pattern in read_sshd(login.pw_name)["authorizedkeysfile"]}
+        lines = (line for file in self.files if file.path in paths for line in self.read(file))
+        return any(list_blobs(line) & usable and "command=" not in line.lower() for line in lines)
+
+    def find_owner(self, line, account):
+        """Return the leaver whose key is in the line, if this account may lose it. Otherwise, return ""."""
+        is_login = account and any(login.pw_uid == account.pw_uid for login in self.site.logins)
+        if is_login and not self.has_other_login_key:
+            return ""
+        return next((self.revoked[blob] for blob in list_blobs(line) - self.own if blob in self.revoked), "")
+
+    def read(self, file):
+        try:
+            return file.read()
+        except Problem as error:
+            self.site.problems.append(f"cannot look for the keys of leavers in {file.path}: {error}")
+            return []
+
+    def apply(self):
+        """Revoke keys, and restore those of people who are back."""
+        if not self.is_prepared or not (self.revoked or self.stored or self.doubtful):
+            return
+        problems = len(self.site.problems)
+        for file in self.files:
+            self.update(file)
+        if len(self.site.problems) == problems:  # otherwise, the next run must still know what to restore
+            self.save(self.revoked)
+        command = read_sshd(self.site.logins[0].pw_name).get("authorizedkeyscommand", ["none"])[0]
+        if self.revoked and command != "none":
+            self.site.notes.append(f"sshd also takes keys from {command}; remove those of leavers there")
+
+    def update(self, file):
+        old = self.read(file)
+        where = f"{', '.join(file.names[:3])}{', …' if len(file.names) > 3 else ''} ({file.path})"
+        new, changes = [], []
+        for line in old:
+            revised, change = self.revise(line, file, where)
+            new.append(revised)
+            if change and change not in changes:
+                changes.append(change)
+        try:
+            if changes and not self.site.is_dry:
+                file.write(new)
+        except Problem as error:
+            self.site.problems += [f"{change} failed: {error}" for change in changes]
+        else:
+            self.site.changes += changes
+
+    def revise(self, line, file, where):
+        """Return the new line, and a description of the change or ""."""
+        if line.startswith(REVOKED_EVERYWHERE):
+            plain = line[len(REVOKED_EVERYWHERE) :]
+            for blob in list_blobs(plain).intersection(self.stored).difference(self.revoked):
+                return plain, f"{self.stored[blob]}: restore the key in {where}"
+        for blob in list_blobs(line):
+            if blob in self.revoked:
+                name = self.revoked[blob]
+                if all(self.find_owner(line, account) for account in file.accounts):
+                    return REVOKED_EVERYWHERE + line, f"{name}: revoke the key in {where}"
+                self.site.problems.append(
+                    f"{name}: the key still opens {where}, because removing it could lock you out; "
+                    "fix: run this playbook with another key"
+                )
+            elif blob in self.doubtful and self.doubtful[blob] not in file.names:
+                name = self.doubtful[blob]
+                self.site.notes.append(
+                    f"{name}: a key of that account also opens {where}; to revoke it, list it in `keys`"
+                )
+        return line, ""
+
+    def save(self, owners):
+        spared = self.own.difference(self.stored)
+        text = "".join(f"{blob} {name}\n" for blob, name in sorted(owners.items()) if blob not in spared)
+        if self.site.is_dry or text == read(LEAVERS_KEYS):
+            return
+        if text:
+            write(LEAVERS_KEYS, text, 0o644)
+        else:
+            os.unlink(LEAVERS_KEYS)
+
+
 class Site:
     """The node, and what this run has to report."""
 
@@ -460,8 +663,16 @@ class Site:
         self.active, self.is_undo = module.params["active"], module.params["undo"]
         self.records = json.loads(read(RECORD) or "{}").get("people", {})
         logins = (look_up(pwd.getpwnam, name) for name in (module.params["login"], os.environ.get("SUDO_USER", "")))
-        self.admins = {0, *(account.pw_uid for account in logins if account)}
+        self.logins = [account for account in logins if account] or [pwd.getpwuid(0)]
+        self.admins = {0, *(account.pw_uid for account in self.logins)}
         self.changes, self.notes, self.problems = [], [], []
+        self.leavers = Leavers(self, module.params["people"], module.params["own_keys"])
+
+    def attempt(self, action):
+        try:
+            action()
+        except (Problem, OSError) as error:
+            self.problems.append(f"cannot revoke the keys of leavers: {error}")
 
     def save(self):
         if self.records:
@@ -496,6 +707,7 @@ def main():
             "people": {"type": "list", "elements": "dict", "required": True, "options": fields},
             "active": {"type": "list", "elements": "str", "default": []},
             "login": {"default": ""},
+            "own_keys": {"type": "list", "elements": "str", "default": [], "no_log": False},
             "login_group": {"default": ""},
             "undo": {"type": "bool", "default": False},
         },
@@ -504,6 +716,7 @@ def main():
     os.umask(0o022)
     os.environ.update(LC_ALL="C", PATH=os.environ.get("PATH", "") + ":/usr/sbin:/sbin")
     site, people = Site(module), module.params["people"]
+    site.attempt(site.leavers.prepare)
     for wanted in people:
         site.visit(wanted["name"], Person.apply, wanted)
     for name in sorted(site.records.keys() - {wanted["name"] for wanted in people}):
@@ -513,6 +726,7 @@ def main():
             site.notes.append(f"{name}: no longer in the list, but not locked; fix: list it with `state: locked`")
         elif name in site.active and read_shadow(name):
             site.notes.append(f"{name}: still locked here, because this node's list lacks the name")
+    site.attempt(site.leavers.apply)
     if not (people or site.records or site.is_undo):
         site.notes.append("gridtui_users lists nobody for this node")
     if not site.is_dry:

@@ -8,7 +8,7 @@
   ansible.builtin.set_fact:
     users_states: >-
       {{ groups['all'] | map('extract', hostvars) | selectattr('gridtui_users', 'defined') | map(attribute='gridtui_users')
-         | gridtui_find_states if users_state == 'present' else {'leavers': [], 'active': []} }}
+         | gridtui_find_states if users_state == 'present' else {'leavers': [], 'active': [], 'leavers_keys': {} } }}
   run_once: true # noqa: run-once[task]
 
 - name: Look up their accounts
@@ -23,9 +23,10 @@
   gridtui_people:
     people: >-
       {{ users_people | gridtui_complete_people(users_states.leavers,
-           ansible_play_hosts | map('extract', hostvars, ['users_accounts', 'stdout']) | list) }}
+           ansible_play_hosts | map('extract', hostvars, ['users_accounts', 'stdout']) | list, users_states.leavers_keys) }}
     active: "{{ users_states.active }}"
     login: "{{ ansible_user | default('') }}"
+    own_keys: "{{ users_ssh_options | gridtui_find_own_keys(ansible_ssh_host | default(ansible_host) | default(inventory_hostname)) }}"
     login_group: "{{ ssh_group | default('ssh-login') }}"
     undo: "{{ users_state == 'absent' }}"
   register: users_result

@@ -1,0 +1,73 @@
+"""A leaver's key opens no account, and nothing brings it back unasked."""
+
+import json
+import subprocess
+
+import pytest
+
+from gridtui.provision.scripts import AUTHORIZE_SCRIPT
+from gridtui.ssh import quote
+from tests.program import Program
+from tests.ssh.openssh import keygen, public
+
+from .chores import sh
+
+pytestmark = [pytest.mark.timeout(300), pytest.mark.invariant]
+
+ACCOUNTS = ["root", "lab", "grid", "deploy"]
+SHARE = """
+useradd -m -p '*' deploy
+echo 'Match User deploy
+AuthorizedKeysFile /etc/ssh/keys-%u' >>/etc/ssh/sshd_config
+systemctl reload ssh
+echo "no-pty,environment=\\"A=AAAA\\" $key" >/etc/ssh/keys-deploy
+echo "$key" >>/root/.ssh/authorized_keys2
+echo "${key% *} another comment" >>/home/lab/.ssh/authorized_keys
+printf '%s\\n' '# begin gridtui' "$key" '# end gridtui' >>/home/grid/.ssh/authorized_keys
+"""
+FILES = "/etc/ssh/keys-deploy /root/.ssh/auth* /home/lab/.ssh/auth* /home/grid/.ssh/auth*"
+STATE = f"stat -c '%n %U %a' {FILES}; cat {FILES} | sort"
+
+
+def test_a_leavers_key(lab, tmp_path):
+    identity = keygen(tmp_path / "ann")
+    key, own_key = f"{' '.join(public(identity).split()[:2])} ann", public(lab.key)
+    before = sh(lab, "node1", f"key={quote(key)}; {SHARE} {STATE}")
+
+    def list_opened():
+        options = ["-F", "none", "-oBatchMode=yes", "-oIdentityAgent=none", "-i", identity]
+        options.append(f"-oUserKnownHostsFile={lab.inventory.with_name('known_hosts')}")
+        logins = {name: ["ssh", *options, f"{name}@{lab.node('node1').address}", "true"] for name in ACCOUNTS}
+        return [name for name, words in logins.items() if not subprocess.run(words, capture_output=True).returncode]
+
+    with Program(tmp_path) as program:
+
+        def play(people, *words, status=0):
+            inventory = program.inventory(f"{lab.inventory.read_text()}    gridtui_users: {json.dumps(people)}\n")
+            done = program.run("-i", inventory, "playbook", "run", "-w", "node1", *words)
+            assert done.status == status, done
+            return done.stdout + done.stderr
+
+        leaver = {"ann": {"keys": [key], "state": "absent"}}
+        assert list_opened() == ACCOUNTS
+        preview = play(leaver, "users", "--dry-run")
+        assert all(f"ann: revoke the key in {name} (" in preview for name in ACCOUNTS), preview
+        assert sh(lab, "node1", STATE) == before
+
+        sh(lab, "node1", "install -d -o deploy ~deploy/.ssh; chmod o+w /etc/ssh/keys-deploy")
+        output = play(leaver | {"deploy": {"keys": [key]}}, "users")
+        assert "deploy: does not get the key of the leaver ann" in output
+        assert "anyone can write to /etc/ssh/keys-deploy" in output
+        sh(lab, "node1", "chmod o-w /etc/ssh/keys-deploy")
+        assert list_opened() == []
+
+        variables = json.dumps({"base_authorized_keys": [key], "base_replace_keys": False, "base_packages": []})
+        assert "grid does not get the key of ann" in play({}, "base", "-e", variables)
+        provision = f"echo {quote(key)} | runuser -u lab -- sh -c {quote(AUTHORIZE_SCRIPT)} 2>&1"
+        assert "a leaver's key" in sh(lab, "node1", provision, check=False)
+        assert list_opened() == []
+
+        output = play({"bob": {"keys": [own_key], "state": "absent"}}, "users", status=1)
+        assert "bob: the key still opens lab" in output
+        assert "restores the keys of ann" in play({}, "users", "--undo")
+        assert sh(lab, "node1", STATE) == before
