@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from .._base import inputs
 from ..errors import InventoryError, StateError
 from ..model import clean
 from . import ansible_cfg, documents
@@ -223,7 +224,7 @@ def _read_password(label: str, path: Path) -> bytes:
         if is_program:
             password = _run([str(path), *(["--vault-id", label] if path.stem.endswith("-client") else [])])
         else:
-            password = path.read_bytes()
+            password = inputs.read_file(path)
     except OSError as error:
         raise VaultError(f"the vault password file {path} cannot be read: {error.strerror}", _CORRECT_HINT) from None
     if not password.strip():

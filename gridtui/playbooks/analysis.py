@@ -75,11 +75,12 @@ def digest_files(paths: Iterable[Path]) -> str:
     hasher = hashlib.sha256()
     for path in paths:
         try:
-            content = path.read_bytes()
+            with path.open("rb") as file:
+                hasher.update(os.fsencode(f"{path.name} {os.fstat(file.fileno()).st_size}\n"))
+                while part := file.read(1 << 20):  # a role may copy a disk image
+                    hasher.update(part)
         except OSError:
-            content = b""
-        hasher.update(os.fsencode(f"{path.name} {len(content)}\n"))
-        hasher.update(content)
+            hasher.update(os.fsencode(f"{path.name} 0\n"))
     return hasher.hexdigest()
 
 

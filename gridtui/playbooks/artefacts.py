@@ -19,6 +19,7 @@ import os
 import re
 import secrets
 import shutil
+import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -53,6 +54,8 @@ _STORED_NAMES = {
 }
 """The `event` field of events.jsonl. It is part of the file format, and independent of the class names."""
 _WITHHELD = "(not stored: it may contain values from the vault)"
+_NEEDED_BYTES = 1 << 20
+"""Free space for a usual run."""
 _MAX_BYTES = 64 << 20
 """Size limit of `events.jsonl` and of `stdout`."""
 
@@ -174,8 +177,17 @@ def _open(path: Path) -> int:
 
 def _runs_directory() -> Path:
     base = files.ensure_state_dir() / FOLDER
-    base.mkdir(mode=0o700, exist_ok=True)
+    with files.translate_errors(base, "be created"):
+        base.mkdir(mode=0o700, exist_ok=True)
     return base
+
+
+def require_space() -> None:
+    """Raise StateError unless a run can be stored. Confirming or rolling back its changes needs these files. Blocks."""
+    folder = files.ensure_state_dir()
+    with files.translate_errors(folder, "be written"), tempfile.TemporaryFile(dir=folder) as file:
+        file.write(os.urandom(_NEEDED_BYTES))  # zeros would take no space where files are compressed
+        file.flush()
 
 
 def prune(base: Path, keep: int) -> None:

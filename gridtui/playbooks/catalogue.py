@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from .._base import inputs
 from ..errors import UsageError
 from ..model import clean
 from . import analysis
@@ -49,6 +50,10 @@ class Catalogue:
             path = Path(word).expanduser()
             if not path.is_file():
                 raise UsageError(f"cannot find playbook {word}: no such file")
+            try:
+                inputs.check_size(path.stat().st_size)
+            except OSError as error:
+                raise UsageError(f"cannot read playbook {word}: {error.strerror}") from None
             return read_one(path, name=word)
         if word in self.twice:
             places = " and ".join(str(path) for path in self.twice[word])

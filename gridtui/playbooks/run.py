@@ -32,7 +32,7 @@ from ..settings import Settings, state_folder
 from ..ssh import agent
 from ..ssh.keys import PassphrasePrompt
 from . import analysis, batches, drift, guard, invocation, losses, pauses, remote, summary
-from .artefacts import RunWriter, new_id
+from .artefacts import RunWriter, new_id, require_space
 from .events import AnsibleEventReader, find_startup_error
 from .model import (
     DECLINED,
@@ -143,6 +143,7 @@ class PlaybookRun:
         elif self._cuts and not sizes and not self._plan.check:
             sizes = batches.default(len(self._nodes))
         batches.split((), sizes)  # validate before prompting
+        await asyncio.to_thread(require_space)
         await until_stopped(self._get_password(), self._stop)
         with (
             self._locked(),

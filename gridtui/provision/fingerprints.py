@@ -14,6 +14,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 
+from .._base import inputs
 from ..errors import HostKeyUnknown, SshError, UsageError
 from ..model import clean
 from ..settings import SshSettings
@@ -32,7 +33,7 @@ Fingerprints = Mapping[str, frozenset[str]]
 def load(path: Path) -> Fingerprints:
     """Read a fingerprint file. Raises UsageError with file, line and column."""
     try:
-        text = path.expanduser().read_text("utf-8")
+        text = inputs.read_file(path.expanduser()).decode()
     except (OSError, UnicodeDecodeError) as error:
         raise UsageError(f"cannot read {path}: {getattr(error, 'strerror', '') or 'invalid UTF-8'}") from None
     return parse(text, str(path))

@@ -17,6 +17,7 @@ from typing import Any
 import paramiko
 from paramiko.agent import AgentSSH
 
+from .._base import inputs
 from .._base.compat import renamed_members
 from ..errors import UsageError
 from ..model import clean
@@ -69,6 +70,7 @@ class ControllerKey:
     def _load_private_key(self) -> paramiko.PKey | None:
         if self.file:
             with suppress(OSError, ValueError, TypeError, paramiko.SSHException):
+                inputs.read_file(self.file)  # paramiko reads without a limit
                 return paramiko.PKey.from_path(self.file)
         return None
 
@@ -105,7 +107,7 @@ def _load_key(path: Path, agent: str | None) -> ControllerKey:
     private = path.with_suffix("") if path.suffix == ".pub" else path
     public_path = _public_path(path)
     try:
-        text = public_path.read_text("utf-8", "replace")
+        text = inputs.read_file(public_path).decode("utf-8", "replace")
     except FileNotFoundError:
         return ControllerKey(_derive_public_key(private), private, agent)
     except OSError as error:
@@ -122,6 +124,7 @@ def _load_key(path: Path, agent: str | None) -> ControllerKey:
 def _derive_public_key(private: Path) -> str:
     """Derive the public key when there is no .pub file."""
     try:
+        inputs.read_file(private)  # paramiko reads without a limit
         pair = paramiko.PKey.from_path(private)
     except FileNotFoundError:
         raise UsageError(f"{private}: no such key file") from None

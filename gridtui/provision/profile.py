@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from .._base import inputs
 from ..errors import InventoryError, UsageError
 from ..inventory import documents
 from ..model import NOTHING, Node, clean
@@ -63,7 +64,7 @@ def load(path: Path | None) -> ProvisionProfiles:
     if path is None:
         return ProvisionProfiles()
     try:
-        text = path.expanduser().read_text("utf-8")
+        text = inputs.read_file(path.expanduser()).decode()
     except (OSError, UnicodeDecodeError) as error:
         raise UsageError(f"cannot read {path}: {getattr(error, 'strerror', '') or 'invalid UTF-8'}") from None
     return parse(text, path)

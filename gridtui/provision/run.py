@@ -96,6 +96,8 @@ class ProvisionRun:
         async def for_each(node_runs: Sequence[NodeProvisioning], work: Callable[[NodeProvisioning], None]) -> None:
             await asyncio.gather(*(_in_thread(workers, node_run, work) for node_run in node_runs))
 
+        if not self._plan.dry_run:
+            await asyncio.to_thread(playbooks.artefacts.require_space)
         # One run per controller. Each node's own lock excludes other controllers.
         with contextlib.nullcontext() if self._plan.dry_run else lock("provision"):
             try:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ..._base import inputs
 from ...errors import UsageError
 from ...model import clean
 from .. import exits, output
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
     from ...ops.audit.verification import AuditReport, LogReport
 
 KINDS = ("exec", "push", "playbook", "provision", "job", "signal", "service", "file", "shell")
+MAX_LOG_BYTES = 256_000_000
+"""Of an imported log: several hundred thousand changes."""
 
 
 class ListByDefault(click.Group):
@@ -174,8 +178,11 @@ def import_logs(context: CliContext, paths: tuple[Path, ...]) -> int:
     trail, status = context.fleet().audit, exits.OK
     for path in paths:
         try:
-            with click.open_file(str(path), "rb") as file:
-                report = trail.import_log(file.read())
+            if str(path) == "-":
+                data = inputs.read_limited(sys.stdin.buffer, MAX_LOG_BYTES)
+            else:
+                data = inputs.read_file(path, MAX_LOG_BYTES)
+            report = trail.import_log(data)
         except OSError as error:
             raise UsageError(f"cannot read {path}: {error.strerror}") from None
         except UsageError as error:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ..._base import inputs
 from ...errors import UsageError
 from .. import ansible_options, exits, output, passwords
 from ..base import CliContext, Duration, as_json, combine_options, run, selection_options, subcommand
@@ -86,7 +87,7 @@ def show(context: CliContext, name: str, as_json: bool) -> int:
     if playbook.description:
         output.data(f"\n{playbook.description}")
     try:
-        text = playbook.path.read_text("utf-8", "replace")
+        text = inputs.read_file(playbook.path).decode("utf-8", "replace")
     except OSError as error:
         raise UsageError(f"cannot read {playbook.path}: {(error.strerror or '').lower()}") from None
     output.data("\n" + "\n".join(clean(line, 1000) for line in text.splitlines()))

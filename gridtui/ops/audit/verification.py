@@ -129,7 +129,10 @@ def check_log(name: str, lines: Iterable[bytes], signers: AllowedSigners, own: b
                 allowed[user, key] = signers.allows(head, user, key, own)
                 report.keys.add(key)
                 if not allowed[user, key]:
-                    report.problems.append(LogProblem("untrusted", number, _describe_key(user, key, number, signers)))
+                    text = _describe_key(user, key, number, signers)
+                    if own:
+                        text += ", or load it with ssh-add"
+                    report.problems.append(LogProblem("untrusted", number, text))
             if key:
                 report.signed, report.last_signed = number, head
         if problem:
