@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import click
 
-from .._base import platform
+from .._base import inputs, platform
 from ..errors import UsageError
 from . import passwords
 from .base import combine_options
@@ -48,6 +49,18 @@ def build_plan_fields(values: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def _check_password_size(path: Path) -> None:
+    """Ansible reads without a limit. Pipes and terminals are left to it, because they can be read only once."""
+    try:
+        inputs.check_size(path.stat().st_size)
+        if path.is_char_device():
+            with path.open("rb") as device:
+                if not device.isatty():
+                    inputs.read_limited(device)
+    except OSError as error:
+        raise UsageError(f"cannot read the vault password file {path}: {error.strerror}") from None
+
+
 def apply_vault_options(values: Mapping[str, Any]) -> None:
     """Put the passwords' places into the environment, where both the inventory's loader and Ansible find them. Raises UsageError."""
     from ..inventory import ansible_cfg
@@ -70,6 +83,8 @@ def apply_vault_options(values: Mapping[str, Any]) -> None:
             place = f"/proc/{os.getpid()}/fd/{file.fileno()}"
         elif not os.path.exists(place := os.path.abspath(os.path.expanduser(path))):
             raise UsageError(f"cannot read the vault password file {path}: no such file")
+        else:
+            _check_password_size(Path(place))
         identities.append(f"{label}@{place}")
     if identities:
         known = ansible_cfg.read_setting("defaults", "vault_identity_list", "ANSIBLE_VAULT_IDENTITY_LIST")[0]

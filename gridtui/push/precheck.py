@@ -102,7 +102,9 @@ class _NodeScript:
     """Calls the functions of precheck.sh on one node, as root if the transfer uses sudo."""
 
     def __init__(self, plan: TransferPlan, run: RunCommand, password: str | None) -> None:
-        self._sudo, self._run, self._password = plan.options.sudo, run, password
+        self._sudo = plan.options.sudo
+        self._run = run
+        self._password = password
         self.login = _Login()
         """Known after the first answer."""
 
@@ -141,9 +143,13 @@ class _NodeScript:
 
 class _Precheck:
     def __init__(self, sources: PushSources, script: _NodeScript) -> None:
-        self._sources, self._plan, self._script = sources, sources.plan, script
+        self._sources = sources
+        self._plan = sources.plan
+        self._script = script
         self._aliases: dict[str, str] = {}
         """The usual path of each real one, where /home or ~/.ssh is a link."""
+        self._is_renamed = False
+        """Whether the destination is the name of the only file, and not its directory."""
         self._existing: dict[str, ExistingFile] = {}
         """What the node has in the place of each entry of the sources. "." is the directory that receives them."""
 
@@ -229,7 +235,8 @@ class _Precheck:
 
     def _refuse_hidden(self, path: str) -> None:
         """Where sudoers allows only rsync, we cannot see whose files root would take."""
-        if self._plan.options.sudo and not self._plan.options.chown:
+        has_answered = bool(self._script.login.uid)
+        if has_answered and self._plan.options.sudo and not self._plan.options.chown:
             raise RefusedError(
                 f"cannot see who owns the files in {clean(posixpath.normpath(path))}, because sudo runs no shell; "
                 "fix: add --chown USER:GROUP"
@@ -346,11 +353,13 @@ class _Precheck:
                     text = os.fsdecode(file.read(_MAX_TEXT).replace(b"\0", b""))
         except OSError as error:
             raise InputError(f"cannot read {clean(entry.path)}: {(error.strerror or '').lower()}") from None
-        owner, mode = logins.own.name, stat.S_IMODE(info.st_mode)
+        owner = logins.own.name
+        mode = stat.S_IMODE(info.st_mode)
         if self._script.is_root:
-            file = self._existing.get(entry.name)
-            if file and stat.S_ISREG(file.mode):
-                uid, mode = str(file.uid), stat.S_IMODE(file.mode)
+            replaced = self._existing.get(entry.name)
+            if replaced and stat.S_ISREG(replaced.mode):
+                uid = str(replaced.uid)
+                mode = stat.S_IMODE(replaced.mode)
             else:
                 uid = "0"
             wanted = options.chown.partition(":")[0] or uid

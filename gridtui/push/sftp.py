@@ -248,7 +248,7 @@ class _SftpCopier:
         content = await asyncio.to_thread(Path(os.fsdecode(source)).read_bytes)
         try:
             async with self._client.open(target, "rb") as file:
-                return bool(await file.read(len(content)) == content)
+                return _bytes(await file.read(len(content))) == content
         except asyncssh.SFTPPermissionDenied:
             return False
 

@@ -27,6 +27,7 @@ def program(tmp_path):
         "playbook run HUGE",
         "playbook show HUGE",
         "playbook run users -e @HUGE",
+        "playbook run users --vault-password-file /dev/zero",
         "provision --profile HUGE",
         "provision --fingerprints /dev/zero",
     ],
