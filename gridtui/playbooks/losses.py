@@ -344,6 +344,9 @@ def _check_reboot(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iter
             yield str(use), ""
         for warning in filter(None, (find_passphrase_warning(facts["reboot"]), find_broken_packages(facts["reboot"]))):
             yield warning, ""
+        if kernel := re.search(r"^no_gpu=(\S+)", facts["reboot"], re.M):
+            # The words of `gridtui reboot`, which recognises what its plan has already shown.
+            yield f"would boot without its GPU: the kernel {clean(kernel[1], 100)} lacks the module", ""
 
 
 def find_broken_packages(output: str) -> str:
