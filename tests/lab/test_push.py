@@ -183,6 +183,8 @@ def test_root_keeps_its_home_and_the_system(lab, program, tmp_path, transport):
     via = transport[-1].replace("only", "sftp") if transport else "rsync"
     assert {result["via"] for result in done.json["results"]} == {via}, done
     assert [done.status, push("dotfiles/", "~").status, push("overlay/", "/").status] == [0, 0, 0]
+    assert push("keys/", "~/.ssh").status == 0
+    (tmp_path / "keys/authorized_keys").write_text("")
     refused = push("keys/", "~/.ssh")
     assert refused.status == 1 and all(
         "would make logins fail" in result["error"] for result in refused.json["results"]
@@ -197,5 +199,7 @@ def test_the_system_is_not_deleted_through_a_link(lab, program, tmp_path):
     lab.ssh("node1", "ln -s /var/lib/dpkg push", user="grid")
     words = ["-i", program.inventory(lab.inventory_as("root")), "push", "-w", "node1", "--delete", "site/"]
     assert program.run(*words, "/var/lib/dpkg").status == 2
+    assert "a link of the user grid" in program.run(*words, "/home/grid/push").stderr
+    lab.ssh("node1", "chown -h root /home/grid/push")
     assert "the system depends on /var/lib/dpkg" in program.run(*words, "/home/grid/push").stderr
     lab.ssh("node1", "test -s /var/lib/dpkg/status")
