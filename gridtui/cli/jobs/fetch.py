@@ -14,7 +14,7 @@ from ...jobs.spec.arrays import format_ids, parse_ids
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run_and_close, subcommand
-from .visits import choose_fleet
+from . import choose_fleet
 
 if TYPE_CHECKING:
     from ...jobs.files.leftovers import LeftoverResult
