@@ -19,7 +19,7 @@ from .spec import parsers, script
 
 MAX_BYTES = 60_000
 """Of all secrets of a job. They travel in one datagram, and in one variable."""
-_MAX_FILE_BYTES = 1 << 20
+_MAX_FILE_BYTES = 1_000_000
 _ASSIGNMENT = re.compile(
     r"""[ \t]*(?:\#[^\n]*|(?:export[ \t]+)?([A-Za-z_]\w*)[ \t]*=[ \t]*
     (?:'([^']*)'[ \t]*(?:\#[^\n]*)?|"((?:\\.|[^"\\])*)"[ \t]*(?:\#[^\n]*)?|(?!['" \t])([^\n]*)))?(?:\n|\Z)""",
@@ -42,7 +42,7 @@ def read_secrets(spec: Spec) -> dict[str, str]:
 
 def read_file(path: Path) -> dict[str, str]:
     """Parse lines `NAME=VALUE` in the manner of dotenv: with optional `export`, quotes and comments. Nothing is expanded."""
-    text = script.decode_text(script.read_limited(path, _MAX_FILE_BYTES, "the secrets"))
+    text = script.decode_text(script.read_option_file(path, _MAX_FILE_BYTES, "the secrets"))
     values: dict[str, str] = {}
     position = 0
     while position < len(text):

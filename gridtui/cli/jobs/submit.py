@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from ..._base import inputs
 from ...errors import SelectionError, SpecError, UsageError
 from ...jobs.model import JobId, Spec
 from ...jobs.spec import arrays, document, headers, parsers, script
@@ -284,10 +285,10 @@ def _read_job_file(file: str) -> list[Submission]:
 def _read_stdin(limit: int) -> bytes:
     if sys.stdin.isatty():
         output.note("reading from the terminal; press Ctrl-D to finish")
-    content = sys.stdin.buffer.read(limit + 1)
-    if len(content) > limit:
-        raise UsageError(f"standard input is over {limit >> 20} MB")
-    return content
+    try:
+        return inputs.read_limited(sys.stdin.buffer, limit)
+    except OSError as error:
+        raise UsageError(f"cannot read standard input: {error.strerror}") from None
 
 
 def _warn_if_normalised(submissions: Sequence[Submission]) -> None:

@@ -362,5 +362,5 @@ def _override(lower: Mapping[str, Any], upper: Mapping[str, Any]) -> dict[str, A
 
 def read_items(path: Path) -> tuple[str, ...]:
     """Read the file of `--each`. Raises UsageError."""
-    content = script.read_limited(path, submission.MAX_ITEM_FILE_BYTES, "items from")
+    content = script.read_option_file(path, submission.MAX_ITEM_FILE_BYTES, "items from")
     return submission.decode_items(content, clean(str(path), 200))

@@ -23,7 +23,7 @@ _ENGINE_OPTION = re.compile(r"\+?\w[\w./-]{0,399}", re.ASCII)
 _PLACEHOLDERS = ("id", "number", "index", "name")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 """NUL, or a byte that could not be decoded."""
-MAX_REQUIREMENTS_BYTES = 4 << 20
+MAX_REQUIREMENTS_BYTES = 4_000_000
 MAX_SECONDS = 10 * 365 * 86400
 """Ten years. A longer duration is a typo."""
 
@@ -230,7 +230,7 @@ def read_requirements(text: str, folder: Path) -> str:
         from ..workspaces.uv import export_requirements
 
         return export_requirements(path)
-    requirements = script.decode_text(script.read_limited(path, MAX_REQUIREMENTS_BYTES, "the requirements"))
+    requirements = script.decode_text(script.read_option_file(path, MAX_REQUIREMENTS_BYTES, "the requirements"))
     if _NOT_TEXT.search(requirements):
         raise UsageError(f"cannot read the requirements {quote_input(text)}: it is not UTF-8")
     return requirements

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
+from ..._base import inputs
 from ...errors import SpecError, UsageError
 from ...model import clean
 
@@ -49,19 +50,13 @@ def decode_text(content: bytes) -> str:
     return text.removeprefix(_BOM).replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_limited(path: Path, limit: int, what: str) -> bytes:
-    """Read a file or pipe of up to `limit` bytes, a whole number of MB. `what` names it in errors. Raises UsageError."""
-    shown = clean(str(path), 200)
+def read_option_file(path: Path, limit: int, what: str) -> bytes:
+    """Read a file or pipe of up to `limit` bytes. `what` names it in errors. Raises UsageError."""
     try:
-        with path.open("rb") as stream:
-            content = stream.read(limit + 1)
+        return inputs.read_file(path, limit)
     except OSError as error:
-        raise UsageError(f"cannot read {what} {shown}: {(error.strerror or '').lower()}") from None
-    if len(content) > limit:
-        raise UsageError(
-            f"cannot read {what} {shown}: it is over {limit >> 20} MB", hint="check that this is the right file"
-        )
-    return content
+        reason = error.strerror or "unknown error"
+        raise UsageError(f"cannot read {what} {clean(str(path), 200)}: {reason[0].lower()}{reason[1:]}") from None
 
 
 def read_script(path: Path) -> str:

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 MAX_ITEM_BYTES = 32 << 10
 """An item becomes an environment variable, which Linux limits to 128 kB."""
 MAX_ITEMS = 1_000_000
-MAX_ITEM_FILE_BYTES = 64 << 20
+MAX_ITEM_FILE_BYTES = 64_000_000
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,7 @@ from ..._base.store import files
 from ...errors import StagingError, UsageError
 from ...model import clean
 from ..model import Input, Spec
-from ..spec.script import read_limited
+from ..spec.script import read_option_file
 from ..staging import scanner
 from ..staging.model import InputEntry, InputFile
 
@@ -36,7 +36,7 @@ _WHEELS = {
 """By `uname -m`."""
 _INDEX_VARIABLES = ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_INDEX_URL")
 _TIMEOUT = 30.0
-_MAX_PROJECT_FILE_BYTES = 64 << 20
+_MAX_PROJECT_FILE_BYTES = 64_000_000
 _MAX_BYTES = 100 << 20
 _WRAPPER = """#!/bin/sh
 # What uv downloads stays in gridtui's directory, so that `gridtui clean` removes it. A sandbox cannot write there.
@@ -122,7 +122,7 @@ def export_requirements(path: Path) -> str:
     import subprocess
     import tomllib
 
-    content = read_limited(path, _MAX_PROJECT_FILE_BYTES, "the requirements")
+    content = read_option_file(path, _MAX_PROJECT_FILE_BYTES, "the requirements")
     try:
         if not path.with_name("uv.lock").exists():
             project = tomllib.loads(content.decode("utf-8-sig")).get("project", {})
