@@ -16,10 +16,11 @@ from ..exec import ExecStatus
 from ..exec.containers import add_root_containers
 from ..exec.scripts import ScriptRunner
 from ..inventory import fold
-from ..model import Node, find_nodes
+from ..model import Node, clean, find_nodes
 from ..monitor.probes import Containers
 from ..nodes.access import NodeAccess, SecretPrompt
 from ..ops.audit import AuditTrail
+from ..ops.updates import describe_missing_module
 from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, catalogue, invocation, losses, uses
 from ..ssh.route import RouteCache
 from .changes import Changes
@@ -35,6 +36,7 @@ POLL = 20.0
 """Seconds between looks at a node that is in use."""
 SETTLE = (2.0, 5.0, 10.0)
 """Seconds before each repeated check, until a new problem counts."""
+_MODULE_FIX = "gridtui updates --apply --reboot (for DKMS: dkms autoinstall -k KERNEL), or --force"
 _TRANSIENT = ("load", "cpu", "psi.", "temp", "gpu.temp", "loss", "rtt", "jitter", "clock", "uptime", "reboot", "updates", "ids.", "posture.")  # fmt: skip
 """Rules that an upgrade or a boot disturbs without harm."""
 
@@ -105,6 +107,11 @@ async def find_new_problems(queries: Queries, name: str, before: Mapping[str, st
     return "; ".join(texts)
 
 
+def _find_missing_module(output: str) -> str:
+    kernel = re.search(r"^no_gpu=(\S+)", output, re.M)
+    return describe_missing_module(clean(kernel[1], 100)) if kernel else ""
+
+
 class Rebooter:
     """Reboots one node at a time. With `force`, also those that are in use."""
 
@@ -117,8 +124,11 @@ class Rebooter:
         self._boots: dict[str, list[str]] = {}
         self._failed = ""
 
-    async def inspect(self, node: Node, *, after_upgrade: bool = False) -> RebootResult:
-        """Return `planned` if the node can be rebooted now, or after an upgrade has configured its packages."""
+    async def inspect(self, node: Node, *, after_upgrade: bool = False, gets_driver: bool = False) -> RebootResult:
+        """Return `planned` if the node can be rebooted now.
+
+        `after_upgrade` ignores what a coming upgrade may repair, and `gets_driver` what a coming GPU driver may.
+        """
         if node.local:
             return RebootResult(node.name, "failed", "it is this machine")
         done = await self._runner.run(node, losses.build_script(["reboot"], {}), "gridtui-reboot", root=True)
@@ -137,8 +147,11 @@ class Rebooter:
         )
         if broken and not (in_use or self._force):
             return RebootResult(node.name, "skipped", f"{broken}; fix: gridtui updates --apply, or --force")
+        no_gpu = "" if after_upgrade or gets_driver else _find_missing_module(text)
+        if no_gpu and not (in_use or self._force):
+            return RebootResult(node.name, "skipped", f"{no_gpu}; fix: {_MODULE_FIX}")
         status = "in-use" if in_use and not self._force else "planned"
-        warnings = passphrase, broken, await self._describe_containers(node)
+        warnings = passphrase, broken, no_gpu, await self._describe_containers(node)
         return RebootResult(node.name, status, uses=in_use, warning="; ".join(filter(None, warnings)))
 
     async def _describe_containers(self, node: Node) -> str:
@@ -155,14 +168,18 @@ class Rebooter:
         async with self._turn:
             if self._stop.count or self._failed:
                 return RebootResult(node.name, "skipped", f"{self._failed} failed before" if self._failed else STOPPED)
-            if (result := await self.inspect(node)).status != "planned":
+            result = await self.inspect(node, gets_driver=prepare is not None)
+            if result.status != "planned":
                 return result
             async with self._drained(node, 0 if self._force else None):
                 try:
                     before = await list_problems(self._reboots.queries, node.name)
                     if prepare and (error := await prepare()):
                         raise GridtuiError(error)
-                    result = await self._run_playbook(node, result)
+                    if prepare:  # the new driver may not have brought the module
+                        result = await self.inspect(node)
+                    if result.status == "planned":
+                        result = await self._run_playbook(node, result)
                     if result.ok and (problems := await find_new_problems(self._reboots.queries, node.name, before)):
                         raise GridtuiError(f"rebooted, but has a new problem: {problems}")
                 except GridtuiError as error:
@@ -236,7 +253,7 @@ class Rebooter:
         async with self._drained(node, math.inf):
             result, reported = await self.inspect(node), ""
             while not (result.ok and (result := await self.reboot(node)).status != "in-use"):
-                if result.status == "failed" or self._stop.count or self._failed:
+                if result.status in ("failed", "skipped") or self._stop.count or self._failed:
                     return replace(result, status="in-use") if result.ok else result
                 if reported != (reported := result.describe()):
                     self._on_step(node.name, f"waiting: {reported}")

@@ -15,7 +15,16 @@ from ..monitor.probes.updates import PackageUpdate
 from ..nodes.access import NodeAccess, SecretPrompt
 from ..nodes.live import LiveState
 from ..ops import audit
-from ..ops.updates import NodeUpdates, PackageChange, ScriptError, Updater, Upgrade, UpgradePlan
+from ..ops.updates import (
+    NodeUpdates,
+    PackageChange,
+    ScriptError,
+    Updater,
+    Upgrade,
+    UpgradePlan,
+    describe_held_kernels,
+    describe_missing_module,
+)
 from ..playbooks import batches
 from .reboots import OnStep, Rebooter, RebootResult, Reboots, find_dependents, find_new_problems, list_problems
 
@@ -164,12 +173,18 @@ def describe_plans(results: Iterable[UpgradeResult], fold: Fold) -> list[tuple[s
     for result in results:
         head, lines = result.describe(), []
         if plan := result.plan:
-            for package in plan.install:
-                versions = f"{package.old} → {package.new}" if package.old else f"{package.new} (new)"
-                lines.append(("package", f"{package.name} {versions}{' (security)' * package.security}"))
+            lines += [("package", _describe_package(package)) for package in plan.install]
             lines += [("note", note) for note in _list_notes(result, plan)]
         groups.setdefault((head, tuple(lines)), []).append(result.node)
     return [line for (head, lines), nodes in groups.items() for line in (("nodes", f"{fold(nodes)}: {head}"), *lines)]
+
+
+def _describe_package(package: PackageUpdate) -> str:
+    if not package.new:
+        return f"{package.name} {package.old} (removed: it needs the old GPU driver)"
+    versions = f"{package.old} → {package.new}" if package.old else f"{package.new} (new)"
+    kind = " (security)" if package.security else ""
+    return f"{package.name} {versions}{kind}"
 
 
 def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
@@ -188,6 +203,11 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
             package.name + " (security)" * package.security for package in plan.left if package.state == state
         ]:
             yield f"not upgraded ({title}): {', '.join(names)}"
+    if plan.held_kernels:
+        reason = "only --reboot upgrades the GPU driver" if plan.waits_for_reboot else "that module cannot be installed"
+        yield f"{describe_held_kernels(plan.held_kernels)}, and {reason}"
+    if before.kernel_without_gpu:
+        yield f"before this upgrade, it {describe_missing_module(before.kernel_without_gpu)}"
     if before.pending and before.pending.system.has_old_lists:
         yield f"there may be more: the package lists are {'missing' if before.pending.system.age is None else 'old'}"
     if result.error and result.status == "planned":
@@ -372,6 +392,8 @@ class UpgradeRun:
             )
             if names := [package.name for package in after.packages if package.name in missing]:
                 error = f"still not upgraded: {', '.join(names)}"
+        if not error and after.kernel_without_gpu not in ("", result.plan.before.kernel_without_gpu):
+            error = f"upgraded, but it {describe_missing_module(after.kernel_without_gpu)}"
         self._update(node.name, status="failed" if error else "upgraded", error=error or result.error)
         return not error
 

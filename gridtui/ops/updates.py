@@ -23,7 +23,11 @@ from ..ssh import quote
 LOG = "/var/lib/gridtui-upgrade/log"
 RECONNECT = 600.0
 """Seconds for which a node may stay away during its upgrade."""
+_UNKNOWN_KERNEL = "unknown"
+"""What hold.sh of the role `updates` records instead of a release if its simulation fails."""
 _INST = re.compile(rf"^Inst ({NAME}) (?:\[(\S+)\] )?\((\S+)", re.M | re.A)
+_REMV = re.compile(rf"^Remv ({NAME}) \[(\S+)\]", re.M | re.A)
+_KMOD = re.compile(r"kmod-nvidia|nvidia.*-kmod$")
 _DNF_ROW = re.compile(rf"^ ({NAME})\s+\S+\s+(?:0:)?(\S+)\s+\S+\s+[\d.]+ +\w* *$", re.M | re.A)
 
 
@@ -81,6 +85,12 @@ class NodeUpdates:
     """Why it needs one."""
     last: Upgrade | None = None
     failed_units: tuple[str, ...] = ()
+    held_kernels: tuple[str, ...] = ()
+    """New kernels that wait, because their NVIDIA module cannot be installed without more."""
+    kernel_without_gpu: str = ""
+    """The kernel that boots next, if it lacks a GPU's module that the running one has."""
+    needs_kmod: bool = False
+    """Whether NVIDIA's module comes prebuilt in an rpm package, so that kernels count as GPU drivers."""
 
     @property
     def packages(self) -> tuple[PackageUpdate, ...]:
@@ -120,6 +130,10 @@ class NodeUpdates:
             return f"upgrade running: {self.last.text}"
         if self.broken:
             return f"not configured: {', '.join(self.broken)}"
+        if self.kernel_without_gpu:
+            return describe_missing_module(self.kernel_without_gpu)
+        if self.held_kernels:
+            return f"{describe_held_kernels(self.held_kernels)}; fix: --apply --reboot"
         if self.pending.system.has_old_lists:
             return "no package lists" if self.pending.system.age is None else "the package lists are old"
         return self.pending.warning or "up to date" * (self.pending.count().get("updates") == 0)
@@ -129,10 +143,15 @@ class NodeUpdates:
 class UpgradePlan:
     before: NodeUpdates
     install: tuple[PackageUpdate, ...] = ()
+    """`new` is empty for an NVIDIA module that is removed together with its driver."""
     drivers: tuple[str, ...] = ()
     """GPU drivers that have an update. They are in `install` only together with a reboot."""
     left: tuple[PackageUpdate, ...] = ()
     """Wanted, but held, kept back or a driver."""
+    held_kernels: tuple[str, ...] = ()
+    """New kernels that are left out, because they would boot without their NVIDIA module."""
+    waits_for_reboot: bool = False
+    """Whether `drivers` are left out only because no reboot was asked for."""
 
     @property
     def is_repair(self) -> bool:
@@ -147,22 +166,45 @@ class UpgradePlan:
         return not self.is_repair and all(package.name in self.drivers for package in self.install)
 
 
+def describe_missing_module(kernel: str) -> str:
+    return f"would boot without its GPU: the kernel {kernel} lacks the module"
+
+
+def describe_held_kernels(kernels: Sequence[str]) -> str:
+    if _UNKNOWN_KERNEL in kernels:
+        return "automatic updates hold all kernels, because they cannot tell whether the NVIDIA module would come too"
+    return f"kernel {', '.join(kernels)} is held: it could boot without its NVIDIA module"
+
+
 @cache
 def _read_script() -> str:
     reboot = (shipped() / "roles/reboot/files/reboot.sh").read_text("utf-8")
+    kernels = (shipped() / "roles/updates/files/kernels.sh").read_text("utf-8")
     own = Path(__file__).with_suffix(".sh").read_text("utf-8")
-    return f"{probe.read_script()}\nfind_reboot_reason() (\nset -- why\n{reboot}\n)\n{own}"
+    return f"{probe.read_script()}\nask_reboot_script() (\n{reboot}\n)\n{kernels}\n{own}"
 
 
 @cache
-def _compile_drivers(manager: str) -> re.Pattern[str]:
-    """The same packages that automatic updates leave out."""
+def _compile_packages(variable: str) -> re.Pattern[str]:
+    """Match a list of the role `updates`, so that automatic updates leave out the same packages."""
     import yaml
 
-    patterns = yaml.safe_load((shipped() / "roles/updates/vars/main.yml").read_text("utf-8"))[
-        f"updates_{manager}_drivers"
-    ]
-    return re.compile("|".join(patterns if manager == "apt" else map(fnmatch.translate, patterns)))
+    patterns = yaml.safe_load((shipped() / "roles/updates/vars/main.yml").read_text("utf-8"))[variable]
+    are_wildcards = variable.startswith("updates_dnf_")
+    return re.compile("|".join(map(fnmatch.translate, patterns) if are_wildcards else patterns))
+
+
+def _select_packages(packages: Iterable[PackageUpdate], variable: str) -> tuple[PackageUpdate, ...]:
+    pattern = _compile_packages(variable)
+    return tuple(package for package in packages if pattern.match(package.name.partition(":")[0]))
+
+
+def _list_kernel_versions(kernels: Iterable[PackageUpdate]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(package.new for package in kernels if package.state != "held"))
+
+
+def _read_held_kernels(sections: Mapping[str, str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(clean(release, 100) for release in sections.get("held_kernels", "").split()))
 
 
 class Updater:
@@ -200,7 +242,22 @@ class Updater:
         error = error and f"cannot refresh the package lists: {error}"
         reboot = clean(sections.get("reboot", "").strip(), 200)
         last, units = parse_upgrade(sections), tuple(sections.get("failing", "").split())
-        return NodeUpdates(node.name, "failed" if error else "ok", error, pending, reboot, last, units)
+        needs_kmod = "kmod" in sections
+        held_kernels = _read_held_kernels(sections)
+        if needs_kmod:
+            held_kernels = _list_kernel_versions(_select_packages(pending.packages, "updates_dnf_kernels"))
+        return NodeUpdates(
+            node.name,
+            "failed" if error else "ok",
+            error,
+            pending,
+            reboot,
+            last,
+            units,
+            held_kernels=held_kernels,
+            kernel_without_gpu=clean(sections.get("no_gpu", "").strip(), 100),
+            needs_kmod=needs_kmod,
+        )
 
     async def plan(self, node: Node, before: NodeUpdates, *, security: bool, drivers: bool) -> UpgradePlan:
         assert before.pending
@@ -208,23 +265,36 @@ class Updater:
             raise GridtuiError(
                 before.error or "no package source marks its security updates; fix: leave out --security"
             )
-        is_driver = _compile_drivers(before.pending.system.manager).match
-        names = tuple(package.name for package in before.packages if is_driver(package.name.partition(":")[0]))
+        manager = before.pending.system.manager
+        kernels = _select_packages(before.packages, "updates_dnf_kernels") if before.needs_kmod else ()
+        gpu_packages = _select_packages(before.packages, f"updates_{manager}_drivers") + kernels
+        gpu_names = tuple(package.name for package in gpu_packages)
         wanted = [package for package in before.packages if package.security or not security]
-        keep = () if drivers else names
-        possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
-        install = parse_plan(split_sections(await self._run(node, "plan", keep, possible)), before.packages)
+        waits_for_reboot = bool(gpu_names) and not drivers
+        keep = gpu_names if waits_for_reboot else ()
+        install, held_kernels = await self._simulate(node, before, wanted, keep)
+        if drivers and kernels and _leaves_out_kmod(before.packages, install):
+            keep = tuple(package.name for package in kernels)
+            install, _ = await self._simulate(node, before, wanted, keep)
+        if kernels and keep:
+            held_kernels = _list_kernel_versions(package for package in kernels if package in wanted)
+
+        def explain(package: PackageUpdate) -> PackageUpdate:
+            # apt has already said what is kept back, so the rest needs a driver. dnf has not.
+            needs_driver = waits_for_reboot and (manager == "apt" or package.name in keep)
+            return replace(package, state="kept-back") if package.state == "pending" and not needs_driver else package
+
         planned = {package.name for package in install}
-        # apt has already said what is kept back, so the rest needs a driver.
-        is_dnf = before.pending.system.manager == "dnf"
-        left = (
-            replace(package, state="kept-back")
-            if is_dnf and package.state == "pending" and package.name not in keep
-            else package
-            for package in wanted
-            if package.name not in planned
-        )
-        return UpgradePlan(before, install, names, tuple(left))
+        left = tuple(explain(package) for package in wanted if package.name not in planned)
+        return UpgradePlan(before, install, gpu_names, left, held_kernels, waits_for_reboot)
+
+    async def _simulate(
+        self, node: Node, before: NodeUpdates, wanted: Iterable[PackageUpdate], keep: Sequence[str]
+    ) -> tuple[tuple[PackageUpdate, ...], tuple[str, ...]]:
+        """Return what the package manager would install, and the kernels that the node leaves out."""
+        possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
+        sections = split_sections(await self._run(node, "plan", keep, possible))
+        return parse_plan(sections, before.packages), _read_held_kernels(sections)
 
     async def start(self, node: Node, plan: UpgradePlan, *, drivers: bool, continues: bool) -> None:
         keep = () if drivers else plan.drivers
@@ -263,6 +333,12 @@ class Updater:
             self._runner.pool.wake(node)
 
 
+def _leaves_out_kmod(pending: Iterable[PackageUpdate], install: Iterable[PackageUpdate]) -> bool:
+    """Whether a prebuilt NVIDIA module has an update that is not planned. A new kernel may need it."""
+    planned = {package.name for package in install}
+    return any(_KMOD.match(package.name) and package.name not in planned for package in pending)
+
+
 def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
     if not (started := re.match(r"\d{1,11}", sections.get("started", ""))):
         return None
@@ -285,11 +361,11 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
 
 
 def parse_plan(sections: Mapping[str, str], pending: Sequence[PackageUpdate]) -> tuple[PackageUpdate, ...]:
-    """Read a simulation of apt-get or dnf. Raises ProbeError if it fails, or would remove a package."""
+    """Read a simulation of apt-get or dnf. Raises ProbeError if it fails, or if dnf would remove a package."""
     if "refused" in sections:
         raise ProbeError(f"cannot plan the upgrade: {find_error(sections['refused'])}")
     text, known = sections.get("plan", ""), {package.name: package for package in pending}
-    rows = _INST.findall(text)
+    rows = _INST.findall(text) + [(name, old, "") for name, old in _REMV.findall(text)]
     for title, table in re.findall(r"^(\w[\w ]*):\n((?: .*\n)+)", text, re.M):
         if title.startswith(("Removing", "Downgrading")):
             raise ProbeError(f"cannot upgrade without {title.lower()}: {clean(table.split()[0], 100)}")

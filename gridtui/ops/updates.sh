@@ -1,4 +1,5 @@
-# Refreshes, plans and installs updates. It follows monitor/probes/updates.sh, and `main` is called with these arguments:
+# Refreshes, plans and installs updates. It follows monitor/probes/updates.sh and kernels.sh of the role `updates`.
+# `main` is called with these arguments:
 #
 #   list | wait                  need no root; `wait` prints each step of a running upgrade until it ends
 #   refresh
@@ -11,6 +12,7 @@
 #   step      what it is doing
 #   outcome   the sections that `run_upgrade` writes at its end
 #   blamed, stopped   the units that were down after the upgrade before it
+#   failed    `failed TIME` if it has failed, for the monitor
 #   log       the package manager's output, for root only
 # shellcheck disable=SC2016,SC2086,SC2154,SC3043
 STATE=/var/lib/gridtui-upgrade
@@ -112,31 +114,106 @@ refresh_lists() {
     fi
 }
 
-# pin_packages 1|0 NAMES: let apt keep these installed packages as they are, or all others.
+# pin_packages 1|0 NAMES: let apt keep these installed packages as they are, or all others. It never installs the $held_kernels.
 pin_packages() {
+    local release
     list_installed | awk -v inside="$1" -v names=" $2 " '(index(names, " " $1 " ") > 0) == inside {
         printf "Package: %s\nPin: version %s\nPin-Priority: 1001\n\n", $1, $2 }' >"$work/pins"
+    for release in $held_kernels; do
+        printf 'Package: linux-image-%s linux-image-unsigned-%s\nPin: version *\nPin-Priority: -1\n\n' "$release" "$release"
+    done >>"$work/pins"
     [ ! -f /etc/apt/preferences ] || cat /etc/apt/preferences >>"$work/pins"
 }
 
 # choose_arguments KEEP WANTED: set $arguments for the package manager, or leave it empty if it has nothing to do.
+# $held_kernels gets the releases that are left out, because they would lack their NVIDIA module.
 choose_arguments() {
-    local name options names
+    local name
     arguments=''
+    held_kernels=''
     if ! uses_apt; then
         [ -z "$2" ] || arguments="$DNF_OPTIONS $(for name in $1; do echo "--exclude=$name"; done) upgrade $2"
         return 0
     fi
-    options="$APT_OPTIONS --fix-broken --no-remove -o Dir::Etc::Preferences=$work/pins"
+    if ! needs_module_packages; then
+        choose_apt_arguments "$1" "$2" ''
+        return
+    fi
+    if [ -z "$1" ] && choose_driver_replacement "$2"; then
+        return 0
+    fi
+    choose_apt_arguments "$1" "$2" '' || return
+    [ -n "$arguments" ] || return 0
+    apt-get -s $arguments >"$work/output" 2>&1 || return
+    held_kernels=$(list_kernels_without_module <"$work/output")
+    [ -z "$held_kernels" ] || choose_apt_arguments "$1" "$2" ''
+}
+
+# choose_apt_arguments KEEP WANTED REMOVALS. Each of the REMOVALS is a name with a `-` at its end, as apt-get takes it.
+choose_apt_arguments() {
+    local options names
+    arguments=''
+    options="$APT_OPTIONS --fix-broken -o Dir::Etc::Preferences=$work/pins"
+    [ -n "$3" ] || options="$options --no-remove"
     # `upgrade` knows what is possible without a removal, and `install` what these packages need.
     pin_packages 1 "$1"
-    apt-get -s $options upgrade --with-new-pkgs >"$work/output" 2>&1 || return
+    apt-get -s $options upgrade --with-new-pkgs $3 >"$work/output" 2>&1 || return
     names=$(awk -v wanted=" $2 " '$1 == "Inst" && index(wanted, " " $2 " ") { print $2 }' "$work/output")
-    apt-get -s $options --only-upgrade install $names >"$work/output" 2>&1 || return
+    apt-get -s $options --only-upgrade install $names $3 >"$work/output" 2>&1 || return
     names=$(awk '$1 == "Inst" { printf "%s ", $2 }' "$work/output")
     # Not `install`, which would mark each package as manually installed.
     pin_packages 0 "$names"
-    [ -z "$names" ] || arguments="$options upgrade --with-new-pkgs"
+    [ -z "$names" ] || arguments="$options upgrade --with-new-pkgs $3"
+}
+
+# choose_driver_replacement WANTED: Ubuntu's modules for earlier kernels need the old driver, so a new one must remove them.
+# Fails unless that brings the new driver and a complete kernel, and removes nothing else.
+choose_driver_replacement() {
+    local removals
+    removals=$(apt-get -s $APT_OPTIONS dist-upgrade 2>/dev/null |
+        awk '$1 == "Remv" && $2 ~ /^linux-modules-nvidia-[0-9].*-[0-9]+[.][0-9]+[.][0-9]+-[0-9]+-/ { printf "%s- ", $2 }')
+    [ -n "$removals" ] || return 1
+    choose_apt_arguments '' "$1" "$removals" || return 1
+    [ -n "$arguments" ] || return 1
+    apt-get -s $arguments >"$work/output" 2>&1 || return 1
+    [ -z "$(list_kernels_without_module <"$work/output")" ] || return 1
+    # A module pulls in its kernel's image. Only the kernel's metapackage also brings the drivers for networks and disks.
+    awk -v removals=" $removals" '
+        $1 == "Remv" && !index(removals, " " $2 "- ") { removes_more = 1 }
+        $1 != "Inst" { next }
+        $2 ~ /^nvidia-kernel-common-/ && $3 ~ /^[[]/ { upgrades_driver = 1 }
+        $2 ~ /^linux-modules-nvidia-[0-9]/ { has_module = 1 }
+        $2 ~ /^linux-image-(unsigned-)?[0-9]/ { has_image = 1; next }
+        $2 ~ /^linux-image-/ { has_metapackage = 1 }
+        END { exit !(upgrades_driver && has_module && !removes_more && (has_metapackage || !has_image)) }' "$work/output"
+}
+
+# Print the kernels that wait for their NVIDIA module, and whether dnf's kernels depend on a prebuilt one.
+describe_kernels() {
+    local release
+    if ! uses_apt; then
+        ! needs_kmod_packages || echo @kmod
+        return 0
+    fi
+    needs_module_packages || return 0
+    echo @held_kernels
+    apt-get -s -q upgrade --with-new-pkgs | list_kernels_without_module
+    sed -n 's|^// held: ||p' /etc/apt/apt.conf.d/61gridtui-kernel | tr ' ' '\n' | while read -r release; do
+        list_dpkg_packages | grep -qxE "linux-image-(unsigned-)?$release" || echo "$release"
+    done
+} 2>/dev/null
+
+describe_node() {
+    describe_last
+    echo @failing
+    list_failed_units
+    list_stopped_services
+    echo @reboot
+    ask_reboot_script why 2>/dev/null
+    echo @no_gpu
+    ask_reboot_script gpu 2>/dev/null
+    describe_kernels
+    list_updates all
 }
 
 print_plan() {
@@ -252,7 +329,7 @@ main() {
     is_detached=''
     cd / || exit
     case $1 in
-    list) describe_last; echo @failing; list_failed_units; list_stopped_services; echo @reboot; find_reboot_reason 2>/dev/null; list_updates all; return ;;
+    list) describe_node; return ;;
     wait) wait_for_upgrade; return ;;
     start) start_upgrade "$2" "$3" "$4" "$5"; return ;;
     blame) blame_upgrade "$2"; return ;;
@@ -262,7 +339,10 @@ main() {
     trap 'rm -rf "$work"' EXIT
     case $1 in
     refresh) refresh_lists ;;
-    plan) print_plan "$2" "$3"; echo @end ;;
+    plan)
+        print_plan "$2" "$3"
+        printf '@held_kernels\n%s\n@end\n' "$held_kernels"
+        ;;
     upgrade) run_upgrade "$2" "$3" "$4" ;;
     esac
 }

@@ -60,7 +60,7 @@ class World:
     async def list_problems(self, fleet, name):
         return {"old": "known"} | ({"new": "sick"} if name in self.sickening and name in self.list_done() else {})
 
-    async def inspect(self, node, after_upgrade=False):
+    async def inspect(self, node, **_):
         return RebootResult(node.name, "in-use" if node.name in self.busy else "planned")
 
     async def run_playbook(self, node, planned):

@@ -1,8 +1,9 @@
 # The node's part of the reboot playbook. POSIX sh.
 #
 #   look              lines NAME=VALUE: mark (differs after each boot), failed (units, before the reboot), why (it wants a reboot; empty: it does not),
-#                     passphrase (encrypted devices for which the boot will ask), broken (packages that dpkg has not configured)
-#   why               only that reason
+#                     passphrase (encrypted devices for which the boot will ask), broken (packages that dpkg has not configured),
+#                     no_gpu (the kernel that boots next, if it lacks the GPU's module)
+#   why, gpu          only that reason, or that kernel
 #   well UNITS        0 when it has booted and nothing failed but UNITS; else says what is wrong
 #   window MIN USERS  for the role updates: reboot in MIN minutes if one is needed; USERS 1: even if the node is in use. Needs uses.sh
 set -u
@@ -48,20 +49,71 @@ list_prompting_devices() {
     zfs get -H -o name,value keylocation 2>/dev/null | sed -n 's/[[:space:]]prompt$//p'
 }
 
+list_broken_packages() {
+    # shellcheck disable=SC2016
+    dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null | sed -nE 's/^(half-[a-z]*|unpacked|triggers-[a-z]*) //p'
+}
+
+# Print the release that GRUB's default entry names, or else the newest. Prints nothing in a container.
+find_next_kernel() (
+    default=$(sed -n 's/^GRUB_DEFAULT=//p' /etc/default/grub 2>/dev/null)
+    case $default in *saved*) default=$(grep -hs '^saved_entry=' /boot/grub/grubenv /boot/grub2/grubenv) ;; esac
+    newest=''
+    named=''
+    for release in $(find /boot/ -maxdepth 1 -name 'vmlinuz-[1-9]*' 2>/dev/null | sed 's|.*/vmlinuz-||' | sort -V); do
+        [ -d "/lib/modules/$release" ] || continue
+        newest=$release
+        case $default in *"$release"*) named=$release ;; esac
+    done
+    echo "${named:-$newest}"
+)
+
+# has_module RELEASE PATTERN: whether that kernel has such a file, from a package, DKMS or NVIDIA's installer.
+has_module() {
+    find "/lib/modules/$1/" -name '*.ko*' 2>/dev/null | grep -E "/($2)[.]ko([.](gz|xz|zst))?\$" | {
+        while read -r file; do
+            [ ! -e "$file" ] || exit 0 # a link in weak-updates may lead nowhere
+        done
+        exit 1
+    }
+}
+
+# Print the kernel that boots next, if it lacks a GPU's module that the running kernel has.
+find_kernel_without_gpu() (
+    nvidia='nvidia(-current|-open|-tesla|-legacy)*(-[0-9]+x*)?' # Debian renames it
+    next=$(find_next_kernel)
+    [ -n "$next" ] || exit 0
+    if grep -qs '^amdgpu ' /proc/modules && ! has_module "$next" amdgpu; then
+        echo "$next"
+    elif [ -d /run/nvidia/driver/usr ]; then
+        : # a container builds and loads the module after each boot
+    elif grep -qs '^nvidia ' /proc/modules || has_module "$(uname -r)" "$nvidia"; then
+        has_module "$next" "$nvidia" || echo "$next"
+    fi
+)
+
+# Print why the node might not come back as it is. Unlike its users, that postpones every automatic reboot.
+describe_risks() {
+    find_kernel_without_gpu | sed 's/.*/the kernel & lacks the module for the GPU/'
+    list_broken_packages | sed 's/^/dpkg has not configured /'
+}
+
 case $1 in
     window)
         [ -n "$(why)" ] || exit 0
+        if describe_risks | sed 's/^/reboot postponed: /' | grep .; then exit 0; fi
         if [ "$3" = 0 ] && list_uses | sed 's/^[a-z]* /reboot postponed: /; s/: - /: /' | grep .; then exit 0; fi
         exec shutdown -r "+$2" 'Updates need a reboot; cancel it with shutdown -c'
         ;;
     mark) mark ;;
     why) why ;;
+    gpu) find_kernel_without_gpu ;;
     look)
         echo "mark=$(mark)"
         echo "failed=$(failed | tr '\n' ' ')"
         echo "passphrase=$(list_prompting_devices | tr '\n' ' ')"
-        # shellcheck disable=SC2016
-        echo "broken=$(dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null | sed -nE 's/^(half-[a-z]*|unpacked|triggers-[a-z]*) //p' | tr '\n' ' ')"
+        echo "broken=$(list_broken_packages | tr '\n' ' ')"
+        echo "no_gpu=$(find_kernel_without_gpu)"
         echo "why=$(why)"
         ;;
     well)

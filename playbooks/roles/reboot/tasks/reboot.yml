@@ -1,4 +1,12 @@
 ---
+- name: Stop at a kernel that lacks the module for the GPU
+  ansible.builtin.assert:
+    that: reboot_force | bool or reboot_before.no_gpu | length == 0
+    fail_msg: >-
+      {{ inventory_hostname }} would boot without its GPU, because the kernel {{ reboot_before.no_gpu }} lacks the module;
+      fix: gridtui updates --apply --reboot, or set reboot_force=true
+    quiet: true
+
 - name: Reboot
   ansible.builtin.reboot:
     msg: "gridtui: {{ reboot_before.why or 'reboot requested by an administrator' }}"

@@ -1,7 +1,7 @@
 # The timers of the role updates. CHECK 1 changes nothing. Prints a line per change.
 #
 #   look                          the package manager: apt, dnf or dnf5
-#   dnf                           automatic.conf, a separator, and the excluded packages of dnf.conf
+#   dnf                           automatic.conf, a separator, the excluded packages of dnf.conf, and a line if NVIDIA's modules are prebuilt. Needs kernels.sh
 #   apply CHECK RELOAD TIMER...   enable and start the timers, and stop the reboot window unless it is among them
 set -eu
 if [ "$1" = look ]; then
@@ -20,6 +20,7 @@ if [ "$1" = dnf ]; then
     cat $file 2>/dev/null || :
     printf '\n== dnf.conf\n'
     grep -s ^exclude /etc/dnf/dnf.conf || :
+    ! needs_kmod_packages || echo '== prebuilt modules'
     exit
 fi
 check=$2 reload=$3

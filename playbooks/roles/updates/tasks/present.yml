@@ -19,7 +19,7 @@
   vars:
     record_for: updates
     record_packages: "{{ updates_packages }}"
-    record_files: "{{ updates_files | map(attribute='path') + [updates_window_link] }}"
+    record_files: "{{ updates_files | map(attribute='path') + [updates_window_link] + ([updates_hold] if updates_apt | bool else []) }}"
     record_units: "{{ updates_timers }}"
     record_looks: [systemctl show -p ActiveState gridtui-reboot.timer, grep -s ^exclude /etc/dnf/dnf.conf || true]
     record_sources: ["{{ updates_window_script }}", "{{ updates_uses_script }}", "{{ updates_gpus_script }}"]
@@ -27,7 +27,7 @@
 # After the installation, which creates the file.
 - name: Read the settings of dnf
   ansible.builtin.command:
-    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'updates.sh') }}", updates, dnf]
+    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'kernels.sh') }}\n{{ lookup('ansible.builtin.file', 'updates.sh') }}", updates, dnf]
   register: updates_dnf_read
   changed_when: false
   check_mode: false
@@ -40,6 +40,14 @@
   vars:
     record_for: updates
     record_write: "{{ updates_files + ([] if updates_reboot_at else [{'path': updates_window_link, 'absent': true}]) }}"
+
+# The package lists may already offer such a kernel.
+- name: Hold a kernel that lacks its NVIDIA module
+  ansible.builtin.command:
+    argv: [sh, "{{ updates_hold_script }}"]
+  register: updates_held
+  changed_when: updates_held.stdout | length > 0
+  when: updates_apt | bool and not ansible_check_mode
 
 - name: Start the timers
   ansible.builtin.command:

@@ -11,22 +11,33 @@ updates_window_link: /etc/systemd/system/timers.target.wants/gridtui-reboot.time
 updates_window_script: "{{ role_path | dirname }}/reboot/files/reboot.sh"
 updates_gpus_script: "{{ role_path | dirname }}/reboot/files/gpus.sh"
 updates_uses_script: "{{ role_path | dirname }}/reboot/files/uses.sh"
+# apt runs this script, which writes the hold while a new kernel lacks its NVIDIA module.
+updates_hold_script: /var/lib/gridtui/hold-kernels
+updates_hold: /etc/apt/apt.conf.d/61gridtui-kernel
 updates_files: "{{ (updates_apt_files if updates_apt | bool else updates_dnf_files) + updates_timer_files }}"
 updates_apt_files:
+  - path: "{{ updates_hold_script }}"
+    content: |
+      {{ lookup('ansible.builtin.file', 'kernels.sh') }}
+      {{ lookup('ansible.builtin.file', 'hold.sh') }}
   - {path: /etc/apt/apt.conf.d/60gridtui, content: "{{ lookup('ansible.builtin.template', 'apt.conf') }}"}
   - {path: /etc/needrestart}
   - {path: /etc/needrestart/conf.d}
   - {path: /etc/needrestart/conf.d/gridtui.conf, content: "{{ lookup('ansible.builtin.template', 'needrestart.conf') }}"}
-# Not Ubuntu's linux-modules-nvidia-*: a new kernel needs them, and apt holds them back if they need a new driver.
+# Not Ubuntu's linux-modules-nvidia-*: a new kernel needs them, and waits with them if they need a new driver (files/kernels.sh).
 updates_apt_drivers: [nvidia-, libnvidia-, ".*-nvidia[0-9]$", xserver-xorg-video-nvidia, firmware-nvidia, cuda-drivers, libcuda1, libnvcuvid1, amdgpu]
 updates_dnf_drivers: ["*nvidia*", "cuda-driver*", "amdgpu*"]
+# A prebuilt NVIDIA module fits only some kernels, and rpm cannot tell which. With one, these count as drivers too.
+updates_dnf_kernels: [kernel, kernel-core, "kernel-modules*", "kernel-64k*", "kernel-rt*", "kernel-uek*"]
+updates_dnf_has_module_packages: "{{ '== prebuilt modules' in updates_dnf_read.stdout_lines }}"
 updates_dnf_texts: "{{ updates_dnf_read.stdout.split('== dnf.conf') }}"
 updates_dnf_commands:
   upgrade_type: "{{ (updates_which == 'all') | ternary('default', 'security') }}"
   download_updates: "yes"
   apply_updates: "yes"
   reboot: never # reboots have a window of their own
-updates_dnf_excludes: "{{ updates_left_out + ([] if updates_gpu_drivers | bool else updates_dnf_drivers) }}"
+updates_dnf_gpu_packages: "{{ updates_dnf_drivers + (updates_dnf_kernels if updates_dnf_has_module_packages | bool else []) }}"
+updates_dnf_excludes: "{{ updates_left_out + ([] if updates_gpu_drivers | bool else updates_dnf_gpu_packages) }}"
 updates_dnf_files:
   - path: /etc/dnf/automatic.conf
     content: >-
