@@ -120,6 +120,26 @@ image() (
     done
     tar -C "$folder" -c . | $patience "$1" import - gridtui-probe
 ) >/dev/null 2>&1
+
+# list_processes PATTERN: print the ids of this login's processes with such a name.
+list_processes() {
+    grep -lsxE "$1" /proc/[0-9]*/comm | cut -d / -f 3 | while read -r pid; do
+        # Not the owner of its directory, which is root for a process that cannot be traced.
+        if grep -qs "^Uid:.$(id -u)[^0-9]" "/proc/$pid/status"; then echo "$pid"; fi
+    done
+}
+
+# Rootless podman leaves an idle process behind that holds its namespaces. End the one of our test, unless podman is at work.
+end_pause_process() {
+    [ $root = 0 ] && [ -z "$had_pause_process" ] || return 0
+    [ -z "$(list_processes 'podman|conmon')" ] || return 0
+    for pid in $(list_processes "$pause_names"); do
+        kill -s KILL "$pid"
+    done 2>/dev/null
+}
+
+pause_names='podman pause|catatonit'
+had_pause_process=$(list_processes "$pause_names")
 for engine in podman docker; do
     have $engine || continue
     image $engine || continue
@@ -136,4 +156,5 @@ for engine in podman docker; do
     $patience "${way%% *}" rmi --force gridtui-probe >/dev/null 2>&1
     [ "$engine" ] || break
 done
+! have podman || end_pause_process
 exit 0

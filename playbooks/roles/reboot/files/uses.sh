@@ -90,7 +90,9 @@ judge_evidence() {
         OURS = OURS "|sh -c .*python.* && sleep 0.? *$|^[^ ]*mitogen:"
         EXEC_SUDO = "^sudo .*sudo-runs-.*exec ..1. -c " # the command of a person, although gridtui has started it
         PLUMBING = "^(systemd|.sd-pam.|sshd.*|dropbear|login|sudo|systemctl|a?getty|(ssh|gpg)-agent|dirmngr|keyboxd|scdaemon|gnome-keyring-d"
-        PLUMBING = PLUMBING "|dbus-.*|pulseaudio|pipewire.*|wireplumber|gvfs.*|at-spi.*|dconf-service|catatonit)$"
+        PLUMBING = PLUMBING "|dbus-.*|pulseaudio|pipewire.*|wireplumber|gvfs.*|at-spi.*|dconf-service"
+        # Any command of rootless podman leaves one of these behind. A container has a conmon, which counts.
+        PLUMBING = PLUMBING "|catatonit|podman pause)$"
     }
     match($0, "^[0-9]+/[a-z]+:") {
         split(substr($0, 1, RLENGTH - 1), part, "/")
