@@ -136,7 +136,11 @@ class NodeUpdates:
             return f"{describe_held_kernels(self.held_kernels)}; fix: --apply --reboot"
         if self.pending.system.has_old_lists:
             return "no package lists" if self.pending.system.age is None else "the package lists are old"
-        return self.pending.warning or "up to date" * (self.pending.count().get("updates") == 0)
+        if self.pending.warning:
+            return self.pending.warning
+        if not self.pending.knows_security:
+            return "no package source marks its security updates"
+        return "up to date" if self.pending.count().get("updates") == 0 else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +159,8 @@ class UpgradePlan:
 
     @property
     def is_repair(self) -> bool:
-        return bool(self.before.broken or (self.before.last and self.before.last.state == "interrupted"))
+        last = self.before.last
+        return bool(self.before.broken) or (last is not None and last.state in ("interrupted", "failed"))
 
     @property
     def has_work(self) -> bool:

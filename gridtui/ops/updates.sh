@@ -18,6 +18,7 @@
 STATE=/var/lib/gridtui-upgrade
 LOCKED='Could not get lock|lock was locked by|is locked by another process'
 NEEDS_REBOOT='^(linux-image-[0-9]|linux-image-unsigned-[0-9]|kernel(-core)? |(intel|amd64)-microcode |microcode_ctl )'
+SCRIPT_FAILED='^(error|warning|>>>).*(scriptlet|lua script) failed'
 DPKG_OPTIONS='--force-confdef --force-confold'
 APT_OPTIONS='-q -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold -o Dpkg::Use-Pty=0 -o APT::Get::AutomaticRemove=0'
 DNF_OPTIONS='--setopt=best=0 --setopt=obsoletes=0 --setopt=installonly_limit=0 --setopt=*.metadata_expire=-1'
@@ -39,7 +40,7 @@ list_failed_units() {
 }
 
 list_running_services() {
-    systemctl list-units --type=service --state=running,activating,reloading --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
+    systemctl list-units --type=service,socket --state=running,listening,activating,reloading --full --plain --no-legend 2>/dev/null | awk '$1 !~ /@/ { print $1 }'
 }
 
 # Enabled services that the last upgrade has stopped, and that nobody has started since.
@@ -262,7 +263,8 @@ install_updates() {
     elif uses_apt; then
         retry_locked 3600 apt-get -y $arguments
     else
-        retry_locked 0 dnf -y $arguments
+        # Once a package's files are in place, its failed script is only a warning for dnf.
+        retry_locked 0 dnf -y $arguments && ! grep -qE "$SCRIPT_FAILED" "$work/output"
     fi
     set -- $?
     cat "$work/output" >>$STATE/log
@@ -288,15 +290,43 @@ find_failure() {
         END { print first }'
 }
 
+# Print the first error of an rpm package's script with its last words, from the output of dnf 4 or 5.
+find_script_failure() {
+    awk -v failed="$SCRIPT_FAILED" '
+        $0 ~ failed {
+            sub(/^(error:|warning:|>>>( .RPM.)?) */, "")
+            print $0 (words == "" ? "" : ": " words)
+            exit
+        }
+        /^>>> (Running|Scriptlet output)/ { words = ""; next }
+        /^  [A-Z][a-z ]*: / { words = ""; sub(/^.* [0-9]+[/][0-9]+/, "") } # a script may write on the line of the progress
+        { sub(/^>>> */, "") }
+        /[^ ]/ { words = $0 }'
+}
+
+# Print the units that ran before the upgrade, but no longer do. Some start on demand, and stop by themselves.
+list_ended_units() {
+    local unit
+    list_running_services | grep -vxFf - "$work/running" | while read -r unit; do
+        systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)' || echo "$unit"
+    done
+}
+
+# list_unit_files STATE
+list_unit_files() {
+    systemctl list-unit-files --type=service,socket --state="$1" --no-legend --no-pager 2>/dev/null | awk '{ print $1 }'
+}
+
 # run_upgrade KEEP WANTED DRIVERS
 run_upgrade() {
-    local status starts
+    local status starts disabled
     trap '' HUP
     is_detached=1
     echo "$$ $(identify_boot) $(date +%s)" >$STATE/owner.new && mv $STATE/owner.new $STATE/owner
     list_installed >"$work/before"
     : >>$STATE/blamed && list_failed_units | grep -vxFf $STATE/blamed >"$work/units"
     : >>$STATE/stopped && list_running_services | sort -u - $STATE/stopped >"$work/running"
+    list_unit_files enabled >"$work/enabled"
     starts=$(list_start_times)
     install_updates "$1" "$2"
     status=$?
@@ -310,17 +340,25 @@ run_upgrade() {
     fi
     sleep 2 # a new service may fail at once
     [ "$starts" = "$(list_start_times)" ] || { set_step 'watching the restarted services' && sleep 20; }
+    list_ended_units >"$work/ended"
+    disabled=$(list_unit_files disabled | grep -xFf "$work/enabled" | grep -xFf "$work/ended" | xargs)
+    [ $status != 0 ] || [ -z "$disabled" ] || status=1
+    if [ $status = 0 ]; then
+        rm -f $STATE/failed
+    else
+        echo "failed $(date +%s)" >$STATE/failed
+    fi
     {
         cat $STATE/earlier
         printf '@status\n%s\n@changes\n' $status && cat "$work/changes"
         echo @kept && list_kept_files
         echo @units && list_failed_units | grep -vxFf "$work/units"
-        # Services that start on demand also stop by themselves.
-        echo @stopped && list_running_services | grep -vxFf - "$work/running" | while read -r unit; do
-            systemctl show -p Type,TriggeredBy "$unit" | grep -qE '^(Type=dbus|TriggeredBy=.)' || echo "$unit"
-        done
+        echo @stopped && cat "$work/ended"
         echo @failure
-        [ $status = 0 ] || find_failure <$STATE/log
+        if [ $status != 0 ]; then # only the first line counts
+            { find_script_failure <$STATE/log && find_failure <$STATE/log; } | grep .
+            [ -z "$disabled" ] || echo "it has stopped and disabled $disabled"
+        fi
     } >$STATE/outcome.new
     mv $STATE/outcome.new $STATE/outcome
 }

@@ -60,6 +60,16 @@ def test_only_fresh_and_complete_lists_read_as_up_to_date(days, warnings, count,
     assert (report.format_count("updates"), report.describe()) == (count, note)
 
 
+def test_a_node_without_a_security_source_is_not_up_to_date():
+    report = NodeUpdates("a", "ok", pending=read_ubuntu({}, sources=SOURCES.replace("security", "backports")))
+    assert report.describe() == "no package source marks its security updates"
+
+
+def test_a_count_from_incomplete_lists_is_marked():
+    pending = read_ubuntu({"3 500": "security", "2 500": "updates"}, warnings="E: no package list from mirror")
+    assert pending.count() == {"updates": 1, "updates.security": 1, "updates.unknown": 1}
+
+
 @pytest.mark.parametrize(
     "advisory",
     [

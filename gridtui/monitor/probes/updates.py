@@ -52,7 +52,10 @@ class PendingUpdates:
         if self.knows_security:
             counts["updates.security"] = sum(package.security for package in due)
         is_certain = not (self.system.has_old_lists or self.warning)
-        return {name: float(count) for name, count in counts.items() if count or is_certain}
+        metrics = {name: float(count) for name, count in counts.items() if count or is_certain}
+        if self.warning:
+            metrics["updates.unknown"] = 1.0
+        return metrics
 
 
 @cache

@@ -1,0 +1,39 @@
+"""Upgrades that the package manager reports badly, or as a success."""
+
+import pytest
+
+from . import chores
+from .chores import sh
+from .test_gpu_kernels import gridtui  # noqa: F401
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.timeout(180)
+IMAGES = {12: chores.IMAGE}
+MARKER = "cat /var/lib/gridtui-upgrade/failed"
+
+
+def test_a_failed_script_of_an_rpm_package(lab, gridtui):
+    sh(lab, "node3", chores.REPOSITORY + chores.DNF + "echo 'echo no space for app; exit 1' >/etc/app.hook")
+    assert ": no space for app; see " in gridtui("updates", "node3", "--apply", "--yes", status=1)
+    assert sh(lab, "node3", MARKER).startswith("failed ")
+
+    # dnf exits with 0 if a script fails after the files are installed.
+    post = "'Provides: /bin/sh' %post 'echo first; echo no initramfs >&2; exit 1'"
+    sh(lab, "node3", f"rm /etc/app.hook; repository rpm lab tool 3 {post}")
+    assert "exit status 1: no initramfs" in gridtui("updates", "node3", "--apply", "--yes", status=1)
+    assert "last upgrade: failed" in gridtui("updates", "node3", "--apply", "--yes")
+    assert not sh(lab, "node3", MARKER, check=False)
+
+
+def test_a_stopped_socket_and_a_disabled_service(lab, gridtui):
+    script = r"""
+    cd /etc/systemd/system
+    printf '[Service]\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=multi-user.target' | tee web.service >api.service
+    printf '[Socket]\nListenStream=/run/api\n[Install]\nWantedBy=sockets.target' >api.socket
+    systemctl enable --now web api.socket
+    repository deb lab app 1; apt-get -qq update; apt-get -qq install app
+    repository deb lab app 2; echo systemctl disable --now web >/etc/app.hook"""
+    sh(lab, "node1", chores.REPOSITORY + script)
+    assert "stopped and disabled web.service" in gridtui("updates", "node1", "--apply", "--yes", status=1)
+    sh(lab, "node1", "repository deb lab app 3; echo systemctl stop api.socket >/etc/app.hook")
+    assert "down since an upgrade or reboot: api.socket" in gridtui("updates", "node1", "--apply", "--yes", status=1)
