@@ -2,7 +2,7 @@
 
 core                          `FleetCore` creates the objects below and those of `nodes`, `ops` and `jobs`; the front ends use them
 queries, changes              the operations; `check` and `gpus` are the two large queries
-upgrades, reboots             the two changes that go from node to node
+upgrades, reboots             the two changes that go from node to node; `failed_reboots` is their memory of broken nodes
 grid, job, results            `connect_async`; `blocking` makes `connect` of it, with the thread of `loop`
 interface, sync               `Fleet` and `SyncFleet`, the adapters for programs of the first releases
 executor, joblib              Python functions as jobs

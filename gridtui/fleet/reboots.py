@@ -6,23 +6,25 @@ import asyncio
 import contextlib
 import math
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from .._base.fanout import STOPPED, Stop, until_stopped
-from ..errors import GridtuiError, LockedError, SshError
+from ..errors import GridtuiError, LockedError, SshError, StateError
 from ..exec import ExecStatus
 from ..exec.containers import add_root_containers
 from ..exec.scripts import ScriptRunner
 from ..inventory import fold
-from ..model import Node, clean, find_nodes
-from ..monitor.probes import Containers
+from ..model import MuteKind, Node, Verdict, clean, duration, find_nodes
+from ..monitor.probes import Containers, restarts
 from ..nodes.access import NodeAccess, SecretPrompt
 from ..ops.audit import AuditTrail
 from ..ops.updates import describe_missing_module
 from ..playbooks import PlaybookLoss, PlaybookNotice, PlaybookPlan, catalogue, invocation, losses, uses
 from ..ssh.route import RouteCache
+from . import failed_reboots
 from .changes import Changes
 from .queries import Queries
 
@@ -36,6 +38,10 @@ POLL = 20.0
 """Seconds between looks at a node that is in use."""
 SETTLE = (2.0, 5.0, 10.0)
 """Seconds before each repeated check, until a new problem counts."""
+SETTLE_AFTER_BOOT = 120.0
+"""Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
+RECHECK = 5.0
+"""Seconds between the checks in that time."""
 _MODULE_FIX = "gridtui updates --apply --reboot (for DKMS: dkms autoinstall -k KERNEL), or --force"
 _TRANSIENT = ("load", "cpu", "psi.", "temp", "gpu.temp", "loss", "rtt", "jitter", "clock", "uptime", "reboot", "updates", "ids.", "posture.")  # fmt: skip
 """Rules that an upgrade or a boot disturbs without harm."""
@@ -89,13 +95,33 @@ async def find_dependents(access: NodeAccess, nodes: Sequence[Node]) -> dict[str
     return {name: {other for other in hops if other != name and hops[other] & aliases[name]} for name in hops}
 
 
-async def list_problems(queries: Queries, name: str) -> dict[str, str]:
+async def list_problems(queries: Queries, name: str, *, only_unmuted: bool = False) -> dict[str, str]:
     """Check a node over a new login, and return the text of each problem by its key."""
     report = await queries.check(fold([name]), keep=False)
-    reasons = (reason for node in report.nodes for reason in node.verdict.reasons)
     return {
-        f"{reason.rule}:{reason.object}": reason.text for reason in reasons if not reason.rule.startswith(_TRANSIENT)
+        f"{reason.rule}:{reason.object}": reason.text
+        for node in report.nodes
+        for reason in node.verdict.reasons
+        if not reason.rule.startswith(_TRANSIENT)
+        if not (only_unmuted and _is_accepted(node.verdict, reason.key))
     }
+
+
+def _is_accepted(verdict: Verdict, problem: str) -> bool:
+    """Whether a person has muted the problem. The mute of the reboot itself does not count."""
+    is_muted = verdict.mute is not None and verdict.mute.kind is not MuteKind.REBOOTING
+    return is_muted or verdict.maintenance or problem in verdict.acknowledged
+
+
+def _select_new(problems: Mapping[str, str], before: Collection[str]) -> dict[str, str]:
+    return {key: text for key, text in problems.items() if key not in before}
+
+
+def _read_settle_time(node: Node) -> float:
+    try:
+        return float(int(node.vars.get("reboot_settle_seconds", SETTLE_AFTER_BOOT)))
+    except (TypeError, ValueError):  # a template, which only Ansible can evaluate
+        return SETTLE_AFTER_BOOT
 
 
 async def find_new_problems(queries: Queries, name: str, before: Mapping[str, str]) -> str:
@@ -157,11 +183,12 @@ class Rebooter:
     async def _describe_containers(self, node: Node) -> str:
         """Name root's containers that their engine will not start again."""
         listed = await add_root_containers(Containers(), node, self._runner)
+        unseen = [f"may stop containers, which cannot be listed: {error}" for error in listed.errors]
         lost = [container for container in listed.found if container.running and container.restart_policy in ("", "no")]
         removed = [f"removes the container {container.name} (--rm)" for container in lost if container.is_temporary]
         names = [container.name for container in lost if not container.is_temporary]
         stopped = [f"stops the container {name}, which has no restart policy" for name in names[:5]]
-        return "; ".join(removed + stopped + [f"stops {len(names) - 5} more"] * (len(names) > 5))
+        return "; ".join(unseen + removed + stopped + [f"stops {len(names) - 5} more"] * (len(names) > 5))
 
     async def reboot(self, node: Node, prepare: Callable[[], Awaitable[str]] | None = None) -> RebootResult:
         """Reboot a node when it is its turn, if it is free. `prepare` runs just before, and returns an error or ""."""
@@ -179,13 +206,40 @@ class Rebooter:
                     if prepare:  # the new driver may not have brought the module
                         result = await self.inspect(node)
                     if result.status == "planned":
-                        result = await self._run_playbook(node, result)
-                    if result.ok and (problems := await find_new_problems(self._reboots.queries, node.name, before)):
-                        raise GridtuiError(f"rebooted, but has a new problem: {problems}")
+                        result = await self._reboot_and_check(node, result, before)
                 except GridtuiError as error:
                     result = replace(result, status="failed", error=str(error))
             self._failed = node.name * (result.status in ("failed", "unreachable"))
             return result
+
+    async def _reboot_and_check(self, node: Node, planned: RebootResult, before: Collection[str]) -> RebootResult:
+        result = await self._run_playbook(node, planned)
+        if result.ok and (error := await self._wait_until_healthy(node, before)):
+            result = replace(result, status="failed", error=error)
+        if result.status in ("failed", "unreachable"):
+            try:
+                await asyncio.to_thread(failed_reboots.remember, node, before)
+            except StateError as failure:
+                result = replace(result, warning=f"the next run will not know of this: {failure}")
+        return result
+
+    async def _wait_until_healthy(self, node: Node, before: Collection[str]) -> str:
+        """Wait for services that start slowly. Return an error if the node keeps a problem that it did not have `before`."""
+        started = time.monotonic()
+        while True:
+            problems = _select_new(await list_problems(self._reboots.queries, node.name), before)
+            if not problems:
+                return ""
+            text = "; ".join(problems.values())
+            limit = _read_settle_time(node)
+            if all(key.startswith("units.restarts:") for key in problems):
+                limit += restarts.WINDOW  # a service that needed several starts is reported for this long
+            if time.monotonic() - started >= limit:
+                return f"rebooted, but still has a new problem after {duration(limit)} (reboot_settle_seconds): {text}"
+            self._on_step(node.name, f"waiting up to {duration(limit)} for this to end: {text}")
+            await until_stopped(asyncio.sleep(RECHECK), self._stop)
+            if self._stop.count:
+                return f"rebooted, and stopped while it had a new problem: {text}"
 
     async def _run_playbook(self, node: Node, planned: RebootResult) -> RebootResult:
         latecomers: list[str] = []
@@ -294,7 +348,7 @@ class Reboots:
                 await find_dependents(self.access, nodes),
             )
             nodes = sorted(nodes, key=lambda node: len(dependents[node.name]))
-            plans = await until_stopped(asyncio.gather(*map(rebooter.inspect, nodes)), stop)
+            plans = await until_stopped(self._plan(rebooter, nodes, force=force, dry_run=dry_run), stop)
             if plans is None or not await confirm(plans):
                 return None
             results = {plan.node: plan for plan in plans}
@@ -317,3 +371,30 @@ class Reboots:
                     for node in due:
                         tasks[node.name] = group.create_task(take_turn(node))
             return results
+
+    async def _plan(
+        self, rebooter: Rebooter, nodes: Sequence[Node], *, force: bool, dry_run: bool
+    ) -> list[RebootResult]:
+        """While an earlier reboot has left a node broken, no other one is rebooted."""
+        plans = await asyncio.gather(*map(rebooter.inspect, nodes))
+        broken = {} if force else await self._find_broken_nodes(dry_run)
+        if not broken:
+            return plans
+        name, problems = next(iter(broken.items()))
+        error = f"{name} has had a problem since its reboot: {problems}; fix: repair it, or run `gridtui ack {name}`"
+        return [
+            RebootResult(plan.node, "skipped", error) if plan.is_due(True) and plan.node not in broken else plan
+            for plan in plans
+        ]
+
+    async def _find_broken_nodes(self, dry_run: bool) -> dict[str, str]:
+        """Return the problems that remain of failed reboots, by node, also outside the selection. Forget the others."""
+        broken = {}
+        suspects = await asyncio.to_thread(failed_reboots.read_earlier_problems, self.access.nodes.values())
+        for name, before in suspects.items():
+            problems = _select_new(await list_problems(self.queries, name, only_unmuted=True), before)
+            if problems:
+                broken[name] = "; ".join(problems.values())
+            elif not dry_run:
+                await asyncio.to_thread(failed_reboots.forget, self.access.nodes[name])
+        return broken

@@ -110,13 +110,17 @@ def _describe_blame(units: Iterable[str]) -> str:
 
 
 def _find_lost_nodes() -> set[str]:
-    """Return the nodes that have not answered a refresh since their upgrade failed or was interrupted, by the audit log. Blocks."""
+    """Return the nodes that have not answered since their upgrade failed or was interrupted, by the audit log. Blocks."""
     lost: set[str] = set()
     for record in audit.read_records(AUDIT_TAIL):
         if record.kind == "updates" and "apply" in record.what:
             lost.update(*(names for status, names in record.results.items() if status not in ("ok", "skipped")))
         elif record.kind == "updates":
             lost.difference_update(record.results.get("ok", ()), record.results.get("failed", ()))
+        elif record.kind == "sleep":
+            lost.difference_update(record.results.get("requested", ()))
+        elif record.kind in ("exec", "playbook", "reboot"):
+            lost.difference_update(record.results.get("ok", ()), record.results.get("changed", ()))
     return lost
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +13,7 @@ from gridtui.fleet.reboots import RebootResult
 from gridtui.monitor.probes.containers import Container, Containers
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
+from gridtui.ops.audit import AuditRecord
 from gridtui.ops.updates import NodeUpdates, Upgrade, UpgradePlan
 from gridtui.settings import Settings
 
@@ -32,6 +34,8 @@ class World:
         monkeypatch.setattr(upgrades, "Updater", lambda runner: self)
         monkeypatch.setattr(reboots, "SETTLE", ())
         monkeypatch.setattr(reboots, "POLL", 0.001)
+        monkeypatch.setattr(reboots, "SETTLE_AFTER_BOOT", 0)
+        monkeypatch.setattr(reboots, "RECHECK", 0)
         for module in (upgrades, reboots):
             monkeypatch.setattr(module, "list_problems", self.list_problems)
         monkeypatch.setattr(reboots.Rebooter, "inspect", self.inspect)
@@ -57,7 +61,7 @@ class World:
     async def wait(self, node, on_step):
         return await self.list(node)
 
-    async def list_problems(self, fleet, name):
+    async def list_problems(self, fleet, name, **_):
         return {"old": "known"} | ({"new": "sick"} if name in self.sickening and name in self.list_done() else {})
 
     async def inspect(self, node, **_):
@@ -163,6 +167,61 @@ async def test_a_new_problem_stops_the_reboots(world):
     world.busy, world.sickening = {"n2"}, {"n5"}
     results = await world.fleet.reboots.run(NAMES, **world.hooks())
     assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]
+
+
+async def test_a_node_that_its_reboot_has_broken_stops_the_next_runs(world):
+    world.sickening = {"n2"}
+    await world.fleet.reboots.run(NAMES, **world.hooks())
+    results = await world.fleet.reboots.run(["n5"], when_free=True, **world.hooks())
+    assert "n2 has had a problem since its reboot: sick" in results["n5"].error and world.list_done() == ["n2"]
+    world.sickening = set()
+    await world.fleet.reboots.run(["n5"], **world.hooks())
+    world.sickening = {"n2"}  # it was healthy in between, so this has another cause
+    await world.fleet.reboots.run(["n6"], **world.hooks())
+    assert world.list_done() == ["n2", "n5", "n6"]
+
+
+@pytest.mark.parametrize(
+    ("problem", "seconds", "status"),
+    [
+        ("check:web", 60, "rebooted"),
+        ("check:web", 200, "failed"),
+        ("units.restarts:web.service", 360, "rebooted"),
+        ("units.restarts:web.service", 9000, "failed"),
+    ],
+)
+async def test_a_reboot_waits_for_a_slow_service(world, monkeypatch, problem, seconds, status):
+    now, steps = 0, []
+
+    async def list_problems(queries, name):
+        nonlocal now
+        now += 10
+        return {problem: "web is down"} if world.log and now < seconds else {}
+
+    monkeypatch.setattr(reboots, "SETTLE_AFTER_BOOT", 120)
+    monkeypatch.setattr(reboots, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(reboots, "list_problems", list_problems)
+    hooks = world.hooks() | {"on_step": lambda node, text: steps.append(text)}
+    results = await world.fleet.reboots.run(["n5"], **hooks)
+    assert results["n5"].status == status
+    assert "waiting up to" in steps[0] and "web is down" in steps[0]
+
+
+async def test_a_node_that_was_put_to_sleep_is_not_cut_off(world):
+    world.sickening = {"n2"}
+    await world.upgrade()
+    await world.fleet.updates.audit.add([AuditRecord("sleep", "systemctl poweroff", {"requested": ["n2"]})], [])
+    world.down = {"n2"}
+    await world.upgrade()
+    assert sorted(world.list_done()) == NAMES
+
+
+async def test_a_plan_says_that_it_cannot_see_the_containers(monkeypatch):
+    async def list_containers(*_):
+        return Containers(errors=("docker does not answer",))
+
+    monkeypatch.setattr(reboots, "add_root_containers", list_containers)
+    assert "docker does not answer" in await reboots.Rebooter(None, None, None, Stop())._describe_containers(None)
 
 
 async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):

@@ -43,7 +43,7 @@ def updates_command(context: CliContext, where: str, exclude: str, as_json: bool
     """List pending updates by node and by package, or install them. Supports apt and dnf.
 
     --apply upgrades one node first, then the others in batches, and stops if a node gains a problem. It keeps edited configuration files,
-    removes nothing, and goes on by itself on a node that loses the connection.
+    removes nothing but the modules of a replaced NVIDIA driver, and goes on by itself on a node that loses the connection.
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """

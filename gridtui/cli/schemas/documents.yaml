@@ -296,7 +296,7 @@ types:
   # ---- updates, reboots and disk usage ----
   package_update:
     name: string
-    old, new: string; Versions. `old` is empty for a new package.
+    old, new: string; Versions. `old` is empty for a new package, and `new` for one that a plan removes.
     security: boolean
     state: (pending held kept-back phased)
   package_change:
