@@ -7,6 +7,7 @@ import pytest
 
 from gridtui.exec.sudo import SudoHandshake
 from gridtui.monitor import probes
+from gridtui.monitor.probes import commands, updates
 from gridtui.playbooks.uses import parse_uses
 from gridtui.ssh import portable, preamble
 from tests.lab import fake_gpus
@@ -142,6 +143,21 @@ def test_a_command_of_exec_with_sudo_counts(node):
     start(node, " ".join(shlex.split(SudoHandshake().command("make"))[1:]), 20, 3, uid=0)
     start(node, "make", 21, 20, uid=0)
     assert ask_window(node) == "u0 runs make"
+
+
+@pytest.mark.parametrize(
+    ("command", "is_use"),
+    [
+        (commands.SHELL.removeprefix("exec "), False),
+        (updates.COMMAND.removeprefix("exec "), False),
+        ("/bin/sh -s -- gridtui-updates list", False),
+        ("/bin/sh /var/lib/gridtui-upgrade/program upgrade", True),
+    ],
+)
+def test_watching_a_node_is_no_use(node, command, is_use):
+    start(node, command, 20, 3, uid=0)
+    start(node, "dnf", 21, 20, uid=0)
+    assert bool(ask_window(node)) == is_use
 
 
 def test_gpu_programs_are_found_when_nvidia_smi_fails(node):

@@ -88,6 +88,9 @@ judge_evidence() {
         OURS = "(^|exec )/bin/sh -c .?(echo gridtui-begins|IFS= read -r s; eval|q=..cat.; eval|exec </dev/null)|printf %b ..1....? gridtui "
         OURS = OURS "|sh -s gridtui-logs|/gridtui/jobs/runner-|gridtui-worker|LC_GRIDTUI_RUN=|/AnsiballZ_|echo BECOME-SUCCESS-"
         OURS = OURS "|sh -c .*python.* && sleep 0.? *$|^[^ ]*mitogen:"
+        # Queries and custom checks of a monitor, and lists of updates. Their apt or dnf installs nothing.
+        QUERIES = "^/bin/sh -s (-- )?gridtui-(query|reboot|updates (count|list|plan|wait))"
+        OURS = OURS "|" QUERIES
         EXEC_SUDO = "^sudo .*sudo-runs-.*exec ..1. -c " # the command of a person, although gridtui has started it
         PLUMBING = "^(systemd|.sd-pam.|sshd.*|dropbear|login|sudo|systemctl|a?getty|(ssh|gpg)-agent|dirmngr|keyboxd|scdaemon|gnome-keyring-d"
         PLUMBING = PLUMBING "|dbus-.*|pulseaudio|pipewire.*|wireplumber|gvfs.*|at-spi.*|dconf-service"
@@ -164,9 +167,11 @@ judge_evidence() {
             if (uid[pid] == "0") has_root[cgroup[pid]]
             if ((pid, field[20]) in claim) count["job " claim[pid, field[20]]]++
             if (uid[pid] == "0" && (text ~ /^(dpkg|apt|apt-get|dnf5?|dnf-automatic|yum|rpm|zypper|pacman)$/ || command[pid] ~ "bin/unattended-upgrades? "))
-                add("inhibitor - a package manager is running:", text)
+                managers[pid]
+            if (command[pid] ~ QUERIES) queries[pid]
             if (text ~ /^(slurmstepd|condor_starter)$/ && command[pid] !~ /infinity/) add("job - a scheduler has jobs:", text)
         }
+        for (pid in managers) if (!find_above(pid, queries)) add("inhibitor - a package manager is running:", name[pid])
         for (pid in ours) our_logins[uid[find_above(pid, logins)]]
         for (pid in name) {
             # A connection that has never run a command forwards ports. Ours do that on a gateway.
