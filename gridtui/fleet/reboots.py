@@ -188,7 +188,9 @@ class Rebooter:
         removed = [f"removes the container {container.name} (--rm)" for container in lost if container.is_temporary]
         names = [container.name for container in lost if not container.is_temporary]
         stopped = [f"stops the container {name}, which has no restart policy" for name in names[:5]]
-        return "; ".join(unseen + removed + stopped + [f"stops {len(names) - 5} more"] * (len(names) > 5))
+        if len(names) > 5:
+            stopped.append(f"stops {len(names) - 5} more")
+        return "; ".join(unseen + removed + stopped)
 
     async def reboot(self, node: Node, prepare: Callable[[], Awaitable[str]] | None = None) -> RebootResult:
         """Reboot a node when it is its turn, if it is free. `prepare` runs just before, and returns an error or ""."""

@@ -231,6 +231,9 @@ def test_the_day_after_a_reboot(lab, admin):
             nodes = by_node(admin.sudo("updates", "--apply", "--reboot", "--yes", "--json", status=1))
             assert "web.service" in nodes["node1"]["error"] and firmware.ended[2:] == ["node1"]
         assert (admin.list_versions("node1")["app"], admin.list_versions("node2")["app"]) == ("3", "1")
+        assert "node1 has had a problem since its reboot" in admin.sudo("reboot", "node2", "-n", status=1).stdout
+        admin.run("ack", "node1")
+        admin.sudo("reboot", "node2", "--dry-run")
 
 
 def fill_disk(lab):

@@ -89,7 +89,7 @@ judge_evidence() {
         OURS = OURS "|sh -s gridtui-logs|/gridtui/jobs/runner-|gridtui-worker|LC_GRIDTUI_RUN=|/AnsiballZ_|echo BECOME-SUCCESS-"
         OURS = OURS "|sh -c .*python.* && sleep 0.? *$|^[^ ]*mitogen:"
         # Queries and custom checks of a monitor, and lists of updates. Their apt or dnf installs nothing.
-        QUERIES = "^/bin/sh -s (-- )?gridtui-(query|reboot|updates (count|list|plan|wait))"
+        QUERIES = "^/bin/sh -s (-- )?gridtui-(query|reboot|users|updates (count|list|plan|wait))( |$)"
         OURS = OURS "|" QUERIES
         EXEC_SUDO = "^sudo .*sudo-runs-.*exec ..1. -c " # the command of a person, although gridtui has started it
         PLUMBING = "^(systemd|.sd-pam.|sshd.*|dropbear|login|sudo|systemctl|a?getty|(ssh|gpg)-agent|dirmngr|keyboxd|scdaemon|gnome-keyring-d"
