@@ -362,6 +362,8 @@ class Mute:
     """When a user ended it or, for an acknowledgement, when all of `rules` were resolved."""
     place: str = ""
     """Address and port, because another inventory may use the same node name."""
+    clock: tuple[str, float] = field(default=("", 0.0), repr=False, compare=False)
+    """Private: how the clock was set when these times were taken."""
 
     @property
     def kind(self) -> MuteKind:

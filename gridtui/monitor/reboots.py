@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from .._base.clocks import ClockMark
 from ..events import NodeRebooted
 from ..model import Mute, MuteKind, Sample, Verdict
 
@@ -70,7 +71,8 @@ def _covers(mute: Mute, reboot: Reboot) -> bool:
     is_plan = mute.kind in (MuteKind.REBOOTING, MuteKind.ASLEEP)
     if mute.kind is MuteKind.ACKNOWLEDGED or (is_plan and reboot.clean is False):
         return False
-    return mute.since <= reboot.booted <= (mute.ended or mute.until or reboot.booted)
+    booted = reboot.booted + ClockMark(*mute.clock).measure_setback()
+    return mute.since <= booted <= (mute.ended or mute.until or booted)
 
 
 def take_unreported(reported: dict[str, float], reboots: Iterable[Reboot], now: float) -> list[Reboot]:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from ..._base.clocks import ClockMark
 from ...model import Mute, MuteKind, Node, State, Verdict, clean, split_key, worst
 from .causes import is_unobserved
 from .state import read_number
@@ -23,6 +24,8 @@ MAX_ACK_AGE = 365 * 86400.0
 """Seconds after which an acknowledgement that never ended is dropped; its node is probably gone."""
 MAX_MUTE_DURATION = 366 * 86400.0
 """Seconds."""
+MAX_LEAD = 3600.0
+"""Seconds by which a mute with a duration may begin in the future, and still count."""
 MAX_TEXT_LENGTH = 200
 """Characters."""
 SHUTDOWN_TIME = 120.0
@@ -66,6 +69,7 @@ def create_acknowledgement(
         why=clean(comment, MAX_TEXT_LENGTH),
         rules=tuple(sorted(rules.items())),
         place=get_location(node),
+        clock=ClockMark.take(),
     )
 
 
@@ -80,14 +84,26 @@ def create_mute(node: Node, kind: MuteKind, now: float, until: float | None, use
         clean(comment, MAX_TEXT_LENGTH),
         _OUTAGE_PROBLEMS if kind in _OF_OUTAGES else (),
         place=get_location(node),
+        clock=ClockMark.take(),
     )
 
 
+def measure_setback(mute: Mute) -> float:
+    """Return the seconds by which the clock was set back since the mute got its times; 0 after a reboot."""
+    return ClockMark(*mute.clock).measure_setback()
+
+
 def is_active(mute: Mute, now: float) -> bool:
-    """Whether the mute has not expired. Setting the clock back extends it to at most twice its duration."""
+    """Whether the mute has expired neither by the wall clock nor by the time that has really passed.
+
+    One with times from the future does not count, except within a short lead.
+    """
     if mute.until is None:
-        return True
-    return mute.ended != mute.until and mute.since - (mute.until - mute.since) <= now < mute.until
+        return mute.ended is None or mute.ended <= now
+    lead = min(mute.until - mute.since, MAX_LEAD)
+    if mute.ended == mute.until or now < mute.since - lead:
+        return False
+    return now + measure_setback(mute) < mute.until
 
 
 def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
@@ -107,7 +123,7 @@ def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute
         covered = dict(mute.rules)
         for key, state in get_violations(verdict).items() if covered else ():
             limit = covered.get(key, covered.get(split_key(key)[0]))
-            is_same = mute.ended is None or starts.get(key, verdict.since) <= mute.ended
+            is_same = mute.ended is None or starts.get(key, verdict.since) <= mute.ended - measure_setback(mute)
             if limit is not None and worst(limit, state) is limit and is_same:
                 acknowledged[key] = mute
     return acknowledged
@@ -144,8 +160,10 @@ def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
     if mute.ended is not None or mute.kind is MuteKind.REBOOTING or not gone:
         return [mute]
     rest = replace(mute, rules=tuple(rule for rule in mute.rules if rule not in gone))
-    when = max(mute.since, *(ended[key] for key, _ in gone))
-    return [part for part in (rest, replace(mute, rules=gone, ended=when)) if part.rules]
+    since = min(mute.since - measure_setback(mute), time.time())  # an end in the future would cover new problems
+    when = max(since, *(ended[key] for key, _ in gone))
+    over = replace(mute, since=since, rules=gone, ended=when, clock=ClockMark.take())
+    return [part for part in (rest, over) if part.rules]
 
 
 def prune(mutes: Iterable[Mute], now: float) -> list[Mute]:
@@ -186,6 +204,7 @@ def _write_mute(mute: Mute) -> dict[str, Any]:
         "why": mute.why,
         "rules": {rule: state.name for rule, state in mute.rules},
         "ended": mute.ended,
+        "clock": list(mute.clock),
     }
 
 
@@ -206,7 +225,9 @@ def _read_mute(item: Any) -> Mute | None:
     known = _read_rules(rules if isinstance(rules, dict) else {})
     if kind in _OF_PROBLEMS and not known:
         return None
-    return Mute(kind, node, since, until, _read_text(item.get("who")), _read_text(item.get("why")), known, ended, where)
+    who = _read_text(item.get("who"))
+    why = _read_text(item.get("why"))
+    return Mute(kind, node, since, until, who, why, known, ended, where, ClockMark.from_json(item.get("clock")))
 
 
 def _read_rules(state_names: Mapping[Any, Any]) -> tuple[tuple[str, State], ...]:
