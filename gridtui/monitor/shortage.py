@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable
 from pathlib import Path
 
+from ..model import Layer
 from ..settings import state_folder
 from . import health
 
@@ -14,11 +16,20 @@ _STALL_THRESHOLD = 20.0
 """Percent of the last 10 s in which all tasks waited for memory; the same as the warning for `psi.mem.full`."""
 
 
-def find_shortages(down: list[str], nodes: int) -> dict[str, list[str]]:
-    """Map each shortage to the `down` nodes. Empty unless most of `nodes` are down."""
-    if len(down) < health.MIN_NODES or 2 * len(down) <= nodes:
-        return {}
-    return {shortage: down for shortage in (_check_memory(), _check_disk()) if shortage}
+def find_shortages(
+    down: list[str], nodes: int, get_layer: Callable[[str], Layer | None] = lambda name: None
+) -> dict[str, list[str]]:
+    """Map each shortage to the `down` nodes that it can explain, if those are most of `nodes`.
+
+    `get_layer` tells where a node has failed. A full disk does not explain a node that cannot be reached, and must not hide it.
+    """
+    reached = [name for name in down if get_layer(name) not in (Layer.ICMP, Layer.TCP)]
+    shortages = {}
+    for check, names in ((_check_memory, down), (_check_disk, reached)):
+        are_most = len(names) >= health.MIN_NODES and 2 * len(names) > nodes
+        if are_most and (shortage := check()):
+            shortages[shortage] = names
+    return shortages
 
 
 def _check_memory() -> str:

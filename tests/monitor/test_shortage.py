@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from gridtui.model import Layer
 from gridtui.monitor import health, shortage
 
 CALM = "some avg10=50.00 avg60=1.00 avg300=0.00 total=1\nfull avg10=3.00 avg60=30.00 avg300=0.00 total=1\n"
@@ -42,3 +43,7 @@ def test_disk(left: int, flags: int, found: list[str], pressure: Path, monkeypat
     seen = SimpleNamespace(f_blocks=100, f_bavail=left, f_flag=flags)
     monkeypatch.setattr(shortage, "os", SimpleNamespace(statvfs=lambda path: seen, ST_RDONLY=os.ST_RDONLY))
     assert list(shortage.find_shortages(DOWN, 3)) == found
+    assert list(shortage.find_shortages(DOWN, 3, lambda name: Layer.LOGIN)) == found
+    assert shortage.find_shortages(DOWN, 3, lambda name: Layer.TCP) == {}, (
+        "a closed port has nothing to do with our disk"
+    )
