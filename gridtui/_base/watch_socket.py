@@ -102,7 +102,7 @@ def ask_check(args: list[str]) -> int | None:
 def _print_reply(status: int, text: str, warnings: list[str], file: str) -> int:
     unknown = 3
     for warning in warnings:
-        sys.stderr.write(f"warning: {warning}\n")
+        _warn(f"{warning}\n")
     if file:
         from pathlib import Path
 
@@ -121,5 +121,13 @@ def _print_reply(status: int, text: str, warnings: list[str], file: str) -> int:
     except BrokenPipeError:
         return unknown
     except OSError as error:
-        sys.stderr.write(f"warning: cannot write to standard output: {error.strerror}; using standard error\n{text}")
+        _warn(f"cannot write to standard output: {error.strerror}; using standard error\n{text}")
     return status
+
+
+def _warn(text: str) -> None:
+    """Write without a buffer, so that a full disk does not change the exit status."""
+    try:
+        os.write(2, f"warning: {text}".encode(errors="backslashreplace"))
+    except OSError:
+        return

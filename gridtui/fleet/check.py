@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from .. import inventory as inventories
 from ..errors import LockedError, StateError
 from ..inventory.identity import find_origin, list_node_names
-from ..model import NOTHING, Layer, PingMethod, Reach, State, Verdict, split_key
+from ..model import NOTHING, Layer, PingMethod, Reach, State, Verdict, clean, split_key
 from ..monitor import health, posture_schedule, shortage
 from ..monitor.commands import NodeCommands
 from ..monitor.health.evaluation import drop_unmeasured
@@ -53,7 +53,9 @@ async def run_check(
     damp: bool,
 ) -> health.CheckReport:
     """Implement `Queries.check`."""
-    inventory, on_error = access.inventory, _report_each_cause_once(on_error or _ignore)
+    inventory = access.inventory
+    storage_errors = _StorageErrors(on_error or _ignore)
+    on_error = storage_errors
     outage = access.prometheus.discovery_error if access.prometheus else None
     names = [] if outage else selector.candidates(inventories.combine_selections(where, exclude, inventory))
     rules = health.rules_by_node((inventory.nodes[name] for name in names), access.settings, warn, crit)
@@ -62,9 +64,15 @@ async def run_check(
         require_fields(name for name, limit in (*warn.items(), *crit.items()) if limit is not None)
     started = time.time()
     with CheckState.open(access.identify_check(where, exclude), on_error, keep) as stored:
-        keep = keep and stored.path is not None
+        if damp:
+            storage_errors.is_new = stored.is_new  # cron would mail them every minute
         nodes, memory = [inventory.nodes[name] for name in names], FleetMemory(access.identify_check(), on_error)
         memory.load()
+        if damp and keep and not memory.can_be_kept():
+            # No later run will confirm a problem, or know that an announced or acknowledged one had ended.
+            rules = {name: of_node.undamped() for name, of_node in rules.items()}
+            stored.announced.clear()
+            live.alerts.store.ignore_acknowledgements()
         known = {node.name: recalled for node in nodes if (recalled := memory.recall(node))}
         stored.counters |= {name: recalled.counters for name, recalled in known.items()}
         backoff = LoginBackoff(access.settings.ssh, keep and damp and access.ask is None, on_error)
@@ -122,16 +130,21 @@ async def run_check(
         return report
 
 
-def _report_each_cause_once(on_error: Callable[[StateError], None]) -> Callable[[StateError], None]:
-    """A full disk fails every file of a check."""
-    causes = set()
+class _StorageErrors:
+    """Passes on one error for each cause, because a full disk fails every file of a check."""
 
-    def report(error: StateError) -> None:
-        if (cause := error.hint or error.message) not in causes:
-            causes.add(cause)
-            on_error(error)
+    def __init__(self, on_error: Callable[[StateError], None]) -> None:
+        self._on_error = on_error
+        self._causes: set[str] = set()
+        self.is_new: Callable[[str], bool] = lambda cause: True
+        """Whether the previous run has not reported a cause."""
 
-    return report
+    def __call__(self, error: StateError) -> None:
+        cause = clean(error.hint or error.message)
+        if cause not in self._causes:
+            self._causes.add(cause)
+            if self.is_new(cause):
+                self._on_error(error)
 
 
 def _remember(
@@ -302,7 +315,7 @@ def build_report(
         silent = frozenset(name for name, verdict in verdicts.items() if _is_silent(verdict, exams[name])) - planned
         lost = health.find_lost_routes(silent, exams, lambda name: exam.route if (exam := exams[name]) else None)
         down = [name for name, verdict in verdicts.items() if health.is_down(verdict) and name not in planned]
-        lost = lost or shortage.find_shortages(down, len(verdicts))
+        lost = lost or shortage.find_shortages(down, len(verdicts), lambda name: verdicts[name].layer)
         clock = next((of_node.metrics.get("clock") for of_node in rules.values()), None)
         behind = {name: health.CONTROLLER for names in lost.values() for name in names}
         controller = health.evaluate_controller(lost, skew, clock, started, controller_before)
@@ -347,7 +360,7 @@ def build_report(
         for name in mutes.names & blamed.keys():
             if was := before[name]:
                 for key in mutes.find_resolved(was) & mutes.find_resolved(blamed[name]):
-                    stored.ended[name, key] = times[name]
+                    stored.ended[name, key] = min(times[name], started)  # the clock may have been set back
             blamed[name] = mutes.apply(blamed[name], started)
     for name, verdict in blamed.items():
         # Store blame and mutes too: it is a change when a node stays down after its parent recovers.

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from .._base import store
+from .._base.store import spare
 from .._base.watch_socket import identify
-from ..errors import LockedError, NewerFormatError, StateError
+from ..errors import NewerFormatError, StateError
 from ..model import Layer, State, Verdict, clean, split_key, worst
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
 from ..monitor.health.messages import NOT_MEASURED, is_recovering
 from ..monitor.health.rules import FLAPPING
 from ..monitor.posture_schedule import PostureSchedule
+from ..settings import state_folder
 
 SCHEMA = 1
 _HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
@@ -60,17 +61,9 @@ class CheckState:
         only read and not locked.
         """
         on_error = on_error or (lambda _: None)
-        with ExitStack() as stack:
-            try:
-                stored = cls(path := cls.locate(identity))
-                if keep:
-                    stack.enter_context(store.lock(path.stem))
-            except LockedError:
-                raise
-            except StateError as error:
-                on_error(error)
-                yield cls(None)
-                return
+        path = cls.locate(identity)
+        stored = cls(path)
+        with spare.lock(path.stem) if keep else nullcontext():
             try:
                 stored.read()
             except NewerFormatError as error:
@@ -81,15 +74,17 @@ class CheckState:
             yield stored
             if not keep:
                 return
+            file = spare.VitalFile(path.stem)
             try:
-                store.write_json(path, stored.to_json())
+                file.write(stored.to_json())
             except StateError as error:
                 on_error(error)
+                with suppress(StateError):
+                    file.write(stored.to_json())  # `on_error` may have added to `warnings`
 
     @staticmethod
     def locate(identity: Sequence[str]) -> Path:
-        """Raises StateError."""
-        return store.ensure_state_dir() / f"check-{identify(identity)}.json"
+        return state_folder() / f"check-{identify(identity)}.json"
 
     def begin_run(self) -> None:
         """Prepare a state that stays in memory for its next run."""
@@ -145,7 +140,7 @@ class CheckState:
 
     def read(self) -> None:
         assert self.path is not None
-        document = store.read_json(self.path)
+        document = spare.VitalFile(self.path.stem).read()
         if not isinstance(document, dict) or document.get("schema") != SCHEMA:
             return
         nodes = document.get("nodes")

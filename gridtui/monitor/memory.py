@@ -8,16 +8,15 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from .._base import platform, store
+from .._base.store import spare
 from .._base.watch_socket import identify
 from ..errors import LockedError, StateError
 from ..events import Event, MessageLogged, VerdictChanged
 from ..model import Node, State, Verdict
-from ..settings import state_folder
 from .health import CONTROLLER, HealthState, has_changed
 from .health.mutes import get_location
 from .health.state import read_number
@@ -64,7 +63,7 @@ class FleetMemory:
     def __init__(self, identity: Sequence[str], on_error: Callable[[StateError], None]) -> None:
         self.identity, self._on_error = identity, on_error
         self._name = f"nodes-{identify(identity)}"
-        self._path = state_folder() / f"{self._name}.json"
+        self._file = spare.VitalFile(self._name)
         self._stamp: object = None
         self._entries: dict[str, dict[str, Any]] = {}
         self._recalled: dict[str, tuple[object, NodeMemory]] = {}
@@ -74,25 +73,25 @@ class FleetMemory:
 
     def load(self) -> None:
         try:
-            store.ensure_state_dir()
             self._read()
+            store.ensure_state_dir()
         except StateError as error:
             self._on_error(error)
 
+    def can_be_kept(self) -> bool:
+        """Whether the next process will know what this one saves."""
+        return self._file.can_be_kept()
+
     def _read(self) -> None:
-        if (stamp := self._read_stamp()) and stamp == self._stamp:
+        if (stamp := self._file.read_stamp()) and stamp == self._stamp:
             return
         # Up to 0.3.0, the file of the check had these entries, without `place`.
-        document = store.read_json(self._path if stamp else self._path.with_stem(self._name.replace("nodes", "check")))
+        file = self._file if stamp else spare.VitalFile(self._name.replace("nodes", "check"))
+        document = file.read()
         if isinstance(document, dict) and isinstance(nodes := document.get("nodes"), dict):
             self._entries = {name: entry for name, entry in nodes.items() if isinstance(entry, dict)}
             self._monitor, self.saved_at = document.get("monitor"), read_number(document.get("time")) or 0.0
         self._stamp = stamp
-
-    def _read_stamp(self) -> object:
-        with suppress(OSError):
-            return (info := self._path.stat()).st_ino, info.st_mtime_ns, info.st_size
-        return None
 
     def recall(self, node: Node) -> NodeMemory | None:
         """Return None for a node that was never observed at its address and port."""
@@ -107,7 +106,7 @@ class FleetMemory:
         return memory if memory.health.verdict.known else None
 
     def has_monitor(self) -> bool:
-        is_recent = time.time() - self.saved_at < 600  # else another process may have its id
+        is_recent = abs(time.time() - self.saved_at) < 600  # else another process may have its id
         return is_recent and isinstance(self._monitor, int) and platform.is_running(self._monitor)
 
     def save(
@@ -115,7 +114,7 @@ class FleetMemory:
     ) -> list[Event] | None:
         """Store what is not outdated, and return what no process had stored before; None on failure. `nodes` is the whole inventory."""
         try:
-            with store.lock(self._name, timeout=LOCK_TIMEOUT):
+            with spare.lock(self._name, timeout=LOCK_TIMEOUT):
                 self._read()
                 events = [event for name, new in observed.items() for event in self._merge(nodes[name], new)]
                 if is_monitor or self._monitor == os.getpid():
@@ -124,10 +123,8 @@ class FleetMemory:
                 for name in self._entries.keys() - nodes.keys():
                     if now - HealthState.from_json(name, self._entries[name].get("memory")).time > RETENTION:
                         del self._entries[name]
-                store.write_json(
-                    self._path, {"schema": 1, "time": now, "monitor": self._monitor, "nodes": self._entries}
-                )
-                self._stamp = self._read_stamp()
+                self._file.write({"schema": 1, "time": now, "monitor": self._monitor, "nodes": self._entries})
+                self._stamp = self._file.read_stamp()
                 return events
         except (StateError, LockedError) as error:
             self._on_error(error if isinstance(error, StateError) else StateError(str(error)))

@@ -12,13 +12,13 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from contextlib import suppress
 from dataclasses import replace
-from pathlib import Path
 
 from .._base import store
+from .._base.store import spare
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
 from ..model import NOTHING, Mute, MuteKind, Node, Sample, Status, Verdict, find_nodes, list_names
-from ..settings import state_folder
 from .health import mutes as rules
 from .health.messages import NOT_MEASURED, REMOVED
 
@@ -32,8 +32,6 @@ REBOOT_TIMEOUT = 600.0
 REBOOT_LEAD = 900.0
 """Seconds before a scheduled reboot in which a sample mutes it, and its node gets no jobs."""
 _SCHEDULED = "scheduled on the node"
-
-Stamp = tuple[int, int, int] | None
 
 
 class FleetAlerts:
@@ -101,7 +99,7 @@ class MuteStore:
         self.nodes = self._indexed = nodes
         """May be replaced; the next `refresh` follows."""
         self._known: Mapping[str, tuple[Mute, ...]] = {}
-        self._stamp: Stamp = None
+        self._stamp: object = None
         self._resolved_since: dict[tuple[str, str], float] = {}
         self._lock = threading.Lock()
         self.error: StateError | None = None
@@ -124,18 +122,24 @@ class MuteStore:
 
     def refresh(self) -> bool:
         """Reload the file if it changed, and return whether it did. Sets `error` instead of raising."""
-        path = state_folder() / f"{NAME}.json"
+        file = spare.VitalFile(NAME)
         with self._lock:
-            stamp = _read_stamp(path)
+            stamp = file.read_stamp()
             if stamp == self._stamp and (stamp is None or self._indexed is self.nodes):
                 return False
             self._stamp, self._indexed = stamp, self.nodes
             try:
-                self._index(rules.from_json(store.read_json(path)))
+                self._index(rules.from_json(file.read()))
             except StateError as error:
                 self.error = error
                 self._index(())
             return True
+
+    def ignore_acknowledgements(self) -> None:
+        """Let them cover nothing in this process, until the file changes. Blocks."""
+        self.refresh()
+        mutes = [mute for known in self._known.values() for mute in known]
+        self._index(mute for mute in mutes if mute.kind is not MuteKind.ACKNOWLEDGED)
 
     def list_active(self, now: float) -> list[Mute]:
         """Return the mutes that have neither expired nor ended, in inventory order."""
@@ -194,7 +198,8 @@ class MuteStore:
         def edit(known: Sequence[Mute]) -> list[Mute]:
             return [part for mute in known for part in rules.mark_ended(mute, places.get((mute.node, mute.place), {}))]
 
-        self._change(edit)
+        # An acknowledgement whose end is lost would hide the next occurrence of its problem.
+        self._change(edit, keep_spare=True)
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
@@ -215,7 +220,7 @@ class MuteStore:
             elif mute:
                 has_booted = sample.time - sample.metrics.get("uptime", sample.time) > mute.since
                 if has_booted or (mute.why == _SCHEDULED and mute.since < taken < muted_for - 30):
-                    changed.append(replace(mute, ended=now))
+                    changed.append(replace(mute, ended=now + rules.measure_setback(mute)))
         return changed
 
     def find_resolved(self, verdict: Verdict) -> set[str]:
@@ -238,24 +243,28 @@ class MuteStore:
         self._resolved_since = {problem: when for problem, when in since.items() if now - when < RESOLVE_DELAY}
         return {problem: when for problem, when in since.items() if problem not in self._resolved_since}
 
-    def _change(self, edit: Callable[[Sequence[Mute]], list[Mute]]) -> None:
-        path = state_folder() / f"{NAME}.json"
+    def _change(self, edit: Callable[[Sequence[Mute]], list[Mute]], keep_spare: bool = False) -> None:
         with self._lock:
-            self._write(path, edit)
+            self._write(edit, keep_spare)
 
-    def _write(self, path: Path, edit: Callable[[Sequence[Mute]], list[Mute]]) -> None:
+    def _write(self, edit: Callable[[Sequence[Mute]], list[Mute]], keep_spare: bool) -> None:
+        file = spare.VitalFile(NAME)
         try:
-            store.ensure_state_dir()
-            with store.lock(NAME, timeout=LOCK_TIMEOUT):
+            with spare.lock(NAME, LOCK_TIMEOUT):
                 try:
-                    document = store.read_json(path)
+                    document = file.read()
                 except NewerFormatError:
                     raise
                 except StateError as error:
                     self.error, document = error, None
                 mutes = rules.prune(edit(rules.from_json(document)), time.time())
-                store.write_json(path, rules.to_json(mutes, document))
-                self._stamp = _read_stamp(path)
+                if keep_spare:
+                    with suppress(StateError):  # the copy serves all processes, and `spare.find_fault` reports it
+                        file.write(rules.to_json(mutes, document))
+                else:
+                    store.ensure_state_dir()
+                    store.write_json(file.path, rules.to_json(mutes, document))
+                self._stamp = file.read_stamp()
             self._index(mutes)
         except (StateError, LockedError) as error:
             self._index(edit([mute for known in self._known.values() for mute in known]))
@@ -277,11 +286,3 @@ def _get_user() -> str:
         return os.environ.get("SUDO_USER") or getpass.getuser()
     except (KeyError, OSError):  # a user id without a name
         return str(os.geteuid())
-
-
-def _read_stamp(path: Path) -> Stamp:
-    try:
-        info = os.stat(path)
-    except OSError:
-        return None
-    return info.st_ino, info.st_size, info.st_mtime_ns

@@ -10,11 +10,11 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from .._base import store
+from .._base.store import spare
 from .._base.watch_socket import identify
 from ..errors import HostKeyError, LockedError, LoginError, SshError, StateError
 from ..model import Node, clean, login_key
-from ..settings import SshSettings, get_service_key, state_folder
+from ..settings import SshSettings, get_service_key
 from .memory import LOCK_TIMEOUT, RETENTION
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class LoginBackoff:
 
     def __init__(self, settings: SshSettings, is_unattended: bool, on_error: Callable[[StateError], None]) -> None:
         self._settings, self._is_unattended, self._on_error = settings, is_unattended, on_error
-        self._path = state_folder() / f"{NAME}.json"
+        self._file = spare.VitalFile(NAME)
         self._paused: dict[str, LoginError] = {}
 
     def list_paused(self, nodes: Iterable[Node]) -> Mapping[str, LoginError]:
@@ -69,9 +69,9 @@ class LoginBackoff:
         known = self._read()
         if self._apply(known, tried) != known:
             try:
-                with store.lock(NAME, timeout=LOCK_TIMEOUT):
+                with spare.lock(NAME, timeout=LOCK_TIMEOUT):
                     logins = {key: asdict(last) for key, last in self._apply(self._read(), tried).items()}
-                    store.write_json(self._path, {"schema": 1, "logins": logins})
+                    self._file.write({"schema": 1, "logins": logins})
             except (StateError, LockedError) as error:
                 self._on_error(StateError(str(error)))
 
@@ -109,7 +109,7 @@ class LoginBackoff:
                     clean(item["error"]),
                     clean(item["hint"]),
                 )
-                for key, item in store.read_json(self._path)["logins"].items()
+                for key, item in self._file.read()["logins"].items()
             }
         except StateError as error:
             self._on_error(error)

@@ -58,6 +58,8 @@ class LiveState:
         """The `monitoring` contexts."""
         self._started = False
         """Whether `start` keeps the monitor running until `close`."""
+        self._reload_error = ""
+        """Why the last `reload` failed."""
         self._alerts: FleetAlerts | None = None
         self._recorder: Recorder | None = None
 
@@ -70,8 +72,14 @@ class LiveState:
 
         paths = self._access.inventory.sources if sources is None else list_paths(sources)
         discovered = self._access.prometheus.inventory if self._access.prometheus and not paths else None
-        loaded = discovered or await asyncio.to_thread(reload.load_again, self._access.inventory, paths)
-        return await self._access.lifecycle.run(self._replace_inventory(loaded))
+        try:
+            loaded = discovered or await asyncio.to_thread(reload.load_again, self._access.inventory, paths)
+            changes = await self._access.lifecycle.run(self._replace_inventory(loaded))
+        except GridtuiError as error:
+            self._reload_error = str(error)
+            raise
+        self._reload_error = ""
+        return changes
 
     def set_thresholds(self, thresholds: dict[str, Any]) -> bool:
         """Replace the thresholds of the settings, unless the background monitor applies its own. Raises SettingsError."""
@@ -237,7 +245,14 @@ class LiveState:
     async def _follow_alerts(self, monitor: Monitor) -> None:
         from ..monitor.notify.live import LiveNotifier
 
-        await LiveNotifier(self._access.settings, lambda: self._access.inventory, monitor, self._get_precedence()).run()
+        notifier = LiveNotifier(
+            self._access.settings,
+            lambda: self._access.inventory,
+            monitor,
+            self._get_precedence(),
+            lambda: self._reload_error if self.is_background else "",  # a dashboard shows it
+        )
+        await notifier.run()
 
     def _get_precedence(self) -> Precedence:
         from .._base.watch_socket import identify

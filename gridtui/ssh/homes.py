@@ -14,12 +14,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 
-from .._base import store
 from .._base.cancellation import time_limit
+from .._base.store import spare
 from ..errors import LockedError, LoginTimeout, StateError
 from ..model import clean
-from ..settings import state_folder
 
+NAME = "homes"
 FIRST_PAUSE, MAX_PAUSE = 300.0, 6 * 3600.0
 """Seconds."""
 DOUBTFUL_HANGS = 5
@@ -119,15 +119,16 @@ class NetworkHomes:
             self._saving = asyncio.create_task(self._save())
 
     async def _save(self) -> None:
-        with suppress(StateError, LockedError):  # the changes stay in memory
+        with suppress(StateError, LockedError):  # the changes stay in memory, and `spare.find_fault` reports it
             while changes := dict(self._changes):
                 await asyncio.to_thread(self._write, changes)
                 self._changes = {where: new for where, new in self._changes.items() if changes.get(where, 0) != new}
 
     def _read(self) -> None:
-        path = state_folder() / "homes.json"
+        file = spare.VitalFile(NAME)
         with suppress(OSError, StateError, LookupError, TypeError, ValueError, AttributeError, OverflowError):
-            if (stamp := ((info := path.stat()).st_ino, info.st_mtime_ns)) != self._stamp:
+            stamp = file.read_stamp()
+            if stamp != self._stamp:
                 self._records = {
                     where: _Record(
                         clean(item["source"], 200),
@@ -136,16 +137,16 @@ class NetworkHomes:
                         float(item["time"]),
                         item["is_silent"] is True,
                     )
-                    for where, item in store.read_json(path)["logins"].items()
+                    for where, item in file.read()["logins"].items()
                 }
                 self._stamp = stamp
 
     def _write(self, changes: dict[str, _Record | None]) -> None:
-        with store.lock("homes", timeout=5):
+        with spare.lock(NAME, timeout=5):
             self._read()
             self._records = {where: record for where, record in (self._records | changes).items() if record}
             logins = {where: asdict(record) for where, record in self._records.items()}
-            store.write_json(state_folder() / "homes.json", {"schema": 1, "logins": logins})
+            spare.VitalFile(NAME).write({"schema": 1, "logins": logins})
 
 
 async def _is_silent(address: str) -> bool:

@@ -132,20 +132,32 @@ def read_json(path: Path, migrations: Sequence[Callable[[dict[str, Any]], dict[s
         except FileNotFoundError:
             return None
     try:
-        document = json.loads(content)
-    # RecursionError: deeply nested brackets.
-    except (ValueError, RecursionError) as error:
+        document = parse_json(content)
+    except ValueError as error:
         aside = path.with_name(path.name + ".damaged")
         with translate_errors(path, "be moved aside"):
             os.replace(path, aside)
-        why = "it is empty" if not content.strip() else str(error).splitlines()[0]
         raise StateError(
-            f"{path} is damaged: {why}", hint=f"it was moved to {aside.name}, and its data is no longer used"
+            f"{path} is damaged: {error}", hint=f"it was moved to {aside.name}, and its data is no longer used"
         ) from None
+    return migrate(path, document, migrations)
+
+
+def parse_json(content: bytes) -> Any:
+    """Raises ValueError, with one line that describes the damage."""
+    try:
+        return json.loads(content)
+    # RecursionError: deeply nested brackets.
+    except (ValueError, RecursionError) as error:
+        raise ValueError("it is empty" if not content.strip() else str(error).splitlines()[0]) from None
+
+
+def migrate(path: Path, document: Any, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]]) -> Any:
+    """Upgrade the document of a file to the current version. Raises NewerFormatError."""
     if _version(document) > len(migrations) + 1:
         raise _newer_error(path)
-    for migrate in migrations[_version(document) - 1 :]:
-        document = migrate(document)
+    for upgrade in migrations[_version(document) - 1 :]:
+        document = upgrade(document)
     return document
 
 
@@ -184,7 +196,7 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0) -> Iterator[Pa
         raise ValueError(f"invalid lock name {name!r}")
     path = (at or ensure_state_dir()) / f"{name}.lock"
     with translate_errors(path, "be opened", hint="remove it"):
-        handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+        handle = _open_lock(path)
     try:
         until = time.monotonic() + timeout
         try:
@@ -206,6 +218,24 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0) -> Iterator[Pa
         yield path
     finally:
         os.close(handle)
+
+
+def _open_lock(path: Path) -> int:
+    try:
+        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    except OSError as error:
+        # A process that took the lock before the file system turned read-only still holds it.
+        if error.errno == errno.EROFS and path.is_file():
+            return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        raise
+
+
+def is_holder_stopped(path: Path) -> bool:
+    """Whether the process that has this lock was suspended, as by Ctrl-Z. Always False without proc(5)."""
+    try:
+        return Path(f"/proc/{int(path.read_text())}/stat").read_text().rpartition(")")[2].startswith(" T")
+    except (OSError, ValueError):
+        return False
 
 
 def _try_lock(handle: int) -> bool:

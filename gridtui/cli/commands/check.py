@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..._base import platform
-from ...errors import LockedError, SettingsError, StateError
+from ...errors import SettingsError, StateError
 from ...model import State, clean
 from .. import output
 from ..base import CliContext, Duration, format_options, run, selection_options, subcommand
@@ -94,34 +94,42 @@ def command(context: CliContext, **values: Any) -> int:
     """
     options = CheckOptions(**values)
     _require_own_files(min(options.max_runtime, OWN_FILES_TIMEOUT))
-    outbox = report = None
+    outbox = None
     try:
         if outbox := open_outbox(context, options):
             start_heartbeat(outbox, output.warning)
         fleet, report = _check(context, options)
-        named = fleet.inventory.sources if context.sources or os.environ.get("GRIDTUI_INVENTORY") else ()
-        text = render_report(report, options, context, fleet, named, output.coloured())
-        if options.file:
-            from ..._base import store
-
-            store.write(options.file, text.encode(), mode=0o644)
-        elif text:
-            output.data(text)
     except Exception as failure:
-        if options.damped and report is None:
+        if options.damped:
             from ..service.startup import StartupAlert
 
             StartupAlert(context, output.warning).announce("check", failure)
         for error in outbox.ping("failure") if outbox else ():
             output.warning(error)
         raise
-    if outbox:
-        from ..service.startup import StartupAlert
+    is_written = False
+    try:
+        _write_report(report, options, context, fleet)
+        is_written = True
+    finally:
+        if outbox:  # also if the report's disk is full, or its reader has gone
+            from ..service.startup import StartupAlert
 
-        output.flush()
-        StartupAlert(context, output.warning).resolve(outbox.settings)
-        notify_report(outbox, fleet, report, options, output.warning)
+            StartupAlert(context, output.warning).resolve(outbox.settings)
+            notify_report(outbox, fleet, report, options, output.warning, has_failed=not is_written)
     return int(report.state)
+
+
+def _write_report(report: CheckReport, options: CheckOptions, context: CliContext, fleet: FleetCore) -> None:
+    named = fleet.inventory.sources if context.sources or os.environ.get("GRIDTUI_INVENTORY") else ()
+    text = render_report(report, options, context, fleet, named, output.coloured())
+    if options.file:
+        from ..._base import store
+
+        store.write(options.file, text.encode(), mode=0o644)
+    elif text:
+        output.data(text)
+        output.flush()
 
 
 def _require_own_files(timeout: float) -> None:
@@ -152,6 +160,9 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
     timeout = max(MIN_RUNTIME, options.max_runtime - _get_process_age() - 1)  # a second for the report
     fleet = context.fleet(ask=passphrase_prompt(), warn=False, need_nodes=False, timeout=timeout)
     fleet.access.warnings = (*fleet.access.warnings, *options.warnings)
+    has_inventory = fleet.inventory.sources or fleet.prometheus
+    if options.damped and not has_inventory and not output.live():  # a terminal has got a note
+        fleet.access.warnings += ("no inventory found: only this machine is checked; fix: name one with -i FILE",)
     reserve = RESERVE_FACTOR * (time.process_time() - started)
     done = 0
 
@@ -243,20 +254,23 @@ def start_heartbeat(outbox: Outbox, on_warning: Callable[[str], None]) -> None:
 
 
 def notify_report(
-    outbox: Outbox, fleet: FleetCore, report: CheckReport, options: CheckOptions, on_warning: Callable[[str], None]
+    outbox: Outbox,
+    fleet: FleetCore,
+    report: CheckReport,
+    options: CheckOptions,
+    on_warning: Callable[[str], None],
+    has_failed: bool = False,
 ) -> None:
-    """Send what is due, then the heartbeat: `failure` if the check is UNKNOWN or its messages do not arrive."""
+    """Send what is due, then the heartbeat: `failure` if the check `has_failed` or is UNKNOWN, or if sending or storing fails."""
     from ...monitor.notify.live import add_report
 
-    errors, failed = [], False
-    try:
-        if outbox.services:
-            selection = " ! ".join(filter(None, (options.where, options.exclude)))
-            add_report(outbox, fleet.inventory, report, selection, options.warn + options.crit)
-            errors, failed = outbox.deliver(), outbox.is_failing()
-    except (StateError, LockedError) as error:
-        errors, failed = [f"cannot notify: {error}"], True
-    for text in errors + outbox.ping("failure" if failed or report.state is State.UNKNOWN else "success"):
+    errors = []
+    if outbox.services:
+        selection = " ! ".join(filter(None, (options.where, options.exclude)))
+        add_report(outbox, fleet.inventory, report, selection, options.warn + options.crit)
+        errors = outbox.deliver()
+    has_failed = has_failed or report.state is State.UNKNOWN or outbox.is_failing()
+    for text in errors + outbox.ping("failure" if has_failed else "success"):
         on_warning(text)
 
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import asdict
 
 from ..._base import store
-from ...errors import GridtuiError, LockedError, SettingsError
+from ...errors import GridtuiError, LockedError, SettingsError, StateError
 from ...model import State
 from ...monitor.notify import Outbox
 from ...monitor.notify.alerts import Findings, Problem
@@ -41,7 +41,7 @@ class StartupAlert:
             try:
                 settings = self._context.settings().notify
             except SettingsError:
-                settings = NotifySettings(**store.read_json(self._path) or {})
+                settings = self._recall_settings()
             if (outbox := Outbox(settings)).services:
                 outbox.add_findings(self._scope, Findings({problem.key: problem}, lambda key: False), None)
                 for text in outbox.deliver():
@@ -49,6 +49,12 @@ class StartupAlert:
         except GridtuiError as failure:
             if str(failure) != str(error):
                 self._on_warning(f"cannot notify: {failure}")
+
+    def _recall_settings(self) -> NotifySettings:
+        try:
+            return NotifySettings(**store.read_json(self._path) or {})
+        except (StateError, TypeError):
+            return NotifySettings()
 
     def resolve(self, settings: NotifySettings) -> None:
         """Queue the recovery, if there was an alert. The caller delivers it with its own messages, and reports what prevents that."""

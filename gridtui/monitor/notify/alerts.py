@@ -18,6 +18,9 @@ from ..health.rules import REACH, Rules
 from ..reboots import Reboot, describe_reboot, group_reboots
 
 MAX_LINES = 40
+# The rules of gridtui's own problems.
+STORAGE = "state directory"
+INVENTORY = "inventory file"
 _MENTION = re.compile(r"(?<=<)[@!]|@(?=everyone|here|channel|all\b|room)")
 """Chat services would notify everybody on behalf of a node."""
 
@@ -134,6 +137,9 @@ def find_problems(
 
 def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
     """Update `known`. If a problem returns before its recovery was announced, its occurrences are counted."""
+    if any(problem.rule == STORAGE and key not in known for key, problem in findings.problems.items()):
+        # Nothing tells for how long storing has failed, and which of these were called resolved meanwhile.
+        repeat(known.values())
     for key, problem in findings.problems.items():
         old = known.get(key)
         if old is None:
@@ -161,6 +167,13 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
                 old.closed = "no longer measured"
         elif old.subject in findings.explained and not old.announced:
             del known[key]
+
+
+def repeat(problems: Iterable[Problem]) -> None:
+    """Announce these problems again, as if they were new."""
+    for problem in problems:
+        problem.pending = True
+        problem.known_critical = False
 
 
 def list_unsent_changes(known: Mapping[Key, Problem]) -> list[Problem]:
@@ -225,6 +238,31 @@ def compose(
     when = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(now))
     footer = f"{note} {when}" if note else when
     return Message(title + more, "\n".join([*texts, "", footer]), worst(*(line[0] for line in lines)), now)
+
+
+def shorten(body: str, fits: Callable[[str], bool]) -> str:
+    """Return the body of a queued message, or else as many of its first lines as fit, a count of the others, and its number."""
+    if fits(body):
+        return body
+    text, _, footer = body.rpartition("\n\n")
+    lines = text.split("\n")
+    total = len(lines)
+    if total > MAX_LINES:  # the last one is the count from `compose`
+        total = MAX_LINES + int(lines.pop().split()[1])
+    number = footer.rpartition(", ")[2]
+
+    def join(shown: Sequence[str]) -> str:
+        left_out = total - len(shown)
+        return "\n".join([*shown, f"and {left_out} more; {number}" if left_out else number])
+
+    for count in range(len(lines), 0, -1):
+        if fits(shortened := join(lines[:count])):
+            return shortened
+    worst_line = lines[0]
+    for length in range(len(worst_line), 0, -1):
+        if fits(shortened := join([f"{worst_line[:length]}..."])):
+            return shortened
+    return body
 
 
 def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:

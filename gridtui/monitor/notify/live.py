@@ -15,22 +15,22 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..._base import store
+from ..._base.store import spare
 from ..._base.ticks import wait_for_tick
 from ..._base.watch_socket import identify
 from ...errors import GridtuiError, LockedError, SettingsError
 from ...events import MessageLogged
 from ...inventory import Inventory
 from ...inventory.identity import find_origin, list_node_names
-from ...model import State, Verdict
+from ...model import State, Verdict, clean
 from ...model.metrics import CHECK, FROM_COMMANDS
 from ...settings import NotifySettings, Settings, state_folder
 from ..health import CONTROLLER, CheckReport
 from ..health.policies import Policy, PolicyResult, bind_policies, evaluate_policies
 from ..mutes import MuteStore
 from ..reboots import list_reboots
-from .alerts import Message, find_problems
-from .outbox import Outbox
+from .alerts import INVENTORY, STORAGE, Findings, Message, Problem, find_problems
+from .outbox import Outbox, describe_self
 
 if TYPE_CHECKING:
     from .. import Monitor
@@ -63,9 +63,34 @@ def _is_abandoned(scope: str) -> bool:
     try:
         lock = state_folder() / f"notify-{scope}.lock"
         is_own = lock.read_bytes() == b"%d\n" % os.getpid()  # it has just been continued, and its verdicts are old
-        return not is_own and time.time() - lock.stat().st_mtime > ABANDONED_AFTER
+        age = time.time() - lock.stat().st_mtime
+        return not is_own and abs(age) > ABANDONED_AFTER  # negative if the clock was set back
     except OSError:
         return True
+
+
+def _read_inode(path: Path) -> int | None:
+    try:
+        return path.stat().st_ino
+    except OSError:
+        return None
+
+
+def _add_own_problems(findings: Findings, outbox: Outbox, inventory_error: str = "") -> Findings:
+    """Add what is wrong with gridtui itself. Blocks."""
+    subject = describe_self()
+    texts = {}
+    if not outbox.dry_run and (fault := outbox.find_storage_fault()):
+        texts[STORAGE] = f"cannot store its state: {fault}"
+    if inventory_error:
+        texts[INVENTORY] = f"still monitors the previous nodes: {inventory_error}"
+    own = [Problem(subject, rule, State.WARNING, clean(text), time.time()) for rule, text in texts.items()]
+
+    def is_fine(key: tuple[str, str]) -> bool:
+        return key[1] in (STORAGE, INVENTORY) or findings.is_fine(key)
+
+    problems = {**findings.problems, **{problem.key: problem for problem in own}}
+    return replace(findings, problems=problems, is_fine=is_fine)
 
 
 def add_report(
@@ -77,7 +102,7 @@ def add_report(
     scope, own = _scope(inventory), {re.split("[:=]", text)[0].strip() for text in thresholds}
     with ExitStack() as stack:
         try:
-            stack.enter_context(store.lock(f"notify-{scope}", timeout=0.2))
+            stack.enter_context(spare.lock(f"notify-{scope}", timeout=0.2))
             alone = True
         except LockedError:
             alone = outbox.dry_run or _is_abandoned(scope)
@@ -87,6 +112,8 @@ def add_report(
             (mutes := MuteStore(inventory.nodes)).refresh()
             recent = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
             findings = replace(findings, reboots=list_reboots(recent, mutes))
+        if alone or thresholds:
+            findings = _add_own_problems(findings, outbox)
         return outbox.add_findings(" ".join([scope, *thresholds]), findings, _list_nodes(inventory))
 
 
@@ -94,15 +121,23 @@ class LiveNotifier:
     """Notifies about a monitor's alerts, and logs changes of policies. The file with the services may be created or corrected later."""
 
     def __init__(
-        self, settings: Settings, inventory: Callable[[], Inventory], monitor: Monitor, precedence: Precedence
+        self,
+        settings: Settings,
+        inventory: Callable[[], Inventory],
+        monitor: Monitor,
+        precedence: Precedence,
+        inventory_error: Callable[[], str] = str,
     ) -> None:
+        """`inventory_error` returns why the inventory's files could not be loaded again, or ''."""
+        self._inventory_error = inventory_error
         self._settings, self._inventory, self._monitor = settings, inventory, monitor
         self._precedence = precedence
         self._bound: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
         self._policy_states: dict[str, State] = {}
         self._lock = ExitStack()
-        self._locked: Path | None = None
-        self._warm_at = time.time() + WARM_UP
+        self._locked_inode: int | None = None
+        """Of the lock that this process holds in the state directory."""
+        self._warm_at = time.monotonic() + WARM_UP
         self._seen: object = None
         self._changed_at = self._unsent_since = self._looked_at = 0.0
         self._delivery: asyncio.Task[None] | None = None
@@ -141,7 +176,8 @@ class LiveNotifier:
         if monitor.is_catching_up or not await asyncio.to_thread(self._claim, scope):
             return
         findings = find_problems(verdicts, policies, "", lambda _: True)
-        is_warm, is_fine = time.time() >= self._warm_at, findings.is_fine
+        is_warm = time.monotonic() >= self._warm_at
+        is_fine = findings.is_fine
         waiting = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
         remembered = {
             key for key in findings.problems if key[0] in waiting and key[1].startswith((*FROM_COMMANDS, CHECK))
@@ -160,6 +196,7 @@ class LiveNotifier:
             return
         outbox = await asyncio.to_thread(Outbox, settings)
         if outbox.services and not monitor.is_catching_up:
+            findings = await asyncio.to_thread(_add_own_problems, findings, outbox, self._inventory_error())
             await asyncio.to_thread(lambda: outbox.add_findings(scope, findings, _list_nodes(inventory)))
             if self._delivery is None or self._delivery.done():
                 self._delivery = asyncio.create_task(self._deliver(outbox))
@@ -167,18 +204,22 @@ class LiveNotifier:
     def _claim(self, scope: str) -> bool:
         """Return whether this process notifies."""
         must_yield = self._precedence.must_yield()
-        if must_yield or self._locked is None or self._locked.stem != f"notify-{scope}":
+        path = state_folder() / f"notify-{scope}.lock"
+        # The file may have been deleted, or the inventory may be another one.
+        is_held = self._locked_inode is not None and self._locked_inode == _read_inode(path)
+        if must_yield or not is_held:
             self._lock.close()
-            self._locked = None
+            self._locked_inode = None
             if must_yield:
                 return False
             try:
-                self._locked = self._lock.enter_context(store.lock(f"notify-{scope}"))
+                if self._lock.enter_context(spare.lock(path.stem)):
+                    self._locked_inode = _read_inode(path)
             except LockedError:
                 self._precedence.request()
                 return _is_abandoned(scope)
         with suppress(OSError):
-            self._locked.touch()
+            os.utime(path)
         return True
 
     def _evaluate_policies(self, inventory: Inventory, verdicts: Mapping[str, Verdict]) -> list[PolicyResult]:

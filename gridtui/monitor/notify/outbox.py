@@ -1,17 +1,22 @@
-"""`notifications.json`: the tracked problems, and the messages that a service has not accepted yet. All methods block."""
+"""`notifications.json`: the tracked problems, and the messages that a service has not accepted yet. All methods block.
+
+Nothing here fails because the file does: `store.spare` keeps the state elsewhere, and in doubt a message is repeated.
+"""
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field, fields
-from typing import Any
+from typing import Any, TypeVar
 
-from ..._base import store
+from ..._base.clocks import ClockMark
+from ..._base.store import files, spare
 from ...errors import LockedError, SettingsError, StateError, UsageError
-from ...model import State, amounts, duration
+from ...model import State, amounts, clean, duration
 from ...settings import NotifySettings, Settings, state_folder
 from ..health.objects import find_stored_objects
 from ..reboots import take_unreported
@@ -20,12 +25,17 @@ from .alerts import Findings, Key, Message, Problem
 from .services import ESCALATION, HEARTBEATS, Service
 
 NAME = "notifications"
+DELIVERY_LOCK = f"{NAME}-delivery"
 LOCK_TIMEOUT = 10.0
 FIRST_RETRY, LAST_RETRY = 2.0, 300.0
 """Seconds; the pause doubles."""
 SKIP_AFTER = 5
 """Failures after which a service is offered the next message too, because it may reject only this one."""
 MAX_MESSAGES = 1000
+MAX_NUMBER = 1e11
+"""No valid time or count is larger."""
+
+Record = TypeVar("Record")
 
 
 @dataclass(slots=True)
@@ -54,6 +64,8 @@ class NotifyState:
     """By service id."""
     reboots: dict[str, float] = field(default_factory=dict)
     """Those that are in `events` or were announced."""
+    clock: ClockMark = field(default_factory=ClockMark.take)
+    """The setting of the clock to which all times refer."""
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -66,22 +78,99 @@ class NotifyState:
 
     @classmethod
     def from_json(cls, document: Any) -> NotifyState:
-        def build(kind: type[Any], values: dict[str, Any]) -> Any:
-            return kind(**values | {"state": State(values["state"])})
-
+        """Raises LookupError, TypeError, ValueError or AttributeError for invalid content."""
+        _require_plain_values(document)
         return cls(
             {
-                scope: {problem.key: problem for problem in (build(Problem, entry) for entry in known)}
+                scope: {problem.key: problem for problem in (_build(Problem, entry) for entry in known)}
                 for scope, known in document["problems"].items()
             },
-            [(State(state), text) for state, text in document["events"]],
+            [(State(state), str(text)) for state, text in document["events"]],
             dict(document["jobs"]),
             [(float(at), critical) for at, critical in document["sent"]],
             int(document["count"]),
-            [build(Message, entry) for entry in document["messages"]],
-            {id: ServiceFailure(**entry) for id, entry in document["failures"].items()},
+            [_build(Message, entry) for entry in document["messages"]],
+            {id: _build(ServiceFailure, entry) for id, entry in document["failures"].items()},
             {key: float(when) for key, when in document.get("reboots", {}).items()},
+            ClockMark.from_json(document.get("clock")),
         )
+
+    def correct_times(self, now: float) -> None:
+        """Keep the age of everything if the clock was set. Where that cannot be measured, nothing has happened after `now`."""
+        jump = self.clock.measure_jump()
+        current = ClockMark.take()
+        if jump or current.boot != self.clock.boot:
+            self.clock = current
+
+        def correct(when: float) -> float:
+            if not when:
+                return when
+            return max(1.0, min(when + jump, now))  # 0 means never
+
+        for known in self.problems.values():
+            for problem in known.values():
+                problem.since = correct(problem.since)
+                problem.announced = correct(problem.announced)
+                problem.resolved = correct(problem.resolved)
+        self.reboots = {key: correct(when) for key, when in self.reboots.items()}
+        # These only delay messages, so their users ignore times from the future.
+        self.sent = [(at + jump, critical) for at, critical in self.sent]
+        for failure in self.failures.values():
+            failure.time += jump
+
+    def merge(self, other: NotifyState) -> None:
+        """Add a state that has developed separately. Where the two disagree about a problem, it is announced again."""
+        for scope in self.problems.keys() | other.problems.keys():
+            ours = self.problems.get(scope, {})
+            theirs = other.problems.get(scope, {})
+            merged = ours | theirs
+            alerts.repeat(problem for key, problem in merged.items() if ours.get(key) != theirs.get(key))
+            self.problems[scope] = merged
+        waiting = {message.body for message in self.messages}
+        self.messages += [message for message in other.messages if message.body not in waiting]
+        self.events += [event for event in other.events if event not in self.events]
+        self.jobs |= other.jobs
+        self.reboots |= other.reboots
+        self.count = max(self.count, other.count)
+
+
+_FIELD_TYPES: dict[object, type | tuple[type, ...]] = {
+    "str": str,
+    "int": int,
+    "bool": bool,
+    "float": (int, float),
+    "State": State,
+    "list[str]": list,
+}
+
+
+def _build(kind: type[Record], values: dict[str, Any]) -> Record:
+    """Create a dataclass from stored values. One of a wrong type would fail later, and at every attempt to notify."""
+    if "state" in values:
+        values = values | {"state": State(values["state"])}
+    record: Any = kind(**values)
+    for item in fields(record):
+        if not isinstance(getattr(record, item.name), _FIELD_TYPES[item.type]):
+            raise TypeError(item.name)
+    return record  # type: ignore[no-any-return]
+
+
+def _require_plain_values(value: Any) -> None:
+    """Raise ValueError for numbers and texts that JSON can hold, but that cannot be stored again or shown as a time."""
+    if isinstance(value, dict):
+        value = [*value, *value.values()]
+    if isinstance(value, list):
+        for item in value:
+            _require_plain_values(item)
+    elif isinstance(value, str):
+        value.encode()
+    elif isinstance(value, int | float) and not abs(value) < MAX_NUMBER:
+        raise ValueError(value)
+
+
+def describe_self() -> str:
+    """Return the subject of gridtui's own problems."""
+    return f"gridtui on {os.uname().nodename}"
 
 
 def _add_objects(document: dict[str, Any]) -> dict[str, Any]:
@@ -99,7 +188,7 @@ def _add_objects(document: dict[str, Any]) -> dict[str, Any]:
 
 
 class Outbox:
-    """Raises SettingsError for invalid settings. Methods raise StateError, or LockedError if the state stays locked."""
+    """The problems and messages that all processes of a user share. Raises SettingsError for invalid settings."""
 
     def __init__(self, settings: NotifySettings, clock: Callable[[], float] = time.time, dry_run: bool = False) -> None:
         """A dry run stores nothing."""
@@ -122,21 +211,57 @@ class Outbox:
             )
 
     def read(self) -> NotifyState:
-        path = state_folder() / f"{NAME}.json"
-        document = store.read_json(path, [_add_objects])
+        """Raises StateError. A damaged file is set aside."""
+        file = spare.VitalFile(NAME)
+        state = self._parse(file.read([_add_objects]))
+        if state is None:
+            raise file.set_aside("it has invalid content")
+        return state
+
+    def _parse(self, document: Any) -> NotifyState | None:
+        if document is None:
+            return NotifyState()
         try:
-            return NotifyState() if document is None else NotifyState.from_json(document)
-        except (KeyError, TypeError, ValueError, AttributeError):
-            raise StateError(f"{path} has invalid content", hint="move it away") from None
+            return NotifyState.from_json(document)
+        except (LookupError, TypeError, ValueError, AttributeError, RecursionError):
+            return None
+
+    def _load(self) -> NotifyState:
+        """Return the best state that can be had."""
+        for _ in range(2):  # a spare copy may take the place of a damaged file
+            with suppress(StateError):
+                return self.read()
+        return NotifyState()
 
     @contextmanager
     def _edit(self) -> Iterator[NotifyState]:
-        with store.lock(NAME, timeout=LOCK_TIMEOUT):
-            state = self.read()
+        if self.dry_run:
+            yield self.read()
+            return
+        file = spare.VitalFile(NAME)
+        with ExitStack() as stack:
+            with suppress(LockedError):  # its holder hangs, or was suspended
+                stack.enter_context(spare.lock(NAME, LOCK_TIMEOUT))
+            state = self._load()
             before = repr(state)
+            state.correct_times(self._clock())
+            overtaken = file.read_overtaken_copy()
+            if overtaken and (other := self._parse(overtaken)):
+                other.correct_times(self._clock())
+                state.merge(other)
+            for text in spare.take_damage_reports():
+                state.events.append((State.WARNING, clean(f"WARNING {describe_self()}: {text}")))
             yield state
-            if repr(state) != before and not self.dry_run:
-                store.write_json(state_folder() / f"{NAME}.json", state.to_json())
+            if repr(state) != before or overtaken:
+                with suppress(StateError):  # a spare copy has it, and `find_storage_fault` tells
+                    file.write(state.to_json())
+
+    def find_storage_fault(self) -> str:
+        """Return why the state directory fails; '' if it works, and again has everything that was kept elsewhere."""
+        if spare.VitalFile(NAME).read_overtaken_copy():
+            with self._edit():
+                pass  # merges the copy, which would otherwise be dropped
+        return spare.find_fault()
 
     # ---- composing ----
 
@@ -220,19 +345,23 @@ class Outbox:
     def deliver(self, now: bool = False) -> list[str]:
         """Send what is due, or with `now` everything, and return the new errors. Does nothing while another process delivers."""
         errors: list[str] = []
-        offered = 0
+        offered = None
         # A process that found the lock taken relies on its holder, who therefore looks again.
-        while self.services and (state := self.read()).messages and state.count > offered:
+        while self.services and (state := self._load()).messages and state.count != offered:
             offered = state.count
-            try:
-                with store.lock(f"{NAME}-delivery"), ThreadPoolExecutor(len(self.services)) as pool:
-                    errors += filter(None, pool.map(lambda service: self._deliver_to(service, now), self.services))
-            except LockedError:
-                break
+            with ExitStack() as stack:
+                try:
+                    stack.enter_context(spare.lock(DELIVERY_LOCK))
+                except LockedError:
+                    if not files.is_holder_stopped(state_folder() / f"{DELIVERY_LOCK}.lock"):
+                        break
+                pool = stack.enter_context(ThreadPoolExecutor(len(self.services)))
+                errors += filter(None, pool.map(lambda service: self._deliver_to(service, now), self.services))
         return errors
 
     def _deliver_to(self, service: Service, now: bool) -> str:
-        state, deadline = self.read(), time.monotonic() + self.settings.timeout
+        state = self._load()
+        deadline = time.monotonic() + self.settings.timeout
         failure = state.failures.get(service.id, ServiceFailure())
         if failure.attempts and not (now or failure.is_due(self._clock())):
             return ""
@@ -241,7 +370,7 @@ class Outbox:
             if failed := services.send(service, message.title, message.body, message.state, self.settings.timeout):
                 error, allowed = failed, allowed - 1
             else:
-                self._mark_delivered(service, message.id)
+                self._mark_delivered(service, message)
             if not allowed or time.monotonic() > deadline:
                 break
         with self._edit() as state:
@@ -250,16 +379,19 @@ class Outbox:
                 state.failures[service.id] = ServiceFailure(failure.attempts + 1, self._clock(), error)
         return f"cannot notify {service.label}: {error}; will retry" if error and error != failure.error else ""
 
-    def _mark_delivered(self, service: Service, id: int) -> None:
+    def _mark_delivered(self, service: Service, sent: Message) -> None:
         with self._edit() as state:
             for message in state.messages:
-                if message.id == id:
+                if (message.id, message.body) == (sent.id, sent.body):  # merged states may share ids
                     message.delivered.append(service.id)
             state.messages = [message for message in state.messages if self.list_receivers(message)]
 
     def is_failing(self) -> bool:
-        ids = {service.id for service in self.services}
-        return bool(ids) and not ids.isdisjoint(self.read().failures)
+        """Whether the heartbeat must report failure: a service does not accept messages, or the state cannot be stored."""
+        if self.find_storage_fault():
+            return True
+        failures = self._load().failures
+        return any(service.id in failures for service in self.services)
 
     def ping(self, tag: str) -> list[str]:
         """Request the heartbeat URLs of one tag, and return the errors."""

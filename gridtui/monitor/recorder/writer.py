@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..._base import store
+from ..._base.store import files
 from ..._base.store.database import Database, is_damaged, set_aside
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event
@@ -76,14 +77,6 @@ class _Hour:
     done: int = 0
 
 
-def _is_holder_stopped(lock: Path) -> bool:
-    """Whether the process that has this lock was suspended, as by Ctrl-Z. Always False without proc(5)."""
-    try:
-        return Path(f"/proc/{int(lock.read_text())}/stat").read_text().rpartition(")")[2].startswith(" T")
-    except (OSError, ValueError):
-        return False
-
-
 class RecordingWriter:
     """A locked recording, open for writing. Its methods raise StateError."""
 
@@ -102,7 +95,7 @@ class RecordingWriter:
                 (stack if for_check else opening).enter_context(turn)
             except LockedError as error:
                 raise StateError(f"{path} cannot be written: {error.message}", hint=error.hint) from None
-            self.is_guest = for_check and _is_holder_stopped(path.with_suffix(".lock"))
+            self.is_guest = for_check and files.is_holder_stopped(path.with_suffix(".lock"))
             """Whether a suspended monitor has the lock. It may still add to past hours, so they must not be compacted."""
             if not self.is_guest:
                 stack.enter_context(store.lock(path.stem, path.parent))

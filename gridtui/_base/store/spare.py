@@ -1,0 +1,293 @@
+"""Keep the files that alerts depend on usable while the state directory is full, read-only or damaged.
+
+What cannot be written there becomes a *spare copy*: in a private directory below /dev/shm or /tmp, where the next run from cron finds it,
+or else in the memory of this process. Readers prefer the copy while the file that it replaces is unchanged. The next successful write, or
+`find_fault`, moves it back. All functions block.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import itertools
+import json
+import os
+import stat
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ...errors import LockedError, StateError
+from ...settings import state_folder
+from . import files
+
+PLACES = ("/dev/shm", "/tmp")  # noqa: S108 - `_is_private` guards them
+"""Not XDG_RUNTIME_DIR or TMPDIR, which cron lacks."""
+PROBE_SIZE = 8192
+"""Bytes. Some file systems store smaller files in their metadata, which may have room when the disk is full."""
+_SIGNS_OF_DAMAGE = (errno.EACCES, errno.EPERM, errno.EIO, errno.EBADMSG, errno.ELOOP)
+"""Errors of reading that concern the file, unlike a lack of memory or of descriptors."""
+_UNREADABLE = "unreadable"
+
+_copies_in_memory: dict[Path, str] = {}
+_locks_in_memory: dict[Path, threading.Lock] = {}
+_unreported_damage: dict[Path, str] = {}
+
+
+@dataclass(frozen=True)
+class _Copy:
+    document: Any
+    replaces: str
+    """The digest of the file when the copy was made."""
+    error: str
+    """Why the file could not be written."""
+    is_file_damaged: bool = False
+    """Whether the file must be set aside before it is replaced."""
+
+
+class VitalFile:
+    """The file `name`.json in the state directory, with its spare copy. Writers hold `lock(name)`."""
+
+    def __init__(self, name: str) -> None:
+        self.path = state_folder() / f"{name}.json"
+        self._spare_paths = [folder / self.path.name for folder in _list_spare_folders()]
+
+    def read_stamp(self) -> object:
+        """Return a value that changes with the content; None if there is none."""
+        stamps = [*map(_read_stamp, (self.path, *self._spare_paths)), _copies_in_memory.get(self.path)]
+        return stamps if any(stamps) else None
+
+    def read(self, migrations: Sequence[Callable[[dict[str, Any]], dict[str, Any]]] = ()) -> Any:
+        """Return the current document, or None. Raises StateError like `read_json`; after damage, the next call succeeds."""
+        copy = self._read_copy()
+        if copy and self._is_current(copy):
+            return files.migrate(self.path, copy.document, migrations)
+        if not os.path.lexists(self.path):
+            return None
+        files.ensure_state_dir()
+        if not os.path.isfile(self.path):
+            raise self.set_aside("it is not a regular file")
+        with files.translate_errors(self.path, "be read"):
+            try:
+                content = self.path.read_bytes()
+            except OSError as error:
+                if error.errno not in _SIGNS_OF_DAMAGE:
+                    raise
+                raise self.set_aside(str(error.strerror)) from None
+        try:
+            document = files.parse_json(content)
+        except ValueError as error:
+            raise self.set_aside(str(error)) from None
+        return files.migrate(self.path, document, migrations)
+
+    def read_overtaken_copy(self) -> Any:
+        """Return the document of a copy that no longer counts, because the file has changed since; else None."""
+        copy = self._read_copy()
+        return copy.document if copy and not self._is_current(copy) else None
+
+    def write(self, document: Any) -> None:
+        """Replace the content. Raises StateError if only a spare copy could be kept."""
+        copy = self._read_copy()
+        is_file_damaged = copy is not None and copy.is_file_damaged and self._is_current(copy)
+        try:
+            files.ensure_state_dir()
+            if is_file_damaged and os.path.lexists(self.path):
+                self._move_aside()
+                is_file_damaged = False
+            files.write_json(self.path, document)
+        except StateError as error:
+            self._keep_copy(_Copy(document, self._digest_file(), str(error), is_file_damaged))
+            raise
+        if copy:
+            self._discard_copies()
+
+    def set_aside(self, reason: str) -> StateError:
+        """Stop using a damaged file, without deleting it. Returns the error to raise; `take_damage_reports` has it too."""
+        copy = self._read_copy()
+        if copy and self._is_current(copy):  # the invalid content came from there
+            self._discard_copies()
+            copy = None
+        try:
+            hint = f"it was moved to {self._move_aside().name}, and its data is no longer used"
+        except StateError as failure:
+            hint = "it cannot be moved aside yet, and its data is no longer used"
+            self._keep_copy(_Copy(copy.document if copy else None, self._digest_file(), str(failure), True))
+        error = StateError(f"{self.path} is damaged: {reason}", hint=hint)
+        _unreported_damage[self.path] = str(error)
+        return error
+
+    def can_be_kept(self) -> bool:
+        """Whether what is written now will reach the next process."""
+        size = PROBE_SIZE
+        with suppress(OSError):
+            size += self.path.stat().st_size
+        with suppress(StateError):
+            _probe(files.ensure_state_dir(), size)
+            return True
+        for folder in _create_spare_folders():
+            with suppress(StateError):
+                _probe(folder, size)
+                return True
+        return False
+
+    def restore(self) -> None:
+        """Move a spare copy back. Raises StateError if one remains."""
+        try:
+            with lock(self.path.stem):
+                copy = self._read_copy()
+                if copy and self._is_current(copy):
+                    self.write(copy.document)
+                else:
+                    self._discard_copies()
+        except LockedError:
+            if copy := self._read_copy():
+                raise StateError(copy.error) from None
+
+    def _move_aside(self) -> Path:
+        endings = itertools.chain([".damaged"], (f".damaged.{number}" for number in itertools.count(2)))
+        paths = (self.path.with_name(self.path.name + ending) for ending in endings)
+        aside = next(path for path in paths if not os.path.lexists(path))
+        with files.translate_errors(self.path, "be moved aside"):
+            os.rename(self.path, aside)
+        return aside
+
+    def _digest_file(self) -> str:
+        """Return '' for a missing file."""
+        if not os.path.lexists(self.path):
+            return ""
+        with suppress(OSError):
+            if self.path.is_file():
+                return hashlib.sha256(self.path.read_bytes()).hexdigest()
+        return _UNREADABLE
+
+    def _is_current(self, copy: _Copy) -> bool:
+        return self._digest_file() in ("", copy.replaces)
+
+    def _read_copy(self) -> _Copy | None:
+        if text := _copies_in_memory.get(self.path):
+            return _Copy(**json.loads(text))
+        for path in self._spare_paths:
+            with suppress(OSError, ValueError, TypeError):
+                if _is_private(path.parent):
+                    return _Copy(**files.parse_json(path.read_bytes()))
+        return None
+
+    def _keep_copy(self, copy: _Copy) -> None:
+        text = json.dumps(vars(copy))
+        for folder in _create_spare_folders():
+            with suppress(StateError):
+                files.write(folder / self.path.name, text)
+                self._discard_copies(but=folder)
+                return
+        _copies_in_memory[self.path] = text
+        self._remove_spare_files()
+
+    def _discard_copies(self, but: Path | None = None) -> None:
+        self._remove_spare_files(but)
+        _copies_in_memory.pop(self.path, None)
+
+    def _remove_spare_files(self, but: Path | None = None) -> None:
+        for path in self._spare_paths:
+            if path.parent != but and _is_private(path.parent):
+                with suppress(OSError):
+                    path.unlink()
+                    path.parent.rmdir()  # unless it has other files
+
+
+@contextmanager
+def lock(name: str, timeout: float = 0.0) -> Iterator[Path | None]:
+    """Like `store.lock`, but raises only LockedError. Yields None if the lock is not the one in the state directory."""
+    path = state_folder() / f"{name}.lock"
+    with ExitStack() as stack:
+        try:
+            held = stack.enter_context(files.lock(name, timeout=timeout))
+        except StateError:
+            held = None
+            stack.enter_context(_lock_elsewhere(path, timeout))
+        yield held
+
+
+@contextmanager
+def _lock_elsewhere(path: Path, timeout: float) -> Iterator[None]:
+    with ExitStack() as stack:
+        for folder in _create_spare_folders():
+            with suppress(StateError):
+                stack.enter_context(files.lock(path.stem, folder, timeout))
+                break
+        else:
+            between_threads = _locks_in_memory.setdefault(path, threading.Lock())
+            if not between_threads.acquire(timeout=timeout):
+                raise LockedError(f"another thread holds the lock {path.stem}")
+            stack.callback(between_threads.release)
+        yield
+
+
+def find_fault() -> str:
+    """Move the spare copies back if possible, and return why the state directory still fails; '' if it works."""
+    try:
+        folder = files.ensure_state_dir()
+        _probe(folder, PROBE_SIZE)
+        for name in _list_copies():
+            VitalFile(name).restore()
+        for path in sorted(folder.glob("*.lock")):
+            is_usable = os.path.isfile(path) and not os.path.islink(path) and os.access(path, os.R_OK | os.W_OK)
+            if not is_usable:
+                raise StateError(f"{path} cannot be locked", hint="remove it")
+    except StateError as error:
+        return str(error)
+    return ""
+
+
+def take_damage_reports() -> list[str]:
+    """Return a line for each file that this process has set aside since the last call."""
+    paths = [path for path in list(_unreported_damage) if path.parent == state_folder()]
+    return [text for path in paths if (text := _unreported_damage.pop(path, ""))]
+
+
+def _list_copies() -> list[str]:
+    paths = [path for path in list(_copies_in_memory) if path.parent == state_folder()]
+    for folder in filter(_is_private, _list_spare_folders()):
+        with suppress(OSError):
+            paths += folder.glob("*.json")
+    return sorted({path.stem for path in paths})
+
+
+def _probe(folder: Path, size: int) -> None:
+    """Raise StateError unless the directory accepts a new file of this size."""
+    path = folder / f".probe.{os.urandom(6).hex()}.tmp"
+    with files.translate_errors(folder, "be written"), path.open("xb") as file:
+        path.unlink()
+        file.write(bytes(size))
+
+
+def _read_stamp(path: Path) -> object:
+    try:
+        info = path.stat()
+    except OSError:
+        return None
+    return info.st_ino, info.st_size, info.st_mtime_ns
+
+
+def _list_spare_folders() -> list[Path]:
+    digest = hashlib.sha256(os.fsencode(state_folder())).hexdigest()[:16]
+    return [Path(place, f"gridtui-spare-{os.geteuid()}-{digest}") for place in PLACES]
+
+
+def _create_spare_folders() -> Iterator[Path]:
+    for folder in _list_spare_folders():
+        with suppress(OSError):
+            folder.mkdir(mode=0o700)
+        if _is_private(folder):
+            yield folder
+
+
+def _is_private(folder: Path) -> bool:
+    """Anybody can create a directory of this name."""
+    try:
+        info = folder.lstat()
+    except OSError:
+        return False
+    return stat.S_ISDIR(info.st_mode) and info.st_uid == os.geteuid() and not info.st_mode & 0o077
