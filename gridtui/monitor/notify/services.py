@@ -9,7 +9,7 @@ import warnings
 from base64 import b64encode
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, unquote_to_bytes, urlsplit
@@ -18,6 +18,7 @@ from ..._base.store import files
 from ...errors import SettingsError, UsageError
 from ...model import State, clean
 from ...settings import NotifySettings, decode_text
+from .alerts import shorten
 
 if TYPE_CHECKING:
     import apprise
@@ -129,8 +130,27 @@ def send(service: Service, title: str, body: str, state: State, timeout: float) 
         plugin.overflow_mode = apprise.OverflowMode.TRUNCATE
     if plugin.title_maxlen <= 0:  # Apprise would put it before the text, where it displaces a problem from an SMS
         title = ""
+    if plugin.overflow_mode == apprise.OverflowMode.TRUNCATE:  # unless the URL has `overflow=split`
+        body = shorten(body, partial(_fits, plugin, title))
     with apprise.Apprise(plugin).notify(body, title, _TYPES[state], body_format="text") as result:
         return "" if result else _redact(next((entry.message for entry in result.logs()), "not accepted"), service)
+
+
+def _fits(plugin: Any, title: str, body: str) -> bool:
+    """Whether Apprise sends all of `body`. The limits apply after it has converted the text to the service's format."""
+    from apprise import NotifyFormat
+    from apprise.conversion import convert_between
+
+    converted = convert_between(NotifyFormat.TEXT, plugin.resolve_format(NotifyFormat.TEXT), body)
+    length = len(converted)
+    if plugin.body_max_line_count > 0:
+        line_breaks = converted.count("\n")
+        if line_breaks >= plugin.body_max_line_count:
+            return False
+        length += line_breaks  # they become CR LF
+    if plugin.overflow_amalgamate_title:  # one limit holds for both
+        length += len(title) + plugin.overflow_max_display_count_width + plugin.overflow_buffer
+    return bool(length <= plugin.body_maxlen)
 
 
 def send_test(service: Service, timeout: float) -> str:
