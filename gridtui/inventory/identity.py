@@ -15,6 +15,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from .._base import store
 from .._base.watch_socket import identify
@@ -233,10 +234,21 @@ def _get_place(places: Iterable[_Place], paths: list[str]) -> _Place | None:
     return next((place for place in places if paths and place.paths == paths), None)
 
 
+def _parse_place(entry: Mapping[str, Any]) -> _Place:
+    """Raises TypeError. A value of a wrong type would otherwise end every check."""
+    place = _Place(**entry)
+    are_paths = all(isinstance(path, str) for path in [*place.paths, *place.origin])
+    if not are_paths or not isinstance(place.nodes, dict):
+        raise TypeError("invalid place")
+    if not all(isinstance(digest, str) for digest in place.nodes.values()):
+        raise TypeError("invalid node")
+    return place
+
+
 def _read_places() -> list[_Place]:
     document = store.read_json(path := state_folder() / _FILE)
     try:
-        return [_Place(**entry) for entry in document["places"]] if document else []
+        return [_parse_place(entry) for entry in document["places"]] if document else []
     except (KeyError, TypeError):
         raise StateError(f"{path} is damaged: invalid entry", hint="move it away") from None
 

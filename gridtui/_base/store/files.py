@@ -186,17 +186,18 @@ _LOCK_POLL_INTERVAL = 0.02
 
 
 @contextlib.contextmanager
-def lock(name: str, at: Path | None = None, timeout: float = 0.0) -> Iterator[Path]:
+def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: bool = False) -> Iterator[Path]:
     """Hold the flock(2) `name` in the state directory or `at`, and yield its path. The kernel releases it if the process dies.
 
     Blocks up to `timeout` seconds, then raises LockedError with the holder's pid, even within one process. Raises StateError if the file is
-    unusable. The file is never removed, because that would race.
+    unusable. The file is never removed, because that would race. With `read_only`, it must exist.
     """
     if not _LOCK_NAME.fullmatch(name):
         raise ValueError(f"invalid lock name {name!r}")
     path = (at or ensure_state_dir()) / f"{name}.lock"
+    access = os.O_RDONLY if read_only else os.O_RDWR | os.O_CREAT
     with translate_errors(path, "be opened", hint="remove it"):
-        handle = _open_lock(path)
+        handle = os.open(path, access | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     try:
         until = time.monotonic() + timeout
         try:
@@ -218,16 +219,6 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0) -> Iterator[Pa
         yield path
     finally:
         os.close(handle)
-
-
-def _open_lock(path: Path) -> int:
-    try:
-        return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
-    except OSError as error:
-        # A process that took the lock before the file system turned read-only still holds it.
-        if error.errno == errno.EROFS and path.is_file():
-            return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
-        raise
 
 
 def is_holder_stopped(path: Path) -> bool:

@@ -201,9 +201,11 @@ class VitalFile:
 def lock(name: str, timeout: float = 0.0) -> Iterator[Path | None]:
     """Like `store.lock`, but raises only LockedError. Yields None if the lock is not the one in the state directory."""
     path = state_folder() / f"{name}.lock"
+    # A process that took the lock before the file system turned read-only still holds it.
+    read_only = os.path.isfile(path) and not os.access(path, os.W_OK)
     with ExitStack() as stack:
         try:
-            held = stack.enter_context(files.lock(name, timeout=timeout))
+            held = stack.enter_context(files.lock(name, timeout=timeout, read_only=read_only))
         except StateError:
             held = None
             stack.enter_context(_lock_elsewhere(path, timeout))

@@ -141,7 +141,7 @@ def _fits(plugin: Any, title: str, body: str) -> bool:
     from apprise import NotifyFormat
     from apprise.conversion import convert_between
 
-    converted = convert_between(NotifyFormat.TEXT, plugin.resolve_format(NotifyFormat.TEXT), body)
+    converted = convert_between(NotifyFormat.TEXT, plugin.resolve_format(NotifyFormat.TEXT), body)  # type: ignore[no-untyped-call]
     length = len(converted)
     if plugin.body_max_line_count > 0:
         line_breaks = converted.count("\n")
