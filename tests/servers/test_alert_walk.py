@@ -40,12 +40,11 @@ class Walk:
             controller.repair_storage()
             self.observe(lambda: controller.http.pings[-1] == "/success")
             return
-        before = controller.count("WARNING", "cannot store")
         controller.break_storage(self.rng.choice(STORAGE_FAULTS))
         self.note(controller.fault)
         if controller.fault == "not a directory":
             self.forgettable |= self.down
-        self.observe(lambda: controller.count("WARNING", "cannot store") > before)
+        self.observe(self.is_storage_announced)
         self.observe(lambda: controller.http.pings[-1] == "/failure")
 
     def damage_files(self):
@@ -97,8 +96,9 @@ class Walk:
         elif self.controller.monitor:
             # It has to see the recovery, or the next outage would be the same one.
             self.controller.wait_for(lambda: self.controller.run("check", "--notify", "-w", name).returncode < 2)
-            for _ in range(5):
-                self.controller.wait_for_heartbeat(self.controller.http.pings[-1][1:])
+            pings = self.controller.http.pings
+            enough = len(pings) + 10
+            self.controller.wait_for(lambda: len(pings) > enough)
         else:
             self.run_cron()
 
@@ -117,6 +117,10 @@ class Walk:
         for _ in range(CONFIRMING_RUNS):
             self.controller.keep_full()
             self.controller.run("check", self.rng.choice(["--notify", "--changed"]))
+
+    def is_storage_announced(self):
+        lines = [line for line in self.controller.lines if "cannot store" in line]
+        return bool(lines) and lines[-1].startswith("WARNING")
 
     def list_lines(self, name):
         """With two nodes, a line about `2 nodes` is about each."""
