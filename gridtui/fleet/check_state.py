@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from .._base import store
 from .._base.store import spare
 from .._base.watch_socket import identify
 from ..errors import NewerFormatError, StateError
@@ -84,6 +85,8 @@ class CheckState:
 
     @staticmethod
     def locate(identity: Sequence[str]) -> Path:
+        with suppress(StateError):  # writing reports it
+            store.ensure_state_dir()
         return state_folder() / f"check-{identify(identity)}.json"
 
     def begin_run(self) -> None:
