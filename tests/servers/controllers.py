@@ -87,8 +87,10 @@ class Controller:
             # A file system with files that are open for writing cannot be remounted.
             self._mount("--bind", "-o", "ro", self.disk, self.disk)
         elif fault == "not a directory":
-            self._mount("-t", "tmpfs", "tmpfs", self.disk)
-            self.state.write_text("")
+            cover = self.disk.with_name("cover")
+            cover.mkdir(exist_ok=True)
+            (cover / self.state.name).write_text("")
+            self._mount("--bind", cover, self.disk)
         self.keep_full()
 
     def keep_full(self):
