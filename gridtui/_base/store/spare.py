@@ -83,6 +83,9 @@ class VitalFile:
             raise self.set_aside(str(error)) from None
         return files.migrate(self.path, document, migrations)
 
+    def has_copy(self) -> bool:
+        return self._read_copy() is not None
+
     def read_overtaken_copy(self) -> Any:
         """Return the document of a copy that no longer counts, because the file has changed since; else None."""
         copy = self._read_copy()

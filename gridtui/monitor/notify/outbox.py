@@ -168,6 +168,21 @@ def _require_plain_values(value: Any) -> None:
         raise ValueError(value)
 
 
+def _repeat_if_outdated(state: NotifyState) -> None:
+    """Announce all problems again if `state` is from a file that cannot be written.
+
+    A process that has ended may have called them resolved, and taken its spare copy with it.
+    """
+    file = spare.VitalFile(NAME)
+    if file.has_copy():
+        return
+    try:
+        file.write(state.to_json())
+    except StateError:
+        for known in state.problems.values():
+            alerts.repeat(known.values())
+
+
 def describe_self() -> str:
     """Return the subject of gridtui's own problems."""
     return f"gridtui on {os.uname().nodename}"
@@ -271,6 +286,8 @@ class Outbox:
         """
         with self._edit() as state:
             now, known = self._clock(), state.problems.setdefault(scope, {})
+            if any(problem.rule == alerts.STORAGE for problem in findings.problems.values()):
+                _repeat_if_outdated(state)
             if nodes is not None:
                 alerts.close_removed(known, nodes, now)
             alerts.track(known, findings, now)

@@ -93,6 +93,17 @@ def test_waiting_messages_survive_a_full_disk(checks, has_another_process_writte
     assert checks.run(UP) == expected | ({"job 1:"} if has_another_process_written else set())
 
 
+def test_a_stored_outage_is_repeated_if_what_followed_it_may_have_been_lost(checks):
+    (store.ensure_state_dir() / "any.lock").mkdir()
+    assert checks.run(DOWN) == {"CRITICAL localhost", "WARNING gridtui"}
+    checks.is_full = True
+    assert "RESOLVED localhost" in checks.run(UP)
+    for copy in checks.spare.glob("*/*.json"):
+        copy.unlink()
+    assert "CRITICAL localhost" in checks.run(DOWN)
+    assert checks.run(DOWN) == set()
+
+
 def edit_problem(**values):
     def damage(text):
         document = json.loads(text)
