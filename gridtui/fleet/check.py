@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from .. import inventory as inventories
+from .._base import platform
 from ..errors import LockedError, StateError
 from ..inventory.identity import find_origin, list_node_names
 from ..model import NOTHING, Layer, PingMethod, Reach, State, Verdict, clean, split_key
@@ -442,13 +443,19 @@ def _is_silent(verdict: Verdict, exam: Examination | None) -> bool:
 def _build_observation(
     exam: Examination | None, now: float, summary: PostureDigest | None, metrics: Mapping[str, float]
 ) -> health.Observation:
+    boot_clock = platform.read_boot_clock()
     if exam is None:
-        return health.Observation(reach=Reach(now, pending=True), time=now)
+        return health.Observation(reach=Reach(now, pending=True), time=now, boot_clock=boot_clock)
     parts = exam.sample.parts if exam.sample else {}
     if summary and summary.worse:
         parts = {**parts, "posture": summary.worse}
     return health.Observation(
-        exam.reach, metrics if exam.reach.up else None, parts, now, setup=exam.setup_error is not None
+        exam.reach,
+        metrics if exam.reach.up else None,
+        parts,
+        now,
+        setup=exam.setup_error is not None,
+        boot_clock=boot_clock,
     )
 
 

@@ -388,7 +388,7 @@ class Monitor:
         ]
         silent = frozenset(name for name in down if self._watchers[name].silent)
         lost = health.find_lost_routes(silent, self._watchers, lambda name: self._watchers[name].route)
-        lost = lost or shortage.find_shortages(down, len(remote))
+        lost = lost or shortage.find_shortages(down, len(remote), lambda name: self._watchers[name].state.verdict.layer)
         clock = next((watch.rules.metrics.get("clock") for watch in remote), None)
         outages = sorted({self.source_problem, *(watch.outage for watch in self._watchers.values())} - {""})
         before = self.controller

@@ -175,7 +175,7 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     from ... import inventory
     from ...inventory.identity import is_same_inventory
     from ...monitor import health
-    from ...servers.watch.checks import CheckDeclined
+    from ...servers.watch.checks import CheckDeclined, describe_age
     from ...settings import describe_monitoring
     from ..service.startup import StartupAlert
     from . import check
@@ -207,6 +207,8 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
         warnings=[*context.warnings, *fleet.inventory.warnings, *options.warnings],
         on_warning=warnings.append,
     )
+    if terminal and (age := describe_age(report)):
+        warnings.append(age)
     named = sources if context.sources or environ.get("GRIDTUI_INVENTORY") else ()
     text = check.render_report(report, options, context, fleet, named, terminal and output.allows_colour(environ))
     await reply((int(report.state), text, list(map(clean, warnings)), str(cwd / options.file) if options.file else ""))
