@@ -23,6 +23,7 @@ from ..model import FUNCTION_OUTPUTS, PROJECT_INPUT, PROJECT_OUTPUTS, AttemptKey
 from ..queue import Queue
 from ..spec import headers
 from ..staging import parse_patterns
+from ..staging.databases import list_database, list_journals
 from ..staging.ignore import find_repository, is_environment, is_sent, list_tracked
 from ..staging.model import INCOMPLETE_SUFFIX, OWN_DIRECTORY, PARENT, InputDirectory, is_set_aside
 from ..staging.secret_files import SecretFiles
@@ -32,7 +33,7 @@ from ..workspaces.index import limit_times
 from ..workspaces.record import Origin, ProjectRecord
 from .environments import list_installed
 from .logs import JobLogStore
-from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file, list_database, list_journals
+from .replacement import MAX_NAMES, ReplacementGuard, format_names, is_same_file
 from .results import has_new_time, incoming_directory, move_into_place
 
 

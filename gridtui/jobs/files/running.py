@@ -18,18 +18,12 @@ from ..engines.ssh import SshEngine
 from ..model import PROJECT_OUTPUTS, Attempt, AttemptKey, SandboxLevel, Spec, with_absolute_paths
 from ..queue import Queue
 from ..staging import expand_placeholders, parse_patterns
+from ..staging.databases import list_database, strip_journal_suffix
 from ..staging.model import OWN_DIRECTORY
 from ..staging.outputs import ConflictCheck
 from .logs import JobLogStore
 from .projects import ProjectMerge
-from .replacement import (
-    ReplacementGuard,
-    create_own_directory,
-    format_names,
-    is_same_file,
-    list_database,
-    strip_journal_suffix,
-)
+from .replacement import ReplacementGuard, create_own_directory, format_names, is_same_file
 from .results import MovedFiles, incoming_directory, move_into_place
 
 DEFAULT_DIRECTORY = "job-{number}/{index}"

@@ -19,6 +19,7 @@ from ...model import clean
 from ...settings import state_folder
 from ..model import PROJECT_INPUT, Input, Spec
 from ..staging import scanner
+from ..staging.databases import list_database
 from ..staging.ignore import is_local_only, walk_project
 from ..staging.model import INCOMPLETE_SUFFIX, InputDirectory, InputEntry, InputFile, InputSymlink, is_set_aside
 from ..staging.secret_files import SecretFiles
@@ -251,8 +252,6 @@ class _Scanner:
 
     def _add_journals(self) -> None:
         """Add the ignored journals of the SQLite databases that go along. Without them, rows would be missing or half written."""
-        from ..files.replacement import list_database
-
         for name in self._ignored:
             if name.endswith(("-wal", "-journal")) and name not in self._entries:
                 parts = list_database(Path(self._root), name)
