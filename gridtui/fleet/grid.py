@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
@@ -432,6 +433,7 @@ class AsyncNodeGroup:
     async def submit(self, command: str, **options: object) -> AsyncJob:
         """Queue a job for any of these nodes. `options` are those of `gridtui job submit`, as in `cpus=2, array=range(100)`."""
         from ..jobs.spec.form import parse_keywords
+        from ..jobs.staging.secret_files import describe_withheld
 
         submission = parse_keywords(command, {}, options)
         nodes = self._format_selection((await self).names)
@@ -439,6 +441,8 @@ class AsyncNodeGroup:
         if where:
             submission = replace(submission, spec=replace(submission.spec, where=where))
         submission = submission.for_engine(self._fleet.jobs.engine_for(submission.spec), self._fleet.jobs.on_warning)
+        if withheld := await asyncio.to_thread(describe_withheld, submission.spec):
+            logging.getLogger("gridtui").warning("%s", withheld)
         (number,) = await self._fleet.jobs.submit_all(await self._fleet.prepare_environments([submission]))
         return AsyncJob(self._fleet, JobId(number))
 

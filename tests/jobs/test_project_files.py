@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+import gridtui
 from gridtui.errors import InputError
 from gridtui.jobs.files.projects import prepare_project
 from gridtui.jobs.model import Input, Spec
@@ -45,6 +46,14 @@ async def submit(*, has_workspace=True, **fields):
 def read_snapshot(snapshot):
     entries, sources = snapshots.load(snapshot)
     return {entry.name: Path(sources[entry.digest]).read_bytes() for entry in entries if isinstance(entry, InputFile)}
+
+
+async def test_a_script_is_told_of_a_secret_file_that_its_job_lacks(project, tmp_path, caplog):
+    await submit(secret_files=(str(project / "conf/keys"),))
+    (tmp_path / "hosts").write_text("here ansible_connection=local\n")
+    async with gridtui.connect_async(tmp_path / "hosts") as fleet:
+        await fleet.submit("true", project=str(project), hold=True)
+    assert f"stay here: {project}/conf/keys;" in caplog.text
 
 
 @pytest.mark.parametrize("how", ["workspace", "scheduler", "input", "data", "checkpoint", "link", "moved", "edited"])

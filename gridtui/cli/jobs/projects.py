@@ -143,19 +143,10 @@ def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:
 def describe_secret_files(spec: Spec, *, is_repeated: bool = False) -> str:
     """Name the files that a job lacks because an earlier one got them as `--secret-file`: each once, or all again."""
     from ...jobs.staging import secret_files
-    from ...jobs.staging.ignore import is_sent
-
-    inputs = [item.path for item in spec.inputs]
-    folders = [os.path.realpath(path) for path in (spec._root, *inputs, *spec.data) if path and is_sent(path)]
-    named = {os.path.realpath(path) for path in (*spec.secret_files, *inputs, *spec.data)}
-
-    def is_lacking(path: str) -> bool:
-        is_inside = any(Path(path).is_relative_to(folder) for folder in folders)
-        return is_inside and os.path.isfile(path) and os.path.realpath(path) not in named
 
     try:
         known = secret_files.SecretFiles()
-        paths = [path for path in known if is_lacking(path) and (is_repeated or not known.is_announced(path))]
+        paths = [path for path in secret_files.list_withheld(spec) if is_repeated or not known.is_announced(path)]
         if not paths:
             return ""
         secret_files.mark_announced(paths)

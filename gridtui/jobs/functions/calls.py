@@ -43,6 +43,7 @@ from ..model import (
 from ..spec import Submission
 from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
+from ..staging.secret_files import describe_withheld
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
 from .on_node import PAYLOAD_DIR, RESULTS, TIMED, VERSION
@@ -199,6 +200,8 @@ class FunctionCalls:
         submission = _parse_options(options, function.name, self._jobs, self._probed)
         if requirements:
             submission = await self._add_environment(submission, requirements)
+        if warning := await asyncio.to_thread(describe_withheld, submission.spec):
+            self._warn_once("secret files", warning)
         self._prune_payloads()
         directory = Path(tempfile.mkdtemp(dir=_make_payload_root()))
         try:

@@ -15,7 +15,10 @@ from typing import Any
 
 from ..._base.store import files
 from ...errors import InputError, StateError
+from ...model import clean
 from ...settings import state_folder
+from ..model import Spec
+from .ignore import is_sent
 
 _LOCK_TIMEOUT = 60.0
 
@@ -63,6 +66,30 @@ class SecretFiles:
         with contextlib.suppress(StateError):  # the next scan recognises it again
             remember([path])
         return True
+
+
+def list_withheld(spec: Spec) -> list[str]:
+    """Return the remembered files that a job lacks, although they are in its folders. Raises InputError."""
+    inputs = [item.path for item in spec.inputs]
+    folders = [
+        os.path.realpath(path) for path in (spec._root or spec.project, *inputs, *spec.data) if path and is_sent(path)
+    ]
+    named = {os.path.realpath(path) for path in (*spec.secret_files, *inputs, *spec.data)}
+
+    def is_withheld(path: str) -> bool:
+        is_inside = any(Path(path).is_relative_to(folder) for folder in folders)
+        return is_inside and os.path.isfile(path) and os.path.realpath(path) not in named
+
+    return list(filter(is_withheld, SecretFiles())) if folders else []
+
+
+def describe_withheld(spec: Spec) -> str:
+    """Return the warning about these files for Python and the dashboard; '' if there are none. Raises InputError."""
+    paths = list_withheld(spec)
+    if not paths:
+        return ""
+    listed = clean(", ".join(paths), 500)
+    return f"files of an earlier --secret-file stay here: {listed}; to send one on purpose, name it as an input"
 
 
 def remember(paths: Iterable[str]) -> None:

@@ -14,6 +14,7 @@ from ...jobs.files.download import JobDownload, download
 from ...jobs.model import ENDED, JobId, Spec
 from ...jobs.spec import FIELDS, Submission
 from ...jobs.spec.form import parse_form
+from ...jobs.staging.secret_files import describe_withheld
 from ...jobs.summaries import notable_engine
 from ...settings import configured_engines
 from ..context import DashboardContext
@@ -151,6 +152,9 @@ class SubmitForm:
         submissions: Sequence[Submission] = await self._parse(values, [])
         if any(submission.requirements for submission in submissions):  # takes minutes, and may ask for a passphrase
             raise UsageError("cannot install `requirements` from the dashboard", hint="use `gridtui job submit`")
+        for submission in submissions:
+            if withheld := await asyncio.to_thread(describe_withheld, submission.spec):
+                context.app.warn(withheld)
         jobs = context.queue.jobs
         before, jobs.on_warning = jobs.on_warning, context.app.warn
         try:
