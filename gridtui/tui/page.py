@@ -14,7 +14,7 @@ from textual.widget import Widget
 from textual.widgets import Input, Static
 
 from ..errors import CommandError, GridtuiError, SelectionError
-from .actions import LIVE_ONLY, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
+from .actions import BY_NAME, LIVE_ONLY, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
 from .context import DashboardContext, get_context
 from .fleet import summary
 from .history.plots import PagePlots
@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from .kit.output import OutputLines  # imports exec: too slow for the first paint
 
 LAYER = "over"
+HABITUAL_PROMPTS = ("exec", "push", "filter")
+"""The actions after whose key people type on without looking."""
 
 
 def format_error(error: GridtuiError) -> StyledText:
@@ -165,6 +167,16 @@ class Page(Screen[None]):
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
         """More (label, text) pairs for the clipboard, such as ("output", ...). A function builds long text on demand."""
         return ()
+
+    def on_key(self, event: events.Key) -> None:
+        """Ignore the text after a key that opens a prompt on other screens, but not on this one."""
+        context = self.context
+        for name in HABITUAL_PROMPTS:
+            keys = context.keys.get(name, BY_NAME[name].key).split(",")
+            if event.key in keys and event.key not in self.active_bindings:
+                context.app.drop_typing()
+                context.app.warn(f"{context.key(name)} ({BY_NAME[name].text}) does nothing on this screen")
+                return
 
     def on_click(self, event: events.Click) -> None:
         if event.button == RIGHT_BUTTON:

@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from textual import events
 from textual.widgets import Input
 
 from gridtui.exec import Task
@@ -116,6 +117,7 @@ async def test_a_password_question_waits_for_a_half_typed_line():
         ("y", True),
         ("y\n", True),
         ("yes\n", True),
+        ("yy", True),
         ("n", False),
         ("no\n", False),
         (":exec systemctl\n", None),
@@ -133,6 +135,42 @@ async def test_only_a_word_of_its_own_answers_a_question(set_pause, typed, answe
         assert (question.result() if question.done() else None) is answer
         assert len(app.screen_stack) == (2 if answer is None else 1)
         question.cancel()
+
+
+async def test_a_hesitation_after_the_first_letter_is_no_consent(set_pause):
+    app = make_dashboard(FakeFleet(3))
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        set_pause(2.0)
+        question = await ask_by_itself(app, pilot)
+        app.post_message(events.Key("y", "y"))
+        await asyncio.sleep(0.9)
+        await type_text(pilot, "um list")
+        assert not question.done()
+        question.cancel()
+
+
+async def test_a_command_is_ignored_on_a_screen_without_exec(set_pause):
+    app = gallery_app(gallery_fleet())
+    async with app.run_test(size=WIDE) as pilot:
+        await open_scene(app, pilot, "updates")
+        page = app.screen
+        set_pause(60.0)
+        await type_text(pilot, "xAuptime")
+        assert app.screen is page
+        assert "x (exec) does nothing" in notices(app)
+
+
+async def test_a_password_that_is_typed_too_early_is_not_kept():
+    fleet = FakeFleet(1)
+    app = make_dashboard(fleet)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await pilot.press("x", "f2")
+        prompt = app.focused
+        await type_text(pilot, "id\nhunter2\n")
+        await until(pilot, lambda: isinstance(app.screen, SecretScreen) or fleet.secret)
+        assert "hunter2" not in repr([prompt.value, prompt._history])
 
 
 async def test_a_question_takes_no_answer_before_anyone_can_have_seen_it(set_pause):

@@ -68,6 +68,8 @@ class Question(Dialog[AnswerT]):
     def __init__(self) -> None:
         super().__init__()
         self.takes_answers = True
+        self._word_gap = REACTION
+        """The share of a typing pause for which an answer waits for a further letter."""
         self._last_text = -math.inf
         """When the last letter of other text arrived."""
 
@@ -99,10 +101,11 @@ class Question(Dialog[AnswerT]):
         if not self.takes_answers:
             return False
         app = self._base_app
-        await asyncio.sleep(REACTION * app.typing_pause)
+        await asyncio.sleep(self._word_gap * app.typing_pause)
         rest = app.peek_typing()
         word = f"{event.character}{rest}".rstrip("\r")
-        if len(word) > 1 and not any(answer.startswith(word) for answer in ANSWER_WORDS):
+        is_one_letter = len(set(word)) == 1  # also if an impatient user has repeated it
+        if not is_one_letter and not any(answer.startswith(word) for answer in ANSWER_WORDS):
             self._ignore_text()
             return False
         if rest:
@@ -176,6 +179,7 @@ class ConfirmScreen(Question[bool | None]):
     def on_mount(self) -> None:
         reaction_time = REACTION * self._base_app.typing_pause
         if self.opens_by_itself and reaction_time:
+            self._word_gap = 1.0  # beside an upgrade or a reboot, that delay is nothing
             self.takes_answers = False
             self.set_timer(reaction_time, self._offer_answers)
         self._show()

@@ -270,12 +270,20 @@ class ExecScreen(RunScreen):
         if not command and self.operation is not None:
             return
         if self.running:
-            prompt = self.query_one(Prompt)
-            prompt.remember(command)
-            prompt.select_all()  # further text replaces this command, and is not joined to it
-            self.context.app.warn("not run: the last command is still running; press Enter again when it has ended")
+            self._postpone(command)
+        else:
+            self.run_typed(command, at_prompt=True)
+
+    def _postpone(self, line: str) -> None:
+        """Deal with a line that was entered during a run."""
+        prompt = self.query_one(Prompt)
+        if self._exec_task is not None and self._exec_task.sudo:
+            prompt.clear()  # it may be the password, typed before its dialog has opened
+            self.context.app.warn("dropped this line: the last command is still running")
             return
-        self.run_typed(command, at_prompt=True)
+        prompt.remember(line)
+        prompt.select_all()  # further text replaces this command, and is not joined to it
+        self.context.app.warn("not run: the last command is still running; press Enter again when it has ended")
 
     def run_typed(self, command: str, *, at_prompt: bool = False) -> None:
         """Run a command on the current targets. As on the command line, `--` before it allows words that name nodes."""
