@@ -29,6 +29,8 @@ SUDO_FAILED = "gridtui-push-sudo-failed"
 
 FILE_LIST = ("--from0", "--no-implied-dirs")
 """With `--files-from`, rsync then leaves the directories above the listed names as they are, and follows those that are links."""
+IN_PLACE = "--inplace"
+"""Write into the existing file. rsync does not accept it together with `--partial-dir`."""
 _PULL_OPTIONS = ("--no-devices", "--chmod=Fug-s")
 """A node's device files and set-user-ID programs must give nobody rights on this machine."""
 
@@ -119,7 +121,7 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
         *(_PULL_OPTIONS if plan.direction is Direction.PULL else ()),
         "-s",  # the long name changed with 3.2.6
         "--partial",
-        f"--partial-dir={PARTIAL_DIRECTORY}",
+        *(() if IN_PLACE in wanted.more else (f"--partial-dir={PARTIAL_DIRECTORY}",)),
         "--no-human-readable",
         "--outbuf=L",
         f"--info={'stats2,progress2' if progress and not wanted.dry_run else 'stats2'}",

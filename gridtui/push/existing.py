@@ -1,7 +1,8 @@
 """What a push finds at its destination, and how rsync must run so that this survives.
 
 rsync replaces a file with a new one, which belongs to whoever runs rsync. So files of other owners are sent in passes of their own, each
-with a `--chown`. The result is that of cp(1), but every file is still replaced atomically.
+with a `--chown`. The result is that of cp(1), but the files are still replaced atomically. Only those with ACLs, extended
+attributes or hard links, which a new file would not have, are written in place.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from .command import split_plan
+from .command import IN_PLACE, split_plan
 from .model import TransferOptions, TransferPlan
 from .sources import PushSources
 
@@ -26,10 +27,12 @@ ROOT_MODE_MASK = 0o755
 _RECORD_END = "//\n"
 """No path contains it, unlike a newline alone."""
 _RECORD = re.compile(
-    r"(?P<mode>[0-9a-f]{1,8}) (?P<uid>\d{1,10}) (?P<gid>\d{1,10}) (?P<size>\d{1,20}) (?P<second>-?\d{1,20}) "
+    r"(?P<mode>[0-9a-f]{1,8}) (?P<uid>\d{1,10}) (?P<gid>\d{1,10}) "
+    r"(?P<links>\d{1,20}) (?P<device>\d{1,20}) (?P<inode>\d{1,20}) (?P<size>\d{1,20}) (?P<second>-?\d{1,20}) "
     r"\S+ [\d:]+(?:\.(?P<millisecond>\d{3})\d*)? (?:\S+ )??\./(?P<name>.*)",
     re.DOTALL | re.ASCII,
 )
+_GETFATTR_ESCAPE = re.compile(r"\\([0-7]{3})")
 
 
 class ExistingFile(NamedTuple):
@@ -39,6 +42,10 @@ class ExistingFile(NamedTuple):
     """With the type's bits, as in stat(2)."""
     uid: int
     gid: int
+    links: int
+    """The number of its names."""
+    device: int
+    inode: int
     size: int
     second: int
     """The time of the last change, since 1970."""
@@ -57,8 +64,22 @@ def parse_existing(text: str) -> Iterator[tuple[str, ExistingFile]]:
     """Yield the names and files in an answer of `describe` in precheck.sh."""
     for record in text.split(_RECORD_END):
         if match := _RECORD.fullmatch(record):
-            numbers = (int(match[name] or 0) for name in ("uid", "gid", "size", "second", "millisecond"))
+            numbers = (int(match[name] or 0) for name in ExistingFile._fields[1:])
             yield match["name"], ExistingFile(int(match["mode"], 16), *numbers)
+
+
+def parse_attributes(text: str, files: Mapping[str, ExistingFile]) -> set[str]:
+    """Return those names of `files` that an answer of `find_attributes` in precheck.sh mentions."""
+    lines = {_GETFATTR_ESCAPE.sub(lambda match: chr(int(match[1], 8)), line) for line in text.split("\n")}
+    return {name for name, file in files.items() if str(file.inode) in lines or f"# file: ./{name}" in lines}
+
+
+class WriteMethod(NamedTuple):
+    """The options of rsync that differ between the files of one push."""
+
+    chown: str
+    chmod: str
+    more: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +96,13 @@ class Destination:
     """The group that new files get, or None if that depends on their directory."""
     needs_checksum: bool = False
     """Whether sizes and times could hide a change."""
+    in_place: frozenset[str] = frozenset()
+    """Files that are overwritten and not replaced, so that they keep their ACLs, extended attributes and hard links."""
+    login_uid: int | None = None
+
+    def may_set_times(self, uid: int | None) -> bool:
+        """Whether the push may set the times of a file with this owner."""
+        return self.is_root or uid == self.login_uid
 
     def adapt_options(self, wanted: TransferOptions) -> TransferOptions:
         """Return the options for all files of this node."""
@@ -82,14 +110,26 @@ class Destination:
         more = (*wanted.more, "--no-perms") if keeps_modes else wanted.more
         return replace(wanted, more=more, checksum=wanted.checksum or self.needs_checksum)
 
-    def group_files(self, wanted: TransferOptions) -> dict[tuple[str, str], set[str]]:
-        """Return the names that need another `--chown` and `--chmod` than the wanted ones, by these two values."""
-        groups: dict[tuple[str, str], set[str]] = {}
+    def group_files(self, wanted: TransferOptions) -> dict[WriteMethod, set[str]]:
+        """Return the names that need other options than the wanted ones, by these options."""
+        groups: dict[WriteMethod, set[str]] = {}
+        usual = WriteMethod(wanted.chown, wanted.chmod)
         for name, file in self.existing.items():
-            values = self._choose_chown(file, wanted), self._choose_chmod(file, wanted)
-            if name not in self.kept and values != (wanted.chown, wanted.chmod):
-                groups.setdefault(values, set()).add(name)
+            method = self._choose_method(name, file, wanted)
+            if name not in self.kept and method != usual:
+                groups.setdefault(method, set()).add(name)
         return groups
+
+    def _choose_method(self, name: str, file: ExistingFile, wanted: TransferOptions) -> WriteMethod:
+        chmod = self._choose_chmod(file, wanted)
+        if name not in self.in_place:
+            return WriteMethod(self._choose_chown(file, wanted), chmod)
+        more = [IN_PLACE]
+        if not chmod:
+            more.append("--no-perms")  # a new mode would change the ACL's mask
+        if not self.may_set_times(file.uid):
+            more.append("--no-times")
+        return WriteMethod(wanted.chown, chmod, tuple(more))
 
     def _choose_chown(self, file: ExistingFile, wanted: TransferOptions) -> str:
         if not stat.S_ISREG(file.mode):
@@ -124,8 +164,8 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
         return [RsyncPass(plan)]
     if len(sources.roots) == 1 and not sources.roots[0].is_directory:
         # A list cannot give a file another name.
-        [(chown, chmod)] = groups
-        return [RsyncPass(_with_attributes(plan, chown, chmod))]
+        [method] = groups
+        return [RsyncPass(_with_method(plan, method))]
 
     deletion, copy = split_plan(plan, is_listed=sources.is_filtered or bool(groups))
     passes = [RsyncPass(deletion)] if deletion else []
@@ -134,14 +174,15 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
     entries = await sources.stat_all()
     rest = {entry.name for entry in entries if entry.name} - destination.kept.union(*groups.values())
     if rest:
-        groups[plan.options.chown, plan.options.chmod] = rest
+        groups[WriteMethod(plan.options.chown, plan.options.chmod)] = rest
     # Directories come last, because writing a file changes the time of its directory.
     directories = {name for name, file in destination.existing.items() if stat.S_ISDIR(file.mode)}
-    for (chown, chmod), names in sorted(groups.items(), key=lambda group: not directories.isdisjoint(group[1])):
+    for method, names in sorted(groups.items(), key=lambda group: not directories.isdisjoint(group[1])):
         listed = await sources.format_file_list(entry for entry in entries if entry.name in names)
-        passes.append(RsyncPass(_with_attributes(copy, chown, chmod), listed))
+        passes.append(RsyncPass(_with_method(copy, method), listed))
     return passes
 
 
-def _with_attributes(plan: TransferPlan, chown: str, chmod: str) -> TransferPlan:
-    return replace(plan, options=replace(plan.options, chown=chown, chmod=chmod))
+def _with_method(plan: TransferPlan, method: WriteMethod) -> TransferPlan:
+    more = (*plan.options.more, *method.more)
+    return replace(plan, options=replace(plan.options, chown=method.chown, chmod=method.chmod, more=more))

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import filecmp
 import grp
 import os
 import posixpath
 import pwd
 import re
 import stat
+import tempfile
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
@@ -19,11 +22,13 @@ from ..errors import InputError
 from ..inventory.become import RunCommand, build_password_input, build_root_shell
 from ..model import clean
 from ..ssh import portable, quote
-from . import guard
-from .existing import COMPARED_BYTES, Destination, ExistingFile, parse_existing
+from . import conflicts, guard
+from .command import pull_directory
+from .conflicts import Conflict, SentFile
+from .existing import COMPARED_BYTES, Destination, ExistingFile, parse_attributes, parse_existing
 from .guard import is_within
 from .lockout import Account, NodeLogins, PushedFile, is_sshd_config
-from .model import TransferPlan, remote_path
+from .model import TransferOptions, TransferPlan, means_contents, remote_path
 from .sources import PushSources, SourceEntry
 
 MAX_OUTPUT = 64 << 20
@@ -40,6 +45,10 @@ _NAMES_PER_CALL = 200
 _CALLS_PER_COMMAND = 200
 """Few enough for MAX_OUTPUT and the time limit."""
 _CHMOD = re.compile(r"F?(?:([0-7]{3,4})|([ugoa]*)([-+=])([rwxXst]*))")
+_KEPT_ATTRIBUTES = r"^(user|trusted)\.|^system\.posix_acl_access"
+"""Not those that a file system or SELinux gives to every file."""
+_DEFAULT_ACL = r"^system\.posix_acl_default"
+_LISTED_TYPES = {"d": stat.S_IFDIR, "l": stat.S_IFLNK, "f": stat.S_IFREG}
 _Item = TypeVar("_Item")
 
 
@@ -81,16 +90,105 @@ async def inspect_destination(
     `on_no_aes` is called if the node lacks AES instructions. Raises RefusedError, and what `run` raises.
     """
     try:
+        await _refuse_same_names(sources)
         return await _Precheck(sources, _NodeScript(sources.plan, run, password)).finish(on_no_aes)
     except InputError as error:
         raise RefusedError(str(error)) from None
 
 
-async def check_pull(plan: TransferPlan, run: RunCommand, password: str | None = None) -> None:
-    """Raise RefusedError if root would read through another user's link. Also raises what `run` raises."""
+async def _refuse_same_names(sources: PushSources) -> None:
+    if len(sources.roots) == 1:
+        return
+    local = await sources.stat_all()
+    files = (SentFile(entry.path, entry.name, info.st_mode) for entry, info in local.items() if entry.name)
+    if conflict := await asyncio.to_thread(next, conflicts.find_same_names(files), None):
+        raise RefusedError(f"nothing was copied, because {conflict.reason}")
+
+
+async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: str | None = None) -> None:
+    """Raise RefusedError if a file would be lost, or root would read through another user's link.
+
+    Also raises what `run` raises.
+    """
     script = _NodeScript(plan, run, password)
-    for answer in await script.ask([("find_foreign_source", remote_path(source)) for source in plan.sources]):
+    patterns = [remote_path(source) for source in plan.sources]
+    calls = [(function, pattern) for function in ("find_foreign_source", "expand_source") for pattern in patterns]
+    answers = await script.ask(calls)
+    for answer in answers[: len(patterns)]:
         script.refuse_foreign_link(*answer)
+    roots = [
+        SentFile(path, "" if means_contents(path) else posixpath.basename(path), mode)
+        for [text] in answers[len(patterns) :]
+        for path, mode in _parse_listing(text)
+    ]
+    directory = pull_directory(plan, node)
+    trees = await asyncio.to_thread(_choose_trees, roots, directory, plan.options)
+    listings = await script.ask([("list_tree", tree.path) for tree in trees]) if trees else []
+
+    def find_conflicts() -> list[Conflict]:
+        files = [root for root in roots if root.name]
+        for tree, [text] in zip(trees, listings, strict=True):
+            files += _parse_tree(tree, text)
+        found = list(conflicts.find_same_names(files))
+        if not plan.options.delete:
+            found += conflicts.find_other_types(files, directory)
+        return found
+
+    found = await asyncio.to_thread(find_conflicts)
+    if found and plan.options.filters:
+        found = await _drop_excluded(found, plan.options)
+    if found:
+        raise RefusedError(f"nothing was copied, because {found[0].reason}")
+
+
+def _choose_trees(roots: Sequence[SentFile], directory: str, options: TransferOptions) -> list[SentFile]:
+    """Return the node's directories whose contents can meet those of another source, or local files."""
+    counts = Counter(root.name for root in roots)
+
+    def can_conflict(root: SentFile) -> bool:
+        if counts[root.name] > 1 or ("" in counts and len(roots) > 1):
+            return True
+        try:
+            return not options.delete and bool(os.listdir(os.path.join(directory, root.name)))
+        except OSError:
+            return False
+
+    return [root for root in roots if stat.S_ISDIR(root.mode) and can_conflict(root)]
+
+
+def _parse_listing(text: str) -> Iterator[tuple[str, int]]:
+    """Yield the paths and types in an answer of `expand_source` or `list_tree` in precheck.sh."""
+    for record in text.split("//\n"):
+        if record[:1] in _LISTED_TYPES:
+            yield record[1:], _LISTED_TYPES[record[0]]
+
+
+def _parse_tree(tree: SentFile, text: str) -> Iterator[SentFile]:
+    """Yield the files in an answer of `list_tree`, except for names that would lead out of the directory."""
+    for path, mode in _parse_listing(text):
+        name = path.removeprefix("./")
+        if {"", ".", ".."}.isdisjoint(name.split("/")):
+            yield SentFile(posixpath.join(tree.path, name), posixpath.join(tree.name, name), mode)
+
+
+async def _drop_excluded(found: Sequence[Conflict], options: TransferOptions) -> list[Conflict]:
+    """Return the conflicts whose files pass the filters. The local rsync decides, on empty files with the same names."""
+
+    def create_files(top: str) -> None:
+        for file, _ in found:
+            path = Path(top, file.name)
+            with contextlib.suppress(FileExistsError, NotADirectoryError):  # another conflict has this name
+                path.parent.mkdir(parents=True, exist_ok=True)
+                if stat.S_ISDIR(file.mode):
+                    path.mkdir()
+                else:
+                    path.touch()
+
+    with tempfile.TemporaryDirectory(prefix="gridtui-pull-") as top:
+        await asyncio.to_thread(create_files, top)
+        plan = TransferPlan((f"{top}/",), ".", options=TransferOptions(filters=options.filters))
+        sent = {entry.name for entry in await PushSources(plan).list_all()}
+    return [conflict for conflict in found if conflict.file.name in sent]
 
 
 def explain_link(path: str, target: str) -> str:
@@ -152,6 +250,8 @@ class _Precheck:
         """Whether the destination is the name of the only file, and not its directory."""
         self._existing: dict[str, ExistingFile] = {}
         """What the node has in the place of each entry of the sources. "." is the directory that receives them."""
+        self._with_attributes: set[str] = set()
+        """The existing files whose ACL or extended attributes a new file would not get."""
 
     async def finish(self, on_no_aes: Callable[[], None]) -> Destination:
         plan, written = self._plan, remote_path(self._plan.destination)
@@ -208,6 +308,8 @@ class _Precheck:
             await self._find_existing(local, parent if self._is_renamed else written)
         kept = await self._check_entries()
         await self._check_links(local, kept)
+        if not plan.options.delete:
+            await asyncio.to_thread(self._check_types, local)
         contents = [root for root in self._sources.roots if not root.name]
         is_altered = plan.options.chmod or plan.options.chown or kept
         if exists and contents and (is_altered or _describe(contents[0].path) != attributes):
@@ -223,15 +325,33 @@ class _Precheck:
         entry_names["."] = "."
         paths = [f"./{name}" for name in entry_names]
         calls = [("describe", directory, *some) for some in _split(paths, _NAMES_PER_CALL)]
-        for some_calls in _split(calls, _CALLS_PER_COMMAND):
-            text = "".join(text for [text] in await self._script.ask(some_calls))
-            found = await asyncio.to_thread(dict, parse_existing(text))
-            self._existing |= {entry_names[name]: file for name, file in found.items() if name in entry_names}
+        described = await asyncio.to_thread(dict, parse_existing(await self._ask_many(calls)))
+        found = {name: file for name, file in described.items() if name in entry_names}
+        self._existing = {entry_names[name]: file for name, file in found.items()}
+        self._with_attributes = {entry_names[name] for name in await self._find_attributes(directory, found)}
         if self._plan.options.sudo:
             inside = [f"{directory}/{name}" for name, file in self._existing.items() if stat.S_ISDIR(file.mode)]
             [[hidden]] = await self._script.ask([("find_hidden", directory, *inside)])
             if hidden:
                 self._refuse_hidden(hidden)
+
+    async def _ask_many(self, calls: Sequence[Sequence[str]]) -> str:
+        """Return the joined answers of any number of calls."""
+        texts = []
+        for some_calls in _split(calls, _CALLS_PER_COMMAND):
+            texts += [text for [text] in await self._script.ask(some_calls)]
+        return "".join(texts)
+
+    async def _find_attributes(self, directory: str, found: Mapping[str, ExistingFile]) -> list[str]:
+        """Return the files that have an ACL or extended attributes, or whose directory gives new files an ACL."""
+        files = [name for name, file in found.items() if stat.S_ISREG(file.mode)]
+        parents = {name: posixpath.dirname(name) or "." for name in files}
+        calls = []
+        for pattern, names in ((_KEPT_ATTRIBUTES, files), (_DEFAULT_ACL, set(parents.values()))):
+            paths = [f"./{name}" for name in names]
+            calls += [("find_attributes", directory, pattern, *some) for some in _split(paths, _NAMES_PER_CALL)]
+        marked = await asyncio.to_thread(parse_attributes, await self._ask_many(calls), found)
+        return [name for name in files if name in marked or parents[name] in marked]
 
     def _refuse_hidden(self, path: str) -> None:
         """Where sudoers allows only rsync, we cannot see whose files root would take."""
@@ -248,11 +368,53 @@ class _Precheck:
             file = self._existing.get(entry.name)
             if not file or not stat.S_ISLNK(file.mode) or stat.S_ISLNK(info.st_mode):
                 continue
-            path = self._base if self._is_renamed else posixpath.join(self._base, entry.name)
+            path = self._get_target(entry)
             [target], foreign_link = await self._script.ask([("show_link", path), ("find_foreign_link", path)])
             if entry.name not in kept:
                 raise RefusedError(f"nothing was copied, because {explain_link(clean(path), clean(target.strip()))}")
             self._script.refuse_foreign_link(*foreign_link)
+
+    def _get_target(self, entry: SourceEntry) -> str:
+        """Return the entry's path on the node."""
+        return self._base if self._is_renamed else posixpath.join(self._base, entry.name)
+
+    def _check_types(self, local: Mapping[SourceEntry, os.stat_result]) -> None:
+        """Refuse to replace a file or directory with something of another type."""
+        for entry, info in local.items():
+            file = self._existing.get(entry.name)
+            if file and stat.S_IFMT(file.mode) not in (stat.S_IFMT(info.st_mode), stat.S_IFLNK):
+                reason = conflicts.explain_other_type(self._get_target(entry), file.mode, info.st_mode)
+                raise RefusedError(f"nothing was copied, because {reason}")
+
+    def _find_hard_links(self, local: Mapping[SourceEntry, os.stat_result]) -> set[str]:
+        """Return the files that must be written in place, so that their other names get the new content too."""
+        entries_by_inode: dict[tuple[int, int], list[SourceEntry]] = {}
+        for entry, info in local.items():
+            file = self._existing.get(entry.name)
+            if file and file.links > 1 and stat.S_ISREG(file.mode) and stat.S_ISREG(info.st_mode):
+                entries_by_inode.setdefault((file.device, file.inode), []).append(entry)
+        linked: set[str] = set()
+        for first, *others in entries_by_inode.values():
+            names = {entry.name for entry in (first, *others)}
+            are_all_sent = len(names) == self._existing[first.name].links
+            if self._plan.options.hard_links and are_all_sent and names.isdisjoint(self._with_attributes):
+                continue  # rsync links them as in the source
+            for other in others:
+                self._refuse_other_content(first, other)
+            linked |= names
+        return linked
+
+    def _refuse_other_content(self, first: SourceEntry, second: SourceEntry) -> None:
+        """Two names of one file on the node cannot get different contents."""
+        try:
+            is_equal = os.path.samefile(first.path, second.path) or filecmp.cmp(first.path, second.path, shallow=False)
+        except OSError as error:
+            raise InputError(f"cannot read {clean(str(error.filename))}: {(error.strerror or '').lower()}") from None
+        if not is_equal:
+            raise RefusedError(
+                f"nothing was copied, because {clean(self._get_target(first))} and {clean(self._get_target(second))} "
+                "are hard links to one file, but their sources differ; fix: remove one of them on the node first"
+            )
 
     def _build_destination(self, local: Mapping[SourceEntry, os.stat_result], kept: set[str]) -> Destination:
         existing: dict[str, ExistingFile] = {}
@@ -267,7 +429,17 @@ class _Precheck:
         gid = "0" if self._plan.options.sudo else self._script.login.gid
         is_inherited = any(stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID for file in self._existing.values())
         new_group = int(gid) if gid.isdecimal() and not is_inherited else None
-        return Destination(frozenset(kept), existing, self._script.is_root, new_group, needs_checksum)
+        in_place = self._find_hard_links(local) | self._with_attributes.intersection(existing)
+        uid = self._script.login.uid
+        return Destination(
+            frozenset(kept),
+            existing,
+            self._script.is_root,
+            new_group,
+            needs_checksum,
+            in_place=frozenset(in_place),
+            login_uid=int(uid) if uid.isdecimal() else None,
+        )
 
     def _locate(self, name: str) -> str:
         return self._unalias(posixpath.normpath(posixpath.join(self._base, name)))

@@ -35,9 +35,9 @@ key_settings() { grep -hiE '^[[:space:]]*(Authorized[a-z]*File|HostKey|TrustedUs
 # try_sshd TEXT: sshd's complaints about this configuration.
 try_sshd() { printf '%s\n' "$1" | sshd -t -f /dev/stdin 2>&1 | grep /dev/stdin | grep -v -i -e deprecated -e unsupported\ option | answer; }
 
-# describe DIRECTORY NAME...: the type and mode, owner, group, size and time of those that exist.
+# describe DIRECTORY NAME...: the type and mode, owner, group, number of names, device, inode, size and time of those that exist.
 describe() (
-    cd -P "$1" 2>/dev/null && shift && stat -c '%f %u %g %s %Y %y %n//' "$@" 2>/dev/null
+    cd -P "$1" 2>/dev/null && shift && stat -c '%f %u %g %h %d %i %s %Y %y %n//' "$@" 2>/dev/null
     printf '\0'
 )
 
@@ -85,11 +85,97 @@ print_foreign_link() {
 
 find_foreign_link() { print_foreign_link "$1" || printf '\0\0\0'; }
 
-# find_foreign_source PATTERN: the same for a pull. A link at the end is copied, not followed.
-find_foreign_source() {
-    local IFS='' path
-    for path in $1; do
-        print_foreign_link "${path%/*}" && return
+# visit_matches FUNCTION PATTERN [PREFIX]: call FUNCTION with each match, until it succeeds.
+# In rsync's patterns, unlike the shell's, a wildcard also matches a leading dot.
+visit_matches() {
+    local part="${2%%/*}" rest='' path
+    case $2 in
+    *[*?[]*) ;;
+    *)
+        "$1" "$3$2"
+        return
+        ;;
+    esac
+    case $2 in */*) rest=/${2#*/} ;; esac
+    case $part in
+    *[*?[]*) ;;
+    *)
+        visit_matches "$1" "${rest#/}" "$3$part/"
+        return
+        ;;
+    esac
+    for path in "$3"* "$3".*; do
+        # shellcheck disable=SC2254
+        case ${path##*/} in
+        . | ..) ;;
+        $part) visit_matches "$1" "$rest" "$path" && return ;;
+        esac
     done
-    printf '\0\0\0'
+    return 1
 }
+
+print_foreign_parent() { print_foreign_link "${1%/*}"; }
+
+# find_foreign_source PATTERN: find_foreign_link for a pull. A link at the end is copied, not followed.
+find_foreign_source() { visit_matches print_foreign_parent "$1" || print_foreign_parent "$1" || printf '\0\0\0'; }
+
+# print_type PATH: d (directory), l (link) or f (regular file), and the path. It fails, so that visit_matches goes on.
+print_type() {
+    if [ -L "$1" ]; then
+        printf 'l%s//\n' "$1"
+    elif [ -d "$1" ]; then
+        printf 'd%s//\n' "$1"
+    elif [ -f "$1" ]; then
+        printf 'f%s//\n' "$1"
+    fi
+    return 1
+}
+
+# expand_source PATTERN: the type and path of each match. Without one, rsync takes the pattern as a name.
+expand_source() {
+    local matches
+    matches=$(visit_matches print_type "$1")
+    if [ -n "$matches" ]; then
+        printf '%s\n' "$matches"
+    else
+        print_type "$1"
+    fi
+    printf '\0'
+}
+
+# list_tree DIRECTORY: the same for the directories, links and regular files in it.
+list_tree() (
+    cd -P "$1" 2>/dev/null && find . \
+        -type d -exec printf 'd%s//\n' {} + -o \
+        -type l -exec printf 'l%s//\n' {} + -o \
+        -type f -exec printf 'f%s//\n' {} + 2>/dev/null
+    printf '\0'
+)
+
+# print_inodes_with_attributes PATTERN NAME...: fails without a Python that can list extended attributes.
+print_inodes_with_attributes() {
+    python3 -I -S -c '
+import os, re, sys
+for name in sys.argv[2:]:
+    try:
+        if any(re.match(sys.argv[1], attribute) for attribute in os.listxattr(name)):
+            print(os.stat(name).st_ino)
+    except OSError:
+        pass
+' "$@"
+}
+
+# find_attributes DIRECTORY PATTERN NAME...: those with a matching extended attribute, as inode numbers or as getfattr names them.
+# ls, the last resort, sees only ACLs.
+find_attributes() (
+    pattern=$2
+    if cd -P "$1" && shift 2; then
+        if command -v getfattr >/dev/null; then
+            getfattr --absolute-names -m "$pattern" "$@" | grep -a '^# file: '
+        elif ! print_inodes_with_attributes "$pattern" "$@"; then
+            # shellcheck disable=SC2012
+            ls -dilnq "$@" | awk '$2 ~ /[+]$/ { print $1 }'
+        fi
+    fi 2>/dev/null
+    printf '\0'
+)

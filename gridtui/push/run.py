@@ -173,7 +173,7 @@ class TransferRun:
                     link = await self._masters.open(node)
                     passes = await plan_passes(self._sources, destination)
                 else:
-                    await precheck.check_pull(self._plan, run_command, password)
+                    await precheck.check_pull(self._plan, node.name, run_command, password)
                     passes = [RsyncPass(self._plan)]
         except TimeoutError:
             return TransferResult(

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import posixpath
 import secrets
 import stat
 import time
@@ -24,7 +25,7 @@ from .._base.cancellation import time_limit
 from ..errors import ShellError, SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble
-from . import command, precheck
+from . import command, conflicts, precheck
 from .existing import COMPARED_BYTES, ROOT_MODE_MASK, Destination
 from .model import (
     Direction,
@@ -101,7 +102,7 @@ async def transfer_files(
             if node.user == "root":  # the precheck gets no answer from an account for SFTP only
                 found = replace(found, is_root=True)
         else:
-            await precheck.check_pull(plan, run_command)
+            await precheck.check_pull(plan, node.name, run_command)
         async with await _start_client(ssh) as client:
             copier = _SftpCopier(client, node.name, count, on_progress)
             await (copier.push(plan, found) if is_push else copier.pull(plan))
@@ -183,13 +184,17 @@ class _SftpCopier:
         self._client, self._node, self._count, self._on_progress = client, node, count, on_progress
         self._reported_at = 0.0
         self._kept: set[bytes] = set()
+        self._in_place: set[bytes] = set()
         self._found = Destination()
+        self._pulled: dict[bytes, bytes] = {}
+        """The source of each local file. The precheck needs a shell to see that two have one name."""
 
     async def push(self, plan: TransferPlan, found: Destination) -> None:
         """Upload the sources to the same paths as rsync would (rsync(1), USAGE)."""
         self._found = found
         destination = os.fsencode(remote_path(plan.destination))
         self._kept = {os.path.join(destination, os.fsencode(name)) if name else destination for name in found.kept}
+        self._in_place = {os.path.join(destination, os.fsencode(name)) for name in found.in_place}
         several = len(plan.sources) > 1 or destination.endswith(b"/")
         for text in plan.sources:
             source = os.fsencode(text)
@@ -199,6 +204,8 @@ class _SftpCopier:
                 await self._ensure_directory(destination)
                 await self._upload(source, os.path.join(destination, os.path.basename(source)), 0)
             else:
+                if found.in_place:
+                    self._in_place.add(destination)
                 await self._upload(source, destination, 0)
 
     async def _upload(self, source: bytes, target: bytes, depth: int) -> None:
@@ -206,6 +213,8 @@ class _SftpCopier:
         if stat.S_ISDIR(info.st_mode):
             await self._upload_directory(source, target, depth)
         elif stat.S_ISLNK(info.st_mode):
+            if existing := await self._stat(target):
+                _refuse_other_type(target, existing.permissions or 0, info.st_mode)
             temporary = _temporary_name(target)
             await self._client.symlink(os.readlink(source), temporary)
             await self._rename(temporary, target)
@@ -270,6 +279,9 @@ class _SftpCopier:
             existing = None
         if existing and await self._is_unchanged(source, target, info, existing):
             return
+        if existing and target in self._in_place:
+            await self._overwrite(source, target, info, existing)
+            return
         attributes = self._build_attributes(info)
         if existing and self._found.is_root:
             attributes.permissions = stat.S_IMODE(existing.permissions or 0)
@@ -287,6 +299,14 @@ class _SftpCopier:
             with contextlib.suppress(OSError, asyncssh.Error):
                 await asyncio.shield(self._client.remove(temporary))
             raise
+        self._count_file(info.st_size)
+
+    async def _overwrite(
+        self, source: bytes, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs
+    ) -> None:
+        await self._client.put(source, target, progress_handler=self._make_progress_handler(), sparse=False)
+        if self._found.may_set_times(existing.uid):
+            await self._client.utime(target, (int(info.st_atime), int(info.st_mtime)))
         self._count_file(info.st_size)
 
     async def _rename(self, temporary: bytes, target: bytes) -> None:
@@ -326,6 +346,12 @@ class _SftpCopier:
 
     async def _download(self, source: bytes, target: bytes, info: asyncssh.SFTPAttrs, depth: int) -> None:
         mode = info.permissions or 0
+        if not stat.S_ISDIR(mode):
+            first = self._pulled.setdefault(target, source)
+            if posixpath.normpath(first) != posixpath.normpath(source):
+                raise _SftpTransferError(conflicts.explain_same_name(os.fsdecode(first), os.fsdecode(source)))
+            with contextlib.suppress(FileNotFoundError):
+                _refuse_other_type(target, os.lstat(target).st_mode, mode)
         if stat.S_ISDIR(mode):
             await self._download_directory(source, target, info, depth)
         elif stat.S_ISLNK(mode):
@@ -408,6 +434,12 @@ class _SftpCopier:
             self._on_progress(
                 TransferProgress(self._node, TransferStage.SENDING, self._count.bytes, files=self._count.files)
             )
+
+
+def _refuse_other_type(target: bytes, old_mode: int, new_mode: int) -> None:
+    """The precheck needs a shell to see this."""
+    if stat.S_IFMT(old_mode) != stat.S_IFMT(new_mode):
+        raise _SftpTransferError(conflicts.explain_other_type(os.fsdecode(target), old_mode, new_mode))
 
 
 def _temporary_name(target: bytes) -> bytes:

@@ -20,6 +20,8 @@ def format_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
         content = sum(outcome.size for outcome in complete)
         wire = sum(outcome.bytes for outcome in complete)
         parts.append(f"{files} file{'s' * (files != 1)}, {size(content)}, {size(wire)} over the wire")
+        if deleted := sum(outcome.deleted for outcome in complete):
+            parts.append("1 deletion" if deleted == 1 else f"{deleted} deletions")
     if partial := sum(not outcome.ok and bool(outcome.exit or outcome.bytes) for outcome in outcomes):
         parts.append(f"{partial} partial transfer{'s' * (partial != 1)} not counted")
     return "; ".join(parts)

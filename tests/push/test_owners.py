@@ -1,6 +1,7 @@
 """What a transfer as root does to owners, modes and links. The model is cp(1)."""
 
 import os
+import struct
 import subprocess
 
 import pytest
@@ -19,7 +20,8 @@ LAPTOP, SERVICE = (1000, 1000), (33, 34)
 @pytest.fixture(params=[SftpMode.NEVER, SftpMode.ONLY], ids=["rsync", "sftp"])
 def transfer(request, server):
     async def transfer(source, destination, direction=Direction.PUSH, **options):
-        plan = TransferPlan((str(source),), str(destination), direction, TransferOptions(**options))
+        sources = source if isinstance(source, list) else [source]
+        plan = TransferPlan(tuple(map(str, sources)), str(destination), direction, TransferOptions(**options))
         async with Pool(server.settings()) as pool:
             run = TransferRun(plan, [server.node("n")], server.settings(), pool=pool, sftp=request.param)
             return (await run.finish())["n"]
@@ -162,3 +164,98 @@ async def test_a_change_with_the_same_size_and_second(transfer, tmp_path, monkey
     assert (await transfer(new, old)).files == 1
     assert old.read_text() == "new"
     assert (await transfer(new, old)).files == 0
+
+
+ACL_ENTRIES = ((0x01, 6, -1), (0x02, 6, 1000), (0x04, 0, -1), (0x10, 6, -1), (0x20, 0, -1))
+ACL = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in ACL_ENTRIES)
+"""user::rw, user:1000:rw, group::---, mask::rw, other::---, as Linux stores it."""
+
+
+def read_extended(top):
+    return {path.name: {key: os.getxattr(path, key) for key in os.listxattr(path)} for path in top.rglob("*")}
+
+
+@pytest.mark.parametrize(("name", "to"), [("/.", ""), ("/secret", "/app.conf")])
+async def test_acls_attributes_and_hard_links_stay_as_with_cp(transfer, source, tmp_path, name, to):
+    ours, theirs = create_target(tmp_path / "ours"), create_target(tmp_path / "theirs")
+    for top in (ours, theirs):
+        os.setxattr(top / "app.conf", "system.posix_acl_access", ACL)
+        os.setxattr(top / "shared", "system.posix_acl_default", ACL)
+        os.setxattr(top / "data/a b\nc", "user.origin", b"vendor")
+        os.link(top / "secret", top / "other name")
+        create(top / "shared/added")
+    result = await transfer(f"{source}{name}", f"{ours}{to}")
+    assert result.ok, result
+    subprocess.run(["cp", "-r", f"{source}{name}", f"{theirs}{to}"], check=True, umask=0o022)  # noqa: ASYNC221
+    assert describe_tree(ours) == describe_tree(theirs)
+    assert read_extended(ours) == read_extended(theirs)
+    assert (await transfer(f"{source}{name}", f"{ours}{to}")).files == 0
+
+
+@pytest.mark.parametrize("missing", ["getfattr", "getfattr python3"])
+def test_an_acl_is_seen_without_getfattr(tmp_path, missing):
+    os.setxattr(path := create(tmp_path / "acl"), "system.posix_acl_access", ACL)
+    create(tmp_path / "plain")
+    stubs = "command() { false; }\n" + "".join(f"{name}() {{ false; }}\n" for name in missing.split())
+    call = ("find_attributes", str(tmp_path), precheck._KEPT_ATTRIBUTES, "./acl", "./plain")
+    script = stubs.encode() + precheck._build_script([call])
+    assert subprocess.check_output(["sh"], input=script) == b"%d\n\0" % path.stat().st_ino
+
+
+async def test_two_names_of_one_file_get_no_different_contents(transfer, tmp_path):
+    os.link(create(tmp_path / "target/a"), tmp_path / "target/b")
+    sources = [create(tmp_path / name, text=name) for name in "ab"]
+    assert "are hard links to one file" in (await transfer(sources, tmp_path / "target")).error
+    assert (tmp_path / "target/a").read_text() == "old"
+
+
+@pytest.mark.parametrize("direction", Direction)
+@pytest.mark.parametrize("names", ["a/d/x b/d/x", "a/d b/d", "a/ b/"])
+async def test_two_sources_with_one_name_are_refused(transfer, tmp_path, direction, names):
+    first, second = create(tmp_path / "a/d/x"), create(tmp_path / "b/d/x")
+    sources = [f"{tmp_path}/{name}" for name in names.split()]
+    result = await transfer(sources, f"{tmp_path}/out/", direction)
+    assert f"{first} and {second} would get the same name" in result.error
+    assert not list(tmp_path.glob("out/*"))
+
+
+@only_rsync
+@pytest.mark.parametrize("name", ["x.log", ".x.log"])
+async def test_two_matches_with_one_name_are_refused(transfer, tmp_path, name):
+    first, second = create(tmp_path / "a" / name), create(tmp_path / "b" / name)
+    result = await transfer(f"{tmp_path}/*/*.log", tmp_path / "out", Direction.PULL)
+    assert f"{first} and {second} would get the same name" in result.error
+
+
+@only_rsync
+@pytest.mark.parametrize("direction", Direction)
+async def test_directories_merge_if_the_common_file_is_excluded(transfer, tmp_path, direction):
+    for name in ("a/d/x", "a/d/1", "b/d/x", "b/d/2"):
+        create(tmp_path / name)
+    result = await transfer([tmp_path / "a/d", tmp_path / "b/d"], tmp_path / "out", direction, filters=("--exclude=x",))
+    assert (result.error, result.files) == ("", 2)
+
+
+@pytest.mark.parametrize("direction", Direction)
+@pytest.mark.parametrize(("old", "new"), [("file", "directory"), ("file", "link"), ("directory", "file")])
+async def test_another_type_replaces_nothing(transfer, tmp_path, direction, old, new):
+    makers = {"file": create, "directory": lambda path: create(path, text=None), "link": lambda path: link(path, "x")}
+    target = tmp_path / "out/n"
+    makers[new](tmp_path / "source/d/b")
+    create(tmp_path / "source/a")
+    path = makers[old](target / "d/b")
+    before = describe_tree(target)
+    destination = target if direction is Direction.PUSH else target.parent
+    result = await transfer(f"{tmp_path}/source/", destination, direction)
+    assert f"a {new} would replace the {old} {path};" in result.error
+    assert describe_tree(target) == before
+
+
+@only_rsync
+@pytest.mark.parametrize("direction", Direction)
+async def test_delete_allows_another_type(transfer, tmp_path, direction):
+    create(tmp_path / "source/a/b")
+    target = create(tmp_path / "out/n/a").parent
+    destination = target if direction is Direction.PUSH else target.parent
+    assert (await transfer(f"{tmp_path}/source/", destination, direction, delete=True)).ok
+    assert (target / "a/b").is_file()

@@ -188,6 +188,8 @@ class Relay:
         """Raise RelayError unless the relayed files can take the place of the existing ones as they are."""
         if found.kept - {""}:
             raise RelayError("the sources contain directories of the system or of a home")
+        if found.in_place:
+            raise RelayError("existing files must keep their ACLs, extended attributes or hard links")
         if await asyncio.to_thread(found.group_files, self._plan.options):
             raise RelayError("existing files must keep their owners or modes")
         if found.is_root and found.existing:
