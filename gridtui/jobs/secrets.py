@@ -40,9 +40,14 @@ def read_secrets(spec: Spec) -> dict[str, str]:
     return values
 
 
+def read_text(path: Path) -> str:
+    """Return the text of a file of secrets. Raises UsageError."""
+    return script.decode_text(script.read_option_file(path, _MAX_FILE_BYTES, "the secrets"))
+
+
 def read_file(path: Path) -> dict[str, str]:
     """Parse lines `NAME=VALUE` in the manner of dotenv: with optional `export`, quotes and comments. Nothing is expanded."""
-    text = script.decode_text(script.read_option_file(path, _MAX_FILE_BYTES, "the secrets"))
+    text = read_text(path)
     values: dict[str, str] = {}
     position = 0
     while position < len(text):

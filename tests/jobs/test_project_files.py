@@ -14,9 +14,10 @@ from gridtui.errors import InputError
 from gridtui.jobs.files.projects import prepare_project
 from gridtui.jobs.model import Input, Spec
 from gridtui.jobs.spec.submission import Submission
-from gridtui.jobs.staging import snapshots
+from gridtui.jobs.staging import secret_files, snapshots
 from gridtui.jobs.staging.model import InputFile
 from gridtui.jobs.workspaces.paths import describe_project_paths, find_paths
+from gridtui.settings import state_folder
 from tests.jobs.test_projects import write
 
 pytestmark = pytest.mark.needs("git")
@@ -78,6 +79,60 @@ async def test_no_later_job_gets_a_secret_file(project, tmp_path, how):
     data = snapshots.read_notes(spec.snapshot).get("data", {})
     contents = [content for name in (spec.snapshot, *data.values()) for content in read_snapshot(name).values()]
     assert b"public" in contents and SECRET not in contents
+
+
+@pytest.mark.parametrize(
+    ("change", "name"),
+    [
+        ("sed -i s/hidden/hidden2/ top/conf/keys; mv top new", "conf/keys"),
+        ("cp -r top new", "conf/keys"),
+        ("cp -r top new; echo 'no assignment' >>new/conf/keys", "conf/keys"),
+        ("cp -r top new; rm new/conf/keys; ln top/conf/keys new/linked", "linked"),
+        (
+            "cp -r top new; rm new/conf/keys; sed -i s/hidden/hidden2/ top/conf/keys; ln top/conf/keys new/linked",
+            "linked",
+        ),
+        ("mv top new; mv new/conf/keys new/renamed", "renamed"),
+        ("cp -r top new; rm new/conf/keys", ""),
+        ("cp -r top new; echo >new/conf/keys", ""),
+    ],
+)
+async def test_a_secret_file_is_recognised_at_another_place(project, tmp_path, change, name):
+    git(project, "add", ".")
+    git(project, "commit", "-qm", "1")
+    await submit(secret_files=(str(project / "conf/keys"),))
+    await asyncio.to_thread(subprocess.run, change, shell=True, cwd=tmp_path, check=True)
+    spec = await submit(project=str(tmp_path / "new"))
+    sent = read_snapshot(spec.snapshot)
+    write(tmp_path / "node", sent)
+    objects = git(tmp_path / "node", "cat-file", "--batch-all-objects", "--batch")
+    assert b"public" in objects
+    assert b"hidden" not in b"".join((objects, *sent.values()))
+    assert secret_files.list_withheld(spec) == ([f"{tmp_path}/new/{name}"] if name else [])
+
+
+async def test_a_file_that_only_has_the_name_or_the_variables_of_a_secret_file_is_sent(project):
+    await submit(secret_files=(str(project / "conf/keys"),))
+    write(project, {"piano/keys": "COUNT=88\n", "conf/keys.example": "TOKEN=yours\n"})
+    sent = read_snapshot((await submit(project=str(project))).snapshot)
+    assert {"piano/keys", "conf/keys.example"} <= sent.keys()
+
+
+@pytest.mark.parametrize("content", [SECRET, b"hidden==\n", b'KEY="a\nhidden=b"\n'])
+async def test_the_list_of_secret_files_has_no_secret(project, content):
+    write(project, {"conf/keys": content})
+    await submit(secret_files=(str(project / "conf/keys"),))
+    stored = (state_folder() / "jobs/secret-files.json").read_text()
+    assert "hidden" not in stored.replace(str(project), "")
+
+
+@pytest.mark.parametrize("content", ["", '{"files": {"/', "[]"])
+async def test_no_folder_is_sent_while_the_list_of_secret_files_is_damaged(project, content):
+    await submit(secret_files=(str(project / "conf/keys"),))
+    (state_folder() / "jobs/secret-files.json").write_text(content)
+    for _ in range(2):
+        with pytest.raises(InputError, match="cannot tell which files have secrets"):
+            await submit(project=str(project))
 
 
 @pytest.mark.parametrize("change", ["true", "git rm -q --cached conf/keys", "rm conf/keys", "git rm -q conf/keys"])

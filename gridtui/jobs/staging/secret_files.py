@@ -1,7 +1,10 @@
 """Remember the files that were given to `--secret-file`, so that no later job gets one as a part of a folder.
 
-`<state>/jobs/secret-files.json` has `files`, the inode of each path, and `announced`, the paths that the user was told of.
-All projects share it, because a file can be in several. The functions block.
+A file is recognised by its path. After a move, a copy or a hard link, it still has the name or the inode. Neither is proof, because
+names such as `config` are common and inodes are reused. So the file must also set one of the same variables.
+
+`<state>/jobs/secret-files.json` has the inode of each path in `files`, the names of its variables in `variables`, and the paths that
+the user was told of in `announced`. It has nothing that depends on a value. All projects share it. The functions block.
 """
 
 from __future__ import annotations
@@ -9,18 +12,23 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
+import shlex
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
 from ..._base.store import files
-from ...errors import InputError, StateError
+from ...errors import InputError, StateError, UsageError
 from ...model import clean
 from ...settings import state_folder
+from .. import secrets
 from ..model import Spec
 from .ignore import is_sent
 
 _LOCK_TIMEOUT = 60.0
+_VARIABLE = re.compile(r"^[ \t#]*(?:export[ \t]+)?(\w+)[ \t]*=", re.MULTILINE)
+"""Finds names also in comments, and in a file with a syntax error."""
 
 
 class SecretFiles:
@@ -28,12 +36,17 @@ class SecretFiles:
 
     def __init__(self) -> None:
         try:
-            document = files.read_json(_get_path()) or {}
+            document = _read()
         except StateError as error:
             raise InputError(f"cannot tell which files have secrets: {error.message}", hint=error.hint) from None
         self._inodes: dict[str, int] = document.get("files", {})
+        self._variables: dict[str, list[str]] = document.get("variables", {})
         self._announced = set(document.get("announced", ()))
-        self._names = {os.path.basename(path) for path in self._inodes}
+        self.names = {os.path.basename(path) for path in self._inodes}
+        self._paths_by_inode = {inode: path for path, inode in self._inodes.items()}
+        for path in self._inodes:
+            with contextlib.suppress(OSError):  # an editor may have given it a new inode
+                self._paths_by_inode[os.lstat(path).st_ino] = path
 
     def __iter__(self) -> Iterator[str]:
         return iter(sorted(self._inodes))
@@ -46,26 +59,53 @@ class SecretFiles:
 
     def has_entry(self, entry: os.DirEntry[str]) -> bool:
         """Like `has_path`, but fast enough for every file of a scan."""
-        return (entry.name in self._names or entry.is_symlink()) and self.has_path(entry.path)
+        is_suspect = entry.name in self.names or entry.inode() in self._paths_by_inode or entry.is_symlink()
+        return is_suspect and self.has_path(entry.path)
 
     def is_announced(self, path: str) -> bool:
         return path in self._announced
 
     def _is_known(self, path: str) -> bool:
-        """Also recognises a file whose folder was renamed, by its name and inode."""
-        name = os.path.basename(path)
-        if name not in self._names or not os.path.isfile(path):
+        """Remembers a file that it recognises at a new place, so that the user is told of it."""
+        if not os.path.isfile(path):
             return False
         inode = os.lstat(path).st_ino
         if self._inodes.get(path) == inode:
             return True
-        is_moved = any(os.path.basename(old) == name for old, known in self._inodes.items() if known == inode)
-        if not is_moved and path not in self._inodes:
+        if path not in self._inodes and not self._resembles_known(path, inode):
             return False
         self._inodes[path] = inode
+        self._paths_by_inode[inode] = path
         with contextlib.suppress(StateError):  # the next scan recognises it again
             remember([path])
         return True
+
+    def _resembles_known(self, path: str, inode: int) -> bool:
+        name = os.path.basename(path)
+        originals = [known for known in self._inodes if os.path.basename(known) == name]
+        if inode in self._paths_by_inode:
+            if self._paths_by_inode[inode] in originals:
+                return True
+            originals.append(self._paths_by_inode[inode])
+        variables = {variable for known in originals for variable in self._variables.get(known, ())}
+        return bool(variables) and _sets_any(path, variables)
+
+
+def _sets_any(path: str, variables: set[str]) -> bool:
+    try:
+        text = secrets.read_text(Path(path))
+    except UsageError:  # it could not be given to --secret-file either
+        return False
+    return not variables.isdisjoint(_VARIABLE.findall(text))
+
+
+def _list_variables(path: str) -> set[str]:
+    try:
+        values = secrets.read_file(Path(path))
+    except UsageError:
+        return set()
+    # A bare token in base64 ends with `=`, so the secret itself would pass for a name.
+    return {name for name, value in values.items() if value.strip("=")}
 
 
 def list_withheld(spec: Spec) -> list[str]:
@@ -101,7 +141,10 @@ def remember(paths: Iterable[str]) -> None:
                 inodes[form] = os.lstat(form).st_ino
     if inodes:
         with _edit() as document:
-            document.setdefault("files", {}).update(inodes)
+            document["files"].update(inodes)
+            variables = document.setdefault("variables", {})
+            for path in inodes:
+                variables[path] = sorted(_list_variables(path).union(variables.get(path, ())))
 
 
 def mark_announced(paths: Iterable[str]) -> None:
@@ -123,9 +166,27 @@ def _edit() -> Iterator[dict[str, Any]]:
     with files.translate_errors(path.parent, "be made"):
         path.parent.mkdir(mode=0o700, exist_ok=True)
     with files.lock("secret-files", path.parent, _LOCK_TIMEOUT):
-        document = files.read_json(path) or {"schema": 1}
+        document = _read()
         yield document
         files.write(path, json.dumps(document))  # ASCII escapes preserve names that are not UTF-8
+
+
+def _read() -> dict[str, Any]:
+    """Raises StateError. A damaged file stays in place, unlike in `files.read_json`: without it, the next job would get the secrets."""
+    path = _get_path()
+    with files.translate_errors(path, "be read"):
+        try:
+            content = path.read_bytes()
+        except FileNotFoundError:
+            return {"schema": 1, "files": {}}
+    try:
+        document = files.migrate(path, files.parse_json(content), ())
+    except ValueError:
+        document = None
+    if not isinstance(document, dict) or not isinstance(document.get("files"), dict):
+        hint = f"rm {shlex.quote(str(path))}, then give each such file to --secret-file again, or jobs may get it"
+        raise StateError(f"{path} is damaged", hint=hint)
+    return document
 
 
 def _get_path() -> Path:

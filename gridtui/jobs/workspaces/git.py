@@ -38,12 +38,17 @@ def describe_commit(folder: str) -> tuple[str, bool]:
 
 
 def prepare(
-    root: str, prefix: str, sent: Container[str], record: ProjectRecord, secrets: Collection[str] = ()
+    root: str,
+    prefix: str,
+    sent: Container[str],
+    record: ProjectRecord,
+    secrets: Collection[str] = (),
+    secret_names: Collection[str] = (),
 ) -> Path | None:
     """Return the directory that the job gets as `.git`. It is rebuilt only if git's answers have changed.
 
     `prefix` is the path of a submodule, with which its names in `sent` begin. The repository gets no version of
-    the files `secrets`.
+    the files `secrets`, nor of any file with a base name in `secret_names`: only git may still have its secret.
     """
     if not shutil.which("git") or (listing := run_git(root, ["ls-files", "-zst"])) is None:
         return None
@@ -64,7 +69,8 @@ def prepare(
     branch = "".join(_list(root, "symbolic-ref", "-q", "HEAD"))
     linked = [name for about, name in index if about.split()[1] == _SUBMODULE_MODE]
     submodules = [name for name in linked if os.path.exists(f"{root}/{name}/.git")]
-    key = hashlib.sha256(listing + os.fsencode(repr((sorted(skipped), references, branch, submodules)))).hexdigest()
+    answers = sorted(skipped), sorted(secret_names), references, branch, submodules
+    key = hashlib.sha256(listing + os.fsencode(repr(answers))).hexdigest()
     directory = record.directory / "git" / hash_path(prefix) / "repository"
     stamp = directory.with_name(key)
     if not stamp.exists():
@@ -75,8 +81,9 @@ def prepare(
         _forbid_updates(root, directory, submodules)
         if commit:
             _add_history(root, directory, commit)
-            blobs = [about.split()[2] for about, name in index if name not in skipped]
-            blobs += [blob for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
+            versions = [(name, about.split()[2]) for about, name in index if name not in skipped]
+            versions += [(name, blob) for name, blob in _list_replaced(root, commit) if not is_withheld(name)]
+            blobs = [blob for name, blob in versions if os.path.basename(name) not in secret_names]
             _add_tree(root, directory, commit, blobs)
         stamp.touch()
     return directory

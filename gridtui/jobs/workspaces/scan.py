@@ -175,7 +175,7 @@ class _Scanner:
 
     def _add_repository(self, top: str, prefix: str) -> None:
         secrets = [os.path.relpath(path, top) for path in self._all_secrets if path.startswith(f"{top}/")]
-        if directory := git.prepare(top, prefix, self._entries, self._record, secrets):
+        if directory := git.prepare(top, prefix, self._entries, self._record, secrets, self._all_secrets.names):
             self._add_tree(self._tree, Input(str(directory), f"{prefix}.git"), self._source.is_copied)
 
     def _is_ignored(self, name: str) -> bool:
