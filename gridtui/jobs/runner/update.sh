@@ -255,12 +255,26 @@ leave_workspace() { # whether the job may have begun: copies its results to wher
         ln -sfn "$folder" work
     else
         # Probably the disk is full. Renaming needs no space.
+        remove_own_files workspace/root "$(stat -c %.Z tmp/.gridtui)"
         remove_trees root workspace.changes workspace/manifest tmp/.gridtui
         [ ! -d workspace/root ] || { mv workspace/root root && remove_environments root; }
         ln -sfn "$folder" work
     fi
     rm -f workspace
 } 2>/dev/null
+
+# These are no results, and may not enter the project, so they would stay on the node until someone fetches them.
+remove_own_files() { # a workspace's files, the time of the start. Of a repository from workspaces/git.py, what the job has written stays
+    local repository
+    find "$1" -name .gridtui-uv -prune -exec rm -rf {} +
+    find "$1" -type d -name .git -prune ! -path "*$nl*" | while IFS= read -r repository; do
+        [ -f "$repository/gridtui" ] || continue
+        rm -f "$repository/index"
+        find "$repository" -type f ! -path "*$nl*" -exec stat -c '%.Z %n' {} + |
+            awk -v start="$2" '$1 + 0 < start + 0 { print substr($0, length($1) + 2) }' | tr '\n' '\0' | xargs -0 -r rm -f
+        find "$repository" -depth -type d -exec rmdir {} +
+    done
+}
 
 # The file `workspace.changes` has these records, each ended by NUL: `= TIME` of the start, `+ MODE TIME ./NAME`, `- ./NAME`,
 # `? ./NAME` for an optional file that the job did not get, `@ ./NAME` followed by the target of that link,
