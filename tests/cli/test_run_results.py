@@ -83,6 +83,46 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
     leftovers.end(tmp_path / "far")
 
 
+@pytest.mark.needs("unshare")
+def test_the_jobs_repository_is_no_result_on_a_full_disk(program, project, tmp_path):
+    if subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
+        pytest.skip("cannot give the node a small disk")
+    git(project, "add", ".")
+    git(project, "-c", "user.name=t", "-c", "user.email=t@example.net", "commit", "-qm", "1")
+    state = tmp_path / "small/home/.local"
+    shrink = (
+        "unshare",
+        "-m",
+        "sh",
+        "-c",
+        f'mkdir -p {state} && mount -t tmpfs -o size=8m none {state} && exec "$@"',
+        "sh",
+    )
+    with Sshd(tmp_path / "small", inside=shrink, port=find_free_port()) as small:
+        use_node(program, small, "small")
+        command = "git status >/dev/null; head -c 5000000 /dev/zero >big"
+        done = program.run("run", "--input", "input", "--", command, cwd=project)
+        assert done.status == 0 and "remain" not in done.stderr, done
+        assert (project / "big").stat().st_size == 5_000_000
+        done = program.run("run", "--input", "input", "--", f"git branch new; {command}", cwd=project)
+        assert "2 files remain" in done.stderr, done  # the branch and its log
+    leftovers.end(tmp_path / "small")
+
+
+def test_a_job_without_a_project_is_warned_of_a_path_in_the_current_folder(program, sshd, project):
+    def submit(*words):
+        done = program.run("job", "submit", *words, cwd=project)
+        assert done.status == 0, done
+        return done.stderr
+
+    hosts = f"{sshd.inventory_line('n1').strip()}\nhere ansible_connection=local\n"
+    program.env["GRIDTUI_INVENTORY"] = str(program.inventory(hosts, "hosts.ini"))
+    command = f"echo 3 >{project}/sub/r3.txt"
+    assert "fix: write sub/r3.txt, and add --project ." in submit("--", command)
+    assert "fix:" not in submit("-w", "here", "--", command)
+    assert "fix:" not in submit("--", "/bin/echo 3 >r3.txt 2>/dev/null; ls $PWD/sub ~/x /tmp")
+
+
 def find_free_port():
     with socket.create_server(("127.0.0.1", 0)) as server:
         return server.getsockname()[1]

@@ -16,6 +16,7 @@ import termios
 import time
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -123,14 +124,28 @@ def warn_of_git(spec: Spec) -> None:
 
 def warn_of_paths(spec: Spec, items: Sequence[str]) -> None:
     """Warn at submission of absolute paths into the project. A workspace's job does that in its log, where the node is known."""
+    if warning := _describe_paths(spec, items):
+        output.warning(warning)
+
+
+def warn_of_current_folder(spec: Spec, items: Sequence[str]) -> None:
+    """Warn of an absolute path into the current folder, for a job without a project."""
+    try:
+        folder = os.getcwd()
+    except OSError:  # it was deleted
+        return
+    if warning := _describe_paths(replace(spec, project=folder), items):
+        output.warning(f"{warning}, and add --project .")
+
+
+def _describe_paths(spec: Spec, items: Sequence[str]) -> str:
     from ..._base.store.filesystem import network_type
     from ...jobs.staging.ignore import is_sent
     from ...jobs.workspaces.paths import MAX_PATHS, describe_project_paths
 
     if not spec.project or not is_sent(spec.project) or network_type(Path(spec.project)):
-        return
-    if warning := describe_project_paths(spec, items[:MAX_PATHS]):
-        output.warning(warning)
+        return ""
+    return describe_project_paths(spec, items[:MAX_PATHS])
 
 
 def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:

@@ -380,6 +380,8 @@ async def _submit(
             await asyncio.to_thread(_report_files, spec)
             if not (wait and is_single and spec._root):  # otherwise the log has the warning
                 await asyncio.to_thread(projects.warn_of_paths, spec, submission.each)
+        if not submission.spec.project and not _runs_only_here(fleet, submission.spec):
+            await asyncio.to_thread(projects.warn_of_current_folder, submission.spec, submission.each)
     if not wait:
         if detach:
             await visits.detach(fleet, numbers)
@@ -394,6 +396,16 @@ async def _submit(
     from .wait import wait_for_jobs
 
     return await wait_for_jobs(fleet, [JobId(number) for number in numbers], as_json=as_json, is_live=is_single)
+
+
+def _runs_only_here(fleet: FleetCore, spec: Spec) -> bool:
+    """Whether this machine is the only node that a job can get."""
+    from ...jobs.dispatch.routing import find_candidates
+
+    if fleet.jobs.engine_for(spec) != "ssh":
+        return False
+    view = fleet.job_view
+    return all(view.nodes[name].local for name in find_candidates(view, spec.where))
 
 
 def _report_files(spec: Spec) -> None:
