@@ -40,14 +40,9 @@ def read_secrets(spec: Spec) -> dict[str, str]:
     return values
 
 
-def read_text(path: Path) -> str:
-    """Return the text of a file of secrets. Raises UsageError."""
-    return script.decode_text(script.read_option_file(path, _MAX_FILE_BYTES, "the secrets"))
-
-
 def read_file(path: Path) -> dict[str, str]:
     """Parse lines `NAME=VALUE` in the manner of dotenv: with optional `export`, quotes and comments. Nothing is expanded."""
-    text = read_text(path)
+    text = script.decode_text(script.read_option_file(path, _MAX_FILE_BYTES, "the secrets"))
     values: dict[str, str] = {}
     position = 0
     while position < len(text):
@@ -63,6 +58,16 @@ def read_file(path: Path) -> dict[str, str]:
             values.update([parsers.check_variable(name, literal)])
         position = match.end()
     return values
+
+
+def list_variables(path: str) -> set[str]:
+    """Return the names in a file of secrets, which may be stored. A pipe is not read, and an invalid file has none."""
+    try:
+        values = read_file(Path(path)) if os.path.isfile(path) else {}
+    except UsageError:
+        return set()
+    # A bare token in base64 ends with `=`, so the secret itself would pass for a name.
+    return {name for name, value in values.items() if value.strip("=")}
 
 
 class SecretStore:

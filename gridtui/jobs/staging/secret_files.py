@@ -14,7 +14,7 @@ import json
 import os
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -22,11 +22,13 @@ from ..._base.store import files
 from ...errors import InputError, StateError, UsageError
 from ...model import clean
 from ...settings import state_folder
-from .. import secrets
 from ..model import Spec
+from ..spec import script
 from .ignore import is_sent
 
 _LOCK_TIMEOUT = 60.0
+_MAX_BYTES = 1_000_000
+"""A larger file is no file of secrets."""
 _VARIABLE = re.compile(r"^[ \t#]*(?:export[ \t]+)?(\w+)[ \t]*=", re.MULTILINE)
 """Finds names also in comments, and in a file with a syntax error."""
 
@@ -72,40 +74,29 @@ class SecretFiles:
         inode = os.lstat(path).st_ino
         if self._inodes.get(path) == inode:
             return True
-        if path not in self._inodes and not self._resembles_known(path, inode):
+        name = os.path.basename(path)
+        originals = [known for known in self._inodes if os.path.basename(known) == name]
+        linked = self._paths_by_inode.get(inode)
+        is_certain = path in originals or linked in originals
+        if linked:
+            originals.append(linked)
+        variables = {variable for known in originals for variable in self._variables.get(known, ())}
+        if not is_certain and not (variables and _sets_any(path, variables)):
             return False
         self._inodes[path] = inode
         self._paths_by_inode[inode] = path
+        self._variables[path] = sorted(variables)
         with contextlib.suppress(StateError):  # the next scan recognises it again
-            remember([path])
+            remember({path: variables})
         return True
-
-    def _resembles_known(self, path: str, inode: int) -> bool:
-        name = os.path.basename(path)
-        originals = [known for known in self._inodes if os.path.basename(known) == name]
-        if inode in self._paths_by_inode:
-            if self._paths_by_inode[inode] in originals:
-                return True
-            originals.append(self._paths_by_inode[inode])
-        variables = {variable for known in originals for variable in self._variables.get(known, ())}
-        return bool(variables) and _sets_any(path, variables)
 
 
 def _sets_any(path: str, variables: set[str]) -> bool:
     try:
-        text = secrets.read_text(Path(path))
+        text = script.decode_text(script.read_option_file(Path(path), _MAX_BYTES, "the file"))
     except UsageError:  # it could not be given to --secret-file either
         return False
     return not variables.isdisjoint(_VARIABLE.findall(text))
-
-
-def _list_variables(path: str) -> set[str]:
-    try:
-        values = secrets.read_file(Path(path))
-    except UsageError:
-        return set()
-    # A bare token in base64 ends with `=`, so the secret itself would pass for a name.
-    return {name for name, value in values.items() if value.strip("=")}
 
 
 def list_withheld(spec: Spec) -> list[str]:
@@ -132,19 +123,20 @@ def describe_withheld(spec: Spec) -> str:
     return f"files of an earlier --secret-file stay here: {listed}; to send one on purpose, name it as an input"
 
 
-def remember(paths: Iterable[str]) -> None:
+def remember(variables_by_path: Mapping[str, set[str]]) -> None:
     """Note each path and, for a link, its target. A pipe such as /dev/fd/63 is not noted. Raises StateError."""
-    inodes = {}
-    for path in filter(os.path.isfile, paths):
+    found = []
+    for path in filter(os.path.isfile, variables_by_path):
         for form in (resolve_folders(path), os.path.realpath(path)):
             with contextlib.suppress(OSError):
-                inodes[form] = os.lstat(form).st_ino
-    if inodes:
-        with _edit() as document:
-            document["files"].update(inodes)
-            variables = document.setdefault("variables", {})
-            for path in inodes:
-                variables[path] = sorted(_list_variables(path).union(variables.get(path, ())))
+                found.append((form, os.lstat(form).st_ino, variables_by_path[path]))
+    if not found:
+        return
+    with _edit() as document:
+        stored = document.setdefault("variables", {})
+        for path, inode, variables in found:
+            document["files"][path] = inode
+            stored[path] = sorted(variables.union(stored.get(path, ())))
 
 
 def mark_announced(paths: Iterable[str]) -> None:
