@@ -1,8 +1,8 @@
 """What a push finds at its destination, and how rsync must run so that this survives.
 
 rsync replaces a file with a new one, which belongs to whoever runs rsync. So files of other owners are sent in passes of their own, each
-with a `--chown`. The result is that of cp(1), but the files are still replaced atomically. Only those with ACLs, extended
-attributes or hard links, which a new file would not have, are written in place.
+with a `--chown`. The result is that of cp(1), but the files are still replaced atomically. Only those with ACLs or
+extended attributes, which a new file would not have, are written in place.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _RECORD_END = "//\n"
 """No path contains it, unlike a newline alone."""
 _RECORD = re.compile(
     r"(?P<mode>[0-9a-f]{1,8}) (?P<uid>\d{1,10}) (?P<gid>\d{1,10}) "
-    r"(?P<links>\d{1,20}) (?P<device>\d{1,20}) (?P<inode>\d{1,20}) (?P<size>\d{1,20}) (?P<second>-?\d{1,20}) "
+    r"(?P<links>\d{1,20}) (?P<inode>\d{1,20}) (?P<size>\d{1,20}) (?P<second>-?\d{1,20}) "
     r"\S+ [\d:]+(?:\.(?P<millisecond>\d{3})\d*)? (?:\S+ )??\./(?P<name>.*)",
     re.DOTALL | re.ASCII,
 )
@@ -44,7 +44,6 @@ class ExistingFile(NamedTuple):
     gid: int
     links: int
     """The number of its names."""
-    device: int
     inode: int
     size: int
     second: int
@@ -97,7 +96,7 @@ class Destination:
     needs_checksum: bool = False
     """Whether sizes and times could hide a change."""
     in_place: frozenset[str] = frozenset()
-    """Files that are overwritten and not replaced, so that they keep their ACLs, extended attributes and hard links."""
+    """Files that are overwritten and not replaced, so that they keep their ACLs and extended attributes."""
     login_uid: int | None = None
 
     def may_set_times(self, uid: int | None) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import filecmp
 import grp
 import os
 import posixpath
@@ -386,34 +385,12 @@ class _Precheck:
                 reason = conflicts.explain_other_type(self._get_target(entry), file.mode, info.st_mode)
                 raise RefusedError(f"nothing was copied, because {reason}")
 
-    def _find_hard_links(self, local: Mapping[SourceEntry, os.stat_result]) -> set[str]:
-        """Return the files that must be written in place, so that their other names get the new content too."""
-        entries_by_inode: dict[tuple[int, int], list[SourceEntry]] = {}
-        for entry, info in local.items():
-            file = self._existing.get(entry.name)
-            if file and file.links > 1 and stat.S_ISREG(file.mode) and stat.S_ISREG(info.st_mode):
-                entries_by_inode.setdefault((file.device, file.inode), []).append(entry)
-        linked: set[str] = set()
-        for first, *others in entries_by_inode.values():
-            names = {entry.name for entry in (first, *others)}
-            are_all_sent = len(names) == self._existing[first.name].links
-            if self._plan.options.hard_links and are_all_sent and names.isdisjoint(self._with_attributes):
-                continue  # rsync links them as in the source
-            for other in others:
-                self._refuse_other_content(first, other)
-            linked |= names
-        return linked
-
-    def _refuse_other_content(self, first: SourceEntry, second: SourceEntry) -> None:
-        """Two names of one file on the node cannot get different contents."""
-        try:
-            is_equal = os.path.samefile(first.path, second.path) or filecmp.cmp(first.path, second.path, shallow=False)
-        except OSError as error:
-            raise InputError(f"cannot read {clean(str(error.filename))}: {(error.strerror or '').lower()}") from None
-        if not is_equal:
+    def _refuse_shared_file(self, entry: SourceEntry, file: ExistingFile) -> None:
+        """Replacing such a file would drop its attributes, and overwriting it would change its other names, which may be a snapshot."""
+        if entry.name in self._with_attributes and stat.S_ISREG(file.mode) and file.links > 1:
             raise RefusedError(
-                f"nothing was copied, because {clean(self._get_target(first))} and {clean(self._get_target(second))} "
-                "are hard links to one file, but their sources differ; fix: remove one of them on the node first"
+                f"nothing was copied, because {clean(self._get_target(entry))} has both hard links and an ACL or "
+                "extended attributes; fix: remove it on the node first, or replace it there by a copy from `cp -a`"
             )
 
     def _build_destination(self, local: Mapping[SourceEntry, os.stat_result], kept: set[str]) -> Destination:
@@ -424,12 +401,14 @@ class _Precheck:
             file = self._existing.get(entry.name)
             if file and stat.S_IFMT(file.mode) == stat.S_IFMT(info.st_mode):
                 existing[entry.name] = file
-                if file.looks_like(info) and (is_small or file.has_other_millisecond(info)):
+                if not file.looks_like(info):
+                    self._refuse_shared_file(entry, file)
+                elif is_small or file.has_other_millisecond(info):
                     needs_checksum = True
         gid = "0" if self._plan.options.sudo else self._script.login.gid
         is_inherited = any(stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID for file in self._existing.values())
         new_group = int(gid) if gid.isdecimal() and not is_inherited else None
-        in_place = self._find_hard_links(local) | self._with_attributes.intersection(existing)
+        in_place = self._with_attributes.intersection(existing)
         uid = self._script.login.uid
         return Destination(
             frozenset(kept),

@@ -35,9 +35,9 @@ key_settings() { grep -hiE '^[[:space:]]*(Authorized[a-z]*File|HostKey|TrustedUs
 # try_sshd TEXT: sshd's complaints about this configuration.
 try_sshd() { printf '%s\n' "$1" | sshd -t -f /dev/stdin 2>&1 | grep /dev/stdin | grep -v -i -e deprecated -e unsupported\ option | answer; }
 
-# describe DIRECTORY NAME...: the type and mode, owner, group, number of names, device, inode, size and time of those that exist.
+# describe DIRECTORY NAME...: the type and mode, owner, group, number of names, inode, size and time of those that exist.
 describe() (
-    cd -P "$1" 2>/dev/null && shift && stat -c '%f %u %g %h %d %i %s %Y %y %n//' "$@" 2>/dev/null
+    cd -P "$1" 2>/dev/null && shift && stat -c '%f %u %g %h %i %s %Y %y %n//' "$@" 2>/dev/null
     printf '\0'
 )
 

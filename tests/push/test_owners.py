@@ -176,13 +176,12 @@ def read_extended(top):
 
 
 @pytest.mark.parametrize(("name", "to"), [("/.", ""), ("/secret", "/app.conf")])
-async def test_acls_attributes_and_hard_links_stay_as_with_cp(transfer, source, tmp_path, name, to):
+async def test_acls_and_attributes_stay_as_with_cp(transfer, source, tmp_path, name, to):
     ours, theirs = create_target(tmp_path / "ours"), create_target(tmp_path / "theirs")
     for top in (ours, theirs):
         os.setxattr(top / "app.conf", "system.posix_acl_access", ACL)
         os.setxattr(top / "shared", "system.posix_acl_default", ACL)
         os.setxattr(top / "data/a b\nc", "user.origin", b"vendor")
-        os.link(top / "secret", top / "other name")
         create(top / "shared/added")
     result = await transfer(f"{source}{name}", f"{ours}{to}")
     assert result.ok, result
@@ -202,11 +201,15 @@ def test_an_acl_is_seen_without_getfattr(tmp_path, missing):
     assert subprocess.check_output(["sh"], input=script) == b"%d\n\0" % path.stat().st_ino
 
 
-async def test_two_names_of_one_file_get_no_different_contents(transfer, tmp_path):
-    os.link(create(tmp_path / "target/a"), tmp_path / "target/b")
-    sources = [create(tmp_path / name, text=name) for name in "ab"]
-    assert "are hard links to one file" in (await transfer(sources, tmp_path / "target")).error
-    assert (tmp_path / "target/a").read_text() == "old"
+@pytest.mark.parametrize("has_acl", [False, True])
+async def test_a_snapshot_of_hard_links_keeps_its_content(transfer, tmp_path, has_acl):
+    os.link(target := create(tmp_path / "target/a"), tmp_path / "snapshot")
+    if has_acl:
+        os.setxattr(target, "system.posix_acl_access", ACL)
+    result = await transfer(create(tmp_path / "a", text="the new text"), tmp_path / "target")
+    assert result.ok != has_acl, result
+    assert target.read_text() == ("old" if has_acl else "the new text")
+    assert (tmp_path / "snapshot").read_text() == "old"
 
 
 @pytest.mark.parametrize("direction", Direction)
