@@ -11,6 +11,7 @@ import contextlib
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 from .._base.fanout import Stop
@@ -18,8 +19,10 @@ from .._base.ticks import wait_for_tick
 from ..errors import GridtuiError, LockedError, SelectionError, StateError, UsageError
 from ..events import Event, StatusUpdated
 from ..model import Node, clean
+from .claims import Claims
 from .dispatch.routing import find_candidates
 from .queue import Queue
+from .queue.earlier import SCHEDULERS
 from .queue.inventories import StoredInventory
 
 if TYPE_CHECKING:
@@ -62,7 +65,7 @@ class InventoryQueues:
 
     def __init__(self, fleet: JobView) -> None:
         self._fleet = fleet
-        self._opened: dict[str, Queue] = {}
+        self._opened: dict[tuple[str, str], Queue] = {}
         self._described: tuple[Mapping[str, Node], StoredInventory] | None = None
         self._own_id = ""
         self._stored: StoredInventory | None = None
@@ -76,10 +79,37 @@ class InventoryQueues:
         self._stored = None
 
     def get(self, inventory: str) -> Queue:
-        """Return the queue for the inventory with this id."""
-        if inventory not in self._opened:
-            self._opened[inventory] = Queue.open(inventory=inventory)
-        return self._opened[inventory]
+        """Return the queue for the inventory with this id. For the first of a mixed queue, it has the jobs that the fleet has claimed."""
+        return self._open(inventory, self.own.id if inventory and self.is_mixed(inventory) else "")
+
+    def _open(self, inventory: str, claimed_by: str = "") -> Queue:
+        if (inventory, claimed_by) not in self._opened:
+            self._opened[inventory, claimed_by] = Queue.open(inventory=inventory, claimed_by=claimed_by)
+        return self._opened[inventory, claimed_by]
+
+    def is_mixed(self, inventory: str) -> bool:
+        """Whether this id has the jobs that an earlier release has taken for several fleets; see `queue/earlier.py`."""
+        records = self.whole.inventories
+        return inventory == records.first_id and records.earlier.is_mixed
+
+    @property
+    def earlier(self) -> Queue:
+        """The queue with all jobs of earlier releases, whoever has claimed them."""
+        return self._open(self.whole.inventories.first_id)
+
+    @property
+    def claims(self) -> Claims:
+        """Only for a mixed queue."""
+        return Claims(self.earlier, self.own.id, self._fleet.nodes)
+
+    def claim_certain(self) -> None:
+        """Claim the jobs of an earlier release that are known to be on the fleet's machines."""
+        records = self.whole.inventories
+        if records.first_id in records.list_active() and self.own.id != records.first_id:
+            self.store_own()
+            self.describe(self.earlier)  # may find that the queue is mixed
+            if records.earlier.is_mixed:
+                self.claims.claim()
 
     @property
     def whole(self) -> Queue:
@@ -98,8 +128,8 @@ class InventoryQueues:
     def own(self) -> Queue:
         """The queue for the fleet's inventory, which need not be stored yet."""
         if self._stored is not self.loaded:
-            return self.get(self.whole.inventories.find(self.loaded, self._own_id))
-        return self.get(self._own_id)
+            return self._open(self.whole.inventories.find(self.loaded, self._own_id))
+        return self._open(self._own_id)
 
     def store_own(self) -> Queue:
         """Like `own`, after storing the inventory's current nodes."""
@@ -107,7 +137,7 @@ class InventoryQueues:
         if self._stored is not loaded:
             self._own_id = self.whole.inventories.store(loaded, self._own_id)
             self._stored = loaded
-        return self.get(self._own_id)
+        return self._open(self._own_id)
 
     def get_owner(self, number: int) -> Queue:
         """Return the queue for a submission's inventory. Raises UsageError for an unknown job."""
@@ -117,6 +147,8 @@ class InventoryQueues:
         if queue.id == queue.inventories.first_id and not self._has_loaded_first:
             self._has_loaded_first = True
             self.whole.inventories.load_first()
+        if self.is_mixed(queue.id):
+            return replace(self.loaded, id=queue.id)
         return queue.inventories.get(queue.id)
 
     def build_view(self, queue: Queue) -> JobView:
@@ -124,6 +156,12 @@ class InventoryQueues:
         if queue is self.own:
             return self._fleet
         return cast("JobView", SharedNodes(self._fleet, self.describe(queue).list_shared(self.loaded)))
+
+    def build_dispatch_view(self, queue: Queue) -> JobView:
+        """Return the nodes on which the jobs of a queue may be dispatched."""
+        if self.is_mixed(queue.id):
+            return cast("JobView", SharedNodes(self._fleet, self._fleet.nodes.keys() - self.claims.list_closed()))
+        return self.build_view(queue)
 
     def can_reach(self, queue: Queue, names: Collection[str]) -> bool:
         """Whether these nodes of a queue's inventory are also nodes of the fleet."""
@@ -134,7 +172,12 @@ class InventoryQueues:
 
     def can_dispatch(self, queue: Queue) -> bool:
         """A dispatcher has to reach all nodes that have attempts. Otherwise it would take them for lost."""
-        return self.can_reach(queue, ()) and self.can_reach(queue, queue.list_busy_nodes())
+        if not (self.can_reach(queue, ()) and self.can_reach(queue, queue.list_busy_nodes())):
+            return False
+        if self.is_mixed(queue.id):
+            is_claimed = queue is not self.earlier and queue.has_active_jobs()
+            return is_claimed and SCHEDULERS not in self.claims.list_closed()
+        return True
 
     def can_place(self, queue: Queue, number: int) -> bool:
         """Whether the fleet does not lack the nodes that a submission's waiting jobs need."""
@@ -150,11 +193,15 @@ class InventoryQueues:
     def build_error(self, number: int, verb: str) -> UsageError:
         """Return the refusal of `gridtui job VERB NUMBER`, for a job that the fleet cannot serve."""
         hint = self.format_fix(self.get_owner(number), f"job {verb} {number}")
+        if self.is_mixed(self.get_owner(number).id):
+            return UsageError(f"job {number} {self.earlier.inventories.earlier.explain(number)}", hint=hint)
         return UsageError(f"job {number} belongs to another inventory", hint=hint)
 
     def format_fix(self, queue: Queue, words: str) -> str:
         """Say how to run a gridtui command for the jobs of a queue."""
         stored = self.describe(queue)
+        if self.is_mixed(queue.id):
+            return f"fix: gridtui -i FILE {words}, where FILE is the job's inventory"
         if stored.files and (stored.is_gone or stored.files == self.loaded.files):
             files = clean(", ".join(stored.files), 1000)
             return f"fix: gridtui -i FILE {words}, where FILE has the nodes that {files} had at the submission"
@@ -162,6 +209,7 @@ class InventoryQueues:
 
     def list_unattended(self) -> list[Queue]:
         """Return the other inventories' queues that have no dispatcher, and jobs that the fleet can bring forward."""
+        self.claim_certain()
         others = [self.get(id) for id in self.whole.inventories.list_active() if id != self.own.id]
         return [
             queue
@@ -230,6 +278,7 @@ class StandIns:
 
         def is_done() -> bool:
             is_outdated = self._queues.loaded is not loaded or self._queues.describe(queue) != stored
+            is_outdated = is_outdated or self._queues.get(queue.id) is not queue
             return is_outdated or (dispatcher.is_current and not self._queues.has_work(queue))
 
         has_failed = False

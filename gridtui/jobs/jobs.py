@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, TypeVar
 from .._base.compat import renamed_keywords, renamed_members
 from .._base.fanout import Stop
 from .._base.store import database
-from ..errors import LockedError, SelectionError, StateError, UsageError
+from ..errors import GridtuiError, LockedError, SelectionError, StateError, UsageError
 from ..model import list_names
 from ..settings import state_folder
 from .dispatch.routing import EngineRouter, engines_in_use
@@ -46,10 +46,12 @@ from .model import (
     PLACED,
     After,
     Attempt,
+    AttemptKey,
     EngineNode,
     Job,
     JobId,
     JobState,
+    Phase,
     Spec,
     SubmissionStage,
 )
@@ -439,7 +441,7 @@ class Jobs:
         queue.controllers.require_current()
         is_own = queue is self._queue
         if is_own:
-            await self._dismiss_stand_in()
+            await self._dismiss_stand_in(queue)
 
         def on_message(message: bytes) -> None:
             if message != STEP_BACK:
@@ -459,7 +461,9 @@ class Jobs:
                 self._stopped.clear()
             engines = await stack.enter_async_context(self._open_engines(queue, is_dispatching=True))
             replicas = await stack.enter_async_context(self._open_replicas(queue))
-            dispatcher = Dispatcher(queue, waker, engines, self._queues.build_view(queue), self._warn, replicas)
+            dispatcher = Dispatcher(
+                queue, waker, engines, self._queues.build_dispatch_view(queue), self._warn, replicas
+            )
             if is_own:
                 self._dispatcher = dispatcher
                 stack.callback(setattr, self, "_dispatcher", None)
@@ -471,16 +475,17 @@ class Jobs:
             self._stop = None
             self._stopped.set()
 
-    async def _dismiss_stand_in(self) -> None:
+    async def _dismiss_stand_in(self, queue: Queue) -> None:
         """A process with another inventory may lack nodes or groups of this one, and may stay open for days."""
         deadline = time.monotonic() + STOP_TIMEOUT
-        while (holder := self.dispatcher_info()) and holder._is_stand_in and time.monotonic() < deadline:
-            self._queue.tell_dispatcher(STEP_BACK)
+        while (holder := queue.dispatcher_info()) and holder._is_stand_in and time.monotonic() < deadline:
+            queue.tell_dispatcher(STEP_BACK)
             await asyncio.sleep(POLL_INTERVAL)
 
     @asynccontextmanager
     async def _open_replicas(self, queue: Queue) -> AsyncIterator[Replicas | None]:
-        if not self._fleet.settings.jobs.replicas:
+        # A copy of a mixed queue would take the jobs of other fleets to these nodes.
+        if not self._fleet.settings.jobs.replicas or self._queues.is_mixed(queue.id):
             yield None
             return
         from .replicas import Replicas
@@ -504,8 +509,9 @@ class Jobs:
         from .visits import NodeVisit
 
         own = self._queues.store_own()
+        self._queues.claim_certain()
         queue = self._queues.get(inventory) if inventory else own
-        view = self._queues.build_view(queue)
+        view = self._queues.build_dispatch_view(queue)
         return NodeVisit(view, queue, partial(self._open_dispatcher, queue), partial(self._open_replicas, queue))
 
     async def hand_over(self) -> Handover:
@@ -514,8 +520,12 @@ class Jobs:
 
         self._fleet.require_writable()
         result = Handover()
+        self._queues.claim_certain()
         for queue in map(self._queues.get, self._queues.whole.inventories.list_active()):
             numbers = queue.list_unfinished()
+            for number in filter(queue.count_waiting, self._list_unclaimed(queue)):
+                error = self._queues.build_error(number, "wait")
+                result.remaining[number] = f"{error}; {error.hint}"
             if self._queues.can_dispatch(queue):
                 await self.when_unlocked(partial(self._queue.request_handover, numbers))
                 result.add(await self._prepare_visit(queue.id).hand_over(numbers, starts=False))
@@ -647,6 +657,7 @@ class Jobs:
         are left out with a warning.
         """
         stop = stop or Stop()
+        await self._claim_earlier()
         awaited = ids or self._list_servable()
         waiter = AwaitedJobs(self._queue, awaited, on_progress)
         with_secrets = self._recover_secrets(awaited)
@@ -677,6 +688,45 @@ class Jobs:
                 await asyncio.sleep(POLL_INTERVAL)
         return waiter.jobs()
 
+    async def _claim_earlier(self, named: Collection[int] = ()) -> None:
+        """In a mixed queue, claim the jobs that are on the fleet's machines, and the `named` ones that are on none; see `claims.py`."""
+        await self.when_unlocked(self._queues.claim_certain)
+        earlier = self._queues.earlier
+        if not self._queues.is_mixed(earlier.id) or not earlier.has_active_jobs():
+            return
+        claims = self._queues.claims
+        found: set[AttemptKey] = set()
+
+        async def ask(node: str, keys: Sequence[AttemptKey]) -> None:
+            try:
+                reports = await engines.get("ssh").poll(node, keys)
+            except GridtuiError as error:
+                self.on_warning(f"cannot ask {node} for the jobs of an earlier gridtui: {error}")
+            else:
+                found.update(report.key for report in reports if report.phase is not Phase.UNKNOWN)
+
+        if doubtful := claims.list_doubtful():
+            async with self._open_engines(earlier) as engines:
+                await asyncio.gather(*(ask(node, keys) for node, keys in doubtful.items()))
+        if claims.choose(named, found) or any(map(claims.is_own, named)):
+            self._fleet.require_writable()
+            await self._dismiss_stand_in(earlier)
+            await self.when_unlocked(partial(claims.claim, named, found))
+
+    async def _require_claims(self, numbers: Collection[int], verb: str) -> None:
+        """Raise UsageError unless the fleet has these submissions of a mixed queue, or gets them because of their machines."""
+        if not all(map(self._queues.claims.is_own, numbers)):
+            await self._claim_earlier()
+        for number in sorted(numbers):
+            if not self._queues.claims.is_own(number):
+                raise self._queues.build_error(number, verb)
+
+    def _list_unclaimed(self, queue: Queue) -> set[int]:
+        """Return the unfinished submissions of a mixed queue that the fleet has not claimed."""
+        if not self._queues.is_mixed(queue.id):
+            return set()
+        return set(self._queues.earlier.list_unfinished()).difference(queue.list_unfinished())
+
     def _list_servable(self) -> Sequence[JobId]:
         """Return the unfinished submissions that the fleet can serve, and warn about the others."""
         numbers = self._queues.whole.list_unfinished()
@@ -684,8 +734,10 @@ class Jobs:
         for number, queue in self._find_unserved(numbers, counts_dispatchers=False).items():
             foreign.setdefault(queue, []).append(JobId(number))
         for queue, ids in foreign.items():
-            fix = self._queues.format_fix(queue, "job wait")
-            self.on_warning(f"not waiting for job {format_ids(ids, 200)} of another inventory; {fix}")
+            is_mixed = self._queues.is_mixed(queue.id)
+            origin = "an earlier gridtui, which did not record its inventory" if is_mixed else "another inventory"
+            fix = self._queues.format_fix(queue, "job wait ID" if is_mixed else "job wait")
+            self.on_warning(f"not waiting for job {format_ids(ids, 200)} of {origin}; {fix}")
         left_out = {id for ids in foreign.values() for id in ids}
         return [id for id in map(JobId, numbers) if id not in left_out]
 
@@ -694,6 +746,8 @@ class Jobs:
         unserved = {}
         for queue in map(self._queues.get, self._queues.whole.inventories.list_active()):
             holder = queue.dispatcher_info()
+            if not holder or holder._is_stand_in:  # otherwise an earlier release still dispatches them all
+                unserved |= dict.fromkeys(sorted(self._list_unclaimed(queue).intersection(numbers)), queue)
             if queue is self._queue or (counts_dispatchers and holder and holder.pid != os.getpid()):
                 continue
             can_dispatch = self._queues.can_dispatch(queue) and not queue.controllers.describe_adoption()
@@ -776,7 +830,9 @@ class Jobs:
             job.state in ENDED or (not follow and job.state not in PLACED) or (attempt or job.attempt) < job.attempt
         )
         if not is_stored:
-            self._require_reach(id.number, "logs", queue.list_busy_nodes().intersection((job.node, *job.peers)))
+            if self._queues.is_mixed(queue.id):
+                await self._require_claims({id.number}, "logs")
+            queue = self._require_reach(id.number, "logs", queue.list_busy_nodes().intersection((job.node, *job.peers)))
         async with (
             self._open_engines(queue) as engines,
             contextlib.aclosing(read_streams(queue, engines, id, attempt, follow, on_note)) as pairs,
@@ -836,9 +892,24 @@ class Jobs:
             by_queue.setdefault(self._require_reach(id.number, verb, ()), []).append(id)
         results: list[LeftoverResult] = []
         for queue, own in by_queue.items():
+            if self._queues.is_mixed(queue.id):
+                await self._require_earlier_files(own, verb)
             async with self._open_leftovers(queue) as files:
                 results += await work(files, own)
         return results
+
+    async def _require_earlier_files(self, ids: Sequence[JobId], verb: str) -> None:
+        """Raise UsageError unless the fleet has the machines with these jobs' files. Another one would say that they are gone."""
+        earlier, claims = self._queues.earlier, self._queues.claims
+        active = [placed.attempt.key.id for placed in earlier.placed()]
+        await self._require_claims({id.number for id in active if id._is_in(ids)}, verb)
+        async with self._open_engines(earlier) as engines:
+            for attempt in self.leftovers(ids):
+                if not attempt.kept or attempt.engine not in ("ssh", "") or claims.is_certain(attempt.node):
+                    continue
+                is_known = attempt.node in self._fleet.nodes
+                if not is_known or not (await engines.get("ssh").files(attempt.node, attempt.key)).files:
+                    raise self._queues.build_error(attempt.key.id.number, verb)
 
     @asynccontextmanager
     async def _open_leftovers(self, queue: Queue | None = None) -> AsyncIterator[LeftoverFiles]:

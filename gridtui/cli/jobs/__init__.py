@@ -29,7 +29,8 @@ def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
     if not context.sources:
         with open_queue(context) as queue:
             records = queue.inventories
-            owners = {records.find_owner(id.number) for id in ids} or set(records.list_active())
+            owners = {records.earlier.find_claim(id.number) or records.find_owner(id.number) for id in ids}
+            owners = owners or set(records.list_active())
             if len(owners) == 1:
                 context = replace(context, sources=records.get(owners.pop()).find_sources())
     return context.prompting_fleet()

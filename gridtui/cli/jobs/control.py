@@ -108,7 +108,7 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
         foreign = formats.ForeignJobs(context, queue)
         for number in sorted({id.number for id in retried}):
             if text := foreign.describe(number):
-                output.note(f"job {number} {text}")
+                output.note(f"job {number}: {text}")
         return retried
 
     return _apply_change(context, "queued", retry, words, as_json)

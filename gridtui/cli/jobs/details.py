@@ -57,7 +57,7 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
             formats.note_if_outdated(queue)
         foreign = formats.ForeignJobs(context, queue).describe(id.number)
         if foreign and any(job.state not in ENDED for job in jobs):
-            output.note(f"job {id.number} {foreign}")
+            output.note(f"job {id.number}: {foreign}")
     if as_json:
         output.document(
             {

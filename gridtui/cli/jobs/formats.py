@@ -59,11 +59,19 @@ class ForeignJobs:
 
     def describe(self, number: int) -> str:
         """Return "" for a job of the current inventory, and for one that has a dispatcher."""
-        inventory = self._queue.inventories.find_owner(number)
+        records = self._queue.inventories
+        claim = records.earlier.find_claim(number)
+        if claim == "":
+            return f"{records.earlier.explain(number)}; to continue it: gridtui -i FILE job wait {number}"
+        inventory = claim or records.find_owner(number)
         if inventory not in self._commands:
             self._commands[inventory] = self._find_command(inventory)
         command = self._commands[inventory]
-        return f"belongs to another inventory; to continue it: {command} {number}" if command else ""
+        if not command:
+            return ""
+        if not self._context.sources:  # the user has not asked about a particular inventory
+            return f"to follow it: {command} {number}"
+        return f"belongs to another inventory; to continue it: {command} {number}"
 
     def _find_command(self, inventory: str) -> str:
         records = self._queue.inventories

@@ -93,6 +93,7 @@ def _refresh_inventory(context: CliContext, inventory: str) -> bool:
         if queue.dispatcher_info() or queue.controllers.describe_adoption():
             return False
         stored = queue.inventories.get(inventory)
+        is_mixed = inventory == queue.inventories.first_id and queue.inventories.earlier.is_mixed
 
     async def ask(fleet: FleetCore) -> None:
         async with open_visit(fleet, "asking the nodes", inventory) as visit:
@@ -108,7 +109,7 @@ def _refresh_inventory(context: CliContext, inventory: str) -> bool:
     except GridtuiError as error:
         output.warning(f"cannot ask the nodes: {output.format_error(error)}")
         return False
-    return True
+    return not is_mixed  # one inventory reaches only some of those jobs
 
 
 async def collect_project(fleet: FleetCore, project: str) -> None:
@@ -271,7 +272,8 @@ def _deliver_to_inventory(
 ) -> int:
     with open_queue(context, inventory=inventory.id) as queue:
         handed = queue.handovers.read()
-        is_attended = queue.dispatcher_info() is not None
+        is_mixed = inventory.id == queue.inventories.first_id and queue.inventories.earlier.is_mixed
+        is_attended = queue.dispatcher_info() is not None and not is_mixed  # it may serve another fleet
         attempts = [
             placed.attempt
             for placed in queue.placed()
@@ -287,6 +289,10 @@ def _deliver_to_inventory(
         return exits.OK  # works without a readable inventory
 
     async def deliver(fleet: FleetCore) -> int:
+        if is_mixed:
+            await fleet.jobs._require_claims(
+                {attempt.key.id.number for attempt in attempts if attempt.key.id._is_in(ids)}, "wait"
+            )
         async with open_visit(fleet, "telling the nodes", inventory.id) as visit:
             await visit.copy_queue()
             errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}

@@ -46,11 +46,16 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
     Exit status: 0 all succeeded, 1 any did not, 2 usage error, 130 interrupted.
     """
     ids = parse_ids(words)
-    return run(wait_for_jobs(choose_fleet(context, ids), ids, as_json=as_json))
+    return run(wait_for_jobs(choose_fleet(context, ids), ids, as_json=as_json, claims=bool(context.sources)))
 
 
-async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False) -> int:
-    """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output."""
+async def wait_for_jobs(
+    fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False, claims: bool = False
+) -> int:
+    """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output.
+
+    With `claims`, the user has named the inventory, which therefore gets those of the jobs that have none.
+    """
     board = JobWaitBoard()
     resume = " ".join(["gridtui job wait", *map(str, ids)]) if len(ids) <= 5 else "gridtui job wait"
     message = f"running jobs continue, and queued ones start only if handed over; resume with `{resume}`"
@@ -72,10 +77,24 @@ async def wait_for_jobs(fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool
         except (SshError, EngineError) as error:
             note(f"cannot show the output: {output.format_error(error)}")
             return
-        await report_retries(fleet.jobs, ids, note)
+        await has_begun.wait()
+        await report_retries(fleet.jobs, awaited, note)
+
+    awaited, has_begun = list(ids), asyncio.Event()
+
+    def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
+        if not awaited:  # the jobs of other inventories are not among them
+            awaited.extend(JobId(submission.number) for submission in submissions)
+        has_begun.set()
+        board.on_progress(submissions)
+
+    async def wait() -> Sequence[Job]:
+        if claims and ids:
+            await fleet.jobs._claim_earlier({id.number for id in ids})
+        return await fleet.jobs.wait(ids, on_progress, stop)
 
     fleet.jobs.on_warning = note
-    task = asyncio.create_task(fleet.jobs.wait(ids, board.on_progress, stop))
+    task = asyncio.create_task(wait())
     drawing, reporting = asyncio.create_task(board.tick()), asyncio.create_task(report())
     interrupts.cancel_on_repeat(task)
     try:

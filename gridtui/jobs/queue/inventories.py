@@ -21,6 +21,7 @@ from ..._base.store import files
 from ..._base.store.database import Database
 from ...errors import GridtuiError, StateError, UsageError
 from ...model import Node, clean
+from .earlier import EarlierJobs
 from .model import unknown_job_error
 
 _ROUTE_OPTIONS = ("hostname", "port", "proxyjump", "proxycommand")
@@ -123,6 +124,7 @@ class InventoryRecords:
     def __init__(self, database: Database, first_id: str) -> None:
         self._database = database
         self.first_id = first_id
+        self.earlier = EarlierJobs(database, first_id)
 
     def list_ids(self) -> list[str]:
         return [id for (id,) in self._database.rows("SELECT id FROM inventory ORDER BY rowid")]
@@ -145,12 +147,18 @@ class InventoryRecords:
         """An inventory that is not stored yet has no files and no nodes."""
         if body := self._database.value("SELECT body FROM inventory WHERE id = ?", (id,)):
             return _decode(id, body)
-        sources = self._read_earlier_sources() if id == self.first_id else ()
+        sources = self._read_earlier_sources() if id == self.first_id and not self.earlier.is_mixed else ()
         return StoredInventory(id, sources, resolve_sources(sources), None)
 
     def find(self, loaded: StoredInventory, previous: str = "") -> str:
         """Return the id that a loaded inventory has, or would get. `previous` is its id before this process reloaded it."""
-        known = [self.get(id) for id in reversed(self.list_ids())]
+        id = self._match(loaded, previous, self.list_ids())
+        if id == self.first_id and not self._can_be_first(loaded):
+            return self._match(loaded, previous, [other for other in self.list_ids() if other != id])
+        return id
+
+    def _match(self, loaded: StoredInventory, previous: str, ids: Sequence[str]) -> str:
+        known = [self.get(id) for id in reversed(ids)]
         same_files = [
             stored for stored in known if stored.files == loaded.files and (loaded.files or stored.id == previous)
         ]
@@ -162,9 +170,9 @@ class InventoryRecords:
             if stored.nodes == loaded.nodes and stored.is_gone:  # it has moved
                 return stored.id
         first = self.get(self.first_id)
-        if first.nodes is None and self._may_be_first(first, loaded):
+        if first.id in ids and first.nodes is None and self._may_be_first(first, loaded):
             return first.id
-        return _digest([self.first_id, len(known), loaded.files, sorted((loaded.nodes or {}).items())])[:8]
+        return _digest([self.first_id, len(self.list_ids()), loaded.files, sorted((loaded.nodes or {}).items())])[:8]
 
     def store(self, loaded: StoredInventory, previous: str = "") -> str:
         """Add or update a loaded inventory, and return its id."""
@@ -175,6 +183,8 @@ class InventoryRecords:
             return id
         with self._database.write():
             id = self.find(loaded, previous)  # another process may have been faster
+            if id != self.first_id == self._match(loaded, previous, self.list_ids()) and loaded.nodes:
+                self.earlier.mark_mixed()  # it resembles the first, but lacks some of its nodes
             self.replace(id, loaded)
         return id
 
@@ -185,7 +195,7 @@ class InventoryRecords:
             (id, body),
         )
 
-    # ---- jobs of earlier releases, which all belong to the first inventory ----
+    # ---- jobs of earlier releases; see earlier.py ----
 
     def load_first(self) -> None:
         """Store the nodes of the inventory that an earlier release last used, so that its copies can serve its jobs."""
@@ -194,7 +204,11 @@ class InventoryRecords:
         first = self.get(self.first_id)
         if first.nodes is None and (sources := first.find_sources()):
             with contextlib.suppress(GridtuiError, OSError):  # only its own files serve these jobs then
-                self.replace(first.id, StoredInventory.describe(sources, load(list(sources)).nodes))
+                loaded = StoredInventory.describe(sources, load(list(sources)).nodes)
+                if self._can_be_first(loaded):
+                    self.replace(first.id, loaded)
+                elif loaded.nodes:
+                    self.earlier.mark_mixed()
 
     def require_retry(self, numbers: Iterable[int]) -> None:
         """Raise UsageError for a job that an earlier release has run with another `-i HOST,HOST,` than its last."""
@@ -208,6 +222,13 @@ class InventoryRecords:
                     f"cannot retry job {number}: an earlier gridtui has run it with another inventory",
                     hint=f"submit it again; `gridtui job show --yaml {number}` prints it as a job file",
                 )
+
+    def _can_be_first(self, loaded: StoredInventory) -> bool:
+        """An inventory that lacks a node would take the jobs there for lost."""
+        if self.get(self.first_id).nodes is not None:
+            return True
+        evidence = self.earlier.read_evidence()
+        return not evidence.is_mixed and set(evidence.required).issubset(loaded.nodes or ())
 
     def _may_be_first(self, first: StoredInventory, loaded: StoredInventory) -> bool:
         """Without the files of the first inventory, the only evidence is where its jobs have run."""
@@ -226,7 +247,7 @@ class InventoryRecords:
         document = self._read_earlier_file()
         if hosts := document.get("list"):
             return (str(store_host_list(hosts)),)
-        return tuple(document.get("sources") or document.get("files", ()))
+        return tuple(self.earlier.read_evidence().sources or document.get("sources") or document.get("files", ()))
 
     def _read_earlier_file(self) -> dict[str, Any]:
         if not self._database.value("SELECT last_unbound FROM queue"):

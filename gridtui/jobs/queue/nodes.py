@@ -135,6 +135,8 @@ class NodeRecords:
         """Return the names that a node of any inventory has in this one."""
         if inventory == self._scope.id:
             return [name]
+        if self._inventories.first_id in (inventory, self._scope.id) and self._inventories.earlier.is_mixed:
+            return [name]  # an earlier release has stored nothing else
         return self._inventories.get(inventory).translate(name, self._inventories.get(self._scope.id))
 
     def _translate_stored(self, stored: str) -> list[str]:

@@ -76,7 +76,7 @@ class Queue:
     as the first, but reports the attempts of all.
     """
 
-    def __init__(self, database: Database, folder: Path, inventory: str = "") -> None:
+    def __init__(self, database: Database, folder: Path, inventory: str = "", claimed_by: str = "") -> None:
         self._database = database
         self._directory = folder
         self._specs = SpecCache()
@@ -84,18 +84,19 @@ class Queue:
         first_id = database.value("SELECT id FROM queue")
         self.id: str = inventory or first_id
         """Eight hexadecimal digits that prefix the keys of the inventory's attempts."""
-        self._scope = Scope(self.id, is_first=self.id == first_id, shows_all=not inventory)
+        self._scope = Scope(self.id, is_first=self.id == first_id, shows_all=not inventory, claimed_by=claimed_by)
         self.inventories = InventoryRecords(database, first_id)
+        self.inventories.earlier.record_evidence()
         self.nodes = nodes.NodeRecords(database, self._scope, self.inventories)
         self.engines = EngineRecords(database, self._scope)
         self.controllers = ControllerRecords(database, self._scope)
         self.handovers = handovers.HandoverRecords(database, self._scope)
 
     @classmethod
-    def open(cls, folder: Path | None = None, inventory: str = "") -> Self:
-        """Open or create the queue, by default in the state directory. `inventory` is an id of `inventories`."""
+    def open(cls, folder: Path | None = None, inventory: str = "", claimed_by: str = "") -> Self:
+        """Open or create the queue, by default in the state directory. `inventory` is an id of `inventories`; see `Scope`."""
         folder = folder or files.ensure_state_dir()
-        return cls(Database.open(NAME, MIGRATIONS, folder), folder, inventory)
+        return cls(Database.open(NAME, MIGRATIONS, folder), folder, inventory, claimed_by)
 
     def close(self) -> None:
         self._database.close()
@@ -160,6 +161,17 @@ class Queue:
             handovers.set_mode(tx, submitted if detach else (), "detached")
         self.wake()
         return submitted
+
+    def claim(self, numbers: Collection[int], inventory: str) -> None:
+        """Give submissions of an earlier release to an inventory. Those with attempts stay in the first, whose id is in their keys."""
+        never_placed = "NOT EXISTS (SELECT 1 FROM attempt WHERE number = ?2)"
+        with self._transaction() as tx:
+            for number in numbers:
+                tx.cursor.execute("UPDATE submission SET claimed_by = ? WHERE number = ?", (inventory, number))
+                sql = f"UPDATE submission SET inventory = ?1 WHERE number = ?2 AND {never_placed}"
+                tx.cursor.execute(sql, (inventory, number))
+                tx.touch(number)
+        self.wake()
 
     def request_handover(self, numbers: Sequence[int]) -> None:
         """Hand submissions over explicitly."""
@@ -372,7 +384,7 @@ class Queue:
 
     def reopen(self) -> Queue:
         """Return another connection, for a thread."""
-        return Queue.open(self._directory, "" if self._scope.shows_all else self.id)
+        return Queue.open(self._directory, "" if self._scope.shows_all else self.id, self._scope.claimed_by)
 
     def by_node(self) -> dict[tuple[str, str], list[JobId]]:
         """See `Jobs.by_node`. Opens its own connection, so that it can run in a thread."""

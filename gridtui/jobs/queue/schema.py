@@ -263,6 +263,9 @@ CREATE INDEX submission_inventory ON submission (inventory, number) WHERE stage 
 -- the last submission of an earlier version
 ALTER TABLE queue ADD COLUMN last_unbound INTEGER NOT NULL DEFAULT 0;
 UPDATE queue SET last_unbound = (SELECT coalesce(max(number), 0) FROM submission);
+-- see earlier.py: `Evidence` as JSON, and the inventory that takes care of a submission in a mixed queue
+ALTER TABLE queue ADD COLUMN evidence TEXT NOT NULL DEFAULT '';
+ALTER TABLE submission ADD COLUMN claimed_by TEXT NOT NULL DEFAULT '';
 -- A process of an earlier version may still have the file open, and would treat the jobs of all inventories as its own.
 -- It reads this column before it becomes the dispatcher.
 ALTER TABLE queue RENAME COLUMN adopter TO former_adopter;

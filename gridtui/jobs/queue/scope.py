@@ -20,15 +20,19 @@ class Scope:
     """The first inventory has the id of the queue itself, and with it everything that earlier releases have stored."""
     shows_all: bool = False
     """Queries also return the jobs of the other inventories."""
+    claimed_by: str = ""
+    """If set, only the jobs that the inventory with this id has claimed belong to the scope; see `earlier.py`."""
 
     def __post_init__(self) -> None:
         # The id becomes part of SQL and of paths, and an adopted queue has come from a node.
-        if not re.fullmatch(r"[0-9a-f]{8}", str(self.id)):
+        if not all(re.fullmatch(r"[0-9a-f]{8}", str(id)) for id in (self.id, self.claimed_by or self.id)):
             raise StateError("the job queue is damaged: invalid id of an inventory")
 
     @property
     def condition(self) -> str:
         """SQL that selects the inventory's rows, in a statement on the table `submission`."""
+        if self.claimed_by:
+            return f"inventory = '{self.id}' AND claimed_by = '{self.claimed_by}'"
         return "1" if self.shows_all else f"inventory = '{self.id}'"
 
     @property

@@ -19,6 +19,7 @@ TRUE = Spec("true")
 UNDO_FORMAT_9 = """
 DROP TRIGGER attempt_bound; DROP TRIGGER submission_bound; DROP INDEX submission_inventory; DROP TABLE inventory;
 ALTER TABLE submission DROP inventory; ALTER TABLE attempt DROP bound; ALTER TABLE node DROP drained_by;
+ALTER TABLE queue DROP evidence; ALTER TABLE submission DROP claimed_by;
 ALTER TABLE queue DROP last_unbound; ALTER TABLE queue RENAME former_adopter TO adopter; PRAGMA user_version = 8
 """
 

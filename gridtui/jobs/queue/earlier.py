@@ -1,0 +1,165 @@
+"""Jobs of earlier releases, which did not store a job's inventory. They all start in the first inventory, whose id is in their keys.
+
+If the queue was used with one fleet, that fleet's inventory becomes the first. Otherwise the queue is *mixed*, and no inventory does.
+Each job then waits until an inventory *claims* it: the one that has the machines of its attempts, or the one that the user names.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from ..._base.store import files
+from ..._base.store.database import Database
+from ...errors import StateError
+from ...model import clean
+from .scope import Scope
+
+SCHEDULERS = ""
+"""Stands for the place of all attempts that a scheduler has."""
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What the state directory said at the upgrade. It is stored then, because this release adds to the same files."""
+
+    is_mixed: bool = False
+    addresses: Mapping[str, list[str]] = field(default_factory=dict)
+    """By name, of the nodes that were used for jobs."""
+    required: Collection[str] = ()
+    """The nodes that an inventory must have to become the first."""
+    sources: Collection[str] = ()
+    """The files of the whole fleet, if the inventory that was used last is a part that lacks required nodes."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Place:
+    """An entry of `inventories.json`."""
+
+    paths: list[str]
+    nodes: Mapping[str, str]
+    """Digests of addresses, by name."""
+
+    @property
+    def exists(self) -> bool:
+        return bool(self.paths) and all(map(os.path.exists, self.paths))
+
+
+class EarlierJobs:
+    """`Queue.inventories.earlier`. Methods raise StateError."""
+
+    def __init__(self, database: Database, first_id: str) -> None:
+        self._database = database
+        self._first_id = first_id
+
+    @property
+    def is_mixed(self) -> bool:
+        return bool(self._database.value("SELECT json_extract(nullif(evidence, ''), '$.is_mixed') FROM queue"))
+
+    def read_evidence(self) -> Evidence:
+        return Evidence(**json.loads(self._database.value("SELECT evidence FROM queue") or "{}"))
+
+    def record_evidence(self) -> None:
+        """Does nothing after the first call, and for a queue without such jobs."""
+        if self._database.value("SELECT last_unbound AND evidence = '' FROM queue"):
+            text = json.dumps(asdict(self._gather_evidence()))
+            self._database.rows("UPDATE queue SET evidence = ? WHERE evidence = ''", (text,))
+
+    def mark_mixed(self) -> None:
+        evidence = replace(self.read_evidence(), is_mixed=True)
+        self._database.rows("UPDATE queue SET evidence = ?", (json.dumps(asdict(evidence)),))
+
+    def find_claim(self, number: int) -> str | None:
+        """Return the id of the inventory that has claimed a submission, or "". None if it needs no claim."""
+        sql = "SELECT claimed_by FROM submission WHERE number = ? AND inventory = ?"
+        return self._database.value(sql, (number, self._first_id)) if self.is_mixed else None
+
+    def explain(self, number: int) -> str:
+        """Say why a submission needs a claim, as the rest of a sentence about it."""
+        sql = (
+            "SELECT DISTINCT a.node FROM attempt a JOIN job j USING (number, element) WHERE number = ? AND a.node <> ''"
+            " AND (a.kept <> '' OR a.attempt = j.attempt AND j.state NOT IN ('queued', 'held')) ORDER BY 1 LIMIT 10"
+        )
+        nodes = ", ".join(node for (node,) in self._database.rows(sql, (number,)))
+        if nodes:
+            return clean(f"comes from an earlier gridtui, and needs the inventory with its {nodes}", 300)
+        return "comes from an earlier gridtui, which did not record its inventory"
+
+    def _gather_evidence(self) -> Evidence:
+        from .queries import select_busy_nodes  # it imports this module
+
+        folder = self._database.path.parent
+        addresses = _read_addresses(folder)
+        places = _read_places(folder)
+        existing = [place for place in places if place.exists]
+        with self._database.read() as cursor:
+            busy = select_busy_nodes(cursor, Scope(self._first_id, is_first=True))
+        busy |= self._list_nodes("kept <> ''")
+        # Without a list of inventories, nothing says that an edit has removed a node.
+        required = busy if places else busy | self._list_nodes("1") | addresses.keys()
+        is_mixed = _shows_several_fleets(places, addresses)
+        last_used = _read_object(folder / "queue-hosts.json").get("files")
+        complete = [place.paths for place in existing if required <= place.nodes.keys()]
+        is_part = any(sorted(place.paths) == last_used and place.paths not in complete for place in existing)
+        sources = complete[0] if is_part and complete else ()
+        # Two machines may differ only in the port, which the addresses lack.
+        addresses = {name: known for name, known in addresses.items() if len(_list_digests(places, name)) <= 1}
+        return Evidence(is_mixed or (is_part and not complete), addresses, sorted(required), sources)
+
+    def _list_nodes(self, condition: str) -> set[str]:
+        sql = f"SELECT DISTINCT node FROM attempt WHERE engine IN ('ssh', '') AND node <> '' AND {condition}"
+        return {node for (node,) in self._database.rows(sql)}
+
+
+def _shows_several_fleets(places: Collection[_Place], addresses: Mapping[str, list[str]]) -> bool:
+    if any(len(known) > 1 for known in addresses.values()) and _count_fleets(places) != 1:
+        return True  # with one fleet, an edit has changed the address
+    existing = [place for place in places if place.exists]
+    names = {name for place in existing for name in place.nodes}
+    not_moved = [place for place in places if names.isdisjoint(place.nodes)]
+    return _count_fleets([*existing, *not_moved]) > 1
+
+
+def _list_digests(places: Collection[_Place], name: str) -> set[str]:
+    return {place.nodes[name] for place in places if name in place.nodes}
+
+
+def _count_fleets(places: Collection[_Place]) -> int:
+    """Inventories that have a node in common are copies or parts of one fleet."""
+    fleets: list[set[tuple[str, str]]] = []
+    for place in places:
+        if nodes := set(place.nodes.items()):
+            related = [fleet for fleet in fleets if fleet & nodes]
+            fleets = [fleet for fleet in fleets if fleet not in related]
+            fleets.append(nodes.union(*related))
+    return len(fleets)
+
+
+def _read_addresses(folder: Path) -> dict[str, list[str]]:
+    addresses = defaultdict(list)
+    for key in _read_object(folder / "job-logins.json").get("nodes", ()):
+        name, _, address = key.removesuffix(" --user").rpartition(" ")
+        if address not in addresses[name]:
+            addresses[name].append(address)
+    return dict(addresses)
+
+
+def _read_places(folder: Path) -> list[_Place]:
+    with contextlib.suppress(KeyError, TypeError, ValueError):
+        entries = _read_object(folder / "inventories.json")["places"]
+        return [_Place(list(entry["paths"]), dict(entry["nodes"])) for entry in entries]
+    return []
+
+
+def _read_object(path: Path) -> dict[str, Any]:
+    """A damaged file is no evidence, and must not keep the queue from opening."""
+    with contextlib.suppress(StateError):
+        if isinstance(document := files.read_json(path), dict):
+            return document
+    return {}
