@@ -900,7 +900,8 @@ class Jobs:
 
     async def _require_earlier_files(self, ids: Sequence[JobId], verb: str) -> None:
         """Raise UsageError unless the fleet has the machines with these jobs' files. Another one would say that they are gone."""
-        earlier, claims = self._queues.earlier, self._queues.claims
+        earlier = self._queues.earlier
+        claims = self._queues.claims
         active = [placed.attempt.key.id for placed in earlier.placed()]
         await self._require_claims({id.number for id in active if id._is_in(ids)}, verb)
         async with self._open_engines(earlier) as engines:

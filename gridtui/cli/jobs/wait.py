@@ -80,7 +80,8 @@ async def wait_for_jobs(
         await has_begun.wait()
         await report_retries(fleet.jobs, awaited, note)
 
-    awaited, has_begun = list(ids), asyncio.Event()
+    awaited = list(ids)
+    has_begun = asyncio.Event()
 
     def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
         if not awaited:  # the jobs of other inventories are not among them

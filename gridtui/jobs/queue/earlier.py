@@ -152,7 +152,9 @@ def _read_addresses(folder: Path) -> dict[str, list[str]]:
 
 def _read_places(folder: Path) -> list[_Place]:
     with contextlib.suppress(KeyError, TypeError, ValueError):
-        entries = _read_object(folder / "inventories.json")["places"]
+        document = _read_object(folder / "inventories.json")
+        # This release may have added an inventory before it first opened the queue.
+        entries = [entry for entry in document["places"] if entry["paths"] not in document.get("added", ())]
         return [_Place(list(entry["paths"]), dict(entry["nodes"])) for entry in entries]
     return []
 
