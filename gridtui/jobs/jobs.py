@@ -743,7 +743,7 @@ class Jobs:
 
     def _find_unserved(self, numbers: Collection[int], *, counts_dispatchers: bool = True) -> dict[int, Queue]:
         """Return those of the submissions that belong to another inventory, and that neither the fleet nor its dispatcher serves."""
-        unserved = {}
+        unserved: dict[int, Queue] = {}
         for queue in map(self._queues.get, self._queues.whole.inventories.list_active()):
             holder = queue.dispatcher_info()
             if not holder or holder._is_stand_in:  # otherwise an earlier release still dispatches them all
