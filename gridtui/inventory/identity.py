@@ -263,7 +263,12 @@ def _edit_places() -> Iterator[list[_Place]]:
             # Keep the last place of an origin with state, or another inventory could take that origin.
             gone = [place for place in places if place.gone and (place.superseded or not _has_state(place.origin))]
             entries = [vars(place) for place in places if place not in gone[:-_MAX_GONE]]
-            store.write(state_folder() / _FILE, json.dumps({"schema": 1, "places": entries}))  # paths need not be UTF-8
+            # The job queue has to know which inventories an earlier release may have used. Such a release drops this key.
+            added = (store.read_json(state_folder() / _FILE) or {}).get("added", [])
+            added = [*added, *(place.paths for place in places[len(before) :])]
+            added = [entry["paths"] for entry in entries if entry["paths"] in added]
+            document = {"schema": 1, "places": entries, "added": added}
+            store.write(state_folder() / _FILE, json.dumps(document))  # paths need not be UTF-8
 
 
 # ---- state of releases that had no such list ----
