@@ -25,6 +25,7 @@ from typing import Any, ParamSpec, TypeVar
 from ..errors import UsageError
 from ..jobs.functions import JobFuture, payload
 from ..jobs.functions.on_node import call_initialised
+from ..jobs.functions.options import resolve_paths
 from ..jobs.model import JobId, JobState
 from ..jobs.spec.parsers import suggest_name
 from ..settings import Settings
@@ -88,7 +89,9 @@ class Executor(concurrent.futures.Executor):
         max_tasks_per_child: int | None = None,
         **options: Any,
     ) -> None:
-        """Open `inventory`, or the default one. `options` are those of `Fleet.map`. Raises InventoryError.
+        """Open `inventory`, or the default one. `options` are those of `Fleet.map`. Raises InventoryError, UsageError.
+
+        Relative paths in options refer to the working directory of this moment.
 
         The other arguments are those of `ProcessPoolExecutor`; so is a number in place of the inventory. `max_workers` limits the jobs of
         each `map`, and of calls that are submitted together. Each job is a new process, so the last two have no effect.
@@ -98,6 +101,7 @@ class Executor(concurrent.futures.Executor):
             inventory = ()
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
+        options = resolve_paths(options)
         self._fleet = FleetCore.open(inventory or (), settings)
         self._options = {"trust": False} | ({"at_once": max_workers} if max_workers else {}) | options
         self._initializer = partial(initializer, *initargs) if initializer else None

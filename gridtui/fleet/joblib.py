@@ -17,6 +17,7 @@ from typing import Any
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase, register_parallel_backend
 
 from ..jobs.functions.on_node import call_all
+from ..jobs.functions.options import resolve_paths
 from .executor import Executor
 
 
@@ -29,7 +30,8 @@ class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
 
     def __init__(self, nesting_level: int | None = None, **options: Any) -> None:
         super().__init__(nesting_level=nesting_level)
-        self._options, self._slots = options, 0
+        self._options = resolve_paths(options)
+        self._slots = 0
         self._executor: Executor | None = None
         self._futures: set[Future[Any]] = set()
 

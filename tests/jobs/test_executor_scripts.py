@@ -79,7 +79,7 @@ MODULES = {
     "package/unused.py": "FACTOR = 2",
     "guarded.py": """
         import threading
-        LIMIT = 1
+        LIMIT, LEVEL = 1, 5
 
         class Counter:
             lock = threading.Lock()
@@ -121,6 +121,44 @@ MODULES = {
 
         CURRENT = {Setting(1)}
     """,
+    "shapes.py": """
+        class Shape: pass
+        class Circle(Shape): pass
+        class Square(Shape): pass
+        class Tile(Square): pass
+    """,
+    "money.py": """
+        import decimal
+        decimal.getcontext().rounding = decimal.ROUND_HALF_UP
+
+        def round_to_cents(text):
+            return str(decimal.Decimal(text).quantize(decimal.Decimal("0.01")))
+    """,
+    "configured.py": """
+        import csv, logging, os, sys
+        import guarded, tunable
+        from tunable import set_level
+        csv.field_size_limit(1000)
+        logging.basicConfig()
+        os.makedirs("made", exist_ok=True)
+        sys.path.append("nowhere")
+        set_level(guarded.LEVEL)
+        tunable.OPTIONS["mode"] = "fast"
+    """,
+    "conditional.py": """
+        import switchable
+        if switchable.LEVEL == 0:
+            switchable.set_level(1)
+    """,
+    "paths.py": """
+        import os, pathlib
+        DATA = pathlib.Path(__file__).resolve().parent / "data"
+        TABLE = os.path.join(os.path.dirname(__file__), "data", "a.csv")
+    """,
+    "data/a.csv": "1",
+    "../elsewhere/private.txt": "",
+    "../dist-packages/tunable.py": "LEVEL, OPTIONS = 0, {}\ndef set_level(level): globals().update(LEVEL=level)",
+    "../dist-packages/switchable.py": "LEVEL = 0\ndef set_level(level): globals().update(LEVEL=level)",
     "plugin.py": "NAME = 'old'",
     "../site-packages/only_here.py": "",
 }
@@ -277,6 +315,28 @@ SAME = {
         def random_numbers(pool):
             return pool.submit(draw, 1).result()
     """,
+    "subclasses": """
+        import shapes
+        def list_subclasses(base): return shapes.Square.__name__, [(kind.__name__, len(kind.__subclasses__())) for kind in base.__subclasses__()]
+        def subclasses(pool):
+            return pool.submit(list_subclasses, shapes.Shape).result(), list(pool.map(list_subclasses, [shapes.Shape]))
+    """,
+    "decimal_context": """
+        import money
+        def decimal_context(pool):
+            return pool.submit(money.round_to_cents, "2.665").result(), list(pool.map(money.round_to_cents, ["2.665"]))
+    """,
+    "settings_of_packages": """
+        import configured, csv, tunable
+        def read_settings(): return csv.field_size_limit(), tunable.LEVEL, tunable.OPTIONS
+        def settings_of_packages(pool):
+            return pool.submit(read_settings).result()
+    """,
+    "file_that_nobody_has": """
+        def look_in_vain(): return os.path.exists("absent.json"), list(pathlib.Path("absent").glob("*"))
+        def file_that_nobody_has(pool):
+            return pool.submit(look_in_vain).result()
+    """,
     "large_results": """
         def large_results(pool):
             return [len(pool.submit(operator.mul, "x", 100_000).result()) for _ in range(2)]
@@ -311,6 +371,33 @@ OTHERS = """
     def read_file(pool):
         return pool.submit(load, "input.txt").result()
 
+    def look_for_input(): return os.path.exists("data/a.csv")
+    def relative_lookup(pool):
+        return pool.submit(look_for_input).result()
+
+    import paths
+    def use_paths(argument):
+        used = [paths.DATA, paths.TABLE, paths.__file__, __file__, argument]
+        return all(os.path.exists(path) and str(path).startswith(os.getcwd()) for path in used), list(paths.DATA.glob("*.csv")), f"read {paths.TABLE}"
+    def project_paths(pool):
+        are_in_copy, *returned = pool.submit(use_paths, paths.DATA / "a.csv").result()
+        return are_in_copy, returned == [[paths.DATA / "a.csv"], f"read {paths.TABLE}"]
+
+    def append(item):
+        with open("log.txt", "a") as file: print(item, file=file)
+    def append_to_one_file(pool):
+        return list(pool.map(append, range(3)))
+
+    def change_directory(pool):
+        future = pool.submit(os.listdir)
+        with contextlib.chdir("../elsewhere"):
+            return "private.txt" in future.result()
+
+    import conditional, switchable
+    def read_switch(): return switchable.LEVEL
+    def conditional_setting(pool):
+        return pool.submit(read_switch).result()
+
     def joblib_backend(pool):
         import gridtui.joblib, joblib
         config.LR = 0.75
@@ -318,11 +405,12 @@ OTHERS = """
             return [joblib.Parallel(2)(joblib.delayed(add_rate)(item) for item in range(2)) for _ in range(2)]
 """
 OTHER_NAMES = ["unsent_variables", "variable_per_call", "computed_import", "write_files", "read_file", "joblib_backend"]
+OTHER_NAMES += ["relative_lookup", "project_paths", "append_to_one_file", "change_directory", "conditional_setting"]
 
 IMPORTS = """
-    import argparse, importlib, json, multiprocessing, operator, os, pathlib, random, subprocess, sys, traceback
+    import argparse, contextlib, importlib, json, multiprocessing, operator, os, pathlib, random, subprocess, sys, traceback
     from concurrent.futures import ProcessPoolExecutor
-    sys.path.append("../site-packages")
+    sys.path += ["../site-packages", "../dist-packages"]  # nodes have only the second
     import config, helpers
 """
 MAIN = """
@@ -352,7 +440,7 @@ class ScriptRun:
     warnings: dict[str, str]
 
 
-def run_script(root: Path, options: dict[str, str] | None, cases: list[str]) -> ScriptRun:
+def run_script(root: Path, options: dict[str, object] | None, cases: list[str]) -> ScriptRun:
     folder = root / "project"
     script = "\n".join(map(textwrap.dedent, [IMPORTS, *SAME.values(), OTHERS, MAIN]))
     for name, text in {**MODULES, "main.py": script, "input.txt": "content"}.items():
@@ -378,8 +466,10 @@ def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
     root = tmp_path_factory.mktemp("grid")
     inventory = root / "inventory.yaml"
     inventory.write_text("all:\n  hosts:\n    here: {ansible_connection: local, gridtui_slots: 64}\n")
+    packages = str(root / "dist-packages")
+    options = {"inventory": str(inventory), "env": {"PYTHONPATH": packages}, "mounts": [packages]}
     try:
-        yield run_script(root, {"inventory": str(inventory), **request.param}, [*SAME, *OTHER_NAMES])
+        yield run_script(root, options | request.param, [*SAME, *OTHER_NAMES])
     finally:
         leftovers.end(root)
 
@@ -388,7 +478,8 @@ def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 def test_the_result_is_that_of_a_process_pool(run: ScriptRun, expected: dict[str, str], case: str) -> None:
     assert "Error" not in expected[case]
     assert run.outcomes[case] == expected[case]
-    assert case == "connection" or "fix:" not in run.warnings[case]
+    warnings = [line for line in run.warnings[case].splitlines() if "is waiting" not in line]
+    assert case == "connection" or not warnings
 
 
 def test_a_module_that_the_node_imports_again_is_named(run: ScriptRun) -> None:
@@ -405,6 +496,26 @@ def test_variables_that_are_not_sent_are_named(run: ScriptRun) -> None:
 
 def test_each_call_has_the_variables_of_its_moment(run: ScriptRun) -> None:
     assert run.outcomes["variable_per_call"] == "['a', 'b']"
+
+
+def test_a_setting_that_is_not_repeated_is_named(run: ScriptRun) -> None:
+    assert "conditional.py:4 may change an installed package" in run.warnings["conditional_setting"]
+
+
+def test_a_later_change_of_directory_does_not_change_the_project(run: ScriptRun) -> None:
+    assert run.outcomes["change_directory"] == "False"
+
+
+def test_paths_lead_into_the_project_or_are_named(run: ScriptRun, request: pytest.FixtureRequest) -> None:
+    if "project" in request.node.callspec.params["run"]:
+        assert run.outcomes["project_paths"] == "(True, True)"
+        assert run.outcomes["relative_lookup"] == "True"
+        assert not run.warnings["project_paths"] + run.warnings["relative_lookup"]
+        renamed = [path.name for path in run.folder.glob("log-*.txt")]
+        assert renamed
+        assert all(name in run.warnings["append_to_one_file"] for name in renamed)
+    else:
+        assert "has looked for data/a.csv" in run.warnings["relative_lookup"]
 
 
 def test_the_joblib_backend(run: ScriptRun) -> None:

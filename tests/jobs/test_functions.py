@@ -29,6 +29,7 @@ from gridtui import Fleet
 from gridtui.errors import UsageError
 from gridtui.jobs import JobId, JobState, Spec
 from gridtui.jobs.functions import JobError, RemoteTraceback, on_node, payload, pickling, results
+from gridtui.jobs.functions.options import resolve_paths
 from tests.programs import need
 
 from .. import leftovers
@@ -182,6 +183,18 @@ async def test_invalid_options(fleet: Fleet, options: dict[str, Any], message: s
         await fleet.map(inverse, [1], **options)
 
 
+def test_relative_paths_in_options_are_resolved_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    options = {"inputs": ["a", "b:c"], "secret_files": Path(".env"), "requirements": ["numpy"], "outputs": "*.png"}
+    assert resolve_paths(options) == {
+        "inputs": [f"{tmp_path}/a:a", f"{tmp_path}/b:c"],
+        "secret_files": f"{tmp_path}/.env",
+        "requirements": ["numpy"],
+        "outputs": "*.png",
+        "into": f"{tmp_path}/job-{{number}}/{{index}}",
+    }
+
+
 async def test_unpicklable_arguments(fleet: Fleet, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"cannot send item 2 to nodes: .*lock.*; open files, locks"):
         await fleet.map(print, [1, threading.Lock()])
@@ -290,7 +303,7 @@ def test_another_python_gets_dataclasses_from_their_module(tmp_path: Path, monke
     log = tmp_path / "log"
     log.write_bytes(subprocess.check_output([sys.executable, ".gridtui/run"], cwd=tmp_path, env=variables))
     assert results.read(log, tmp_path / "none", False) == [20]
-    assert results.read_imported_modules(log) == ["own_shapes"]
+    assert results.read_differences(log).imported_modules == ["own_shapes"]
 
 
 @pytest.mark.slow

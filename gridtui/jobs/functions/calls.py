@@ -14,10 +14,10 @@ import os
 import shutil
 import tempfile
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -43,10 +43,12 @@ from ..model import (
 from ..spec import Submission
 from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
+from ..staging.ignore import is_sent
 from ..staging.secret_files import describe_withheld
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
-from .on_node import PAYLOAD_DIR, RESULTS, TIMED, VERSION
+from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, TIMED, VERSION
+from .options import resolve_paths
 from .pickling import send_own_code
 from .results import CallFailure, JobError
 
@@ -62,6 +64,10 @@ ENVIRONMENT_TTL = 600.0
 """Seconds before an environment is checked again on the nodes."""
 PRUNE_INTERVAL = 10.0
 """Minimum seconds between scans for old payloads; each separately submitted call has a directory."""
+QUIET_WAIT = 5.0
+"""Seconds before the reason for waiting is logged. At first, the facts of the nodes may be unknown."""
+MAX_WARNINGS = 10
+"""Of a kind that each job may cause anew."""
 BATCH = 500
 """Submissions per query."""
 TIMED_CALLS, BUNDLE_SECONDS = 4, 2.0
@@ -103,6 +109,7 @@ class _PendingCalls:
     """Only for jobs that have not ended."""
     ended: int = 0
     """Number of ended jobs at the last poll."""
+    began: float = field(default_factory=time.monotonic)
 
     def list_futures(self) -> list[JobFuture[Any]]:
         return [future for bundled in self.futures.values() for future in bundled]
@@ -124,6 +131,7 @@ class FunctionCalls:
         self._why = ""
         """The last logged reason for waiting."""
         self._warned: set[str] = set()
+        self._warning_counts: Counter[str] = Counter()
         self._wake = asyncio.Event()
         self._following: asyncio.Task[None] | None = None
 
@@ -192,10 +200,11 @@ class FunctionCalls:
         jobs: Callable[[], Iterable[payload.PackedCalls]],
         *,
         trust: bool,
-        requirements: str | Path | Sequence[str] = (),
         **options: Any,
     ) -> list[JobFuture[Any]]:
         """Like `submit`, for pickled calls. If `function` is None, each call includes its own."""
+        options = resolve_paths(options)  # before other tasks run
+        requirements = options.pop("requirements", ())
         function = await asyncio.to_thread(payload.pack_function, function)
         submission = _parse_options(options, function.name, self._jobs, self._probed)
         if requirements:
@@ -223,6 +232,13 @@ class FunctionCalls:
             self._warned.add(topic)
             _log.warning("%s", message)
 
+    def _warn_sparingly(self, kind: str, message: str) -> None:
+        self._warning_counts[kind] += 1
+        if self._warning_counts[kind] <= MAX_WARNINGS:
+            _log.warning("%s", message)
+        else:
+            self._warn_once(kind, f"further {kind} are not shown; see gridtui job show ID and gridtui job logs ID")
+
     def _warn_of_variables(self, withheld: set[str], spec: Spec) -> None:
         for name in sorted(withheld - {*spec.env, *spec.secrets}):
             self._warn_once(
@@ -231,13 +247,41 @@ class FunctionCalls:
                 f'fix: pass env={{"{name}": os.environ["{name}"]}}, or secrets=["{name}"] for a secret',
             )
 
-    def _warn_of_modules(self, job: Job, modules: Sequence[str]) -> None:
-        for name in modules:
+    def _warn_of_differences(self, job: Job, spec: Spec, differences: results.Differences) -> None:
+        for place in differences.lost_settings:
+            self._warn_once(
+                f"setting {place}",
+                f"{place} may change an installed package, but has not run on {job.node}; "
+                "fix: move it into the function, or into the Executor's initializer",
+            )
+        path = _find_unsent(differences.missing_paths, job, spec)
+        if path and f"path {path}" not in self._warned:
+            self._warned.add(f"path {path}")
+            fix = 'pass project="." to send your folder'
+            if spec.project:
+                fix = "keep it in the project, and send it with data=[...] or inputs=[...] if it is ignored"
+            self._warn_sparingly(
+                "missing paths",
+                f"the function has looked for {path}, which exists here, but not for job {job.id} on {job.node}; fix: {fix}",
+            )
+        for name in differences.imported_modules:
             self._warn_once(
                 f"module {name}",
                 f"job {job.id} has imported the module {name} again, so it may lack this program's changes to it; "
                 f"fix: import it by a statement, open files and connections within the function, and give nodes Python {VERSION}",
             )
+
+    def _warn_of_delivery(self, jobs: Sequence[Job], spec: Spec) -> None:
+        """Pass on the notes about files that were renamed, set aside or left on the node."""
+        if spec.outputs == FUNCTION_OUTPUTS or not jobs:
+            return
+        # The reason of a failed job begins with its exit status.
+        notes = {job.id: job.why.partition("; ")[2] for job in jobs if job.exit == EXIT_RAISED}
+        succeeded = [job.id for job in jobs if job.state is JobState.SUCCEEDED]
+        notes |= {attempt.key.id: attempt.why for attempt in self._jobs.leftovers(succeeded) if attempt.exit == 0}
+        for id, note in notes.items():
+            if note:
+                self._warn_sparingly("notes on files", f"job {id}: {clean(note, 1000)}")
 
     def _warn_of_files(self, jobs: Sequence[Job], spec: Spec) -> None:
         if spec.outputs != FUNCTION_OUTPUTS or not jobs or "files" in self._warned:
@@ -372,7 +416,12 @@ class FunctionCalls:
                         submission.ended = ended
                         changed.append(submission)
                 is_new = progress.why not in ("", self._why) and progress.group is SubmissionStage.WAITING and not ended
-                if is_new and not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1):
+                waited = time.monotonic() - pending[progress.number][0].began
+                if (
+                    is_new
+                    and waited > QUIET_WAIT
+                    and not self._jobs.list(numbers=numbers[:BATCH], states=PLACED, limit=1)
+                ):
                     self._why = progress.why
                     _log.warning("job %s is waiting: %s", progress.number, progress.why)
             if changed:
@@ -386,8 +435,9 @@ class FunctionCalls:
             # Results can be large, so do not block the event loop.
             outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, submission)
             self._warn_of_files(ended, submission.spec)
-            for job, (job_outcomes, imported) in zip(ended, outcomes, strict=True):
-                self._warn_of_modules(job, imported)
+            self._warn_of_delivery(ended, submission.spec)
+            for job, (job_outcomes, differences) in zip(ended, outcomes, strict=True):
+                self._warn_of_differences(job, submission.spec, differences)
                 for future, outcome in zip(submission.futures.pop(job.id), job_outcomes, strict=True):
                     _resolve(future, outcome)
             if not submission.futures:
@@ -522,12 +572,33 @@ def _write_payload(
             spec = replace(submission.spec, inputs=(*submission.spec.inputs, *inputs), env=env)
             array = range(1, len(counts) + 1) if len(counts) > 1 else ()
             parts.append((replace(submission, spec=spec, array=array), counts))
-        (directory / "function").write_bytes(payload.build_function_file(function))
+        (directory / "function").write_bytes(
+            payload.build_function_file(function, _list_project_paths(submission.spec))
+        )
     return parts, withheld
 
 
-def _read_outcomes(queue: str, jobs: Sequence[Job], pending: _PendingCalls) -> list[tuple[list[Any], list[str]]]:
-    """For each of these ended jobs, read the outcome of each call, and the modules that it has imported again."""
+def _list_project_paths(spec: Spec) -> list[str]:
+    """Return the paths by which the caller may know the folder of which jobs get a copy."""
+    if not spec.project or not is_sent(spec.project):
+        return []
+    return [os.path.realpath(spec.project), spec.project]
+
+
+def _find_unsent(missing_paths: Sequence[str], job: Job, spec: Spec) -> str | None:
+    """Return the first of the paths that a job has not found, although this machine has it."""
+    for path in missing_paths:
+        with contextlib.suppress(OSError, ValueError):
+            changed = os.stat(os.path.join(spec.project, path)).st_ctime
+            if not spec.project or changed < job.submitted:  # otherwise a job may have delivered it
+                return path
+    return None
+
+
+def _read_outcomes(
+    queue: str, jobs: Sequence[Job], pending: _PendingCalls
+) -> list[tuple[list[Any], results.Differences]]:
+    """For each of these ended jobs, read the outcome of each call, and how its surroundings differed."""
     logs, outcomes_by_job = JobLogStore(queue), []
     for job in jobs:
         key, count = AttemptKey(queue, job.id, job.attempt), len(pending.futures[job.id])
@@ -542,7 +613,7 @@ def _read_outcomes(queue: str, jobs: Sequence[Job], pending: _PendingCalls) -> l
         missing = CallFailure(_explain_missing_result(job, log))
         if outcomes and isinstance(outcomes[-1], CallFailure) and outcomes[-1].all:
             missing = outcomes[-1]
-        outcomes_by_job.append(([*outcomes, *[missing] * count][:count], results.read_imported_modules(log)))
+        outcomes_by_job.append(([*outcomes, *[missing] * count][:count], results.read_differences(log)))
     return outcomes_by_job
 
 
@@ -557,7 +628,7 @@ def _explain_absence(error: Exception, spec: Spec) -> str:
         return ""
     if not spec.project:
         return 'gridtui: the function ran on a node, without your files; fix: pass project=".", and use relative paths'
-    if os.path.isabs(error.filename):
+    if os.path.isabs(error.filename) and not Path(error.filename).is_relative_to(spec.project):
         return "gridtui: the function ran in a copy of the project; fix: use a path relative to it"
     return ""
 

@@ -5,6 +5,8 @@ results go on the last line of the log, which saves a file transfer.
 """
 
 import base64
+import builtins
+import contextlib
 import gc
 import importlib
 import io
@@ -12,6 +14,7 @@ import linecache
 import marshal
 import os
 import pickle
+import re
 import struct
 import sys
 import threading
@@ -22,8 +25,9 @@ from functools import lru_cache
 from importlib.machinery import PathFinder
 from importlib.util import find_spec, spec_from_loader
 from multiprocessing.reduction import ForkingPickler
+from pathlib import PosixPath
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, BinaryIO, Dict, List, Tuple  # noqa: UP035 # for Python 3.8
+from typing import Any, BinaryIO, Dict, List, NamedTuple, Tuple  # noqa: UP035 # for Python 3.8
 
 PAYLOAD_DIR = ".gridtui"
 RESULTS = ".gridtui-results"
@@ -32,6 +36,12 @@ SECONDS_MARK, TIMED = b"gridtui-seconds:", "_GRIDTUI_TIMED"
 """With this variable, the log says how long the calls took. Results must not, because verification compares them."""
 IMPORTED_MARK = b"gridtui-imported:"
 """In the log, it precedes a module that may lack the caller's changes."""
+MISSING_MARK = b"gridtui-missing:"
+"""It precedes a path that the function has looked for in vain."""
+SETTING_MARK = b"gridtui-lost-setting:"
+"""It precedes the file and line of a `PackageSetting` that was not repeated."""
+MAX_MARKS = 50
+MAX_MARKED_BYTES = 500
 MAX_INLINE_BYTES = 3000
 """Bytes. In base64 and with the marker, this fits in one atomic pipe write (4096)."""
 EXIT_RAISED = 65
@@ -62,6 +72,111 @@ sent_modules: Dict[str, ModuleType] = {}  # noqa: UP006
 imported_again: List[str] = []  # noqa: UP006
 sentinels: Dict[int, object] = {}  # noqa: UP006
 initialised: List[bool] = []  # noqa: UP006
+subclasses: List[type] = []  # noqa: UP006
+"""Keeps them alive: a class refers to its subclasses only weakly."""
+missing_paths: List[str] = []  # noqa: UP006
+lost_settings: List[str] = []  # noqa: UP006
+PATH_MODULES = frozenset(("configparser", "genericpath", "glob", "os", "pathlib", "posixpath"))
+"""They look for files on behalf of their caller."""
+
+
+class PackageSetting(NamedTuple):
+    """A statement at the top level of one of the caller's modules that changes an installed package."""
+
+    place: str
+    """File and line."""
+    package: str
+    is_needed: bool
+    """If not, it matters only if loading the calls has imported the package."""
+    is_optional: bool
+    code: str = ""
+    """Empty if it cannot be repeated."""
+    variables: bytes = b""
+    """The pickled global variables of `code`."""
+
+
+class ProjectPaths:
+    """Translates paths between the caller's project and this job's copy of it."""
+
+    def __init__(self) -> None:
+        self.originals: List[str] = []  # noqa: UP006
+        """The caller's names of the project, the real path first. Empty without a project."""
+        self.copy = ""
+        """The directory in which the job has started."""
+        self._translated: Dict[str, str] = {}  # noqa: UP006
+
+    def to_node(self, path: str) -> str:
+        for original in self.originals:
+            if path == original or path.startswith(original + "/"):
+                copied = self.copy + path[len(original) :]
+                if not os.access(copied, os.F_OK) and os.access(path, os.F_OK):
+                    return path  # it was not sent, but this node shares it
+                self._translated[copied] = path
+                return copied
+        return path
+
+    def to_caller(self, text: str) -> str:
+        if not self.originals or self.copy not in text:
+            return text
+        if text in self._translated:
+            return self._translated[text]
+        return re.sub(re.escape(self.copy) + r"(?![\w-])", lambda _: self.originals[0], text)
+
+
+project = ProjectPaths()
+
+
+class WatchedLookup:
+    """Replaces a function such as `os.stat`, and notes the paths that the caller's code does not find.
+
+    Otherwise `glob` and `exists` would silently give other answers than on the caller's machine.
+    """
+
+    def __init__(self, module: ModuleType, name: str) -> None:
+        self.__wrapped__ = getattr(module, name)
+        self.__module__ = module.__name__
+        self.__name__ = self.__qualname__ = name
+
+    def __reduce__(self) -> str:
+        return self.__name__
+
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        try:
+            return self.__wrapped__(*arguments, **keywords)
+        except (FileNotFoundError, PermissionError) as error:
+            if isinstance(error.filename, (str, os.PathLike)) and is_own_lookup(sys._getframe(1)):
+                with contextlib.suppress(OSError):  # the working directory is gone
+                    note_missing(os.path.abspath(error.filename))
+            raise
+
+
+def is_own_lookup(frame: Any) -> bool:
+    """Libraries try many paths, which need not be the same on all machines."""
+    while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] in PATH_MODULES:
+        frame = frame.f_back
+    name = frame.f_globals.get("__name__")
+    return name == "__main__" or name in modules
+
+
+def note_missing(path: str) -> None:
+    if path.startswith(os.path.dirname(project.copy) + "/"):
+        path = os.path.relpath(path, project.copy)
+    if len(missing_paths) < MAX_MARKS and path not in missing_paths:
+        missing_paths.append(path)
+
+
+def watch_lookups() -> None:
+    lookups = [(os, "stat"), (os, "lstat"), (os, "listdir"), (os, "scandir"), (io, "open"), (builtins, "open")]
+    for module, name in lookups:
+        watched = WatchedLookup(module, name)
+        setattr(module, name, watched)
+        for supported in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
+            if watched.__wrapped__ in supported:
+                supported.add(watched)
+        # Before Python 3.11, pathlib has its own references.
+        accessor = getattr(sys.modules["pathlib"], "_NormalAccessor", None)
+        if accessor and vars(accessor).get(name) is watched.__wrapped__:
+            setattr(accessor, name, watched)
 
 
 class SentModule(ModuleType):
@@ -88,7 +203,7 @@ class SentModuleFinder:
         return SentModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        module.__file__ = modules[module.__name__][0]
+        module.__file__ = project.to_node(modules[module.__name__][0])
         if module.__name__ in loaded_names:
             sent_modules[module.__name__] = module
         else:
@@ -131,6 +246,30 @@ def ignore(*_arguments: Any) -> None:
     """For parts of a pickle that matter only for the calls that loading them makes."""
 
 
+def take_last(*values: Any) -> Any:
+    """For a value that needs other calls first."""
+    return values[-1]
+
+
+def keep_subclasses(classes: Any) -> None:
+    """Make `__subclasses__()` list these classes in this order, in whichever order they were loaded."""
+    subclasses.extend(classes)
+    for kind in classes:
+        with contextlib.suppress(TypeError, AttributeError):
+            kind.__bases__ = kind.__bases__  # this moves it to the end
+
+
+def repeat_setting(setting: PackageSetting) -> None:
+    if not setting.is_needed and setting.package not in sys.modules:
+        return
+    if setting.code:
+        with contextlib.suppress(Exception):
+            exec(setting.code, PayloadUnpickler(io.BytesIO(setting.variables)).load())  # noqa: S102
+            return
+    if not setting.is_optional:
+        lost_settings.append(setting.place)
+
+
 def create_class(hooks: Any, create: Any, *arguments: Any) -> Any:
     """Create a class without its (class, method name) `hooks`. They have run for the original, and their effects are sent."""
     hidden = [(owner, name, vars(owner)[name]) for owner, name in hooks if name in vars(owner)]
@@ -162,6 +301,9 @@ def create_lock(kind: str) -> Any:
 
 
 class PayloadUnpickler(pickle.Unpickler):
+    def persistent_load(self, path: bytes) -> str:
+        return project.to_node(path.decode("utf-8", "surrogatepass"))
+
     def find_class(self, module: str, name: str) -> Any:
         if module == MODULE_NAME:
             return globals()[name]
@@ -177,6 +319,7 @@ def restore_code(version: str, data: bytes, file: str, name: str, line: int, kno
     """Restore a code object. Bytecode from another Python version is unsafe to run, so recompile the source in that case."""
     if version == VERSION:
         return marshal.loads(data)  # type: ignore[no-any-return]  # noqa: S302
+    file = project.to_caller(file)
     types = find_code(sources[file], file, name, line) if known else []
     if len(types) != 1:
         raise ValueError(f"no source of `{name}` in {file}")
@@ -199,6 +342,8 @@ class ResultPickler(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         kind = type(value)
+        if kind is PosixPath:
+            return kind, (str(value),)  # in one piece, for `persistent_id`
         numpy = sys.modules.get("numpy")
         if numpy and (kind is numpy.ndarray or isinstance(value, numpy.generic)):
             if value.dtype.names or value.dtype.hasobject:
@@ -220,6 +365,20 @@ class ResultPickler(pickle.Pickler):
             whole, slots = (state or {} for state in rest[0])
             rest[0] = {name: whole[name] for name in whole if name not in slots} or None, slots
         return (restore_instance, (kind.__module__, kind.__qualname__, by_new, arguments[by_new:]), *rest)
+
+
+class ProjectResultPickler(ResultPickler):
+    """Also turns paths of the project's copy into those of the caller."""
+
+    def persistent_id(self, value: Any) -> Any:
+        if type(value) is str and project.copy in value:
+            return project.to_caller(value).encode("utf-8", "surrogatepass")
+        return None
+
+
+def dump_result(value: Any, stream: BinaryIO) -> None:
+    pickler = ProjectResultPickler if project.originals else ResultPickler
+    pickler(stream, 5).dump(value)
 
 
 def is_importable(kind: Any) -> bool:
@@ -276,7 +435,7 @@ def write_record(stream: BinaryIO, outcome: Any) -> None:
     begin = stream.tell()
     try:
         stream.write(bytes(8))
-        ResultPickler(stream, 5).dump(outcome)
+        dump_result(outcome, stream)
         end = stream.tell()
         stream.seek(begin)
         stream.write(struct.pack("<Q", end - begin - 8))
@@ -294,7 +453,7 @@ def write_failure(stream: BinaryIO, error: BaseException, all_calls: bool = Fals
     short = "".join(traceback.format_exception_only(type(error), error)).strip()
     whole = io.BytesIO()
     try:
-        ResultPickler(whole, 5).dump(error)
+        dump_result(error, whole)
     except Exception:
         whole = io.BytesIO()
     where = "job {GRIDTUI_JOB} on {GRIDTUI_NODE}:\n".format(**os.environ)
@@ -304,8 +463,9 @@ def write_failure(stream: BinaryIO, error: BaseException, all_calls: bool = Fals
 def load_calls(directory: str) -> Any:
     """Yield the caller's version of Python, then the function and this job's arguments."""
     with open(f"{directory}/function", "rb") as file:
-        version, own, names, texts = PayloadUnpickler(file).load()
+        version, own, names, texts, settings, project.originals = PayloadUnpickler(file).load()
         yield version
+        project.copy = os.path.dirname(os.path.abspath(directory))
         modules.update(own)
         loaded_names.update(names)
         sources.update(texts)
@@ -318,12 +478,22 @@ def load_calls(directory: str) -> Any:
         file.seek(8 * (int(os.environ.get("GRIDTUI_INDEX", "1")) - 1))
         file.seek(*struct.unpack("<Q", file.read(8)))
         # The arguments may bring copies of the function's global variables.
-        namespaces = [script_globals, *map(vars, sent_modules.values())]
-        originals = [namespace.copy() for namespace in namespaces]
-        calls = PayloadUnpickler(file).load()
-        for namespace, original in zip(namespaces, originals):  # noqa: B905 # for Python 3.8
-            namespace.update(original)
-        yield calls
+        with keep_globals():
+            calls = PayloadUnpickler(file).load()
+    with keep_globals():
+        for fields in settings:
+            repeat_setting(PackageSetting(*fields))
+    yield calls
+
+
+@contextlib.contextmanager
+def keep_globals() -> Any:
+    """Give the caller's global variables their present values again afterwards."""
+    namespaces = [script_globals, *map(vars, sent_modules.values())]
+    originals = [namespace.copy() for namespace in namespaces]
+    yield
+    for namespace, original in zip(namespaces, originals):  # noqa: B905 # for Python 3.8
+        namespace.update(original)
 
 
 def run(stream: BinaryIO) -> int:
@@ -340,6 +510,7 @@ def run(stream: BinaryIO) -> int:
             )
         write_failure(stream, error, all_calls=True)
         return 1
+    watch_lookups()
     status, began = 0, time.monotonic()
     for arguments, keywords in calls:
         try:
@@ -372,8 +543,9 @@ def main() -> int:
         short = stream.read() if size <= MAX_INLINE_BYTES else b""
     sys.stdout.flush()
     sys.stderr.flush()
-    for name in imported_again:
-        os.write(log, b"\n" + IMPORTED_MARK + name.encode() + b"\n")
+    for mark, texts in ((IMPORTED_MARK, imported_again), (MISSING_MARK, missing_paths), (SETTING_MARK, lost_settings)):
+        for text in texts[:MAX_MARKS]:
+            os.write(log, b"\n" + mark + os.fsencode(text)[:MAX_MARKED_BYTES] + b"\n")
     if short:
         os.write(log, b"\n" + MARK + base64.b64encode(short) + b"\n")
         os.unlink(path)  # the directory is a required output

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 
 from .on_node import PAYLOAD_DIR, VERSION, WORKER_MODULE
+from .package_settings import list_package_settings
 from .pickling import describe_modules, pickle_value, send_own_code
 from .variables import Variables
 
@@ -72,13 +73,14 @@ def pack_function(function: Any) -> PackedFunction:
     return PackedFunction(name, pickled.data, pickled.variables)
 
 
-def build_function_file(function: PackedFunction) -> bytes:
-    """Build the file `function`: the Python version, modules and sources, then the function.
+def build_function_file(function: PackedFunction, project_paths: Sequence[str] = ()) -> bytes:
+    """Build the file `function`: the Python version, modules, sources, settings and names of the project, then the function.
 
     Call it after `pack_calls`, which collects sources.
     """
     with send_own_code():
-        return pickle.dumps((VERSION, *describe_modules()), 5) + function.data
+        settings = list_package_settings()  # first, because it adds sources
+        return pickle.dumps((VERSION, *describe_modules(), settings, list(project_paths)), 5) + function.data
 
 
 def pack_arguments(jobs: Iterable[PackedCalls], limit: float) -> Iterator[tuple[list[int], bytes]]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import decimal
 import importlib.util
 import inspect
 import io
@@ -22,7 +23,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from functools import cache, lru_cache
 from importlib.machinery import PathFinder
-from pathlib import Path
+from pathlib import Path, PosixPath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -42,6 +43,17 @@ _PER_PROCESS = (("os", "environ"), ("random", "_inst"), ("numpy.random.mtrand", 
 """Objects of which each process has its own. With a copy, `from random import random` would give all jobs the same numbers."""
 _LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
 _CACHED_FUNCTION = type(cache(len))
+_MAX_PATH = 4096
+_DECIMAL_DEFAULTS = decimal.Context(
+    prec=28,
+    rounding=decimal.ROUND_HALF_EVEN,
+    Emin=-999999,
+    Emax=999999,
+    capitals=1,
+    clamp=0,
+    flags=[],
+    traps=[decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow],
+)
 
 MAX_DOUBLED_BYTES = 1 << 20
 """A larger pickle gets no second form for other Python versions."""
@@ -53,6 +65,8 @@ _sources: dict[str, str] = {}
 """Sources of pickled functions, and of the modules that these import, by their files."""
 _unloaded: dict[str, tuple[str, bool]] = {}
 """The caller's modules that only pickled functions import: (file, is a package) by name."""
+_imported_packages: set[str] = set()
+"""The packages that pickled functions import when they run."""
 _specs: dict[str, object] = {}
 """`__spec__` of the caller's modules, to detect reloads."""
 
@@ -123,6 +137,12 @@ def describe_modules() -> tuple[dict[str, tuple[str, bool]], dict[str, list[str]
     for parent in {parent for name in modules for parent in _list_parents(name)}:
         modules.setdefault(parent, ("", True))  # a namespace package
     return modules, loaded_names, sources
+
+
+def describe_program() -> tuple[dict[str, ModuleType], dict[str, str], set[str]]:
+    """Return the caller's modules, their sources apart from the script's, and the packages that pickled functions import."""
+    sources = {name: _read_source(_get_file(module)) for name, module in _own_modules.items() if name != "__main__"}
+    return _own_modules, sources, _imported_packages
 
 
 def _get_file(module: ModuleType) -> str:
@@ -209,6 +229,8 @@ class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
         kind = type(value)
         if id(value) in self._per_process:
             return getattr, self._per_process[id(value)]
+        if kind is PosixPath:
+            return kind, (str(value),)  # in one piece, for `persistent_id`
         if kind is object:
             return on_node.get_sentinel, (id(value),)
         if kind is _CACHED_FUNCTION and value.__module__ in _own_modules:
@@ -235,6 +257,28 @@ def _list_creation_hooks(kind: type) -> list[tuple[type, str]]:
     hooks = [(base, "__init_subclass__") for base in kind.__mro__[1:]]
     hooks += [(metaclass, name) for metaclass in inspect.getmro(type(kind)) for name in ("__new__", "__init__")]
     return [(owner, name) for owner, name in hooks if owner.__module__ in _own_modules and name in vars(owner)]
+
+
+def _list_own_subclasses() -> list[list[type]]:
+    """Return the subclasses of each of the caller's classes. An argument may bring any of them."""
+    values = [value for module in _own_modules.values() for value in vars(module).copy().values()]
+    classes = [value for value in values if issubclass(type(value), type) and value.__module__ in _own_modules]
+    families: dict[int, list[type]] = {}
+    while classes:
+        base = classes.pop()
+        if id(base) not in families:
+            families[id(base)] = [kind for kind in type.__subclasses__(base) if kind.__module__ in _own_modules]
+            classes += families[id(base)]
+    return [family for family in families.values() if family]
+
+
+def _add_decimal_context(value: Any) -> Any:
+    """Return what to pickle, so that the node also calculates with the caller's precision and rounding."""
+    context = decimal.getcontext().copy()
+    context.clear_flags()
+    if repr(context) == repr(_DECIMAL_DEFAULTS):
+        return value
+    return _NodeCall(on_node.take_last, _NodeCall(decimal.setcontext, context), value)
 
 
 def _add_steps(creation: tuple[Any, tuple[Any, ...]], *steps: Any) -> tuple[Any, ...]:
@@ -289,6 +333,13 @@ class _StatePickler(_CodePickler):
         self._open_classes = 0
         """Classes whose attributes are being pickled. Variables wait for them, because a variable may hold an instance."""
         self._waiting: list[tuple[ModuleType, str]] = []
+        self._has_subclasses = False
+
+    def persistent_id(self, value: Any) -> bytes | None:
+        """Mark what may be an absolute path, so that the node can lead it into its copy of the project."""
+        if type(value) is str and value.startswith("/") and len(value) < _MAX_PATH:
+            return value.encode("utf-8", "surrogatepass")
+        return None
 
     def reducer_override(self, value: Any) -> Any:
         if _is_own_module(value):  # not in a global variable, so its uses cannot be followed
@@ -336,7 +387,17 @@ class _StatePickler(_CodePickler):
             return []
         waiting = dict.fromkeys(self._waiting)
         self._waiting.clear()
-        return [self._assign(module, name) for module, name in waiting] + self._take_assignments()
+        return (
+            [self._assign(module, name) for module, name in waiting]
+            + self._take_assignments()
+            + self._take_subclasses()
+        )
+
+    def _take_subclasses(self) -> list[_NodeCall]:
+        if self._has_subclasses or "__subclasses__" not in self.references.names:
+            return []
+        self._has_subclasses = True
+        return [_NodeCall(on_node.keep_subclasses, family) for family in _list_own_subclasses()]
 
     def _follow_function(self, function: FunctionType, home: ModuleType, used_globals: dict[str, Any]) -> None:
         references = find_references(function.__code__)
@@ -463,9 +524,11 @@ def pickle_value(value: Any, what: str) -> PickledValue:
 
 
 def _pickle(value: Any, is_lenient: bool) -> PickledValue:
+    value = _add_decimal_context(value)
     stream = io.BytesIO()
     pickler = _StatePickler(stream, is_lenient)
     pickler.dump(value)
+    _imported_packages.update(name.partition(".")[0] for name in pickler.references.imports)
     data = stream.getvalue()
     if pickler.unportable and len(data) <= MAX_DOUBLED_BYTES:
         portable = io.BytesIO()

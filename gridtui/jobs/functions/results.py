@@ -19,13 +19,13 @@ from collections import Counter
 from fractions import Fraction
 from importlib import import_module
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
 from ...errors import EngineError
 from ...model import clean
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, Spec
-from .on_node import IMPORTED_MARK, MARK, MAX_INLINE_BYTES, RESULTS, SECONDS_MARK
+from .on_node import IMPORTED_MARK, MARK, MAX_INLINE_BYTES, MAX_MARKS, MISSING_MARK, RESULTS, SECONDS_MARK, SETTING_MARK
 from .pickling import is_own
 
 MAX_RESULT_BYTES = 4 << 30
@@ -88,6 +88,10 @@ class _RestrictedUnpickler(pickle.Unpickler):
     def __init__(self, file: BinaryIO, trust: bool) -> None:
         super().__init__(file)
         self._trust = trust
+
+    def persistent_load(self, text: bytes) -> str:
+        """Load a string in which the node has replaced the path of its copy of the project."""
+        return str(text, "utf-8", "surrogatepass")
 
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) in _CONSTRUCTORS:
@@ -152,10 +156,24 @@ def read_seconds(log: Path) -> float | None:
     return float(matches[-1]) if matches else None
 
 
-def read_imported_modules(log: Path) -> list[str]:
-    """Return the caller's modules whose source a job had to run again."""
-    matches = re.findall(rb"\n%s([^\n]{1,200})(?=\n)" % IMPORTED_MARK, _read_tail(log, _TAIL_BYTES))
-    return [clean(name) for name in matches[:20]]
+class Differences(NamedTuple):
+    """How a job's surroundings differed from those of the caller."""
+
+    imported_modules: list[str]
+    """The caller's modules whose source it had to run again."""
+    missing_paths: list[str]
+    lost_settings: list[str]
+    """The file and line of each."""
+
+
+def read_differences(log: Path) -> Differences:
+    tail = _read_tail(log, _TAIL_BYTES)
+
+    def read_marked(mark: bytes) -> list[str]:
+        matches = re.findall(rb"\n%s([^\n]+)(?=\n)" % mark, tail)
+        return [clean(text, 500) for text in matches[:MAX_MARKS]]
+
+    return Differences(read_marked(IMPORTED_MARK), read_marked(MISSING_MARK), read_marked(SETTING_MARK))
 
 
 def result_file(key: AttemptKey) -> str:

@@ -1,0 +1,160 @@
+"""Find the statements with which the caller's modules configure installed packages, such as `numpy.random.seed(0)`.
+
+Nodes do not run the top level of these modules, and have their own packages. So they repeat such a statement, or the user is told.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from types import ModuleType, SimpleNamespace
+from typing import Any, NamedTuple
+
+from ...errors import UsageError
+from .on_node import PackageSetting
+from .pickling import describe_program, pickle_value
+
+_SETTER = re.compile(
+    r"(set|use|register|enable|disable).*|.*(seed|seed_all|_limit|Config)|filterwarnings|simplefilter|addLevelName"
+    r"|add_type|pickle|update|rc"
+)
+"""Names of functions that only change the state of their process, so that it is harmless to call them again."""
+_IGNORED = frozenset(("atexit", "decimal", "dotenv", "gridtui", "multiprocessing", "os", "random", "signal"))
+"""The state of these packages is sent in another way, or does not reach the workers of a process pool either."""
+_ONLY_FOR_MESSAGES = frozenset(("logging", "warnings"))
+"""Their settings change no result, so it needs no warning if one is lost."""
+_DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+
+
+class _Import(NamedTuple):
+    package: str
+    code: str
+
+
+class _Effect(NamedTuple):
+    """A statement that changes an imported package."""
+
+    line: int
+    package: str
+    repeatable: ast.stmt | None
+
+
+def list_package_settings() -> list[tuple[Any, ...]]:
+    """Return the fields of each `PackageSetting`, in the order of the imports. Needs `send_own_code`."""
+    own_modules, sources, imported_by_functions = describe_program()
+    own_packages = {name.partition(".")[0] for name in own_modules}
+    settings = []
+    for name, source in sources.items():
+        module = own_modules[name]
+        imports, effects = _analyse(source)
+        installed = {alias: item for alias, item in imports.items() if item.package not in own_packages}
+        for effect in effects:
+            if effect.package in own_packages or effect.package not in sys.modules:
+                continue
+            setting = PackageSetting(
+                place=f"{module.__file__}:{effect.line}",
+                package=effect.package,
+                is_needed=effect.package in sys.stdlib_module_names or effect.package in imported_by_functions,
+                is_optional=effect.package in _ONLY_FOR_MESSAGES,
+            )
+            if effect.repeatable:
+                with contextlib.suppress(UsageError):  # the node then reports the setting as lost
+                    setting = _add_code(setting, effect.repeatable, module, installed)
+            settings.append(tuple(setting))
+    return settings
+
+
+def _add_code(
+    setting: PackageSetting, statement: ast.stmt, module: ModuleType, installed: Mapping[str, _Import]
+) -> PackageSetting:
+    """Add the statement, with the imports and variables that it uses. Raises UsageError."""
+    names = {node.id for node in ast.walk(statement) if isinstance(node, ast.Name)}
+    attributes = {node.attr for node in ast.walk(statement) if isinstance(node, ast.Attribute)}
+    variables = {}
+    for name in sorted((names & vars(module).keys()) - installed.keys()):
+        value = vars(module)[name]
+        if isinstance(value, ModuleType):  # `config.SEED` does not need all of `config`
+            value = SimpleNamespace(**{key: item for key, item in vars(value).items() if key in attributes})
+        variables[name] = value
+    lines = [installed[name].code for name in sorted(names & installed.keys())]
+    lines.append(ast.unparse(statement))
+    return setting._replace(code="\n".join(lines), variables=pickle_value(variables, setting.place).data)
+
+
+@lru_cache(maxsize=1024)
+def _analyse(source: str) -> tuple[dict[str, _Import], list[_Effect]]:
+    """Return a module's absolute imports by the names that they bind, and the effects of its top level on them."""
+    try:
+        tree = ast.parse(source)
+    except (SyntaxError, ValueError):  # the file was edited after its import
+        return {}, []
+    imports = dict(_list_imports(tree))
+    functions = {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
+    effects = []
+    for statement in _walk_statements(tree, functions):
+        for target, is_setter in _list_targets(statement):
+            imported = imports.get(_find_root(target))
+            if imported is None or imported.package in _IGNORED:
+                continue
+            if imported.package in sys.stdlib_module_names and not is_setter:
+                continue  # it acts on files and the like
+            if imported.package == "sys" and not isinstance(statement, ast.Expr):
+                continue  # its streams and paths belong to this machine
+            # Within a condition or function, we know neither whether it ran, nor with which values.
+            is_repeatable = is_setter and statement in tree.body and not isinstance(statement, _DEFINITIONS)
+            effects.append(_Effect(statement.lineno, imported.package, statement if is_repeatable else None))
+    return imports, effects
+
+
+def _list_imports(tree: ast.Module) -> Iterator[tuple[str, _Import]]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            for alias in node.names:
+                package = alias.name.partition(".")[0]
+                yield alias.asname or package, _Import(package, f"import {ast.unparse(alias)}")
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            package = node.module.partition(".")[0]
+            for alias in node.names:
+                yield alias.asname or alias.name, _Import(package, f"from {node.module} import {ast.unparse(alias)}")
+
+
+def _walk_statements(parent: ast.AST, functions: dict[str, ast.FunctionDef]) -> Iterator[ast.stmt]:
+    """Yield the statements that an import may run. It takes the functions that these call out of `functions`."""
+    for node in ast.iter_child_nodes(parent):
+        if isinstance(node, ast.If) and "__name__" in ast.unparse(node.test):
+            continue
+        if isinstance(node, ast.stmt):
+            yield node
+        match node:
+            case ast.Expr(ast.Call(ast.Name(name))) if name in functions:
+                yield from _walk_statements(functions.pop(name), functions)
+        if not isinstance(node, (*_DEFINITIONS, ast.expr)):
+            yield from _walk_statements(node, functions)
+
+
+def _list_targets(statement: ast.stmt) -> list[tuple[ast.expr, bool]]:
+    """Return what a statement calls or changes for the sake of its effect, and whether this is known to be a setting."""
+    match statement:
+        case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name) as function)):
+            return [(function, bool(_SETTER.fullmatch(name)))]
+        case ast.Assign(targets):
+            return [(target, True) for target in targets if not isinstance(target, ast.Name)]
+        case ast.AugAssign(ast.Attribute() | ast.Subscript() as target):
+            return [(target, True)]
+        case ast.FunctionDef(decorator_list=decorators) | ast.ClassDef(decorator_list=decorators):
+            return [(decorator, True) for decorator in decorators if "register" in ast.unparse(decorator)]
+    return []
+
+
+def _find_root(expression: ast.expr) -> str:
+    """Return `a` for `a.b().c[0]`."""
+    match expression:
+        case ast.Name(name):
+            return name
+        case ast.Attribute(inner) | ast.Subscript(inner) | ast.Call(inner):
+            return _find_root(inner)
+    return ""
