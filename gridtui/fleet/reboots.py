@@ -42,7 +42,7 @@ SETTLE_AFTER_BOOT = 120.0
 """Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
 RECHECK = 5.0
 """Seconds between the checks in that time."""
-_MODULE_FIX = "gridtui updates --apply --reboot (for DKMS: dkms autoinstall -k KERNEL), or --force"
+_MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let GRUB boot a kernel that has one"
 _TRANSIENT = ("load", "cpu", "psi.", "temp", "gpu.temp", "loss", "rtt", "jitter", "clock", "uptime", "reboot", "updates", "ids.", "posture.")  # fmt: skip
 """Rules that an upgrade or a boot disturbs without harm."""
 
@@ -142,18 +142,26 @@ class Rebooter:
     """Reboots one node at a time. With `force`, also those that are in use."""
 
     def __init__(
-        self, reboots: Reboots, runner: ScriptRunner, on_step: OnStep, stop: Stop, force: bool = False
+        self,
+        reboots: Reboots,
+        runner: ScriptRunner,
+        on_step: OnStep,
+        stop: Stop,
+        force: bool = False,
+        *,
+        is_upgrading: bool = False,
     ) -> None:
         invocation.find_ansible()
         self._reboots, self._runner, self._on_step, self._stop, self._force = reboots, runner, on_step, stop, force
+        self._is_upgrading = is_upgrading
         self._turn = asyncio.Lock()
         self._boots: dict[str, list[str]] = {}
         self._failed = ""
 
-    async def inspect(self, node: Node, *, after_upgrade: bool = False, gets_driver: bool = False) -> RebootResult:
+    async def inspect(self, node: Node, *, after_upgrade: bool = False, may_get_module: bool = False) -> RebootResult:
         """Return `planned` if the node can be rebooted now.
 
-        `after_upgrade` ignores what a coming upgrade may repair, and `gets_driver` what a coming GPU driver may.
+        `after_upgrade` ignores unconfigured packages, and `may_get_module` a next kernel that lacks the GPU's module.
         """
         if node.local:
             return RebootResult(node.name, "failed", "it is this machine")
@@ -173,9 +181,12 @@ class Rebooter:
         )
         if broken and not (in_use or self._force):
             return RebootResult(node.name, "skipped", f"{broken}; fix: gridtui updates --apply, or --force")
-        no_gpu = "" if after_upgrade or gets_driver else _find_missing_module(text)
+        no_gpu = "" if may_get_module else _find_missing_module(text)
         if no_gpu and not (in_use or self._force):
-            return RebootResult(node.name, "skipped", f"{no_gpu}; fix: {_MODULE_FIX}")
+            if self._is_upgrading:
+                return RebootResult(node.name, "skipped", f"{no_gpu}, and no update brings it; fix: {_MODULE_FIX}")
+            fix = f"see whether gridtui updates --apply --reboot brings it, or {_MODULE_FIX}, or --force"
+            return RebootResult(node.name, "skipped", f"{no_gpu}; fix: {fix}")
         status = "in-use" if in_use and not self._force else "planned"
         warnings = passphrase, broken, no_gpu, await self._describe_containers(node)
         return RebootResult(node.name, status, uses=in_use, warning="; ".join(filter(None, warnings)))
@@ -197,7 +208,7 @@ class Rebooter:
         async with self._turn:
             if self._stop.count or self._failed:
                 return RebootResult(node.name, "skipped", f"{self._failed} failed before" if self._failed else STOPPED)
-            result = await self.inspect(node, gets_driver=prepare is not None)
+            result = await self.inspect(node, may_get_module=prepare is not None)
             if result.status != "planned":
                 return result
             async with self._drained(node, 0 if self._force else None):

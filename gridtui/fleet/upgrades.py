@@ -67,7 +67,19 @@ class UpgradeResult:
     @property
     def is_due(self) -> bool:
         """Whether a plan has something to do."""
-        return self.status == "planned" or (self.status == "ok" and self.reboot is not None)
+        return self.status == "planned" or (self.status == "ok" and self.may_reboot)
+
+    @property
+    def may_reboot(self) -> bool:
+        """A node that is in use may be free when it is its turn."""
+        return self.reboot is not None and self.reboot.status != "skipped"
+
+    def summarize(self) -> str:
+        """Return the status for a count of nodes. It is `ok` or `upgraded` only if nothing is left undone."""
+        if self.ok or self.status not in ("ok", "upgraded"):
+            return self.status
+        undone = "not rebooted" if self.reboot and not self.reboot.ok else "not refreshed"
+        return undone if self.status == "ok" else f"upgraded but {undone}"
 
     def describe(self) -> str:
         if self.status == "planned" and self.plan:
@@ -191,6 +203,16 @@ def _describe_package(package: PackageUpdate) -> str:
     return f"{package.name} {versions}{kind}"
 
 
+def _explain_held_kernels(plan: UpgradePlan) -> str:
+    if metapackage := plan.kernels.find_missing_metapackage():
+        return f"no installed package brings that module; fix: apt install {metapackage}"
+    if plan.waits_for_reboot:
+        return "only --reboot upgrades the GPU driver"
+    if plan.driver_hold:
+        return "it waits with the driver" if plan.before.needs_kmod else "there is none for the installed driver"
+    return "that module cannot be installed"
+
+
 def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
     before = plan.before
     if before.broken:
@@ -207,10 +229,12 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
             package.name + " (security)" * package.security for package in plan.left if package.state == state
         ]:
             yield f"not upgraded ({title}): {', '.join(names)}"
+    if plan.driver_hold:
+        yield f"the GPU driver is held: {plan.driver_hold}"
     if plan.held_kernels:
-        reason = "only --reboot upgrades the GPU driver" if plan.waits_for_reboot else "that module cannot be installed"
-        yield f"{describe_held_kernels(plan.held_kernels)}, and {reason}"
-    if before.kernel_without_gpu:
+        yield f"{describe_held_kernels(plan.held_kernels)}, and {_explain_held_kernels(plan)}"
+    is_reboot_refused = result.reboot is not None and not result.may_reboot
+    if before.kernel_without_gpu and not is_reboot_refused:
         yield f"before this upgrade, it {describe_missing_module(before.kernel_without_gpu)}"
     if before.pending and before.pending.system.has_old_lists:
         yield f"there may be more: the package lists are {'missing' if before.pending.system.age is None else 'old'}"
@@ -220,6 +244,8 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
         yield f"reboots{' if needed' * (not before.reboot)}" + f", and {result.reboot.warning}" * bool(
             result.reboot.warning
         )
+    elif result.reboot and result.status == "planned" and is_reboot_refused:
+        yield f"no reboot: it {result.reboot.error}"
     elif result.reboot and result.status == "planned":
         yield f"no reboot{' and no GPU driver' * bool(plan.drivers)} while it is {result.reboot.describe()}"
 
@@ -253,7 +279,8 @@ class UpgradeRun:
             updates.access.require_writable()
         async with updates.access.run_scripts(nodes, self._ask) as runner:
             self._updater = Updater(runner)
-            self._rebooter = Rebooter(updates.reboots, runner, self._on_step, self._stop) if options.reboot else None
+            if options.reboot:
+                self._rebooter = Rebooter(updates.reboots, runner, self._on_step, self._stop, is_upgrading=True)
             if await until_stopped(self._plan_all(nodes), self._stop) is None:
                 return None
             due = await self._order()
@@ -297,7 +324,7 @@ class UpgradeRun:
         status = "planned" if plan.has_work else "ok"
         reboot = None
         if self._rebooter and (plan.has_work or before.reboot):
-            reboot = await self._rebooter.inspect(node, after_upgrade=True)
+            reboot = await self._rebooter.inspect(node, after_upgrade=True, may_get_module=plan.may_bring_module)
         return UpgradeResult(node.name, status, before.error, plan, needs_reboot=bool(before.reboot), reboot=reboot)
 
     async def _order(self) -> list[str]:
@@ -390,7 +417,7 @@ class UpgradeRun:
         last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
         self._update(node.name, needs_reboot=bool(after.reboot), after=after)
         error = last.text
-        if not error and (drivers or not (self._rebooter and result.plan.drivers)):
+        if not error and (drivers or not result.plan.has_drivers):
             missing = {package.name for package in result.plan.install}.difference(
                 change.name for change in last.changes
             )

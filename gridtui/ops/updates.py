@@ -6,7 +6,7 @@ import asyncio
 import fnmatch
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import Literal
@@ -19,6 +19,7 @@ from ..monitor.probes import updates as probe
 from ..monitor.probes.updates import NAME, PackageUpdate, PendingUpdates, find_error, split_sections
 from ..playbooks.catalogue import shipped
 from ..ssh import quote
+from .kernels import Kernels, has_module_driver, is_module_metapackage, list_held_metapackages, parse_kernels
 
 LOG = "/var/lib/gridtui-upgrade/log"
 RECONNECT = 600.0
@@ -133,7 +134,7 @@ class NodeUpdates:
         if self.kernel_without_gpu:
             return describe_missing_module(self.kernel_without_gpu)
         if self.held_kernels:
-            return f"{describe_held_kernels(self.held_kernels)}; fix: --apply --reboot"
+            return f"{describe_held_kernels(self.held_kernels)}; see the plan of --apply --reboot"
         if self.pending.system.has_old_lists:
             return "no package lists" if self.pending.system.age is None else "the package lists are old"
         if self.pending.warning:
@@ -156,6 +157,18 @@ class UpgradePlan:
     """New kernels that are left out, because they would boot without their NVIDIA module."""
     waits_for_reboot: bool = False
     """Whether `drivers` are left out only because no reboot was asked for."""
+    driver_hold: str = ""
+    """Why `drivers` are left out in spite of a reboot, and what to do."""
+    kernels: Kernels = field(default_factory=Kernels)
+
+    @property
+    def has_drivers(self) -> bool:
+        return any(package.name in self.drivers for package in self.install)
+
+    @property
+    def may_bring_module(self) -> bool:
+        """Whether it may help if the next kernel lacks its GPU's module."""
+        return bool(self.before.broken) or self.kernels.may_bring_module(self.install, self.drivers)
 
     @property
     def is_repair(self) -> bool:
@@ -169,6 +182,13 @@ class UpgradePlan:
     @property
     def has_only_drivers(self) -> bool:
         return not self.is_repair and all(package.name in self.drivers for package in self.install)
+
+
+@dataclass(frozen=True, slots=True)
+class _Simulation:
+    install: tuple[PackageUpdate, ...]
+    held_kernels: tuple[str, ...]
+    kernels: Kernels
 
 
 def describe_missing_module(kernel: str) -> str:
@@ -277,10 +297,26 @@ class Updater:
         wanted = [package for package in before.packages if package.security or not security]
         waits_for_reboot = bool(gpu_names) and not drivers
         keep = gpu_names if waits_for_reboot else ()
-        install, held_kernels = await self._simulate(node, before, wanted, keep)
-        if drivers and kernels and _leaves_out_kmod(before.packages, install):
+        simulation = await self._simulate(node, before, wanted, keep)
+        if drivers and kernels and _leaves_out_kmod(before.packages, simulation.install):
             keep = tuple(package.name for package in kernels)
-            install, _ = await self._simulate(node, before, wanted, keep)
+            simulation = await self._simulate(node, before, wanted, keep)
+
+        is_driver_held = False
+        if drivers and gpu_names:
+            is_unsafe = simulation.kernels.loses_module(simulation.install, before.needs_kmod)
+            wants_driver = has_module_driver(package for package in wanted if package.state != "held")
+            is_kept_back = wants_driver and not has_module_driver(simulation.install)
+            is_driver_held = is_unsafe or (is_kept_back and bool(simulation.kernels.packages))
+            if is_driver_held or simulation.held_kernels:
+                # Given the choice, apt prefers the new driver, and then drops the modules for the installed one.
+                with_old_driver = await self._simulate(node, before, wanted, gpu_names)
+                if is_unsafe or set(with_old_driver.install) - set(simulation.install):
+                    keep = gpu_names
+                    simulation = with_old_driver
+
+        install = simulation.install
+        held_kernels = simulation.held_kernels
         if kernels and keep:
             held_kernels = _list_kernel_versions(package for package in kernels if package in wanted)
 
@@ -291,15 +327,24 @@ class Updater:
 
         planned = {package.name for package in install}
         left = tuple(explain(package) for package in wanted if package.name not in planned)
-        return UpgradePlan(before, install, gpu_names, left, held_kernels, waits_for_reboot)
+        driver_hold = ""
+        if is_driver_held:
+            driver_hold = simulation.kernels.explain_held_driver(install, before.packages, manager)
+        return UpgradePlan(
+            before, install, gpu_names, left, held_kernels, waits_for_reboot, driver_hold, simulation.kernels
+        )
 
     async def _simulate(
         self, node: Node, before: NodeUpdates, wanted: Iterable[PackageUpdate], keep: Sequence[str]
-    ) -> tuple[tuple[PackageUpdate, ...], tuple[str, ...]]:
+    ) -> _Simulation:
         """Return what the package manager would install, and the kernels that the node leaves out."""
+        assert before.pending
         possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
+        if list_held_metapackages(before.packages):  # the new module would pull in the kernel that is held
+            possible = [name for name in possible if not is_module_metapackage(name)]
         sections = split_sections(await self._run(node, "plan", keep, possible))
-        return parse_plan(sections, before.packages), _read_held_kernels(sections)
+        kernels = parse_kernels(sections, before.pending.system.manager)
+        return _Simulation(parse_plan(sections, before.packages), _read_held_kernels(sections), kernels)
 
     async def start(self, node: Node, plan: UpgradePlan, *, drivers: bool, continues: bool) -> None:
         keep = () if drivers else plan.drivers

@@ -379,7 +379,13 @@ main() {
     refresh) refresh_lists ;;
     plan)
         print_plan "$2" "$3"
-        printf '@held_kernels\n%s\n@end\n' "$held_kernels"
+        printf '@held_kernels\n%s\n' "$held_kernels"
+        ask_reboot_script boot 2>/dev/null
+        echo @kernel_packages
+        if uses_apt && needs_module_packages; then
+            list_dpkg_packages | grep -E '^linux-(image|modules-nvidia)-'
+        fi
+        echo @end
         ;;
     upgrade) run_upgrade "$2" "$3" "$4" ;;
     esac

@@ -106,6 +106,14 @@ async def test_a_fault_stops_after_its_batch(world, seed):
     assert {name: result.status for name, result in results.items()} == statuses
 
 
+async def test_a_node_that_is_not_rebooted_is_not_counted_as_ok(world):
+    world.pending["n5"] = [DRIVER]
+    world.busy = {"n5", "n6"}
+    results = await world.upgrade(reboot=True)
+    summaries = [results[name].summarize() for name in ("n5", "n6", "n7")]
+    assert summaries == ["not rebooted", "upgraded but not rebooted", "upgraded"]
+
+
 async def test_the_next_run_starts_with_the_node_that_failed(world):
     world.failing = {"n6"}
     await world.upgrade()

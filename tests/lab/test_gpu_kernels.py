@@ -106,6 +106,40 @@ def test_apply(lab, gridtui):
     assert list_kernels(lab, "node1").items() >= {48: True, 49: False}.items()
 
 
+def test_the_next_kernel_keeps_its_module(lab, gridtui):
+    def plan(status=0):
+        return gridtui("updates", "node1", "--apply", "--reboot", "--dry-run", status=status)
+
+    lab.remake(at_least=1)
+    install_first_kernel(lab, "node1")
+    publish_kernel(lab, "node1", 46)
+    publish_module(lab, "node1", 46, driver=1)
+    sh(lab, "node1", f"repository deb lab-security {DRIVER} 2; apt-get -qq update")
+    text = plan()
+    assert f"{MODULES}-6.8.0-46-generic 46 (new)" in text and "the GPU driver is held" in text
+    sh(lab, "node1", "apt-mark hold linux-image-generic-hwe-22.04")
+    assert "(new)" not in plan()
+
+    publish_kernel(lab, "node1", 49)
+    publish_module(lab, "node1", 49, driver=2)
+    text = plan()
+    assert "fix: apt-mark unhold linux-image-generic-hwe-22.04" in text and "removed" not in text
+
+    pin = "mkdir -p /boot/grub; echo 'set default=\"gnulinux-6.8.0-45-generic-advanced-1\"' >/boot/grub/grub.cfg"
+    sh(lab, "node1", f"apt-mark unhold linux-image-generic-hwe-22.04; {pin}; repository deb lab-security app 2")
+    text = gridtui("updates", "node1", "--apply", "--reboot", "--yes")
+    assert "GRUB is pinned to the kernel 6.8.0-45-generic" in text and "upgraded 1 package" in text
+    assert list_kernels(lab, "node1") == {45: True}
+
+    sh(lab, "node1", f"rm /boot/grub/grub.cfg; dpkg -r {MODULES}-generic-hwe-22.04")
+    assert f"fix: apt install {MODULES}-generic-hwe-22.04" in plan()
+
+    # Somebody else installs the kernel alone.
+    sh(lab, "node1", "apt-get -qq install linux-image-generic-hwe-22.04; touch /run/reboot-required")
+    text = plan(status=1)
+    assert "no update brings it" in text and "will reboot" not in text and "--apply" not in text
+
+
 def test_automatic_updates(lab, gridtui):
     def pass_a_night():
         sh(lab, "node2", "unattended-upgrade")

@@ -95,6 +95,57 @@ def test_the_reboot_window_keeps_the_gpu(tmp_path, files, loses_gpu):
     assert node.open_window() == (postponed if loses_gpu else "rebooting")
 
 
+MENU = f"""
+if [ "${{next_entry}}" ] ; then
+   set default="${{next_entry}}"
+else
+   set default="DEFAULT"
+fi
+function load_video {{
+  insmod all_video
+}}
+menuentry 'Ubuntu' $menuentry_id_option 'gnulinux-simple-1' {{
+    linux /boot/vmlinuz-{NEXT} ro
+}}
+submenu 'Advanced options' $menuentry_id_option 'gnulinux-advanced-1' {{
+    menuentry 'New' $menuentry_id_option 'gnulinux-{NEXT}-advanced-1' {{
+        linux /boot/vmlinuz-{NEXT} ro
+    }}
+    menuentry 'Old' $menuentry_id_option 'gnulinux-{RUNNING}-advanced-1' {{
+        linux /boot/vmlinuz-{RUNNING} ro
+    }}
+}}
+menuentry "Stable" --id stable {{
+    linux /boot/vmlinuz-{RUNNING} ro
+}}"""
+
+
+@pytest.mark.parametrize(
+    ("default", "variables", "pinned"),
+    [
+        ("0", "saved_entry=stable", []),
+        ("1>0", "", []),
+        ("Ubuntu", "", []),
+        ("${saved_entry}", "", []),
+        ("${saved_entry}", "saved_entry=gnulinux-simple-1", []),
+        ("${saved_entry}", "saved_entry=stable\nnext_entry=", [RUNNING]),
+        ("0", "next_entry=Advanced options>Old", [RUNNING]),
+        ("1>1", "", [RUNNING]),
+        ("2", "", [RUNNING]),
+        ("Stable", "", [RUNNING]),
+        (f"gnulinux-advanced-1>gnulinux-{NEXT}-advanced-1", "", [NEXT]),
+    ],
+)
+def test_pinned_kernels(tmp_path, default, variables, pinned):
+    node = BootingNode(tmp_path)
+    node.file("boot/grub/grub.cfg", MENU.replace("DEFAULT", default))
+    node.file("boot/grub/grubenv", variables)
+    node.file(next(iter(PACKAGED)))
+    pins = node.run("reboot/reboot.sh", "boot").partition("@pinned_once")[2].replace("@pinned", "")
+    assert pins.split() == pinned
+    assert node.run("reboot/reboot.sh", "gpu").split() == ([] if pinned == [RUNNING] else [NEXT])
+
+
 def test_the_reboot_window_waits_for_unconfigured_packages(tmp_path):
     node = BootingNode(tmp_path)
     node.program("dpkg-query", f"echo half-configured linux-image-{NEXT}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -160,13 +160,18 @@ class _Dialogue:
     def on_result(self, result: RebootResult | UpgradeResult) -> None:
         self._print(f"{result.node}: {result.describe()}")
 
-    def finish(self, results: Mapping[str, Any] | None, is_ok: Any = lambda result: result.ok) -> int:
+    def finish(
+        self,
+        results: Mapping[str, Any] | None,
+        is_ok: Callable[[Any], bool] = lambda result: result.ok,
+        summarize: Callable[[Any], str] = lambda result: result.status,
+    ) -> int:
         output.progress("")
         if results is None:
             output.note("nothing was started")
             return self._interrupts.status
         if self._started:
-            counts = Counter(result.status for result in results.values())
+            counts = Counter(map(summarize, results.values()))
             parts = ", ".join(f"{count} {status}" for status, count in counts.items())
             output.note(
                 f"{len(results)} node{'s' * (len(results) > 1)} in {duration(time.monotonic() - self._started)}: {parts}"
@@ -184,7 +189,7 @@ async def _apply(fleet: FleetCore, nodes: Sequence[str], options: UpgradeOptions
         lines = [f"{'  ' * (kind != 'nodes')}{text}" for kind, text in describe_plans(plans, fleet.fold)]
         due = [plan.node for plan in plans if plan.is_due]
         first = f", starting with {due[0]}" if due[1:] else ""
-        action = "Upgrade and reboot" if options.reboot else "Upgrade"
+        action = "Upgrade and reboot" if any(plan.may_reboot for plan in plans) else "Upgrade"
         return await dialogue.confirm(lines, f"{action} {fleet.fold(due)}{first}" if due else "")
 
     results = await fleet.updates.apply(
@@ -198,7 +203,7 @@ async def _apply(fleet: FleetCore, nodes: Sequence[str], options: UpgradeOptions
     if results is not None and dialogue.as_json:
         documents = [_encode_result(result) for result in results.values()]
         _print_document(documents, dry_run=options.dry_run)
-    return dialogue.finish(results)
+    return dialogue.finish(results, summarize=lambda result: result.summarize())
 
 
 def _print_document(nodes: Sequence[object], **fields: object) -> None:

@@ -4,6 +4,7 @@
 #                     passphrase (encrypted devices for which the boot will ask), broken (packages that dpkg has not configured),
 #                     no_gpu (the kernel that boots next, if it lacks the GPU's module)
 #   why, gpu          only that reason, or that kernel
+#   boot              for the plan of an upgrade: the running kernel, the newest, and those to which GRUB is pinned
 #   well UNITS        0 when it has booted and nothing failed but UNITS; else says what is wrong
 #   window MIN USERS  for the role updates: reboot in MIN minutes if one is needed; USERS 1: even if the node is in use. Needs uses.sh
 set -u
@@ -54,19 +55,78 @@ list_broken_packages() {
     dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null | sed -nE 's/^(half-[a-z]*|unpacked|triggers-[a-z]*) //p'
 }
 
-# Print the release that GRUB's default entry names, or else the newest. Prints nothing in a container.
-find_next_kernel() (
-    default=$(sed -n 's/^GRUB_DEFAULT=//p' /etc/default/grub 2>/dev/null)
-    case $default in *saved*) default=$(grep -hs '^saved_entry=' /boot/grub/grubenv /boot/grub2/grubenv) ;; esac
-    newest=''
-    named=''
+# Print the installed releases, the newest last. Prints nothing in a container.
+list_kernels() (
     for release in $(find /boot/ -maxdepth 1 -name 'vmlinuz-[1-9]*' 2>/dev/null | sed 's|.*/vmlinuz-||' | sort -V); do
-        [ -d "/lib/modules/$release" ] || continue
-        newest=$release
-        case $default in *"$release"*) named=$release ;; esac
+        [ ! -d "/lib/modules/$release" ] || echo "$release"
     done
-    echo "${named:-$newest}"
 )
+
+# Only root may be able to read it.
+read_grub_menu() { cat /boot/grub/grub.cfg /boot/grub2/grub.cfg 2>/dev/null; }
+
+read_grub_variable() { cat /boot/grub/grubenv /boot/grub2/grubenv 2>/dev/null | sed -n "s/^$1=//p"; }
+
+read_menu_default() { read_grub_menu | sed -n '/next_entry/d; s/^[[:space:]]*set default=//p' | sed -n '$p'; }
+
+# The default that the menu gets with the next new kernel.
+read_configured_default() (
+    set +f
+    cat /etc/default/grub /etc/default/grub.d/*.cfg 2>/dev/null | sed -n 's/^GRUB_DEFAULT=//p' | sed -n '$p'
+)
+
+# find_entry_image ENTRY: print the kernel's file. ENTRY is a title, an id or a number, after `SUBMENU>` if it is in one.
+find_entry_image() {
+    read_grub_menu | awk -v entry="$1" '
+        function is_named(name, number) {
+            if (name ~ /^[0-9]+$/) return name + 0 == number
+            return index($0, "\047" name "\047") || index($0, "\"" name "\"") || index($0, "--id " name " ")
+        }
+        BEGIN {
+            levels = split(entry, names, ">")
+            depth = 0
+            is_chosen[0] = 1
+        }
+        $1 == "menuentry" || $1 == "submenu" {
+            depth++
+            number = count[depth]++
+            count[depth + 1] = 0
+            is_chosen[depth] = is_chosen[depth - 1] && depth <= levels && is_named(names[depth], number)
+            if (/gnulinux-simple-/) is_chosen[depth] = 0 # it always has the newest kernel
+        }
+        $1 == "}" && depth { depth-- }
+        $1 ~ /^linux/ && depth == levels && is_chosen[depth] { print $2 }'
+}
+
+# find_pinned_kernel ENTRY: print its release, unless the entry follows the newest kernel.
+find_pinned_kernel() (
+    entry=$(printf '%s\n' "$1" | sed "s/[[:space:]][[:space:]]*#.*//; s/[\"']//g")
+    case $entry in saved | *saved_entry*) entry=$(read_grub_variable saved_entry) ;; esac
+    case $entry in '' | 0 | *'>0') exit 0 ;; esac
+    entry="$entry $(find_entry_image "$entry")"
+    for release in $(list_kernels); do
+        case $entry in *"$release"*) echo "$release" ;; esac
+    done | sed -n '$p'
+)
+
+find_next_kernel() (
+    entry=$(read_grub_variable next_entry)
+    [ -n "$entry" ] || entry=$(read_menu_default)
+    [ -n "$entry" ] || entry=$(read_configured_default)
+    find_pinned_kernel "$entry" | grep . || list_kernels | sed -n '$p'
+)
+
+describe_boot() {
+    echo @running_kernel
+    uname -r
+    echo @newest_kernel
+    list_kernels | sed -n '$p'
+    echo @pinned_once
+    find_pinned_kernel "$(read_grub_variable next_entry)"
+    echo @pinned
+    find_pinned_kernel "$(read_menu_default)"
+    find_pinned_kernel "$(read_configured_default)"
+}
 
 # has_module RELEASE PATTERN: whether that kernel has such a file, from a package, DKMS or NVIDIA's installer.
 has_module() {
@@ -108,6 +168,7 @@ case $1 in
     mark) mark ;;
     why) why ;;
     gpu) find_kernel_without_gpu ;;
+    boot) describe_boot ;;
     look)
         echo "mark=$(mark)"
         echo "failed=$(failed | tr '\n' ' ')"

@@ -1,0 +1,43 @@
+"""Whether a new driver leaves the next kernel with a module. tests/lab/test_gpu_kernels.py has the real apt."""
+
+import pytest
+
+from gridtui.monitor.probes.updates import PackageUpdate
+from gridtui.ops.kernels import Kernels, parse_kernels
+
+OLD, NEW = "6.8.0-9-generic", "6.8.0-10-generic"
+MODULE = "linux-modules-nvidia-550"
+DRIVER = PackageUpdate("nvidia-kernel-common-550", "550.90-0ubuntu1", "550.120-0ubuntu1")
+REVISION = PackageUpdate("nvidia-kernel-common-550", "550.90-0ubuntu1", "550.90-0ubuntu2")
+NEW_KERNEL = [PackageUpdate(f"linux-image-{NEW}", "", "1"), PackageUpdate(f"{MODULE}-{NEW}", "", "1")]
+
+
+@pytest.mark.parametrize(
+    ("pinned", "install", "loses_module"),
+    [
+        ((), [DRIVER, *NEW_KERNEL, PackageUpdate(f"{MODULE}-{OLD}", "1", "")], False),
+        ((OLD,), [DRIVER, *NEW_KERNEL, PackageUpdate(f"{MODULE}-{OLD}", "1", "")], True),
+        ((OLD,), [DRIVER, *NEW_KERNEL], True),
+        ((OLD,), [DRIVER, PackageUpdate(f"{MODULE}-{OLD}", "1", "2")], False),
+        ((OLD,), [REVISION, *NEW_KERNEL], False),
+        ((), [DRIVER], True),
+    ],
+)
+def test_prebuilt_modules(pinned, install, loses_module):
+    kernels = Kernels(OLD, OLD, pinned, packages=(f"{MODULE}-{OLD}",))
+    assert kernels.loses_module(install, needs_kmod=False) == loses_module
+
+
+@pytest.mark.parametrize(
+    ("manager", "package", "pinned", "loses_module"),
+    [
+        ("dnf", "kmod-nvidia", OLD, True),
+        ("dnf", "kmod-nvidia", NEW, False),
+        ("dnf", "nvidia-container-toolkit", OLD, False),
+        ("apt", "nvidia-dkms-550", OLD, False),
+        ("apt", "nvidia-dkms-550", "6.8.0-8-generic", True),
+    ],
+)
+def test_other_modules(manager, package, pinned, loses_module):
+    kernels = parse_kernels({"running_kernel": OLD, "newest_kernel": NEW, "pinned": pinned}, manager)
+    assert kernels.loses_module([PackageUpdate(package, "1", "2")], needs_kmod=manager == "dnf") == loses_module
