@@ -221,6 +221,15 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: boo
         os.close(handle)
 
 
+def identify_file(path: Path) -> tuple[int, int] | None:
+    """Return the device and inode, or None for a missing file. While the file is open, no other can get the same ones."""
+    try:
+        info = path.stat()
+    except OSError:
+        return None
+    return info.st_dev, info.st_ino
+
+
 def is_holder_stopped(path: Path) -> bool:
     """Whether the process that has this lock was suspended, as by Ctrl-Z. Always False without proc(5)."""
     try:

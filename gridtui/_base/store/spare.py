@@ -86,6 +86,10 @@ class VitalFile:
     def has_copy(self) -> bool:
         return self._read_copy() is not None
 
+    def is_only_in_memory(self) -> bool:
+        """Whether the last write reached no file, so that other processes do not see it."""
+        return self.path in _copies_in_memory
+
     def read_overtaken_copy(self) -> Any:
         """Return the document of a copy that no longer counts, because the file has changed since; else None."""
         copy = self._read_copy()
@@ -119,7 +123,7 @@ class VitalFile:
             hint = "it cannot be moved aside yet, and its data is no longer used"
             self._keep_copy(_Copy(copy.document if copy else None, self._digest_file(), str(failure), True))
         error = StateError(f"{self.path} is damaged: {reason}", hint=hint)
-        _unreported_damage[self.path] = str(error)
+        report_damage(self.path, str(error))
         return error
 
     def can_be_kept(self) -> bool:
@@ -246,9 +250,14 @@ def find_fault() -> str:
     return ""
 
 
+def report_damage(path: Path, text: str) -> None:
+    """Have the next notification say that a file in the state directory was damaged or lost."""
+    _unreported_damage[path] = text
+
+
 def take_damage_reports() -> list[str]:
-    """Return a line for each file that this process has set aside since the last call."""
-    paths = [path for path in list(_unreported_damage) if path.parent == state_folder()]
+    """Return a line for each file that this process has found damaged or lost since the last call."""
+    paths = [path for path in list(_unreported_damage) if path.is_relative_to(state_folder())]
     return [text for path in paths if (text := _unreported_damage.pop(path, ""))]
 
 
@@ -276,9 +285,15 @@ def _read_stamp(path: Path) -> object:
     return info.st_ino, info.st_size, info.st_mtime_ns
 
 
+def name_spare_folder(state: Path) -> str:
+    """Return the name of the directory with the spare copies of a state directory."""
+    digest = hashlib.sha256(os.fsencode(state)).hexdigest()[:16]
+    return f"gridtui-spare-{os.geteuid()}-{digest}"
+
+
 def _list_spare_folders() -> list[Path]:
-    digest = hashlib.sha256(os.fsencode(state_folder())).hexdigest()[:16]
-    return [Path(place, f"gridtui-spare-{os.geteuid()}-{digest}") for place in PLACES]
+    name = name_spare_folder(state_folder())
+    return [Path(place, name) for place in PLACES]
 
 
 def _create_spare_folders() -> Iterator[Path]:

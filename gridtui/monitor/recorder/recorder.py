@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from ..._base.cancellation import time_limit
+from ..._base.store import spare
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
 from ...model import Node, Reach, Status, Verdict, clean
@@ -164,6 +165,7 @@ class Recorder:
         self._chunk_pause = 0.0
         with contextlib.suppress(TimeoutError, GridtuiError):
             async with time_limit(CLOSE_TIMEOUT):
+                await self._release_if_lost()
                 writer = await self._in_thread(self._open)
                 if self._slot() > self._last_slot:
                     await self._collect_slot(self._slot())
@@ -219,9 +221,14 @@ class Recorder:
                 continue  # the clock was set back by less than a slot; values go into the next one
             await self._collect_slot(slot)
             due = time.monotonic() - self._flushed_at >= FLUSH_INTERVAL
+            due |= await self._is_file_lost()
             due |= bool(self._writer and self._precedence and await asyncio.to_thread(self._must_yield))
             if due or self._batch.events or self._batch.states or slot % SLOTS_PER_HOUR == SLOTS_PER_HOUR - 1:
                 self._schedule_flush()
+
+    async def _is_file_lost(self) -> bool:
+        # Not in the writer's thread, which may be busy for longer than a slot.
+        return self._writer is not None and await asyncio.to_thread(self._writer.find_lost_file) is not None
 
     def _schedule_flush(self) -> None:
         self._flushed_at = time.monotonic()
@@ -302,6 +309,7 @@ class Recorder:
 
     async def _flush(self) -> None:
         try:
+            await self._release_if_lost()
             writer = await self._in_thread(self._open)
             await self._write(writer)
             self._clear_error()
@@ -319,6 +327,32 @@ class Recorder:
                 self._set_error(f"{error}; started a new file", alarm=True)
             else:
                 self._set_error(str(error), alarm=True)
+
+    async def _release_if_lost(self) -> None:
+        """Give up a recording that was deleted or replaced, so that `_open` creates it again."""
+        lost = await self._in_thread(self._close_lost_writer)
+        if lost is None:
+            return
+        text = f"{lost} was deleted or replaced; recording starts again, and earlier history may be lost"
+        spare.report_damage(lost, text)
+        # The new file needs what is otherwise written only once.
+        oldest = self._pending[0] if self._pending else self._batch
+        if oldest.begins is None and oldest.slots:
+            oldest.begins = oldest.start * STEP
+        self._has_snapshot = False
+        for name in self._nodes:
+            if facts := self._source.status(name).facts:
+                self._batch.facts[name] = facts
+        self._on_notice(clean(text), True)
+
+    def _close_lost_writer(self) -> Path | None:
+        if self._writer is None:
+            return None
+        lost = self._writer.find_lost_file()
+        if lost:
+            writer, self._writer = self._writer, None
+            writer.close()
+        return lost
 
     def _open(self) -> RecordingWriter:
         # Assigned in the thread: the awaiting task may be cancelled, which would leak the lock.

@@ -106,9 +106,23 @@ class RecordingWriter:
         self.database = Database.open(
             self.path.stem, MIGRATIONS, self.path.parent, replace_damaged=True, timeout=BUSY_TIMEOUT
         )
+        paths = [self.path, self.path.with_suffix(".lock"), Path(f"{self.path}-wal"), Path(f"{self.path}-shm")]
+        self._open_files = {path: identity for path in paths if (identity := files.identify_file(path))}
+
+    def find_lost_file(self) -> Path | None:
+        """Return a file of the recording that was deleted or replaced since it was opened. Writing to it would still succeed."""
+        for path, identity in self._open_files.items():
+            if files.identify_file(path) != identity:
+                return path
+        return None
 
     def close(self) -> None:
         """Release the file and lock. Idempotent."""
+        if self.find_lost_file():
+            # SQLite leaves the log of a moved database behind, and would apply it to the file that has taken its place.
+            with contextlib.suppress(StateError):
+                self.database.rows("PRAGMA wal_checkpoint(TRUNCATE)")
+        self._open_files = {}
         self.database.close()
         self._stack.close()
 
@@ -116,6 +130,7 @@ class RecordingWriter:
         """Start a new file if `error` indicates damage, and return whether it does."""
         if not is_damaged(error):
             return False
+        self._open_files = {}
         self.database.close()
         set_aside(self.path)
         self._open()

@@ -14,7 +14,9 @@ from typing import Any
 
 from ..._base import platform, store, watch_socket
 from ..._base.cancellation import time_limit
-from ..._base.store.files import translate_errors
+from ..._base.store import spare
+from ..._base.store.files import identify_file, translate_errors
+from ..._base.ticks import wait_for_tick
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import MessageLogged, NodeRebooted, VerdictChanged
 from ...fleet.core import FleetCore
@@ -34,6 +36,8 @@ MAX_REQUEST = 4 << 20
 POSTURE_INTERVAL = 60.0
 """Seconds between looks for due posture scans."""
 WATCHDOG_INTERVAL = 10.0
+CLAIM_INTERVAL = 1.0
+"""Seconds between looks at the lock and the socket. While the lock is deleted, a second monitor can start."""
 STANDBY_INTERVAL, RESTART_INTERVAL = 1.0, 10.0
 """Seconds between looks at the dispatcher's lease, and until a failed dispatcher or exporter is started again."""
 
@@ -61,9 +65,15 @@ def _bind(path: Path) -> socket.socket:
         return socket.socket(fileno=watch_socket.open_socket(path.name, listen=True).detach())
 
 
-def _remove_socket(path: Path) -> None:
-    with suppress(OSError):  # the file system may have become read-only
-        path.unlink()
+class _Claim:
+    """The lock or the socket: a file that serves its purpose only while it is still at its path."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._identity = identify_file(path)
+
+    def is_lost(self) -> bool:
+        return identify_file(self.path) != self._identity
 
 
 class WatchServer:
@@ -92,8 +102,9 @@ class WatchServer:
         self._reloading = asyncio.Lock()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._held = ExitStack()
-        """Releases the lock and removes the socket."""
-        self._has_lock = False
+        """Releases the lock."""
+        self._lock: _Claim | None = None
+        self._socket: _Claim | None = None
         self._listener: asyncio.Server | None = None
         self._listen_error = ""
 
@@ -117,8 +128,7 @@ class WatchServer:
                 try:
                     await self._work(stop)
                 finally:
-                    if self._listener:
-                        self._listener.close()
+                    self._stop_listening()
                     if self._jobs:
                         await fleet.jobs.stop_dispatcher()
                     for task in self._tasks:
@@ -129,14 +139,14 @@ class WatchServer:
 
     def _take_lock(self) -> None:
         """Raises LockedError or StateError."""
-        if self._has_lock:
+        if self._lock:
             return
         try:
-            self._held.enter_context(store.lock(f"watch-{self.name}"))
+            path = self._held.enter_context(store.lock(f"watch-{self.name}"))
         except LockedError as error:
             holder = error.message.partition(self.name)[2]
             raise LockedError(f"a background monitor is already running for this inventory{holder}") from None
-        self._has_lock = True
+        self._lock = _Claim(path)
 
     async def _listen(self) -> None:
         """Open the socket as soon as the state directory allows it. Alerts do not need it, and checks connect by themselves."""
@@ -151,12 +161,48 @@ class WatchServer:
                 self._listen_error = str(error)
                 self.log(f"cannot answer checks and dashboards: {error}")
             return
-        self._held.callback(_remove_socket, path)
+        self._listen_error = ""
+        self._socket = _Claim(path)
         self._listener = await asyncio.start_unix_server(lambda *ends: self._spawn(self._serve(*ends)), sock=end)
+
+    def _stop_listening(self) -> None:
+        if self._socket and not self._socket.is_lost():  # otherwise, the path may be another monitor's
+            with suppress(OSError):  # the file system may have become read-only
+                self._socket.path.unlink()
+        if self._listener:
+            self._listener.close()
+        self._socket = None
+        self._listener = None
+
+    def _find_lost_claim(self) -> _Claim | None:
+        for claim in (self._lock, self._socket):
+            if claim and claim.is_lost():
+                return claim
+        return None
+
+    async def _keep_listening(self) -> None:
+        """Create the lock and the socket again when they were deleted, as with the whole state directory."""
+        while True:
+            await wait_for_tick(CLAIM_INTERVAL)
+            lost = await asyncio.to_thread(self._find_lost_claim)
+            if lost:
+                text = f"{lost.path} was deleted or replaced; the monitor creates it again"
+                self.log(text)
+                spare.report_damage(lost.path, text)
+                self._stop_listening()
+            is_lock_lost = lost is not None and lost is self._lock
+            if is_lock_lost:
+                self._held.close()
+                self._lock = None
+            await self._listen()
+            if is_lock_lost:
+                # The list of inventories may be gone too. One that has moved then has another name for its state.
+                self._spawn(self._reload())
 
     async def _work(self, stop: asyncio.Future[Any]) -> None:
         async with asyncio.TaskGroup() as group:
             parts = [group.create_task(part()) for part in (self._log_events, self._follow_files, self._scan_posture)]
+            parts.append(group.create_task(self._keep_listening()))
             parts.append(group.create_task(send_heartbeats(self.fleet.settings.notify, self.log)))
             if self._jobs:
                 self._spawn(self._keep_running("dispatch jobs", self._dispatch_jobs))
@@ -167,7 +213,6 @@ class WatchServer:
             while not stop.done():
                 notify_systemd("WATCHDOG=1")
                 self.checks.retry_logins()
-                await self._listen()
                 await asyncio.wait([stop], timeout=WATCHDOG_INTERVAL)
             for task in parts:
                 task.cancel()

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from gridtui._base.store import lock
+from gridtui.errors import LockedError
 from gridtui.events import Event, FactsReceived, MessageLogged, NodeRebooted, VerdictChanged
 from gridtui.model import Facts, Layer, Reason, State, Verdict
 from gridtui.monitor.recorder import Recording, writer
@@ -177,6 +178,33 @@ async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
     assert (tmp_path / "a.db.damaged").exists()
     with Recording.open(path) as recording:
         assert known(recording.series("web01", "cpu", START, START + 100).values)
+
+
+@pytest.mark.parametrize("lost", ["*", "a.db", "a.lock", "a.db-wal", "replaced"])
+async def test_a_deleted_or_replaced_recording_is_reported_once_and_continues(tmp_path: Path, lost: str) -> None:
+    path, backup = tmp_path / "a.db", tmp_path / "backup.db"
+    await recorded(backup, FakeSource(), 2, "old")
+    field = FakeSource()
+    recorder = field.recorder(path)
+    await recorder.start()
+    await field.slot(3)
+    await async_until(lambda: recorder._writing.done())
+    if lost == "replaced":
+        backup.replace(path)
+    for file in tmp_path.glob(lost):  # noqa: ASYNC240
+        file.unlink()
+    await field.slot()
+    await async_until(lambda: recorder._writing.done())
+    assert [("deleted or replaced" in text, alarm) for text, alarm in field.notices] == [(True, True)]
+    with pytest.raises(LockedError), lock("a", tmp_path):
+        pass
+    await field.slot(3)
+    await recorder.close()
+    assert len(field.notices) == 1
+    with Recording.open(path) as recording:
+        assert known(recording.series("web01", "cpu", START + 30, START + 70).values) == [50.0] * 4
+        assert recording.at(START + 65)["web01"].verdict.state is State.OK
+        assert ("old" in recording.nodes) == (lost == "replaced")
 
 
 async def test_a_missing_directory_is_reported(tmp_path: Path) -> None:
