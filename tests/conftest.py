@@ -1,6 +1,8 @@
 """Shared test setup: no Hypothesis deadlines, which fail under load, and no access to the user's own state."""
 
 import gc
+import os
+import shutil
 import sqlite3
 import traceback
 from collections.abc import Generator, Iterator
@@ -10,6 +12,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from gridtui._base.store import spare
 from tests.json_schemas import validate_json_output  # noqa: F401
 from tests.waiting import until
 
@@ -59,6 +62,27 @@ def closed_databases(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
     # A thread may still be closing one.
     until(lambda: not origins, lambda: "unclosed database, opened at\n" + "\n".join(origins.values()), timeout=10)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def removed_spare_folders(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Remove what tests with an unusable state directory leave in /dev/shm, but not what belongs to the user or to another run."""
+    places = spare.PLACES
+
+    def list_folders() -> set[Path]:
+        return {folder for place in places for folder in Path(place).glob("gridtui-spare-*")}
+
+    before = list_folders()
+    yield
+    new = list_folders() - before
+    if not new:
+        return
+    for parent, folders, files in os.walk(tmp_path_factory.getbasetemp()):
+        for name in (*folders, *files):
+            own = spare.name_spare_folder(Path(parent, name, "gridtui"))  # if this was XDG_STATE_HOME
+            for folder in new:
+                if folder.name == own:
+                    shutil.rmtree(folder, ignore_errors=True)
 
 
 @pytest.fixture(autouse=True)
