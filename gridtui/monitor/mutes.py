@@ -1,7 +1,7 @@
 """`Fleet.alerts`, and the file `alerts.json` through which all dashboards and checks of a user share mutes.
 
 Writers lock the file and reread it first. Readers reload it when its inode, size or mtime changes. A damaged file is moved aside and
-reported, which unmutes all alerts.
+reported, which unmutes all alerts. While the file cannot be written, its spare copy takes its place.
 """
 
 from __future__ import annotations
@@ -12,10 +12,8 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
-from contextlib import suppress
 from dataclasses import replace
 
-from .._base import store
 from .._base.store import spare
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
 from ..model import NOTHING, Mute, MuteKind, Node, Sample, Status, Verdict, find_nodes, list_names
@@ -32,6 +30,14 @@ REBOOT_TIMEOUT = 600.0
 REBOOT_LEAD = 900.0
 """Seconds before a scheduled reboot in which a sample mutes it, and its node gets no jobs."""
 _SCHEDULED = "scheduled on the node"
+
+
+class UnsharedChangeError(StateError):
+    """A change of mutes that other processes do not see. `reason` says why."""
+
+    def __init__(self, reason: StateError | LockedError) -> None:
+        super().__init__(f"{reason.message}; the change applies only to this process", hint=reason.hint)
+        self.reason = reason
 
 
 class FleetAlerts:
@@ -104,6 +110,8 @@ class MuteStore:
         self._lock = threading.Lock()
         self.error: StateError | None = None
         """The last read error. The caller clears it after reporting it."""
+        self.write_error: StateError | None = None
+        """Why the last change is only in the spare copy, which a reboot may delete."""
 
     @property
     def names(self) -> Set[str]:
@@ -189,7 +197,7 @@ class MuteStore:
         return removed
 
     def end(self, ended: Mapping[tuple[str, str], float]) -> None:
-        """Set the end time of acknowledged problems, given by node and key. Raises like `add`."""
+        """Set the end time of acknowledged problems, given by node and key. Raises like `add`, but not for a failing disk."""
         places: dict[tuple[str, str], dict[str, float]] = {}
         for (name, key), when in ended.items():
             if node := self.nodes.get(name):
@@ -198,8 +206,7 @@ class MuteStore:
         def edit(known: Sequence[Mute]) -> list[Mute]:
             return [part for mute in known for part in rules.mark_ended(mute, places.get((mute.node, mute.place), {}))]
 
-        # An acknowledgement whose end is lost would hide the next occurrence of its problem.
-        self._change(edit, keep_spare=True)
+        self._change(edit, must_share=False)  # `spare.find_fault` reports the disk
 
     def find_reboots(self, samples: Iterable[Sample], now: float) -> list[Mute]:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
@@ -243,11 +250,11 @@ class MuteStore:
         self._resolved_since = {problem: when for problem, when in since.items() if now - when < RESOLVE_DELAY}
         return {problem: when for problem, when in since.items() if problem not in self._resolved_since}
 
-    def _change(self, edit: Callable[[Sequence[Mute]], list[Mute]], keep_spare: bool = False) -> None:
+    def _change(self, edit: Callable[[Sequence[Mute]], list[Mute]], must_share: bool = True) -> None:
         with self._lock:
-            self._write(edit, keep_spare)
+            self._write(edit, must_share)
 
-    def _write(self, edit: Callable[[Sequence[Mute]], list[Mute]], keep_spare: bool) -> None:
+    def _write(self, edit: Callable[[Sequence[Mute]], list[Mute]], must_share: bool) -> None:
         file = spare.VitalFile(NAME)
         try:
             with spare.lock(NAME, LOCK_TIMEOUT):
@@ -256,19 +263,22 @@ class MuteStore:
                 except NewerFormatError:
                     raise
                 except StateError as error:
-                    self.error, document = error, None
+                    self.error = error
+                    # A damaged file was set aside. One that still cannot be read must not be hidden by a copy.
+                    document = file.read() if must_share else None
                 mutes = rules.prune(edit(rules.from_json(document)), time.time())
-                if keep_spare:
-                    with suppress(StateError):  # the copy serves all processes, and `spare.find_fault` reports it
-                        file.write(rules.to_json(mutes, document))
-                else:
-                    store.ensure_state_dir()
-                    store.write_json(file.path, rules.to_json(mutes, document))
+                self.write_error = None
+                try:
+                    file.write(rules.to_json(mutes, document))
+                except StateError as error:
+                    self.write_error = error
                 self._stamp = file.read_stamp()
             self._index(mutes)
         except (StateError, LockedError) as error:
             self._index(edit([mute for known in self._known.values() for mute in known]))
-            raise StateError(f"{error.message}; the change applies only to this process", hint=error.hint) from error
+            raise UnsharedChangeError(error) from error
+        if must_share and self.write_error and file.is_only_in_memory():
+            raise UnsharedChangeError(self.write_error) from self.write_error
 
     def _index(self, mutes: Iterable[Mute]) -> None:
         known: dict[str, list[Mute]] = {}

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from gridtui._base import store
+from gridtui._base.store import files, spare
 from gridtui.errors import StateError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.fleet import check as checking
@@ -148,22 +149,43 @@ def test_an_unstored_mute_applies_in_this_process(file: Path, monkeypatch: pytes
         raise StateError(f"{file} cannot be written: No space left on device", hint="free some space there")
 
     with monkeypatch.context() as patch:
-        patch.setattr(store, "write_json", full)
+        patch.setattr(files, "write", full)  # also for the spare copy
         with pytest.raises(StateError, match="only to this process"):
             mutes.add([silenced(WEB)])
     assert mutes.names == {"web", "db"}
     assert not mutes.refresh(), "the file is unchanged"
     assert mutes.names == {"web", "db"}
     assert file.read_bytes() == before
-    assert opened().names == {"db"}
+
+
+def test_mutes_begin_and_end_for_all_processes_on_a_full_disk(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    mutes, other = opened(), opened()
+    mutes.add([silenced(DB)])
+    write = files.write
+
+    def full(path: Path, *arguments) -> None:
+        if path == file:
+            raise StateError(f"{file} cannot be written: No space left on device")
+        write(path, *arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "write", full)
+        mutes.add([silenced(WEB)])
+        assert [mute.node for mute in mutes.remove(["db"])] == ["db"]
+    assert other.refresh()
+    assert [mute.node for mute in other.list_active(time.time())] == ["web"]
+    assert spare.find_fault() == ""
+    assert not spare.VitalFile("alerts").has_copy()
+    assert [mute.node for mute in opened().list_active(time.time())] == ["web"]
 
 
 def test_a_state_path_that_is_not_a_directory(tmp_path: Path) -> None:
     (tmp_path / "gridtui").write_text("")
     mutes = opened()
     assert (mutes.names, mutes.error) == (set(), None)
-    with pytest.raises(StateError):
-        mutes.add([silenced(WEB)])
+    mutes.add([silenced(WEB)])
+    assert mutes.write_error
+    assert opened().names == {"web"}
 
 
 def test_waiting_for_the_lock_times_out(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

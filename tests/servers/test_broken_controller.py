@@ -30,6 +30,35 @@ def test_a_monitor_that_starts_without_storage(controller, fault):
     controller.wait_for(lambda: list(controller.state.glob("watch/*")))
 
 
+def test_a_monitor_whose_state_directory_is_deleted(controller):
+    controller.start_monitor()
+    controller.wait_for(lambda: list(controller.state.glob("history/*.db-wal")))
+    controller.remove_state()
+    controller.wait_for(lambda: controller.count("WARNING", "deleted or replaced") == 2)  # the lock and the recording
+    controller.wait_for(lambda: list(controller.state.glob("history/*.db")))
+    assert "already running" in controller.run("watch", timeout=60).stderr
+    (socket,) = controller.state.glob("watch/*")
+    socket.unlink()
+    controller.wait_for(socket.is_socket)
+    assert controller.log.read_text().count("deleted or replaced") == 3
+
+
+def test_a_silence_ends_on_a_full_disk_or_is_said_to_remain(controller):
+    name = controller.site.names[0]
+    assert controller.run("silence", name).returncode == 0
+    controller.start_monitor()
+    controller.break_storage("read-only")
+    controller.spare.rename(controller.spare.with_name("gone"))
+    done = controller.run("silence", name, "--end")
+    assert (done.returncode, f"{name} is still silenced" in done.stderr) == (1, True)
+    controller.spare.mkdir()
+    controller.break_storage("full")
+    done = controller.run("silence", name, "--end")
+    assert (done.returncode, "a reboot" in done.stderr) == (0, True)
+    switch_first_node(controller, False)
+    controller.wait_for(lambda: controller.count("CRITICAL", "is down"))
+
+
 def test_a_monitor_whose_clock_was_a_day_ahead(controller):
     controller.set_clock(DAY)
     controller.start_monitor()

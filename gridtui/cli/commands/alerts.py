@@ -187,6 +187,7 @@ def _change_mutes(
     seconds: float | None = None,
 ) -> int:
     from ...monitor.health import describe_mute
+    from ...monitor.mutes import UnsharedChangeError
 
     if selection and where:
         raise UsageError("cannot combine SEL and -w", hint="use one of them")
@@ -204,14 +205,24 @@ def _change_mutes(
     else:
         verdicts, names = {}, run(fleet.selector.choose(where, exclude, ping_only=True))
     require_selected(names)
-    if end:
-        mutes = run(fleet.alerts.unmute(names, kind))
-    else:
-        mutes = run(fleet.alerts.mute(names, kind, seconds=seconds, comment=why, verdicts=verdicts))
+    label = "in maintenance" if kind is MuteKind.MAINTENANCE else kind.value
+    fleet.alerts.store.refresh()
+    muted = {mute.node for mute in fleet.alerts.mutes() if mute.kind is kind}.intersection(names)
+    try:
+        if end:
+            mutes = run(fleet.alerts.unmute(names, kind))
+        else:
+            mutes = run(fleet.alerts.mute(names, kind, seconds=seconds, comment=why, verdicts=verdicts))
+    except UnsharedChangeError as error:
+        outcome = "nothing was changed"
+        if end and muted:
+            outcome = f"{fleet.fold(muted)} {'is' if len(muted) == 1 else 'are'} still {label}"
+        raise StateError(f"{outcome}: {error.reason.message}", hint=error.hint) from error
+    if mutes and (fault := fleet.alerts.store.write_error):
+        output.warning(f"the change applies, but a reboot of this machine can undo it: {fault}")
     changed = {mute.node for mute in mutes}
     skipped = [name for name in names if name not in changed]
     fixed = {name for name in names if end and kind is MuteKind.MAINTENANCE and fleet.nodes[name].maintenance}
-    label = "in maintenance" if kind is MuteKind.MAINTENANCE else kind.value
     if as_json:
         body = {"schema": 1, **_encode_mutes(mutes), "skipped": skipped, "left": [] if end else skipped}
         output.document(body, ascii_only=True)
