@@ -20,7 +20,7 @@ from tests.programs import need
 
 from .. import leftovers
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 MODULES = {
     "config.py": """

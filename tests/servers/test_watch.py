@@ -87,7 +87,8 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path):
-    with Program(tmp_path) as program, HttpReceiver() as http, contextlib.ExitStack() as stack:
+    # The programs end first. A connection that arrived while the nodes stop would never be closed.
+    with contextlib.ExitStack() as stack, HttpReceiver() as http, Program(tmp_path) as program:
         yield Site(program, http, stack)
 
 
