@@ -168,7 +168,8 @@ class Page(Screen[None]):
         """More (label, text) pairs for the clipboard, such as ("output", ...). A function builds long text on demand."""
         return ()
 
-    def on_key(self, event: events.Key) -> None:
+    @on(events.Key)
+    def _catch_missing_prompt(self, event: events.Key) -> None:
         """Ignore the text after a key that opens a prompt on other screens, but not on this one."""
         context = self.context
         for name in HABITUAL_PROMPTS:

@@ -19,7 +19,8 @@ from ..._base.store import files
 from ..._base.store.database import Database
 from ...errors import StateError
 from ...model import clean
-from .scope import Scope
+from .schema import name_peers
+from .transaction import ACTIVE
 
 SCHEDULERS = ""
 """Stands for the place of all attempts that a scheduler has."""
@@ -92,15 +93,11 @@ class EarlierJobs:
         return "comes from an earlier gridtui, which did not record its inventory"
 
     def _gather_evidence(self) -> Evidence:
-        from .queries import select_busy_nodes  # it imports this module
-
         folder = self._database.path.parent
         addresses = _read_addresses(folder)
         places = _read_places(folder)
         existing = [place for place in places if place.exists]
-        with self._database.read() as cursor:
-            busy = select_busy_nodes(cursor, Scope(self._first_id, is_first=True))
-        busy |= self._list_nodes("kept <> ''")
+        busy = self._list_busy_nodes() | self._list_nodes("kept <> ''")
         # Without a list of inventories, nothing says that an edit has removed a node.
         required = busy if places else busy | self._list_nodes("1") | addresses.keys()
         is_mixed = _shows_several_fleets(places, addresses)
@@ -111,6 +108,14 @@ class EarlierJobs:
         # Two machines may differ only in the port, which the addresses lack.
         addresses = {name: known for name, known in addresses.items() if len(_list_digests(places, name)) <= 1}
         return Evidence(is_mixed or (is_part and not complete), addresses, sorted(required), sources)
+
+    def _list_busy_nodes(self) -> set[str]:
+        active = ", ".join(f"'{state}'" for state in sorted(ACTIVE))
+        rows = self._database.rows(
+            "SELECT DISTINCT a.node, a.peers FROM job j JOIN attempt a USING (number, element, attempt)"
+            f" WHERE j.state IN ({active}) AND a.node <> '' AND NOT a.self_placed"
+        )
+        return {name for node, peers in rows for name in (node, *name_peers(peers))}
 
     def _list_nodes(self, condition: str) -> set[str]:
         sql = f"SELECT DISTINCT node FROM attempt WHERE engine IN ('ssh', '') AND node <> '' AND {condition}"
@@ -142,7 +147,7 @@ def _count_fleets(places: Collection[_Place]) -> int:
 
 
 def _read_addresses(folder: Path) -> dict[str, list[str]]:
-    addresses = defaultdict(list)
+    addresses: dict[str, list[str]] = defaultdict(list)
     for key in _read_object(folder / "job-logins.json").get("nodes", ()):
         name, _, address = key.removesuffix(" --user").rpartition(" ")
         if address not in addresses[name]:
