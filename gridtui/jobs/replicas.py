@@ -111,11 +111,14 @@ class Replicas:
         if not stale and clock - self._checked_at < CHECK_INTERVAL:
             return
         self._checked_at = clock
-        async with _lock_bundle() as bundle:
+        async with _lock_bundle(self._queue.id) as bundle:
             if stale:
+                writing = asyncio.ensure_future(asyncio.to_thread(self._write_bundle, bundle))
                 try:
-                    change = await asyncio.to_thread(self._write_bundle, bundle)
+                    change = await asyncio.shield(writing)
                 finally:
+                    # A cancellation does not stop the thread, so keep the lock until it has ended.
+                    await asyncio.gather(writing, return_exceptions=True)
                     controllers.require_current()  # if it was deleted meanwhile, the bundle is that of a new, empty queue
             await asyncio.gather(*(self._update(node, bundle if node in stale else None, change) for node in due))
         controllers.require_current()
@@ -217,15 +220,15 @@ def _build_filters(changed: Sequence[int] | None) -> tuple[str, ...]:
 
 
 @contextlib.asynccontextmanager
-async def _lock_bundle() -> AsyncIterator[Path]:
-    """`job submit` copies too, and an older copy must not overtake a newer one."""
+async def _lock_bundle(inventory: str) -> AsyncIterator[Path]:
+    """Yield the directory for one inventory's copy. `job submit` copies too, and an older copy must not overtake a newer one."""
     with contextlib.ExitStack() as stack:
         while True:
             with contextlib.suppress(LockedError):
-                stack.enter_context(store.lock("replicas"))
+                stack.enter_context(store.lock(f"replicas-{inventory}"))
                 break
             await asyncio.sleep(0.05)
-        yield store.ensure_state_dir() / "jobs" / "outgoing"
+        yield store.ensure_state_dir() / "jobs" / f"outgoing-{inventory}"
 
 
 async def _run(sessions: StagingSessions, node: Node, *arguments: str) -> list[str]:

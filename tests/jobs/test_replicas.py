@@ -1,6 +1,8 @@
 """Copies of the queue. tests/lab/test_handover.py has them on real nodes."""
 
+import asyncio
 import shutil
+import threading
 from contextlib import aclosing, closing
 
 import pytest
@@ -17,6 +19,7 @@ from gridtui.jobs.replicas import Replicas, _list_without_checkpoint
 from gridtui.model import Node
 from gridtui.settings import JobSettings, Settings
 from tests.jobs.queue.steps import run, start
+from tests.waiting import async_until
 
 
 @pytest.mark.invariant
@@ -36,6 +39,24 @@ async def test_a_queue_that_is_deleted_during_a_copy_does_not_replace_its_copies
         async with aclosing(Replicas(fleet, queue, pytest.fail)) as replicas:
             with pytest.raises(StateError, match="was deleted"):
                 await replicas.copy()
+
+
+@pytest.mark.invariant
+async def test_a_cancelled_copy_keeps_its_lock_while_it_writes(tmp_path, monkeypatch):
+    has_begun, may_end = threading.Event(), threading.Event()
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(Replicas, "_write_bundle", lambda *_: has_begun.set() or may_end.wait(30))
+    fleet = Fleet(from_nodes([Node("nas", "127.0.0.1")]), Settings(jobs=JobSettings(replicas="nas")))
+    with Queue.open() as queue:
+        queue.submit(Spec("true"))
+        async with aclosing(Replicas(fleet, queue, pytest.fail)) as replicas:
+            copying = asyncio.create_task(replicas.copy())
+            await async_until(has_begun.is_set)
+            copying.cancel()
+            _, pending = await asyncio.wait([copying], timeout=0.1)
+            may_end.set()
+            await asyncio.wait([copying])
+    assert pending and copying.cancelled()
 
 
 @pytest.mark.invariant
