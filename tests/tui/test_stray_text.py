@@ -44,6 +44,16 @@ async def test_the_next_command_is_typed_at_the_same_prompt():
         assert [task for task, _ in fleet.ran] == [Task("uptime"), Task("ls -R; exit")]
 
 
+async def test_tab_within_a_command_keeps_the_prompt():
+    app = make_dashboard(FakeFleet(3))
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        await type_text(pilot, "xls /et")
+        await pilot.press("tab")
+        await type_text(pilot, "c")
+        assert app.focused.value == "ls /etc"
+
+
 async def test_commands_that_are_typed_during_a_run_are_not_joined():
     fleet = FakeFleet(1)
     fleet.held = set(fleet.nodes)

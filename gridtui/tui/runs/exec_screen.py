@@ -43,6 +43,14 @@ def _is_local(task: Task | None) -> bool:
     return isinstance(task, CustomTask) and task.local
 
 
+class CommandPrompt(Prompt):
+    def on_key(self, event: events.Key) -> None:
+        """Keep the focus when a habit from the shell presses Tab within a command. The rest of it would be shortcuts."""
+        if event.key == "tab" and self.value:
+            event.stop()
+            event.prevent_default()
+
+
 class ExecScreen(RunScreen):
     BINDINGS: ClassVar[list[BindingType]] = [*bindings("exec")]
     NOUN = "exec"
@@ -67,7 +75,7 @@ class ExecScreen(RunScreen):
         yield TextLine(cut=True, id="detail")
         with Horizontal(classes="prompt"):
             yield Static(id="prompt-target", markup=False)
-            yield Prompt("shell command", id="command")
+            yield CommandPrompt("shell command", id="command")
             yield Static(id="options", markup=False)
         yield self._search.build_box()
         yield KeyBar(key_bar_actions("exec"), self.context.keys, id="keys")
