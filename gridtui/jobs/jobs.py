@@ -287,9 +287,11 @@ class Jobs:
         secrets = [
             read_secrets(other.spec) if other.spec.secrets or other.spec.secret_files else None for other in valid
         ]
-        from .staging import snapshots
+        from .staging import secret_files, snapshots
 
         self._queue.controllers.require_current()
+        if not secret_files.is_stored() and (paths := self._queues.whole.list_earlier_secret_files()):
+            await asyncio.to_thread(snapshots.remember_secret_files, paths)
         queue = await self.when_unlocked(self._queues.store_own)
         async with self._open_replicas(queue) as replicas:
             if self.dispatcher_info():

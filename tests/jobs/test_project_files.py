@@ -13,6 +13,7 @@ import gridtui
 from gridtui.errors import InputError
 from gridtui.jobs.files.projects import prepare_project
 from gridtui.jobs.model import Input, Spec
+from gridtui.jobs.queue import Queue
 from gridtui.jobs.spec.submission import Submission
 from gridtui.jobs.staging import secret_files, snapshots
 from gridtui.jobs.staging.model import InputFile
@@ -47,6 +48,18 @@ async def submit(*, has_workspace=True, **fields):
 def read_snapshot(snapshot):
     entries, sources = snapshots.load(snapshot)
     return {entry.name: Path(sources[entry.digest]).read_bytes() for entry in entries if isinstance(entry, InputFile)}
+
+
+async def test_a_secret_file_of_an_earlier_release_stays_here(project, tmp_path):
+    with Queue.open() as queue:
+        queue.submit_all([Submission(Spec("true", secret_files=(str(project / "conf/keys"),)), held=True)])
+        queue._database.rows("UPDATE queue SET last_unbound = 1")  # as the migration does
+    (tmp_path / "hosts").write_text("here ansible_connection=local\n")
+    async with gridtui.connect_async(tmp_path / "hosts") as fleet:
+        job = await fleet.submit("true", project=str(project), hold=True)
+    with Queue.open() as queue:
+        contents = read_snapshot(queue.spec(int(job.id)).snapshot).values()
+    assert b"public" in contents and SECRET not in contents
 
 
 async def test_a_script_is_told_of_a_secret_file_that_its_job_lacks(project, tmp_path, caplog):

@@ -202,6 +202,12 @@ class Queue:
         candidates = (number for (number,) in self._database.rows(sql, (json.dumps(list(numbers)),)))
         return [number for number in candidates if self.spec(number).secrets or self.spec(number).secret_files]
 
+    def list_earlier_secret_files(self) -> set[str]:
+        """Return the paths that submissions of earlier releases have named with `--secret-file`."""
+        sql = """SELECT number FROM spec WHERE number <= (SELECT last_unbound FROM queue)
+            AND body GLOB '*"secret_files":[[]"*'"""
+        return {path for (number,) in self._database.rows(sql) for path in self.spec(number).secret_files}
+
     def snapshots(self, inventory: str = "") -> dict[str, bool]:
         """Return the snapshots that one or all inventories use, and for each whether a job that has not succeeded needs it.
 

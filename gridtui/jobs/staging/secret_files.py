@@ -139,6 +139,10 @@ def remember(variables_by_path: Mapping[str, set[str]]) -> None:
             stored[path] = sorted(variables.union(stored.get(path, ())))
 
 
+def is_stored() -> bool:
+    return os.path.lexists(_get_path())
+
+
 def mark_announced(paths: Iterable[str]) -> None:
     """Raises StateError."""
     with _edit() as document:

@@ -77,7 +77,7 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
     import asyncio
 
     if secrets := {path for submission in submissions for path in submission.spec.secret_files}:
-        await asyncio.to_thread(_remember_secret_files, secrets)
+        await asyncio.to_thread(remember_secret_files, secrets)
     wanted = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
     commits = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
     try:
@@ -91,7 +91,7 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
             commits.exception()
 
 
-def _remember_secret_files(paths: Iterable[str]) -> None:
+def remember_secret_files(paths: Iterable[str]) -> None:
     from ..secrets import list_variables
 
     secret_files.remember({path: list_variables(path) for path in paths})
