@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -349,6 +350,10 @@ OTHERS = """
         os.environ["API_TOKEN"] = "hunter" + str(2)
         return pool.submit(read_unsent).result()
 
+    def embedded_secret(pool):
+        os.environ["HUB_TOKEN"] = config.TOKEN = "correct-" + str(2) + "-horses"
+        return pool.submit(lambda: len(config.TOKEN)).result()
+
     def read_step(): return os.environ["STEP"]
     def variable_per_call(pool):
         futures = []
@@ -406,7 +411,9 @@ OTHERS = """
 """
 OTHER_NAMES = ["unsent_variables", "variable_per_call", "computed_import", "write_files", "read_file", "joblib_backend"]
 OTHER_NAMES += ["relative_lookup", "project_paths", "append_to_one_file", "change_directory", "conditional_setting"]
+OTHER_NAMES += ["embedded_secret"]
 
+FILES = {"input.txt": "content", ".gitignore": "*.big", "weights.big": ""}
 IMPORTS = """
     import argparse, contextlib, importlib, json, multiprocessing, operator, os, pathlib, random, subprocess, sys, traceback
     from concurrent.futures import ProcessPoolExecutor
@@ -443,7 +450,7 @@ class ScriptRun:
 def run_script(root: Path, options: dict[str, object] | None, cases: list[str]) -> ScriptRun:
     folder = root / "project"
     script = "\n".join(map(textwrap.dedent, [IMPORTS, *SAME.values(), OTHERS, MAIN]))
-    for name, text in {**MODULES, "main.py": script, "input.txt": "content"}.items():
+    for name, text in {**MODULES, **FILES, "main.py": script}.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(textwrap.dedent(text))
     variables = {"POOL": json.dumps(options), "CASES": " ".join(cases), "FROM_SHELL": "1"}
@@ -478,7 +485,7 @@ def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 def test_the_result_is_that_of_a_process_pool(run: ScriptRun, expected: dict[str, str], case: str) -> None:
     assert "Error" not in expected[case]
     assert run.outcomes[case] == expected[case]
-    warnings = [line for line in run.warnings[case].splitlines() if "is waiting" not in line]
+    warnings = [line for line in run.warnings[case].splitlines() if not re.search("is waiting|weights.big", line)]
     assert case == "connection" or not warnings
 
 
@@ -492,6 +499,16 @@ def test_variables_that_are_not_sent_are_named(run: ScriptRun) -> None:
     assert "FROM_SHELL" in run.warnings["unsent_variables"]
     stored = [path for path in (run.folder.parent / "state").rglob("*") if path.is_file()]
     assert not [path for path in stored if b"hunter2" in path.read_bytes()]
+
+
+def test_a_secret_in_a_sent_variable_is_named(run: ScriptRun) -> None:
+    assert "the value of HUB_TOKEN is in the data" in run.warnings["embedded_secret"]
+    assert "horses" not in run.warnings["embedded_secret"]
+
+
+def test_ignored_files_are_named_once(run: ScriptRun, request: pytest.FixtureRequest) -> None:
+    has_project = "project" in request.node.name
+    assert "".join(run.warnings.values()).count("ignored files stay here: weights.big") == has_project
 
 
 def test_each_call_has_the_variables_of_its_moment(run: ScriptRun) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import re
 import secrets
 import select
 import shlex
@@ -150,6 +149,8 @@ def _describe_paths(spec: Spec, items: Sequence[str]) -> str:
 
 def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:
     """Say which files of a submitted job stay here."""
+    from ...jobs.workspaces.ignored import describe_ignored
+
     for describe in (describe_ignored, describe_secret_files):
         if text := describe(spec, is_repeated=is_repeated):
             output.note(text)
@@ -181,37 +182,3 @@ def _suggest_input(spec: Spec, path: str) -> str:
     if "/" in name:
         word += f":{name}"
     return f"to send one on purpose: --input {shlex.quote(word)}"
-
-
-def describe_ignored(spec: Spec, *, is_repeated: bool = False) -> str:
-    """Name the ignored files that stay here: each once, or all of them again."""
-    from ...jobs.staging import snapshots
-    from ...jobs.workspaces.record import ProjectRecord
-
-    if not (spec._root and spec.snapshot):
-        return ""
-    with contextlib.suppress(GridtuiError):
-        record, names = ProjectRecord(spec._root), snapshots.read_notes(spec.snapshot)["ignored"]
-        if not is_repeated:
-            named = set(record.read().get("named", ()))
-            if names := [name for name in names if name not in named]:
-                with record.edit() as state:
-                    state["named"] = [*state.get("named", ()), *names][-1000:]
-        return _format_ignored(spec, names) if names else ""
-    return ""
-
-
-def _format_ignored(spec: Spec, names: list[str]) -> str:
-    def locate(name: str) -> str:
-        return os.path.relpath(f"/{name}", f"/{spec._folder}") + "/" * name.endswith("/")
-
-    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
-    first = names[0].rstrip("/")
-    line = "!" + re.sub(r"[\\*?[]| $", r"\\\g<0>", first)
-    fix = f"echo {shlex.quote(line)} >>{shlex.quote(locate('.gridtuiignore'))}"
-    if names[0].endswith("/"):
-        fix += f", or --data {shlex.quote(locate(first))}"
-    elif os.path.basename(first).startswith(".env"):
-        fix += f", or --secret-file {shlex.quote(locate(first))}"
-    listed = ", ".join(clean(locate(name), 60) for name in names[:_MAX_NAMES])
-    return clean(f"ignored files stay here: {listed}{more}; to send one: {fix}", 1000)

@@ -44,13 +44,15 @@ from ..spec import Submission
 from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
 from ..staging.ignore import is_sent
-from ..staging.secret_files import describe_withheld
+from ..staging.secret_files import SecretFiles, describe_withheld
+from ..workspaces.ignored import describe_ignored_now
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
 from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, TIMED, VERSION
 from .options import resolve_paths
 from .pickling import send_own_code
 from .results import CallFailure, JobError
+from .variables import find_embedded_secrets
 
 if TYPE_CHECKING:
     from ..jobs import Jobs
@@ -131,6 +133,7 @@ class FunctionCalls:
         self._why = ""
         """The last logged reason for waiting."""
         self._warned: set[str] = set()
+        self._walked_projects: set[str] = set()
         self._warning_counts: Counter[str] = Counter()
         self._wake = asyncio.Event()
         self._following: asyncio.Task[None] | None = None
@@ -211,10 +214,12 @@ class FunctionCalls:
             submission = await self._add_environment(submission, requirements)
         if warning := await asyncio.to_thread(describe_withheld, submission.spec):
             self._warn_once("secret files", warning)
+        await self._warn_of_ignored_files(submission.spec)
         self._prune_payloads()
         directory = Path(tempfile.mkdtemp(dir=_make_payload_root()))
         try:
             parts, withheld = await asyncio.to_thread(_write_payload, directory, function, jobs, submission)
+            self._warn_of_secrets(await asyncio.to_thread(_find_sent_secrets, directory))
             numbers = await self._jobs.submit_all([part for part, _ in parts])
         except BaseException:
             shutil.rmtree(directory)
@@ -238,6 +243,22 @@ class FunctionCalls:
             _log.warning("%s", message)
         else:
             self._warn_once(kind, f"further {kind} are not shown; see gridtui job show ID and gridtui job logs ID")
+
+    def _warn_of_secrets(self, names: set[str]) -> None:
+        for name in sorted(names):
+            self._warn_once(
+                f"secret {name}",
+                f"the value of {name} is in the data that the function takes along, and is stored on the nodes; "
+                f'fix: keep it out of global objects, read os.environ["{name}"] in the function, and pass secrets=["{name}"]',
+            )
+
+    async def _warn_of_ignored_files(self, spec: Spec) -> None:
+        """A function that lists a folder would otherwise silently miss them."""
+        if not spec.project or spec.project in self._walked_projects:
+            return
+        self._walked_projects.add(spec.project)
+        if warning := await asyncio.to_thread(describe_ignored_now, spec):
+            _log.warning("%s", warning)
 
     def _warn_of_variables(self, withheld: set[str], spec: Spec) -> None:
         for name in sorted(withheld - {*spec.env, *spec.secrets}):
@@ -541,6 +562,11 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
     if submission.spec.project and not submission.spec.outputs and not submission.spec.has_ranks:
         outputs = PROJECT_OUTPUTS  # they include the results
     return replace(submission, spec=replace(submission.spec, where=where, outputs=outputs, late_inputs=late))
+
+
+def _find_sent_secrets(directory: Path) -> set[str]:
+    paths = [directory / "function", *directory.glob("arguments-*")]
+    return find_embedded_secrets(paths, SecretFiles().list_variables())
 
 
 def _write_payload(

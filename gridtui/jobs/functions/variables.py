@@ -21,6 +21,8 @@ _OF_THE_NODE = re.compile(
     r"|(GRIDTUI|XDG|LD|LC|SSH|SLURM|PBS)_.*|.*_VISIBLE_DEVICES"
 )
 """The caller's values would be wrong there."""
+_MIN_SECRET_LENGTH = 8
+"""A shorter value, such as `true`, also occurs by chance."""
 
 
 class Variables(NamedTuple):
@@ -48,6 +50,21 @@ def choose_variables(references: References, sources: Collection[str]) -> Variab
         elif reads_variables and name in references.strings:
             withheld.add(name)
     return Variables(tuple(sent), frozenset(withheld))
+
+
+def find_embedded_secrets(paths: Iterable[Path], secret_names: Collection[str]) -> set[str]:
+    """Return the secret variables whose values are in these files, as after `TOKEN = os.environ["TOKEN"]`. Blocks."""
+    secrets = {}
+    for name, value in os.environ.items():
+        if len(value) < _MIN_SECRET_LENGTH or value.startswith("/"):  # a path only leads to a secret
+            continue
+        if name in secret_names or _looks_secret(name, value):
+            secrets[name] = os.fsencode(value)
+    embedded: set[str] = set()
+    for path in paths if secrets else ():
+        content = path.read_bytes()
+        embedded.update(name for name, value in secrets.items() if value in content)
+    return embedded
 
 
 @cache

@@ -64,6 +64,9 @@ class SecretFiles:
         is_suspect = entry.name in self.names or entry.inode() in self._paths_by_inode or entry.is_symlink()
         return is_suspect and self.has_path(entry.path)
 
+    def list_variables(self) -> set[str]:
+        return {name for names in self._variables.values() for name in names}
+
     def is_announced(self, path: str) -> bool:
         return path in self._announced
 

@@ -29,7 +29,7 @@ from .record import Origin, ProjectRecord
 MAX_PRODUCT_BYTES = 1 << 30
 """Ignored products beyond this size are not sent to a node that lacks them."""
 _MAX_NAMED = 100
-_CLUTTER = re.compile(
+CLUTTER = re.compile(
     r"(?:^|/)(?:\.DS_Store|\.idea|\.vscode|\.\w+_cache|\.hypothesis|\.ipynb_checkpoints|[^/]*(?:\.egg-info|\.py[co]|\.sw[op]|~))$"
 )
 """What editors and linters leave. No program misses it."""
@@ -292,7 +292,7 @@ class _Scanner:
         names = []
         for name in self._ignored:
             path = f"{self._root}/{name}"
-            if _CLUTTER.search(name) or name == self._source.folder or self._all_secrets.has_path(path):
+            if CLUTTER.search(name) or name == self._source.folder or self._all_secrets.has_path(path):
                 continue
             if not os.path.isdir(path) or os.path.islink(path):
                 names += [name] * (name not in self._entries)
