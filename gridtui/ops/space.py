@@ -275,8 +275,10 @@ async def measure_space(
         report.error = (
             f"the result is partial: stopped after {TIME_LIMIT // 60} minutes; fix: measure a smaller directory"
         )
-    else:
-        report.error = done.error or report.error or "incomplete reply from the node" * (not reader.has_ended)
+    elif done.error:
+        report.error = done.error
+    elif not report.error and not reader.has_ended:
+        report.error = "incomplete reply from the node"
     report.status = "unreachable" if done.status is ExecStatus.UNREACHABLE else "failed" if report.error else "ok"
     if cache := identify_cache(node.name, report.path, report.top.bytes):
         report.caches.append(cache)
