@@ -393,7 +393,7 @@ def test_the_dashboard(lab, admin, tmp_path):
         terminal.type("mistyped")
         press("", r"node\d refused it")
         terminal.type(PASSWORD)
-        press("", "Upgrade: all 3 nodes", r"\(held\): pinned")
+        press("", "Upgrade: all 3 nodes", r"\(held\): pinned", "y yes")
         press("y", "node1 .* kept your /etc/app.conf")
         wait_for_script(lab, "node2")
         sh(lab, "node2", "pkill -KILL -f '^sshd: lab'; sleep 1; rm /run/installing")
@@ -419,6 +419,6 @@ def test_the_dashboard(lab, admin, tmp_path):
 
         terminal.type(":updates")
         press("", "2 to reboot")
-        press("B", r"Reboot: node1\?", "skipped, in use: root runs")  # the container has stayed in its session
+        press("B", r"Reboot: node1\?", "skipped, in use: root runs", "y yes")  # the container has stayed in its session
         press("y", "node1 .* rebooted", timeout=200)
         assert firmware.ended == ["node1"]

@@ -189,7 +189,7 @@ async def test_sftp_does_not_follow_local_links(server: Sshd, tmp_path: Path) ->
             await TransferRun(plan, [server.node("n")], server.settings(), pool=pool, sftp=SftpMode.ONLY).finish()
         )["n"]
     assert outcome.status is TransferStatus.FAILED
-    assert "not a directory" in outcome.error
+    assert "a directory would replace the link" in outcome.error
     assert list(outside.iterdir()) == []
 
 
