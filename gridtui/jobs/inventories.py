@@ -2,6 +2,9 @@
 
 A process dispatches the jobs of the inventory that it has loaded. While no other process does, it also *stands in* for the inventories that
 have some of the same nodes: copies, parts and wholes. It then sees only the nodes that have the same name, machine and login in both.
+
+If a reload replaces all nodes, the files have another inventory from then on. The process remembers the *former* nodes, and follows the
+attempts on them to their end. It places no jobs there.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from .claims import Claims
 from .dispatch.routing import find_candidates
 from .queue import Queue
 from .queue.earlier import SCHEDULERS
-from .queue.inventories import StoredInventory
+from .queue.inventories import StoredInventory, identify_node
 
 if TYPE_CHECKING:
     from ..inventory import Selection
@@ -39,11 +42,11 @@ PAUSE = 10.0
 
 
 class SharedNodes:
-    """A `JobView` that has only some of the nodes, as they were when it was created."""
+    """A `JobView` that has only the given nodes."""
 
-    def __init__(self, fleet: JobView, names: Collection[str]) -> None:
+    def __init__(self, fleet: JobView, nodes: Mapping[str, Node]) -> None:
         self._fleet = fleet
-        self.nodes: Mapping[str, Node] = {name: node for name, node in fleet.nodes.items() if name in names}
+        self.nodes = nodes
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._fleet, name)
@@ -71,6 +74,8 @@ class InventoryQueues:
         self._stored: StoredInventory | None = None
         """The description with which `_own_id` was stored."""
         self._has_loaded_first = False
+        self._last_nodes: dict[str, Mapping[str, Node]] = {}
+        """The nodes that the fleet last had, for each inventory that it has been."""
 
     def close(self) -> None:
         for queue in self._opened.values():
@@ -137,6 +142,8 @@ class InventoryQueues:
         if self._stored is not loaded:
             self._own_id = self.whole.inventories.store(loaded, self._own_id)
             self._stored = loaded
+            if loaded.nodes:
+                self._last_nodes[self._own_id] = self._fleet.nodes
         return self._open(self._own_id)
 
     def get_owner(self, number: int) -> Queue:
@@ -152,27 +159,48 @@ class InventoryQueues:
         return queue.inventories.get(queue.id)
 
     def build_view(self, queue: Queue) -> JobView:
-        """Return the nodes that may be contacted for the jobs of a queue."""
+        """Return those of the fleet's nodes that the jobs of a queue may use."""
         if queue is self.own:
             return self._fleet
-        return cast("JobView", SharedNodes(self._fleet, self.describe(queue).list_shared(self.loaded)))
+        return self._restrict(self._list_shared(queue))
+
+    def build_engine_view(self, queue: Queue) -> JobView:
+        """Return the nodes that may be contacted for the jobs of a queue."""
+        if former := self._find_former(queue):
+            return cast("JobView", SharedNodes(self._fleet, former))
+        return self.build_view(queue)
 
     def build_dispatch_view(self, queue: Queue) -> JobView:
         """Return the nodes on which the jobs of a queue may be dispatched."""
         if self.is_mixed(queue.id):
-            return cast("JobView", SharedNodes(self._fleet, self._fleet.nodes.keys() - self.claims.list_closed()))
+            return self._restrict(self._fleet.nodes.keys() - self.claims.list_closed())
         return self.build_view(queue)
 
+    def _restrict(self, names: Collection[str]) -> JobView:
+        nodes = {name: node for name, node in self._fleet.nodes.items() if name in names}
+        return cast("JobView", SharedNodes(self._fleet, nodes))
+
+    def _list_shared(self, queue: Queue) -> set[str]:
+        return self.describe(queue).list_shared(self.loaded)
+
+    def _find_former(self, queue: Queue) -> dict[str, Node]:
+        """Return the nodes that the fleet had for a queue's inventory, if a reload has replaced them all."""
+        if queue.id not in self._last_nodes or queue is self.own or self._list_shared(queue):
+            return {}
+        stored = self.describe(queue).nodes or {}  # another process may have stored an edit since
+        nodes = self._last_nodes[queue.id]
+        return {name: node for name, node in nodes.items() if identify_node(node) == stored.get(name)}
+
     def can_reach(self, queue: Queue, names: Collection[str]) -> bool:
-        """Whether these nodes of a queue's inventory are also nodes of the fleet."""
+        """Whether these nodes of a queue's inventory are also nodes of the fleet, or former ones."""
         if queue is self.own:
             return True
-        shared = self.describe(queue).list_shared(self.loaded)
-        return bool(shared) and shared.issuperset(names)
+        known = self._list_shared(queue) or set(self._find_former(queue))
+        return bool(known) and known.issuperset(names)
 
     def can_dispatch(self, queue: Queue) -> bool:
         """A dispatcher has to reach all nodes that have attempts. Otherwise it would take them for lost."""
-        if not (self.can_reach(queue, ()) and self.can_reach(queue, queue.list_busy_nodes())):
+        if not self.can_reach(queue, queue.list_busy_nodes()):
             return False
         if self.is_mixed(queue.id):
             is_claimed = queue is not self.earlier and queue.has_active_jobs()
@@ -183,6 +211,8 @@ class InventoryQueues:
         """Whether the fleet does not lack the nodes that a submission's waiting jobs need."""
         if queue is self.own or not queue.count_waiting(number):
             return True
+        if self._find_former(queue):
+            return False
         spec = queue.spec(number)
         try:
             names = find_candidates(self.build_view(queue), spec.where)
@@ -221,6 +251,8 @@ class InventoryQueues:
         if queue.controllers.describe_adoption():
             return False
         if queue.cancel_requests() or queue.release_requests():
+            return True
+        if self._find_former(queue) and queue.list_busy_nodes():
             return True
         return any(self.can_place(queue, number) for number in queue.list_unfinished(with_held=False))
 

@@ -943,7 +943,7 @@ class Jobs:
         from .dispatch.engine_set import EngineSet
         from .engines import create_engine
 
-        fleet = self._queues.build_view(queue) if queue else self._fleet
+        fleet = self._queues.build_engine_view(queue) if queue else self._fleet
         dispatched = queue if is_dispatching else None
         borrowed = (
             self._dispatcher.engines.loaded if self._dispatcher and fleet is self._fleet and not dispatched else {}

@@ -201,6 +201,25 @@ async def test_a_dispatcher_whose_file_gets_another_fleet_leaves_the_old_jobs(si
     assert sites.list_places(old) == []
 
 
+@pytest.mark.parametrize("names", [["n1"], ["n3"]], ids=["the same name", "another name"])
+async def test_a_dispatcher_whose_file_gets_another_fleet_follows_the_running_jobs_to_their_end(sites, names):
+    here = Jobs(fleet := sites.load("inventory", "lab", ["n1"]))
+    sites.opened.append(here)
+    gate = sites.folder / "go"
+    first = JobId(await here.submit(Spec(f"until [ -e {gate} ]; do sleep 0.05; done")))
+    second = JobId(await here.submit(Spec("true"), after=[After(first)]))
+    async with dashboard(here):
+        await async_until(lambda: here.show(first).job.state is JobState.RUNNING)
+        fleet.nodes = sites.load("inventory", "home", names).nodes
+        await async_until(here.dispatcher_info)  # that of the new fleet
+        await run(here, Spec("sleep 0.5"))  # longer than lost_after
+        gate.touch()
+        await async_until(lambda: here.show(first).job.state is JobState.SUCCEEDED)
+        await run(here, Spec("true"))
+    assert here.show(second).job.state is JobState.QUEUED
+    assert (sites.list_places(first.number), sites.list_places(second.number)) == (["n1.lab"], [])
+
+
 async def test_dependencies_and_licences_span_inventories(sites):
     lab, home = sites.open("lab", "lab"), sites.open("home", "home")
     async with dashboard(lab), dashboard(home):
