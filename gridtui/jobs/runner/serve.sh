@@ -13,7 +13,7 @@ create_directories() {
 }
 
 remove_stale_channels() { # queue. It has one controller, so any other channel of it is stale
-    local directory name server pool
+    local directory name server pool target
     for directory in "$run"/ears/*; do
         [ -d "$directory" ] || continue
         name=${directory##*/} server=${name#*.}
@@ -25,7 +25,10 @@ remove_stale_channels() { # queue. It has one controller, so any other channel o
         fi
         # A directory may be moving to an attempt right now. Rename the pool first, so that it moves complete or not at all.
         for pool in "$run/pool.$name".*; do mv "$pool" "$run/old.${pool##*/}" 2>/dev/null; done
-        [ ! -L "$directory" ] || rm -rf "$(readlink "$directory")" # see create_channel
+        if [ -L "$directory" ]; then # see create_channel
+            target=$(readlink "$directory")
+            case $target in /*/gridtui-channel.??????) rm -rf "$target" ;; esac
+        fi
         rm -rf "$directory" "$run/old.pool.$name".*
     done
     for directory in "$home/run/$host"@*; do [ "$directory" = "$run" ] || rm -rf "$directory"; done

@@ -270,7 +270,8 @@ remove_own_files() { # a workspace's files, the time of the start. Of a reposito
     find "$1" -type d -name .git -prune ! -path "*$nl*" | while IFS= read -r repository; do
         [ -f "$repository/gridtui" ] || continue
         rm -f "$repository/index"
-        find "$repository" -type f ! -path "*$nl*" -exec stat -c '%.Z %n' {} + |
+        # We write neither loose objects nor logs. So the job's commits also stay if the clock was set back.
+        find "$repository" -type f ! -path "*$nl*" ! -path '*/.git/objects/??/*' ! -path '*/.git/logs/*' -exec stat -c '%.Z %n' {} + |
             awk -v start="$2" '$1 + 0 < start + 0 { print substr($0, length($1) + 2) }' | tr '\n' '\0' | xargs -0 -r rm -f
         find "$repository" -depth -type d -exec rmdir {} +
     done
