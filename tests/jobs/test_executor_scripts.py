@@ -160,6 +160,7 @@ MODULES = {
     "../elsewhere/private.txt": "",
     "../dist-packages/tunable.py": "LEVEL, OPTIONS = 0, {}\ndef set_level(level): globals().update(LEVEL=level)",
     "../dist-packages/switchable.py": "LEVEL = 0\ndef set_level(level): globals().update(LEVEL=level)",
+    "../dist-packages/seeded.py": "SEED = 0\ndef seed(seed): globals().update(SEED=seed)\ndef describe(): pass",
     "plugin.py": "NAME = 'old'",
     "../site-packages/only_here.py": "",
 }
@@ -403,6 +404,14 @@ OTHERS = """
     def conditional_setting(pool):
         return pool.submit(read_switch).result()
 
+    import seeded
+    if __name__ == "__main__":
+        seeded.seed(1)
+        seeded.describe()
+    def read_seed(): return seeded.SEED
+    def script_setting(pool):
+        return pool.submit(read_seed).result()
+
     def joblib_backend(pool):
         import gridtui.joblib, joblib
         config.LR = 0.75
@@ -411,7 +420,7 @@ OTHERS = """
 """
 OTHER_NAMES = ["unsent_variables", "variable_per_call", "computed_import", "write_files", "read_file", "joblib_backend"]
 OTHER_NAMES += ["relative_lookup", "project_paths", "append_to_one_file", "change_directory", "conditional_setting"]
-OTHER_NAMES += ["embedded_secret"]
+OTHER_NAMES += ["embedded_secret", "script_setting"]
 
 FILES = {"input.txt": "content", ".gitignore": "*.big", "weights.big": ""}
 IMPORTS = """
@@ -517,6 +526,8 @@ def test_each_call_has_the_variables_of_its_moment(run: ScriptRun) -> None:
 
 def test_a_setting_that_is_not_repeated_is_named(run: ScriptRun) -> None:
     assert "conditional.py:4 may change an installed package" in run.warnings["conditional_setting"]
+    line = (run.folder / "main.py").read_text().splitlines().index("    seeded.seed(1)") + 1
+    assert re.findall(r"main.py:(\d+) may change", "".join(run.warnings.values())) == [str(line)]
 
 
 def test_a_later_change_of_directory_does_not_change_the_project(run: ScriptRun) -> None:

@@ -1,4 +1,4 @@
-"""Functions as jobs on real nodes: a sweep whose caller is suspended halfway."""
+"""Functions as jobs on real nodes: a sweep whose caller is suspended halfway, and files that stay there."""
 
 from __future__ import annotations
 
@@ -65,6 +65,31 @@ def test_a_sweep_survives_suspension_of_the_caller(lab: Lab, tmp_path: Path) -> 
     assert [float(one) for one in sums] == pytest.approx(
         [1 / (1 - math.exp(-0.1 * step)) for step in range(1, 25)], 1e-4
     )
+
+
+SAVE = """
+import sys, tempfile, gridtui
+
+def save(path):
+    tempfile.mkstemp()
+    open(path, "w").close()
+
+with gridtui.Executor(sys.argv[1:], cpus=0.1) as pool:
+    pool.submit(save, "/dev/null").result()
+    print("next", file=sys.stderr)
+    pool.submit(save, "/tmp/result-of-save.txt").result()
+"""
+
+
+def test_a_file_outside_the_project_is_named(lab: Lab, tmp_path: Path) -> None:
+    (tmp_path / "save.py").write_text(SAVE)
+    (tmp_path / "slots.yaml").write_text("lab:\n  vars: {gridtui_slots: 2}\n")
+    words = [sys.executable, tmp_path / "save.py", lab.inventory, tmp_path / "slots.yaml"]
+    state = {"XDG_STATE_HOME": str(tmp_path / "state")}
+    caller = subprocess.run(words, env=os.environ | state, capture_output=True, text=True, check=True)
+    first, second = caller.stderr.split("next")
+    assert "has written" not in first
+    assert "has written /tmp/result-of-save.txt on node" in second
 
 
 def done(folder: Path) -> int:

@@ -70,6 +70,8 @@ QUIET_WAIT = 5.0
 """Seconds before the reason for waiting is logged. At first, the facts of the nodes may be unknown."""
 MAX_WARNINGS = 10
 """Of a kind that each job may cause anew."""
+CLOCK_TOLERANCE = 1.0
+"""Seconds by which a file system's times may lag behind this machine's clock."""
 BATCH = 500
 """Submissions per query."""
 TIMED_CALLS, BUNDLE_SECONDS = 4, 2.0
@@ -284,6 +286,12 @@ class FunctionCalls:
             self._warn_sparingly(
                 "missing paths",
                 f"the function has looked for {path}, which exists here, but not for job {job.id} on {job.node}; fix: {fix}",
+            )
+        if written := _find_unshared(differences.written_paths, job):
+            self._warn_once(
+                "written paths",
+                f"the function has written {written} on {job.node}, which does not come back; "
+                'fix: pass project=".", and write to a path within it',
             )
         for name in differences.imported_modules:
             self._warn_once(
@@ -618,6 +626,18 @@ def _find_unsent(missing_paths: Sequence[str], job: Job, spec: Spec) -> str | No
             changed = os.stat(os.path.join(spec.project, path)).st_ctime
             if not spec.project or changed < job.submitted:  # otherwise a job may have delivered it
                 return path
+    return None
+
+
+def _find_unshared(written_paths: Sequence[str], job: Job) -> str | None:
+    """Return the first of the files that a job has written, and that this machine does not see on a shared file system."""
+    for path in written_paths:
+        try:
+            is_shared = os.stat(path).st_ctime >= job.submitted - CLOCK_TOLERANCE
+        except (OSError, ValueError):
+            is_shared = False
+        if not is_shared:
+            return path
     return None
 
 

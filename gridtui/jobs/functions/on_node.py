@@ -40,6 +40,8 @@ MISSING_MARK = b"gridtui-missing:"
 """It precedes a path that the function has looked for in vain."""
 SETTING_MARK = b"gridtui-lost-setting:"
 """It precedes the file and line of a `PackageSetting` that was not repeated."""
+WRITTEN_MARK = b"gridtui-written:"
+"""It precedes a file that the function has written outside the job's directory."""
 MAX_MARKS = 50
 MAX_MARKED_BYTES = 500
 MAX_INLINE_BYTES = 3000
@@ -76,8 +78,11 @@ subclasses: List[type] = []  # noqa: UP006
 """Keeps them alive: a class refers to its subclasses only weakly."""
 missing_paths: List[str] = []  # noqa: UP006
 lost_settings: List[str] = []  # noqa: UP006
+written_paths: List[str] = []  # noqa: UP006
 PATH_MODULES = frozenset(("configparser", "genericpath", "glob", "os", "pathlib", "posixpath"))
 """They look for files on behalf of their caller."""
+UNWANTED_PATH = re.compile(r"^/(dev|proc|sys|run)/|^/tmp/(tmp|.*/)|/\.|/__pycache__/")
+"""Devices, and the usual places of libraries' caches and temporary files."""
 
 
 class PackageSetting(NamedTuple):
@@ -177,6 +182,20 @@ def watch_lookups() -> None:
         accessor = getattr(sys.modules["pathlib"], "_NormalAccessor", None)
         if accessor and vars(accessor).get(name) is watched.__wrapped__:
             setattr(accessor, name, watched)
+
+
+def note_written(event: str, arguments: Any) -> None:
+    """An audit hook that notes the files which are opened for writing, and which nobody will fetch."""
+    if event != "open" or len(written_paths) >= MAX_MARKS:
+        return
+    path, _, flags = arguments
+    if isinstance(path, int) or not flags & (os.O_WRONLY | os.O_RDWR):
+        return
+    with contextlib.suppress(OSError, TypeError):  # the working directory is gone
+        path = os.path.abspath(os.fsdecode(path))
+        is_in_job = path.startswith(project.copy + "/")
+        if not is_in_job and not UNWANTED_PATH.search(path) and path not in written_paths:
+            written_paths.append(path)
 
 
 class SentModule(ModuleType):
@@ -511,6 +530,7 @@ def run(stream: BinaryIO) -> int:
         write_failure(stream, error, all_calls=True)
         return 1
     watch_lookups()
+    sys.addaudithook(note_written)
     status, began = 0, time.monotonic()
     for arguments, keywords in calls:
         try:
@@ -530,6 +550,11 @@ def run(stream: BinaryIO) -> int:
     return status
 
 
+def list_remaining(paths: List[str]) -> List[str]:  # noqa: UP006
+    """Return the paths that still exist. A file may have been written under a temporary name."""
+    return [path for path in paths if os.access(path, os.F_OK)]
+
+
 def main() -> int:
     sys.path[:1] = [os.path.abspath(sys.path[0]), os.getcwd()]  # the function may change directory
     sys.modules["__main__"].__spec__ = find_spec(WORKER_MODULE)
@@ -543,7 +568,13 @@ def main() -> int:
         short = stream.read() if size <= MAX_INLINE_BYTES else b""
     sys.stdout.flush()
     sys.stderr.flush()
-    for mark, texts in ((IMPORTED_MARK, imported_again), (MISSING_MARK, missing_paths), (SETTING_MARK, lost_settings)):
+    marked = {
+        IMPORTED_MARK: imported_again,
+        MISSING_MARK: missing_paths,
+        SETTING_MARK: lost_settings,
+        WRITTEN_MARK: list_remaining(written_paths),
+    }
+    for mark, texts in marked.items():
         for text in texts[:MAX_MARKS]:
             os.write(log, b"\n" + mark + os.fsencode(text)[:MAX_MARKED_BYTES] + b"\n")
     if short:

@@ -1,6 +1,7 @@
 """Find the statements with which the caller's modules configure installed packages, such as `numpy.random.seed(0)`.
 
 Nodes do not run the top level of these modules, and have their own packages. So they repeat such a statement, or the user is told.
+Those of the script are never repeated: it may not have reached them yet, and its seed would give every job the same numbers.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def list_package_settings() -> list[tuple[Any, ...]]:
     settings = []
     for name, source in sources.items():
         module = own_modules[name]
-        imports, effects = _analyse(source)
+        imports, effects = _analyse(source, is_script=name == "__main__")
         installed = {alias: item for alias, item in imports.items() if item.package not in own_packages}
         for effect in effects:
             if effect.package in own_packages or effect.package not in sys.modules:
@@ -86,7 +87,7 @@ def _add_code(
 
 
 @lru_cache(maxsize=1024)
-def _analyse(source: str) -> tuple[dict[str, _Import], list[_Effect]]:
+def _analyse(source: str, is_script: bool) -> tuple[dict[str, _Import], list[_Effect]]:
     """Return a module's absolute imports by the names that they bind, and the effects of its top level on them."""
     try:
         tree = ast.parse(source)
@@ -95,17 +96,18 @@ def _analyse(source: str) -> tuple[dict[str, _Import], list[_Effect]]:
     imports = dict(_list_imports(tree))
     functions = {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
     effects = []
-    for statement in _walk_statements(tree, functions):
+    for statement in _walk_statements(tree, functions, is_script):
         for target, is_setter in _list_targets(statement):
             imported = imports.get(_find_root(target))
             if imported is None or imported.package in _IGNORED:
                 continue
-            if imported.package in sys.stdlib_module_names and not is_setter:
+            if not is_setter and (is_script or imported.package in sys.stdlib_module_names):
                 continue  # it acts on files and the like
             if imported.package == "sys" and not isinstance(statement, ast.Expr):
                 continue  # its streams and paths belong to this machine
             # Within a condition or function, we know neither whether it ran, nor with which values.
-            is_repeatable = is_setter and statement in tree.body and not isinstance(statement, _DEFINITIONS)
+            is_unconditional = statement in tree.body and not isinstance(statement, _DEFINITIONS)
+            is_repeatable = is_setter and is_unconditional and not is_script
             effects.append(_Effect(statement.lineno, imported.package, statement if is_repeatable else None))
     return imports, effects
 
@@ -122,18 +124,18 @@ def _list_imports(tree: ast.Module) -> Iterator[tuple[str, _Import]]:
                 yield alias.asname or alias.name, _Import(package, f"from {node.module} import {ast.unparse(alias)}")
 
 
-def _walk_statements(parent: ast.AST, functions: dict[str, ast.FunctionDef]) -> Iterator[ast.stmt]:
-    """Yield the statements that an import may run. It takes the functions that these call out of `functions`."""
+def _walk_statements(parent: ast.AST, functions: dict[str, ast.FunctionDef], is_script: bool) -> Iterator[ast.stmt]:
+    """Yield the statements that an import or the script may run. It takes the functions that these call out of `functions`."""
     for node in ast.iter_child_nodes(parent):
-        if isinstance(node, ast.If) and "__name__" in ast.unparse(node.test):
+        if not is_script and isinstance(node, ast.If) and "__name__" in ast.unparse(node.test):
             continue
         if isinstance(node, ast.stmt):
             yield node
         match node:
             case ast.Expr(ast.Call(ast.Name(name))) if name in functions:
-                yield from _walk_statements(functions.pop(name), functions)
+                yield from _walk_statements(functions.pop(name), functions, is_script)
         if not isinstance(node, (*_DEFINITIONS, ast.expr)):
-            yield from _walk_statements(node, functions)
+            yield from _walk_statements(node, functions, is_script)
 
 
 def _list_targets(statement: ast.stmt) -> list[tuple[ast.expr, bool]]:

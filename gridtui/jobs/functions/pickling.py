@@ -140,8 +140,8 @@ def describe_modules() -> tuple[dict[str, tuple[str, bool]], dict[str, list[str]
 
 
 def describe_program() -> tuple[dict[str, ModuleType], dict[str, str], set[str]]:
-    """Return the caller's modules, their sources apart from the script's, and the packages that pickled functions import."""
-    sources = {name: _read_source(_get_file(module)) for name, module in _own_modules.items() if name != "__main__"}
+    """Return the caller's modules, their sources, and the packages that pickled functions import."""
+    sources = {name: _read_source(_get_file(module)) for name, module in _own_modules.items()}
     return _own_modules, sources, _imported_packages
 
 

@@ -25,7 +25,17 @@ from ...errors import EngineError
 from ...model import clean
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, Spec
-from .on_node import IMPORTED_MARK, MARK, MAX_INLINE_BYTES, MAX_MARKS, MISSING_MARK, RESULTS, SECONDS_MARK, SETTING_MARK
+from .on_node import (
+    IMPORTED_MARK,
+    MARK,
+    MAX_INLINE_BYTES,
+    MAX_MARKS,
+    MISSING_MARK,
+    RESULTS,
+    SECONDS_MARK,
+    SETTING_MARK,
+    WRITTEN_MARK,
+)
 from .pickling import is_own
 
 MAX_RESULT_BYTES = 4 << 30
@@ -164,6 +174,8 @@ class Differences(NamedTuple):
     missing_paths: list[str]
     lost_settings: list[str]
     """The file and line of each."""
+    written_paths: list[str]
+    """Files outside the job's directory."""
 
 
 def read_differences(log: Path) -> Differences:
@@ -173,7 +185,7 @@ def read_differences(log: Path) -> Differences:
         matches = re.findall(rb"\n%s([^\n]+)(?=\n)" % mark, tail)
         return [clean(text, 500) for text in matches[:MAX_MARKS]]
 
-    return Differences(read_marked(IMPORTED_MARK), read_marked(MISSING_MARK), read_marked(SETTING_MARK))
+    return Differences(*map(read_marked, (IMPORTED_MARK, MISSING_MARK, SETTING_MARK, WRITTEN_MARK)))
 
 
 def result_file(key: AttemptKey) -> str:
