@@ -79,6 +79,8 @@ def print_changes(outcomes: Iterable[TransferResult], fold: Fold) -> None:
 def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold) -> None:
     """Print the summary to standard error."""
     print_totals(summary.format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
+    for warning in summary.format_warnings(outcomes, fold):
+        output.warning(warning)
     if over_sftp := [result.node for result in outcomes if result.ok and result.via == "sftp"]:
         output.note(f"over SFTP, without rsync: {fold(over_sftp)}")
 
@@ -95,6 +97,7 @@ def print_json(plan: TransferPlan, outcomes: Mapping[str, TransferResult], start
             "seconds": round(result.seconds, 6),
             "layer": result.layer,
             "error": result.error or None,
+            "warning": result.warning or None,
             "bytes": result.bytes,
             "size": result.size,
             "literal": result.literal,

@@ -1,8 +1,8 @@
 """What a push finds at its destination, and how rsync must run so that this survives.
 
 rsync replaces a file with a new one, which belongs to whoever runs rsync. So files of other owners are sent in passes of their own, each
-with a `--chown`. The result is that of cp(1), but the files are still replaced atomically. Only those with ACLs or
-extended attributes, which a new file would not have, are written in place.
+with a `--chown`, and so are files that must keep another mode. The result is that of cp(1), but the files are still replaced atomically.
+Only those with ACLs or extended attributes, which a new file would not have, are written in place.
 """
 
 from __future__ import annotations
@@ -23,7 +23,11 @@ COMPARED_BYTES = 32 << 20
 """Up to this total size, a push compares the contents of files whose size and time are equal."""
 ROOT_MODE_MASK = 0o755
 """The bits of a source's mode that a new file of root gets, as from cp(1) with the usual umask."""
+MAY_BE_INCOMPLETE = "a file with an ACL or extended attributes may be incomplete until you repeat the push"
+"""Added to the error of a write in place."""
 
+_READ = 0o444
+_EXECUTE = 0o111
 _RECORD_END = "//\n"
 """No path contains it, unlike a newline alone."""
 _RECORD = re.compile(
@@ -98,6 +102,9 @@ class Destination:
     in_place: frozenset[str] = frozenset()
     """Files that are overwritten and not replaced, so that they keep their ACLs and extended attributes."""
     login_uid: int | None = None
+    other_mode: frozenset[str] = frozenset()
+    """The existing files and directories whose mode differs from the source's."""
+    warning: str = ""
 
     def may_set_times(self, uid: int | None) -> bool:
         """Whether the push may set the times of a file with this owner."""
@@ -120,15 +127,21 @@ class Destination:
         return groups
 
     def _choose_method(self, name: str, file: ExistingFile, wanted: TransferOptions) -> WriteMethod:
-        chmod = self._choose_chmod(file, wanted)
-        if name not in self.in_place:
-            return WriteMethod(self._choose_chown(file, wanted), chmod)
-        more = [IN_PLACE]
-        if not chmod:
-            more.append("--no-perms")  # a new mode would change the ACL's mask
-        if not self.may_set_times(file.uid):
+        chown = self._choose_chown(file, wanted)
+        chmod = wanted.chmod
+        more: list[str] = []
+        if name in self.other_mode and chmod:
+            # A rule such as `go-w` or `D755` must start from the node's mode, not from that of the source.
+            chmod = f"{stat.S_IMODE(file.mode):04o},{chmod}"
+        elif name in self.other_mode and not self.is_root:
+            more += ["--no-perms", "--executability"]
+        if name in self.in_place:
+            chown = wanted.chown
+            more.append(IN_PLACE)
+        is_replaced = not stat.S_ISDIR(file.mode) and name not in self.in_place
+        if not is_replaced and not self.may_set_times(file.uid):
             more.append("--no-times")
-        return WriteMethod(wanted.chown, chmod, tuple(more))
+        return WriteMethod(chown, chmod, tuple(more))
 
     def _choose_chown(self, file: ExistingFile, wanted: TransferOptions) -> str:
         if not stat.S_ISREG(file.mode):
@@ -140,11 +153,16 @@ class Destination:
             group = str(file.gid)
         return f"{user}:{group}" if group else user
 
-    def _choose_chmod(self, file: ExistingFile, wanted: TransferOptions) -> str:
-        """A rule such as `go-w` or `D755` must start from the node's mode, not from that of the source."""
-        if self.is_root and wanted.chmod and not stat.S_ISLNK(file.mode):
-            return f"{stat.S_IMODE(file.mode):04o},{wanted.chmod}"
-        return wanted.chmod
+    def choose_mode(self, old: int, source: int) -> int:
+        """Return the mode that a regular file has after a push without `--chmod`, as rsync would choose it."""
+        old = stat.S_IMODE(old)
+        if self.is_root:
+            return old
+        if not source & _EXECUTE:
+            return old & ~_EXECUTE
+        if not old & _EXECUTE:
+            return old | (old & _READ) >> 2
+        return old
 
 
 class RsyncPass(NamedTuple):

@@ -204,6 +204,8 @@ class TransferResult:
     """The node that sent the data. Empty for the controller."""
     changes: tuple[str, ...] = ()
     """rsync's itemised changes (`%i %n%L`), sanitised."""
+    warning: str = ""
+    """One sanitised line about a result that the user may not expect, such as a link that was copied as a link."""
 
     @property
     def ok(self) -> bool:

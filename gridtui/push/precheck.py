@@ -104,10 +104,10 @@ async def _refuse_same_names(sources: PushSources) -> None:
         raise RefusedError(f"nothing was copied, because {conflict.reason}")
 
 
-async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: str | None = None) -> None:
-    """Raise RefusedError if a file would be lost, or root would read through another user's link.
+async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: str | None = None) -> str:
+    """Return a warning about the sources, or "".
 
-    Also raises what `run` raises.
+    Raises RefusedError if a file would be lost, or root would read through another user's link. Also raises what `run` raises.
     """
     script = _NodeScript(plan, run, password)
     patterns = [remote_path(source) for source in plan.sources]
@@ -138,6 +138,19 @@ async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: s
         found = await _drop_excluded(found, plan.options)
     if found:
         raise RefusedError(f"nothing was copied, because {found[0].reason}")
+    return _describe_links([root.path for root in roots if stat.S_ISLNK(root.mode)])
+
+
+def _describe_links(paths: Sequence[str]) -> str:
+    """Warn of sources that are links. Unlike rsync, cp and scp would copy their content."""
+    if not paths:
+        return ""
+    return f"{_name_first(paths)} is a link, and is copied as a link; for the content, name its target"
+
+
+def _name_first(paths: Sequence[str]) -> str:
+    first = clean(paths[0])
+    return f"{first} (and {len(paths) - 1} more)" if len(paths) > 1 else first
 
 
 def _choose_trees(roots: Sequence[SentFile], directory: str, options: TransferOptions) -> list[SentFile]:
@@ -395,12 +408,15 @@ class _Precheck:
 
     def _build_destination(self, local: Mapping[SourceEntry, os.stat_result], kept: set[str]) -> Destination:
         existing: dict[str, ExistingFile] = {}
+        other_mode: set[str] = set()
         is_small = sum(info.st_size for info in local.values() if stat.S_ISREG(info.st_mode)) <= COMPARED_BYTES
         needs_checksum = False
         for entry, info in local.items():
             file = self._existing.get(entry.name)
             if file and stat.S_IFMT(file.mode) == stat.S_IFMT(info.st_mode):
                 existing[entry.name] = file
+                if file.mode != info.st_mode and not stat.S_ISLNK(file.mode):
+                    other_mode.add(entry.name)
                 if not file.looks_like(info):
                     self._refuse_shared_file(entry, file)
                 elif is_small or file.has_other_millisecond(info):
@@ -418,7 +434,26 @@ class _Precheck:
             needs_checksum,
             in_place=frozenset(in_place),
             login_uid=int(uid) if uid.isdecimal() else None,
+            other_mode=frozenset(other_mode),
+            warning="; ".join(filter(None, (self._describe_exposed(local), self._describe_links()))),
         )
+
+    def _describe_exposed(self, local: Mapping[SourceEntry, os.stat_result]) -> str:
+        """Name the private files that replace files which everybody on the node may read."""
+        if self._plan.options.chmod:
+            return ""
+        paths = []
+        for entry, info in local.items():
+            file = self._existing.get(entry.name)
+            is_private = stat.S_ISREG(info.st_mode) and not info.st_mode & (stat.S_IRGRP | stat.S_IROTH)
+            if is_private and file and stat.S_ISREG(file.mode) and file.mode & stat.S_IROTH:
+                paths.append(self._get_target(entry))
+        if not paths:
+            return ""
+        return f"{_name_first(paths)} is private here, but stays readable for all on the node; fix: add --chmod Fgo-rwx"
+
+    def _describe_links(self) -> str:
+        return _describe_links([root.path for root in self._sources.roots if root.name and os.path.islink(root.path)])
 
     def _locate(self, name: str) -> str:
         return self._unalias(posixpath.normpath(posixpath.join(self._base, name)))
@@ -506,13 +541,12 @@ class _Precheck:
             raise InputError(f"cannot read {clean(entry.path)}: {(error.strerror or '').lower()}") from None
         owner = logins.own.name
         mode = stat.S_IMODE(info.st_mode)
+        uid = "0"
+        replaced = self._existing.get(entry.name)
+        if replaced and stat.S_ISREG(replaced.mode):
+            uid = str(replaced.uid)
+            mode = stat.S_IMODE(replaced.mode)
         if self._script.is_root:
-            replaced = self._existing.get(entry.name)
-            if replaced and stat.S_ISREG(replaced.mode):
-                uid = str(replaced.uid)
-                mode = stat.S_IMODE(replaced.mode)
-            else:
-                uid = "0"
             wanted = options.chown.partition(":")[0] or uid
             owner = next((account.name for account in logins.accounts.values() if account.uid == wanted), wanted)
         return PushedFile(path, owner, _apply_chmod(mode, options.chmod), text)

@@ -25,7 +25,7 @@ from ..ssh.masters import ControlMasters, MasterConnection
 from ..ssh.throttle import HeldSlot, SlotLimiter
 from . import command, guard, precheck
 from .command import install_hint
-from .existing import RsyncPass, plan_passes
+from .existing import MAY_BE_INCOMPLETE, RsyncPass, plan_passes
 from .model import FANOUT, Direction, TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
 from .rsync import LOCK_RETRY, OnTransferProgress, Rsync, RsyncMissingError
 from .sources import PushSources
@@ -172,8 +172,9 @@ class TransferRun:
                     )
                     link = await self._masters.open(node)
                     passes = await plan_passes(self._sources, destination)
+                    warning = destination.warning
                 else:
-                    await precheck.check_pull(self._plan, node.name, run_command, password)
+                    warning = await precheck.check_pull(self._plan, node.name, run_command, password)
                     passes = [RsyncPass(self._plan)]
         except TimeoutError:
             return TransferResult(
@@ -182,7 +183,7 @@ class TransferRun:
         except (precheck.RefusedError, NoPasswordError, InputError, OSError) as error:
             return _failed(node, str(error))
         try:
-            return await self._run_passes(passes, link)
+            return replace(await self._run_passes(passes, link), warning=warning)
         except RsyncMissingError as missing:
             hint = install_hint(missing.distribution)
             if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
@@ -220,7 +221,11 @@ class TransferRun:
             plan, link, rate=self._rate, on_progress=self._on_progress, file_list=file_list, password=password
         )
         with self._fanout.running(rsync):
-            return await rsync.finish()
+            result = await rsync.finish()
+        writes_in_place = command.IN_PLACE in plan.options.more and not plan.options.dry_run
+        if writes_in_place and not result.ok:
+            return replace(result, error=f"{result.error}; {MAY_BE_INCOMPLETE}")
+        return result
 
     async def _run_sftp(self, node: Node) -> TransferResult:
         from .sftp import transfer_files  # loads asyncssh

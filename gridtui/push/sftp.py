@@ -26,7 +26,7 @@ from ..errors import ShellError, SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble
 from . import command, conflicts, precheck
-from .existing import COMPARED_BYTES, ROOT_MODE_MASK, Destination
+from .existing import COMPARED_BYTES, MAY_BE_INCOMPLETE, ROOT_MODE_MASK, Destination
 from .model import (
     Direction,
     TransferPlan,
@@ -101,8 +101,9 @@ async def transfer_files(
             found = await precheck.inspect_destination(sources, run_command)
             if node.user == "root":  # the precheck gets no answer from an account for SFTP only
                 found = replace(found, is_root=True)
+            warning = found.warning
         else:
-            await precheck.check_pull(plan, node.name, run_command)
+            warning = await precheck.check_pull(plan, node.name, run_command)
         async with await _start_client(ssh) as client:
             copier = _SftpCopier(client, node.name, count, on_progress)
             await (copier.push(plan, found) if is_push else copier.pull(plan))
@@ -121,7 +122,7 @@ async def transfer_files(
     except OSError as error:
         name = f": {clean(os.fsencode(error.filename), 300)}" if isinstance(error.filename, str | bytes) else ""
         return result(TransferStatus.FAILED, f"{(error.strerror or str(error)).lower()}{name}")
-    return result(TransferStatus.OK)
+    return result(TransferStatus.OK, warning=warning)
 
 
 async def _start_client(ssh: asyncssh.SSHClientConnection) -> asyncssh.SFTPClient:
@@ -236,9 +237,12 @@ class _SftpCopier:
             return
         # Set last: the directory may be read-only, and adding files changes its time.
         attributes = self._build_attributes(info)
-        if existed and self._found.is_root:
-            attributes.permissions = None
-        await self._client.setstat(target, attributes)
+        if not existed:
+            await self._client.setstat(target, attributes)
+            return
+        attributes.permissions = None
+        with contextlib.suppress(asyncssh.SFTPPermissionDenied):  # only the owner may set the time
+            await self._client.setstat(target, attributes)
 
     def _build_attributes(self, info: os.stat_result) -> asyncssh.SFTPAttrs:
         """Return the mode and times of a new file."""
@@ -278,13 +282,15 @@ class _SftpCopier:
         if existing and not _is_file(existing):
             existing = None
         if existing and await self._is_unchanged(source, target, info, existing):
+            await self._update_mode(target, info, existing)
             return
         if existing and target in self._in_place:
             await self._overwrite(source, target, info, existing)
+            await self._update_mode(target, info, existing)
             return
         attributes = self._build_attributes(info)
-        if existing and self._found.is_root:
-            attributes.permissions = stat.S_IMODE(existing.permissions or 0)
+        if existing:
+            attributes.permissions = self._found.choose_mode(existing.permissions or 0, info.st_mode)
         temporary = _temporary_name(target)
         try:
             # sshd would create it with mode 0644, and another user could open it before the mode is set.
@@ -304,10 +310,19 @@ class _SftpCopier:
     async def _overwrite(
         self, source: bytes, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs
     ) -> None:
-        await self._client.put(source, target, progress_handler=self._make_progress_handler(), sparse=False)
+        try:
+            await self._client.put(source, target, progress_handler=self._make_progress_handler(), sparse=False)
+        except asyncssh.SFTPFailure as error:
+            raise _SftpTransferError(f"SFTP: {clean(error.reason, 300)}; {MAY_BE_INCOMPLETE}") from None
         if self._found.may_set_times(existing.uid):
             await self._client.utime(target, (int(info.st_atime), int(info.st_mtime)))
         self._count_file(info.st_size)
+
+    async def _update_mode(self, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs) -> None:
+        old = stat.S_IMODE(existing.permissions or 0)
+        new = self._found.choose_mode(old, info.st_mode)
+        if new != old:
+            await self._client.chmod(target, new)
 
     async def _rename(self, temporary: bytes, target: bytes) -> None:
         try:

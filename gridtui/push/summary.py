@@ -32,6 +32,15 @@ def format_failures(outcomes: Iterable[TransferResult], fold: fanout.Fold) -> li
     return fanout.format_failures(outcomes, fold)
 
 
+def format_warnings(outcomes: Iterable[TransferResult], fold: fanout.Fold) -> list[str]:
+    """Return one line per distinct warning of the complete transfers, with its nodes."""
+    nodes_by_warning: dict[str, list[str]] = {}
+    for outcome in outcomes:
+        if outcome.ok and outcome.warning:
+            nodes_by_warning.setdefault(outcome.warning, []).append(outcome.node)
+    return [f"{fold(nodes)}: {warning}" for warning, nodes in nodes_by_warning.items()]
+
+
 def group_changes(outcomes: Iterable[TransferResult]) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
     """Return (nodes, itemised changes) for each distinct list of changes, the largest group first."""
     nodes_by_changes: dict[tuple[str, ...], list[str]] = {}

@@ -130,6 +130,56 @@ def test_a_plain_user(lab: Lab, program: Program, tmp_path: Path) -> None:
     assert "permission denied: /etc/shadow" in unreadable.stderr
 
 
+SHARED_FOLDER = """
+mkdir -p /srv/push && cd /srv/push
+mkdir team mine
+echo old | tee .netrc team/notes mine/script mine/tool mine/key >/dev/null
+chown -R grid:grid .
+chown lab team team/notes
+chmod 2770 team && chmod 660 team/notes && chmod 700 mine && chmod 600 .netrc && chmod 640 mine/script && chmod 750 mine/tool
+"""
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("transport", [[], ["--sftp", "only"], ["--via", "peers"]], ids=["rsync", "sftp", "peers"])
+def test_a_plain_user_keeps_existing_modes(lab, program, tmp_path, transport):
+    modes = {
+        # name: the source's mode, and the expected one
+        ".netrc": (0o644, "600"),
+        "team/notes": (0o644, "660"),
+        "team/new": (0o664, "664"),
+        "mine/script": (0o755, "750"),
+        "mine/tool": (0o644, "640"),
+        "mine/key": (0o600, "644"),
+    }
+    for name, (mode, _) in modes.items():
+        fill(tmp_path / "source" / name, 1000).chmod(mode)
+    lab.run("node1", ["sh", "-ec", SHARED_FOLDER])
+    push = ("-i", as_grid(lab, program), "push", "-w", "node1", *transport, "source/", "/srv/push")
+    done = program.run(*push)
+    assert done.status == 0, done
+    assert "node1: /srv/push/mine/key is private here, but stays readable for all" in done.stderr
+    paths = [f"/srv/push/{name}" for name in ("team", "mine", *modes)]
+    found = lab.run("node1", ["stat", "-c", "%a", *paths]).stdout.split()
+    assert found == ["2770", "700", *(mode for _, mode in modes.values())]
+    assert "; 0 files" in program.run(*push).stderr
+
+
+def test_a_full_disk_names_the_risk_to_a_file_with_attributes(lab, program, tmp_path):
+    prepare = "mkdir /srv/push; mount -t tmpfs -o size=1m none /srv/push; echo old >/srv/push/file"
+    acl = "0200000001000600ffffffff02000600e803000004000000ffffffff10000600ffffffff20000000ffffffff"
+    add_acl = f"import os; os.setxattr('/srv/push/file', 'system.posix_acl_access', bytes.fromhex('{acl}'))"
+    lab.run("node1", ["sh", "-ec", prepare])
+    try:
+        lab.run("node1", ["python3", "-c", add_acl])
+        for transport in ([], ["--sftp", "only"]):
+            push = ("push", "-w", "node1", *transport, fill(tmp_path / "file", 2 << 20), "/srv/push")
+            done = program.run("-i", program.inventory(lab.inventory_as("root")), *push)
+            assert done.status == 1 and "may be incomplete until you repeat the push" in done.stderr, done
+    finally:
+        lab.run("node1", ["umount", "/srv/push"])
+
+
 def test_sudo(lab: Lab, program: Program, tmp_path: Path) -> None:
     inventory = as_grid(lab, program)
     rule = "/etc/sudoers.d/push"

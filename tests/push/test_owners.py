@@ -137,6 +137,14 @@ async def test_a_link_replaces_a_link(transfer, tmp_path):
     assert os.readlink(current) == "2"
 
 
+@pytest.mark.parametrize("direction", Direction)
+async def test_a_source_that_is_a_link_gets_a_warning(transfer, tmp_path, direction):
+    source = link(tmp_path / "source/os-release", "../real")
+    result = await transfer(source, f"{tmp_path}/out/", direction)
+    assert result.warning.startswith(f"{source} is a link, and is copied as a link")
+    assert (await transfer(source.parent, f"{tmp_path}/out/", direction)).warning == ""
+
+
 @pytest.mark.parametrize("path", ["theirs", "theirs/", "theirs/sub/new", "ours/sub"])
 async def test_root_writes_through_no_link_of_another_user(transfer, source, tmp_path, path):
     real = create(tmp_path / "real/sub/file").parents[1]

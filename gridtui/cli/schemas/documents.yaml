@@ -775,4 +775,5 @@ commands:
         files, deleted: integer
         via: (rsync sftp peers)
         feeder: string?; The node that sent the data.
+        warning: string?; What the user may not expect, such as a link that was copied as a link.
         changes: string[]; As itemised by rsync.

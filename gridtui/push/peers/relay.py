@@ -72,6 +72,8 @@ class Relay:
         self.fallbacks: dict[str, str] = {}
         """The nodes that need a direct transfer, with the reason."""
         self._members: dict[str, RelayMember] = {}
+        self._warnings: dict[str, str] = {}
+        """What the precheck has found on each node."""
         self._events: asyncio.Queue[tuple[RelayMember, list[str]]] = asyncio.Queue()
         self._ready: dict[str, asyncio.Future[None]] = {}
         self._latencies: Latencies = {}
@@ -160,6 +162,7 @@ class Relay:
 
             found = await precheck.inspect_destination(self._sources, run_command)
             await self._check_destination(found)
+            self._warnings[node.name] = found.warning
             destination, text = build_install_command(self._plan, self._manifest, found)
             await member.open(
                 connection, destination, text, self._manifest.uses_gzip(self._plan), self._manifest.top_names
@@ -210,7 +213,8 @@ class Relay:
         for name, outcome in outcomes.items():
             if outcome.ok and not outcome.changes:
                 await self._fall_back(name, None)
-                self._fanout.record(TransferResult(name, TransferStatus.OK, exit=0, seconds=self.elapsed))
+                done = TransferResult(name, TransferStatus.OK, exit=0, seconds=self.elapsed, warning=outcome.warning)
+                self._fanout.record(done)
             elif not outcome.ok or outcome.size <= _DELTA_FRACTION * self._manifest.size:
                 await self._fall_back(name, "most of the data is already present" if outcome.ok else outcome.error)
 
@@ -320,7 +324,7 @@ class Relay:
             done = TransferResult(
                 name, TransferStatus.FAILED, exit_, error=error, seconds=elapsed, via="peers", feeder=feeder
             )
-        self._fanout.record(done)
+        self._fanout.record(replace(done, warning=self._warnings.get(name, "")))
 
     def _on_lost(self, member: RelayMember, reason: str) -> None:
         name = member.name

@@ -191,7 +191,10 @@ class PushScreen(RunScreen):
         if self.applies("apply") and not isinstance(self.focused, Prompt):
             return [(("nothing was changed yet: ", "text"), (self.context.key("apply"), "key"), (" to apply", "text"))]
         errors = summary.format_failures(self._done.values(), self.context.fleet.fold)
-        return [((text.plain(content), results.ROLES[status]),) for status, content in errors]
+        warnings = summary.format_warnings(self._done.values(), self.context.fleet.fold)
+        lines = [(content, results.ROLES[status]) for status, content in errors]
+        lines += [(content, "warning") for content in warnings]
+        return [((text.plain(content), role),) for content, role in lines]
 
     @on(Lines.Moved)
     @on(PathPrompt.Listed)
