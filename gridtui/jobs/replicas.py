@@ -403,9 +403,8 @@ def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
         jobs = _join_first(f"job {number}" for number, _ in sorted(extra))
         return [f"this machine's queue has {jobs}, which the copy lacks"]
     is_newer = (local.read()[0], local.read_change()) > (copied.read()[0], copied.read_change())
-    if (
-        len(inventories) > 1 and local.read()[0] == copied.read()[0]
-    ):  # the changes of all inventories are counted together
+    has_same_epoch = local.read()[0] == copied.read()[0]
+    if has_same_epoch and len(inventories) > 1:  # the changes of all inventories are counted together
         is_newer = bool(local.list_changed(copied.read_change()))
     return ["this machine's queue is newer than the copy"] * is_newer
 

@@ -426,6 +426,8 @@ class _Precheck:
         new_group = int(gid) if gid.isdecimal() and not is_inherited else None
         in_place = self._with_attributes.intersection(existing)
         uid = self._script.login.uid
+        links = [root.path for root in self._sources.roots if root.name and os.path.islink(root.path)]
+        warnings = self._describe_exposed(local), _describe_links(links)
         return Destination(
             frozenset(kept),
             existing,
@@ -435,7 +437,7 @@ class _Precheck:
             in_place=frozenset(in_place),
             login_uid=int(uid) if uid.isdecimal() else None,
             other_mode=frozenset(other_mode),
-            warning="; ".join(filter(None, (self._describe_exposed(local), self._describe_links()))),
+            warning="; ".join(filter(None, warnings)),
         )
 
     def _describe_exposed(self, local: Mapping[SourceEntry, os.stat_result]) -> str:
@@ -451,9 +453,6 @@ class _Precheck:
         if not paths:
             return ""
         return f"{_name_first(paths)} is private here, but stays readable for all on the node; fix: add --chmod Fgo-rwx"
-
-    def _describe_links(self) -> str:
-        return _describe_links([root.path for root in self._sources.roots if root.name and os.path.islink(root.path)])
 
     def _locate(self, name: str) -> str:
         return self._unalias(posixpath.normpath(posixpath.join(self._base, name)))

@@ -138,11 +138,9 @@ class JobLogStore:
 
     def _path(self, key: AttemptKey, suffix: str) -> Path:
         index = "-" if key.id.index is None else key.id.index
-        return (
-            self._root.with_name(key.queue)
-            / str(key.id.number)
-            / f"{index}.{key.attempt}{f'-{key.rank}' if key.rank else ''}{suffix}"
-        )
+        rank = f"-{key.rank}" if key.rank else ""
+        directory = self._root.with_name(key.queue) / str(key.id.number)
+        return directory / f"{index}.{key.attempt}{rank}{suffix}"
 
 
 CHUNK_SIZE = 64 << 10

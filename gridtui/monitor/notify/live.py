@@ -12,10 +12,10 @@ import time
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..._base.store import spare
+from ..._base.store.files import identify_file
 from ..._base.ticks import wait_for_tick
 from ..._base.watch_socket import identify
 from ...errors import GridtuiError, LockedError, SettingsError
@@ -67,13 +67,6 @@ def _is_abandoned(scope: str) -> bool:
         return not is_own and abs(age) > ABANDONED_AFTER  # negative if the clock was set back
     except OSError:
         return True
-
-
-def _read_inode(path: Path) -> int | None:
-    try:
-        return path.stat().st_ino
-    except OSError:
-        return None
 
 
 def _add_own_problems(findings: Findings, outbox: Outbox, inventory_error: str = "") -> Findings:
@@ -135,8 +128,8 @@ class LiveNotifier:
         self._bound: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
         self._policy_states: dict[str, State] = {}
         self._lock = ExitStack()
-        self._locked_inode: int | None = None
-        """Of the lock that this process holds in the state directory."""
+        self._locked_file: tuple[int, int] | None = None
+        """The identity of the lock that this process holds in the state directory."""
         self._warm_at = time.monotonic() + WARM_UP
         self._seen: object = None
         self._changed_at = self._unsent_since = self._looked_at = 0.0
@@ -206,15 +199,15 @@ class LiveNotifier:
         must_yield = self._precedence.must_yield()
         path = state_folder() / f"notify-{scope}.lock"
         # The file may have been deleted, or the inventory may be another one.
-        is_held = self._locked_inode is not None and self._locked_inode == _read_inode(path)
+        is_held = self._locked_file is not None and self._locked_file == identify_file(path)
         if must_yield or not is_held:
             self._lock.close()
-            self._locked_inode = None
+            self._locked_file = None
             if must_yield:
                 return False
             try:
                 if self._lock.enter_context(spare.lock(path.stem)):
-                    self._locked_inode = _read_inode(path)
+                    self._locked_file = identify_file(path)
             except LockedError:
                 self._precedence.request()
                 return _is_abandoned(scope)
