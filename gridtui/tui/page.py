@@ -13,7 +13,7 @@ from textual.screen import Screen
 from textual.widget import Widget
 from textual.widgets import Input, Static
 
-from ..errors import CommandError, GridtuiError, SelectionError
+from ..errors import CommandError, GridtuiError, SelectionError, UsageError
 from .actions import BY_NAME, LIVE_ONLY, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
 from .context import DashboardContext, get_context
 from .fleet import summary
@@ -50,6 +50,8 @@ class CommandLine(Horizontal):
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
         self._previous_focus: Widget | None = None
+        self._targets: list[str] = []
+        """The nodes that a command would have applied to when the user began to type."""
 
     @property
     def context(self) -> DashboardContext:
@@ -73,6 +75,7 @@ class CommandLine(Horizontal):
 
     def open(self, text: str = "", error: StyledText = ()) -> None:
         self._previous_focus = self.screen.focused
+        self._targets = self._get_targets()
         self.display = True
         self.screen.set_focus(self.line)
         self.line.start(text)
@@ -90,6 +93,8 @@ class CommandLine(Horizontal):
             return
         try:
             call = self.context.commands.parse(line)
+            if call.command.changes:
+                self._require_same_targets()
         except GridtuiError as error:
             self.line.show_error(format_error(error))
             return
@@ -102,6 +107,20 @@ class CommandLine(Horizontal):
                 page.open_command_line(line, format_error(error))
             return
         self.line.history.remember(line, call.command.stored)
+
+    def _get_targets(self) -> list[str]:
+        return self.screen.targets if isinstance(self.screen, Page) else []
+
+    def _require_same_targets(self) -> None:
+        """Raise UsageError, once, if a node has left the list and another one has got the cursor."""
+        before = self._targets
+        self._targets = self._get_targets()
+        if before and not set(before).issuperset(self._targets):
+            fold = self.context.fleet.fold
+            raise UsageError(
+                f"this would now apply to {fold(self._targets)}, not {fold(before)}",
+                hint="Enter runs it there, Escape cancels",
+            )
 
     def on_descendant_blur(self) -> None:
         if self.display and not self.line.has_focus:

@@ -112,6 +112,22 @@ async def test_it_opens_on_every_screen(name: str) -> None:
         assert app.screen is opened
 
 
+@pytest.mark.parametrize("words", ["exec true", "maintenance 1h"])
+async def test_a_command_does_not_move_to_another_node_while_it_is_typed(words) -> None:
+    app = make_dashboard()
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        (first,) = app.screen.targets
+        await pilot.press("colon", *_keys(words))
+        table(app).action_down()  # as when its node leaves the filter
+        await until(pilot, lambda: app.screen.targets != [first])
+        await pilot.press("enter")
+        await until(pilot, lambda: f"this would now apply to {app.screen.targets[0]}, not {first}" in screen_text(app))
+        assert app.screen is app.fleet_screen and shown(app)
+        await pilot.press("enter")
+        await until(pilot, lambda: not app.fleet_screen.query_one(CommandLine).display)
+
+
 async def test_a_burst_of_keys_is_handled_in_order() -> None:
     """A slow link delivers the command and the keys for the next screen at once."""
     app = make_dashboard()
