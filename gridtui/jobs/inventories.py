@@ -73,6 +73,8 @@ class InventoryQueues:
         self._own_id = ""
         self._stored: StoredInventory | None = None
         """The description with which `_own_id` was stored."""
+        self._followed: StoredInventory | None = None
+        """The description that `follow_reload` has last seen."""
         self._has_loaded_first = False
         self._last_nodes: dict[str, Mapping[str, Node]] = {}
         """The nodes that the fleet last had, for each inventory that it has been."""
@@ -146,6 +148,22 @@ class InventoryQueues:
                 self._last_nodes[self._own_id] = self._fleet.nodes
         return self._open(self._own_id)
 
+    def follow_renames(self, queue: Queue) -> None:
+        """Give a queue's attempts the names that their machines have now. Call it with the lease, before the dispatcher starts."""
+        if not self.is_mixed(queue.id):
+            names = self.build_view(queue).nodes
+            queue.record_nodes({name: node for name, node in (self.loaded.nodes or {}).items() if name in names})
+
+    def follow_reload(self, queue: Queue) -> bool:
+        """Like `follow_renames`, while the fleet's own dispatcher runs. Return False if it has to start again for that."""
+        loaded = self.loaded
+        if self._followed is not loaded:
+            if queue.has_renamed_attempts(loaded.nodes or {}):
+                return False
+            self.follow_renames(queue)
+            self._followed = loaded
+        return True
+
     def get_owner(self, number: int) -> Queue:
         """Return the queue for a submission's inventory. Raises UsageError for an unknown job."""
         return self.get(self.whole.inventories.find_owner(number))
@@ -166,7 +184,7 @@ class InventoryQueues:
 
     def build_engine_view(self, queue: Queue) -> JobView:
         """Return the nodes that may be contacted for the jobs of a queue."""
-        if former := self._find_former(queue):
+        if former := self.find_former(queue):
             return cast("JobView", SharedNodes(self._fleet, former))
         return self.build_view(queue)
 
@@ -183,7 +201,7 @@ class InventoryQueues:
     def _list_shared(self, queue: Queue) -> set[str]:
         return self.describe(queue).list_shared(self.loaded)
 
-    def _find_former(self, queue: Queue) -> dict[str, Node]:
+    def find_former(self, queue: Queue) -> dict[str, Node]:
         """Return the nodes that the fleet had for a queue's inventory, if a reload has replaced them all."""
         if queue.id not in self._last_nodes or queue is self.own or self._list_shared(queue):
             return {}
@@ -195,7 +213,7 @@ class InventoryQueues:
         """Whether these nodes of a queue's inventory are also nodes of the fleet, or former ones."""
         if queue is self.own:
             return True
-        known = self._list_shared(queue) or set(self._find_former(queue))
+        known = self._list_shared(queue) or set(self.find_former(queue))
         return bool(known) and known.issuperset(names)
 
     def can_dispatch(self, queue: Queue) -> bool:
@@ -211,7 +229,7 @@ class InventoryQueues:
         """Whether the fleet does not lack the nodes that a submission's waiting jobs need."""
         if queue is self.own or not queue.count_waiting(number):
             return True
-        if self._find_former(queue):
+        if self.find_former(queue):
             return False
         spec = queue.spec(number)
         try:
@@ -252,7 +270,7 @@ class InventoryQueues:
             return False
         if queue.cancel_requests() or queue.release_requests():
             return True
-        if self._find_former(queue) and queue.list_busy_nodes():
+        if self.find_former(queue) and queue.list_busy_nodes():
             return True
         return any(self.can_place(queue, number) for number in queue.list_unfinished(with_held=False))
 

@@ -416,8 +416,10 @@ class Jobs:
         stop = stop or Stop()
 
         def is_interrupted() -> bool:
-            """By Ctrl-Z, or because the inventory's files now have another fleet."""
-            return self._resumed is not resumed or self._queues.store_own() is not queue
+            """By Ctrl-Z, or because the inventory's files now have another fleet or other names."""
+            if self._resumed is not resumed or self._queues.store_own() is not queue:
+                return True
+            return not self._queues.follow_reload(queue)
 
         def should_end() -> bool:
             with self._queues.whole.nonblocking():
@@ -455,12 +457,16 @@ class Jobs:
             stack.callback(self._note_stop, stop)
             waker = stack.enter_context(queue.lease(is_stand_in=not is_own))
             waker.on_message = on_message
+            await self.when_unlocked(partial(self._queues.follow_renames, queue))
             if not self._queues.can_dispatch(queue):  # only with the lease is that certain
                 hint = self._queues.format_fix(queue, "job wait")
                 raise UsageError("cannot dispatch the jobs of another inventory", hint=hint)
             if is_own:
                 self._stop = stop
                 self._stopped.clear()
+            if former := self._queues.find_former(queue):
+                pool = await stack.enter_async_context(self._fleet.hold_connections())
+                stack.callback(pool.retire, [node.for_jobs() for node in former.values()])
             engines = await stack.enter_async_context(self._open_engines(queue, is_dispatching=True))
             replicas = await stack.enter_async_context(self._open_replicas(queue))
             dispatcher = Dispatcher(

@@ -220,6 +220,40 @@ async def test_a_dispatcher_whose_file_gets_another_fleet_follows_the_running_jo
     assert (sites.list_places(first.number), sites.list_places(second.number)) == (["n1.lab"], [])
 
 
+@pytest.mark.invariant
+@pytest.mark.parametrize("is_open", [False, True], ids=["no dispatcher", "an open dispatcher"])
+@pytest.mark.parametrize(
+    ("addresses", "name"),
+    [
+        pytest.param({"n1": "n1.lab", "n3": "n2.lab"}, "n3", id="renamed"),
+        pytest.param({"n1": "n2.lab", "n2": "n1.lab"}, "n1", id="swapped"),
+        pytest.param({"n1": "n1.lab", "n2": "n2.lab", "n3": "n2.lab"}, "n2", id="a second name"),
+        pytest.param({"n1": "n1.lab", "n2": "n3.lab"}, "n2", id="a new address"),
+    ],
+)
+async def test_an_attempt_gets_the_name_of_its_machine(sites, addresses, name, is_open):
+    here = Jobs(fleet := sites.load("inventory", "lab"))
+    sites.opened.append(here)
+    id = await start(here, "n2")
+    nodes = sites.load("inventory", "lab", list(addresses)).nodes
+    machines = sites.worlds["lab"].machines
+
+    def edit() -> None:
+        fleet.nodes = {name: replace(node, address=addresses[name]) for name, node in nodes.items()}
+        machines["n2"].spool, machines[name].spool = machines[name].spool, machines["n2"].spool
+
+    if not is_open:
+        edit()
+    async with dashboard(here):
+        if is_open:
+            await run(here, Spec("true"))
+            edit()
+            await async_until(lambda: here.show(id).job.node == name and here.dispatcher_info())
+        await run(here, Spec("sleep 0.5"))  # longer than lost_after
+    job = here.show(id).job
+    assert (job.state, job.node, job.attempt) == (JobState.RUNNING, name, 1)
+
+
 async def test_dependencies_and_licences_span_inventories(sites):
     lab, home = sites.open("lab", "lab"), sites.open("home", "home")
     async with dashboard(lab), dashboard(home):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gridtui.fleet import Fleet
-from gridtui.jobs.model import Input, JobState, Needs, Spec
+from gridtui.jobs.model import Input, JobId, JobState, Needs, Spec
 from gridtui.model import State
 from gridtui.settings import Intervals, Settings
 
@@ -67,6 +67,26 @@ async def test_jobs_follow_removed_added_and_moved_nodes(lab: Lab, tmp_path: Pat
             await asyncio.gather(dispatcher, return_exceptions=True)
 
 
+@pytest.mark.invariant
+@pytest.mark.parametrize("machines", [{"c": "node1", "b": "node2"}, {"a": "node2", "b": "node1"}], ids=["new", "swap"])
+async def test_a_job_runs_once_if_its_node_gets_another_name(lab: Lab, tmp_path: Path, machines) -> None:
+    spec = Spec("until [ -e /etc/go ]; do sleep 0.2; done", where="a", needs=Needs(cpus=0.1))
+    fleet = Fleet.open([write(lab, tmp_path, a="node1", b="node2")], Settings(thresholds=CALM))
+    async with watching(fleet) as watched:
+        number = await fleet.submit(spec)
+        dispatcher = asyncio.create_task(fleet.jobs.dispatch())
+        await watched.until(lambda: fleet.jobs.list()[0].state is JobState.RUNNING, 60, "running")
+        await fleet.jobs.stop_dispatcher()
+        await dispatcher
+    lab.run("node1", ["touch", "/etc/go"])
+    try:
+        async with Fleet.open([write(lab, tmp_path, **machines)], Settings(thresholds=CALM)) as fleet:
+            (job,) = await asyncio.wait_for(fleet.jobs.wait([JobId(number)]), 60)
+    finally:
+        lab.run("node1", ["rm", "-f", "/etc/go"])
+    assert (job.state, job.attempt, machines[job.node]) == (JobState.SUCCEEDED, 1, "node1")
+
+
 async def test_a_running_job_stays_and_new_inputs_follow_a_moved_node(lab: Lab, tmp_path: Path) -> None:
     fleet = Fleet.open([write(lab, tmp_path, a="node1")], Settings(thresholds=CALM))
 
@@ -87,7 +107,7 @@ async def test_a_running_job_stays_and_new_inputs_follow_a_moved_node(lab: Lab, 
             lab.run("node1", ["touch", "/etc/go"])
             await watched.until(lambda: fleet.jobs.list(numbers=[first])[0].state is JobState.SUCCEEDED, 60, "first")
             assert [job.attempt for job in fleet.jobs.list()] == [1, 1]
-            assert await old.closed() is None
+            assert await asyncio.wait_for(old.closed(), 60) is None
         finally:
             lab.run("node1", ["rm", "-f", "/etc/go"])
             dispatcher.cancel()

@@ -75,6 +75,8 @@ class PollStep:
         events = self._fleet.events()
         for name in self._fleet.nodes:
             self._update_reachability(self._fleet.status(name))
+        for name in self.needed - self._fleet.nodes.keys():
+            self._start_poll(name)  # a former node, which has no status
         async for event in events:
             if isinstance(event, StatusUpdated):
                 self._update_reachability(event.status)

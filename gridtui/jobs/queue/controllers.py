@@ -82,7 +82,9 @@ class ControllerRecords:
         with self._database.write() as cursor:
             cursor.execute("DELETE FROM submission WHERE inventory <> ?", (self._scope.id,))
             cursor.execute("DELETE FROM inventory WHERE id NOT IN (?, (SELECT id FROM queue))", (self._scope.id,))
-            cursor.execute("UPDATE inventory SET body = ? WHERE id <> ?", (NO_INVENTORY, self._scope.id))
+            cursor.execute(
+                "UPDATE inventory SET body = ?, dispatched = '' WHERE id <> ?", (NO_INVENTORY, self._scope.id)
+            )
             cursor.connection.create_function("is_own", 1, self._is_own)
             for table, column in _NAMED_TABLES.items():
                 cursor.execute(f"DELETE FROM {table} WHERE NOT is_own({column})")

@@ -36,7 +36,7 @@ from ..model import (
     SubmissionStage,
     UnfetchedFiles,
 )
-from . import control, handovers, lease, nodes, queries, schema, submissions, transitions, verification
+from . import control, handovers, lease, nodes, queries, renames, schema, submissions, transitions, verification
 from .controllers import ControllerRecords
 from .engines import EngineRecords
 from .inventories import InventoryRecords
@@ -308,6 +308,18 @@ class Queue:
         """Make calls in this context raise StateError if the file stays locked for `seconds`."""
         with self._database.busy_timeout(seconds):
             yield
+
+    def has_renamed_attempts(self, current: renames.Nodes) -> bool:
+        """Whether a machine with an active attempt has another name among the `current` nodes."""
+        renamed = renames.find_renames(renames.read_dispatched(self._database, self.id), current)
+        return bool(renamed) and not self.list_busy_nodes().isdisjoint(renamed)
+
+    def record_nodes(self, current: renames.Nodes) -> None:
+        """Store the nodes that the dispatcher has, and give each attempt its machine's current name."""
+        before = renames.read_dispatched(self._database, self.id)
+        if not current.items() <= before.items() or renames.find_renames(before, current):
+            with self._transaction() as tx:
+                renames.record_nodes(tx, before, current)
 
     def has_active_jobs(self) -> bool:
         return bool(self.list_unfinished(limit=1))

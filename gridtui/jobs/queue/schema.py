@@ -251,6 +251,8 @@ CREATE TABLE inventory (
   id TEXT PRIMARY KEY,
   -- its files, and the machines and logins of its nodes, as JSON; empty while they are unknown
   body TEXT NOT NULL DEFAULT '',
+  -- the same for the nodes as its last dispatcher knew them; see renames.py
+  dispatched TEXT NOT NULL DEFAULT '',
   -- as in the table queue, where these are no longer used
   epoch INTEGER NOT NULL DEFAULT 0,
   controller TEXT NOT NULL DEFAULT '',
