@@ -60,12 +60,17 @@ def read_file(path: Path) -> dict[str, str]:
     return values
 
 
-def list_variables(path: str) -> set[str]:
-    """Return the names in a file of secrets, which may be stored. A pipe is not read, and an invalid file has none."""
+def read_quietly(path: str) -> dict[str, str]:
+    """Like `read_file`, but a pipe is not read, and an invalid file has no secrets."""
     try:
-        values = read_file(Path(path)) if os.path.isfile(path) else {}
+        return read_file(Path(path)) if os.path.isfile(path) else {}
     except UsageError:
-        return set()
+        return {}
+
+
+def list_variables(path: str) -> set[str]:
+    """Return the names in a file of secrets, which may be stored."""
+    values = read_quietly(path)
     # A bare token in base64 ends with `=`, so the secret itself would pass for a name.
     return {name for name, value in values.items() if value.strip("=")}
 

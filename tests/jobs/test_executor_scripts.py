@@ -412,6 +412,21 @@ OTHERS = """
     def script_setting(pool):
         return pool.submit(read_seed).result()
 
+    def list_texts(): return [path.name for path in pathlib.Path().glob("in*.txt")]
+    def listing(pool):
+        return pool.submit(list_texts).result()
+
+    def subfolder(pool):
+        with contextlib.chdir("data"):
+            return pool.submit(len, "").result()
+
+    def secret_from_file(pool):
+        from gridtui.jobs.staging.snapshots import remember_secret_files
+        (path := pathlib.Path("../keys.env").resolve()).write_text("DB=" + "staple-" * 2)
+        remember_secret_files([str(path)])
+        config.PARSED = dict([path.read_text().split("=")])
+        return pool.submit(lambda: len(config.PARSED)).result()
+
     def joblib_backend(pool):
         import gridtui.joblib, joblib
         config.LR = 0.75
@@ -419,8 +434,15 @@ OTHERS = """
             return [joblib.Parallel(2)(joblib.delayed(add_rate)(item) for item in range(2)) for _ in range(2)]
 """
 OTHER_NAMES = ["unsent_variables", "variable_per_call", "computed_import", "write_files", "read_file", "joblib_backend"]
-OTHER_NAMES += ["relative_lookup", "project_paths", "append_to_one_file", "change_directory", "conditional_setting"]
-OTHER_NAMES += ["embedded_secret", "script_setting"]
+OTHER_NAMES += [
+    "listing",
+    "relative_lookup",
+    "project_paths",
+    "append_to_one_file",
+    "change_directory",
+    "conditional_setting",
+]
+OTHER_NAMES += ["embedded_secret", "script_setting", "subfolder", "secret_from_file"]
 
 FILES = {"input.txt": "content", ".gitignore": "*.big", "weights.big": ""}
 IMPORTS = """
@@ -512,6 +534,7 @@ def test_variables_that_are_not_sent_are_named(run: ScriptRun) -> None:
 
 def test_a_secret_in_a_sent_variable_is_named(run: ScriptRun) -> None:
     assert "the value of HUB_TOKEN is in the data" in run.warnings["embedded_secret"]
+    assert "the value of DB is in the data" in run.warnings["secret_from_file"]
     assert "horses" not in run.warnings["embedded_secret"]
 
 
@@ -539,10 +562,13 @@ def test_paths_lead_into_the_project_or_are_named(run: ScriptRun, request: pytes
         assert run.outcomes["project_paths"] == "(True, True)"
         assert run.outcomes["relative_lookup"] == "True"
         assert not run.warnings["project_paths"] + run.warnings["relative_lookup"]
+        assert (run.outcomes["listing"], run.warnings["listing"]) == ("['input.txt']", "")
+        assert "not in your working directory data" in run.warnings["subfolder"]
         renamed = [path.name for path in run.folder.glob("log-*.txt")]
         assert renamed
         assert all(name in run.warnings["append_to_one_file"] for name in renamed)
     else:
+        assert "has listed its working directory" in run.warnings["listing"]
         assert "has looked for data/a.csv" in run.warnings["relative_lookup"]
 
 

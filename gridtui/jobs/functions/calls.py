@@ -40,6 +40,7 @@ from ..model import (
     Spec,
     SubmissionStage,
 )
+from ..secrets import read_quietly
 from ..spec import Submission
 from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
@@ -217,6 +218,7 @@ class FunctionCalls:
         if warning := await asyncio.to_thread(describe_withheld, submission.spec):
             self._warn_once("secret files", warning)
         await self._warn_of_ignored_files(submission.spec)
+        self._warn_of_subfolder(submission.spec)
         self._prune_payloads()
         directory = Path(tempfile.mkdtemp(dir=_make_payload_root()))
         try:
@@ -262,6 +264,17 @@ class FunctionCalls:
         if warning := await asyncio.to_thread(describe_ignored_now, spec):
             _log.warning("%s", warning)
 
+    def _warn_of_subfolder(self, spec: Spec) -> None:
+        """Relative paths would mean other files than in a local pool."""
+        with contextlib.suppress(OSError, ValueError):  # the working directory is gone, or outside the project
+            folder = Path.cwd().relative_to(os.path.realpath(spec.project)) if spec.project else Path()
+            if folder.parts:
+                self._warn_once(
+                    f"folder {folder}",
+                    f"the function runs at the top of the project, not in your working directory {folder}; "
+                    "fix: use paths that are absolute, or relative to the project",
+                )
+
     def _warn_of_variables(self, withheld: set[str], spec: Spec) -> None:
         for name in sorted(withheld - {*spec.env, *spec.secrets}):
             self._warn_once(
@@ -277,7 +290,13 @@ class FunctionCalls:
                 f"{place} may change an installed package, but has not run on {job.node}; "
                 "fix: move it into the function, or into the Executor's initializer",
             )
-        path = _find_unsent(differences.missing_paths, job, spec)
+        if "." in differences.missing_paths and not spec.project:
+            self._warn_once(
+                "listing",
+                f"the function has listed its working directory on {job.node}, which has none of your files; "
+                'fix: pass project="." to send your folder',
+            )
+        path = _find_unsent([path for path in differences.missing_paths if path != "."], job, spec)
         if path and f"path {path}" not in self._warned:
             self._warned.add(f"path {path}")
             fix = 'pass project="." to send your folder'
@@ -574,7 +593,9 @@ def _parse_options(options: Mapping[str, Any], name: str, jobs: Jobs, probed: bo
 
 def _find_sent_secrets(directory: Path) -> set[str]:
     paths = [directory / "function", *directory.glob("arguments-*")]
-    return find_embedded_secrets(paths, SecretFiles().list_variables())
+    known = SecretFiles()
+    in_files = [pair for path in known for pair in read_quietly(path).items()]
+    return find_embedded_secrets(paths, known.list_variables(), in_files)
 
 
 def _write_payload(

@@ -146,6 +146,9 @@ class WatchedLookup:
         return self.__name__
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
+        lists_job = self.__name__ in ("listdir", "scandir") and is_job_directory(*arguments, **keywords)
+        if lists_job and is_own_lookup(sys._getframe(1)):
+            note_missing(".")
         try:
             return self.__wrapped__(*arguments, **keywords)
         except (FileNotFoundError, PermissionError) as error:
@@ -153,6 +156,15 @@ class WatchedLookup:
                 with contextlib.suppress(OSError):  # the working directory is gone
                     note_missing(os.path.abspath(error.filename))
             raise
+
+
+def is_job_directory(path: Any = ".") -> bool:
+    """Whether it is the directory in which the job has started, and this has none of the caller's files."""
+    if project.originals or not isinstance(path, (str, os.PathLike)):
+        return False
+    with contextlib.suppress(OSError):  # the working directory is gone
+        return os.path.abspath(path) == project.copy
+    return False
 
 
 def is_own_lookup(frame: Any) -> bool:

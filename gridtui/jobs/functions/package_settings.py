@@ -27,7 +27,7 @@ _SETTER = re.compile(
 _IGNORED = frozenset(("atexit", "decimal", "dotenv", "gridtui", "multiprocessing", "os", "random", "signal"))
 """The state of these packages is sent in another way, or does not reach the workers of a process pool either."""
 _ONLY_FOR_MESSAGES = frozenset(("logging", "warnings"))
-"""Their settings change no result, so it needs no warning if one is lost."""
+"""Their settings change no result, so it needs no warning if one is lost. The exception is the filter "error"."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
 
@@ -42,6 +42,7 @@ class _Effect(NamedTuple):
     line: int
     package: str
     repeatable: ast.stmt | None
+    is_optional: bool
 
 
 def list_package_settings() -> list[tuple[Any, ...]]:
@@ -60,7 +61,7 @@ def list_package_settings() -> list[tuple[Any, ...]]:
                 place=f"{module.__file__}:{effect.line}",
                 package=effect.package,
                 is_needed=effect.package in sys.stdlib_module_names or effect.package in imported_by_functions,
-                is_optional=effect.package in _ONLY_FOR_MESSAGES,
+                is_optional=effect.is_optional,
             )
             if effect.repeatable:
                 with contextlib.suppress(UsageError):  # the node then reports the setting as lost
@@ -108,7 +109,9 @@ def _analyse(source: str, is_script: bool) -> tuple[dict[str, _Import], list[_Ef
             # Within a condition or function, we know neither whether it ran, nor with which values.
             is_unconditional = statement in tree.body and not isinstance(statement, _DEFINITIONS)
             is_repeatable = is_setter and is_unconditional and not is_script
-            effects.append(_Effect(statement.lineno, imported.package, statement if is_repeatable else None))
+            is_optional = imported.package in _ONLY_FOR_MESSAGES and "'error'" not in ast.unparse(statement)
+            repeatable = statement if is_repeatable else None
+            effects.append(_Effect(statement.lineno, imported.package, repeatable, is_optional))
     return imports, effects
 
 

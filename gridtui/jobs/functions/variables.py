@@ -52,18 +52,23 @@ def choose_variables(references: References, sources: Collection[str]) -> Variab
     return Variables(tuple(sent), frozenset(withheld))
 
 
-def find_embedded_secrets(paths: Iterable[Path], secret_names: Collection[str]) -> set[str]:
-    """Return the secret variables whose values are in these files, as after `TOKEN = os.environ["TOKEN"]`. Blocks."""
-    secrets = {}
-    for name, value in os.environ.items():
+def find_embedded_secrets(
+    paths: Iterable[Path], secret_names: Collection[str], in_files: Iterable[tuple[str, str]] = ()
+) -> set[str]:
+    """Return the secrets whose values are in these files, as after `TOKEN = os.environ["TOKEN"]`. Blocks.
+
+    `in_files` has the names and values in files of secrets, which a program may have read by itself.
+    """
+    secrets = []
+    for name, value in (*os.environ.items(), *in_files):
         if len(value) < _MIN_SECRET_LENGTH or value.startswith("/"):  # a path only leads to a secret
             continue
         if name in secret_names or _looks_secret(name, value):
-            secrets[name] = os.fsencode(value)
+            secrets.append((name, os.fsencode(value)))
     embedded: set[str] = set()
     for path in paths if secrets else ():
         content = path.read_bytes()
-        embedded.update(name for name, value in secrets.items() if value in content)
+        embedded.update(name for name, value in secrets if value in content)
     return embedded
 
 
