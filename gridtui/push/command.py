@@ -31,6 +31,8 @@ FILE_LIST = ("--from0", "--no-implied-dirs")
 """With `--files-from`, rsync then leaves the directories above the listed names as they are, and follows those that are links."""
 IN_PLACE = "--inplace"
 """Write into the existing file. rsync does not accept it together with `--partial-dir`."""
+KEEP_MODES = ("--no-perms", "--executability")
+"""Existing files keep their mode, except for the execute bits. The umask applies to new ones."""
 _PULL_OPTIONS = ("--no-devices", "--chmod=Fug-s")
 """A node's device files and set-user-ID programs must give nobody rights on this machine."""
 

@@ -2,20 +2,23 @@
 
 rsync replaces a file with a new one, which belongs to whoever runs rsync. So files of other owners are sent in passes of their own, each
 with a `--chown`, and so are files that must keep another mode. The result is that of cp(1), but the files are still replaced atomically.
-Only those with ACLs or extended attributes, which a new file would not have, are written in place.
+Only those that a new file could not stand for are written in place: those with ACLs or extended attributes and, without root, those of
+other owners.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import posixpath
 import re
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from enum import Enum
 from typing import NamedTuple
 
-from .command import IN_PLACE, split_plan
+from .command import IN_PLACE, KEEP_MODES, split_plan
 from .model import TransferOptions, TransferPlan
 from .sources import PushSources
 
@@ -23,7 +26,7 @@ COMPARED_BYTES = 32 << 20
 """Up to this total size, a push compares the contents of files whose size and time are equal."""
 ROOT_MODE_MASK = 0o755
 """The bits of a source's mode that a new file of root gets, as from cp(1) with the usual umask."""
-MAY_BE_INCOMPLETE = "a file with an ACL or extended attributes may be incomplete until you repeat the push"
+MAY_BE_INCOMPLETE = "a file of another owner, or with an ACL, may be incomplete until you repeat the push"
 """Added to the error of a write in place."""
 
 _READ = 0o444
@@ -77,6 +80,25 @@ def parse_attributes(text: str, files: Mapping[str, ExistingFile]) -> set[str]:
     return {name for name, file in files.items() if str(file.inode) in lines or f"# file: ./{name}" in lines}
 
 
+class Inheritance(Enum):
+    """What a shared directory hands down to new files and directories."""
+
+    GROUP = "group"
+    """By its set-group-ID bit."""
+    ACL = "acl"
+    """By its default ACL, which limits their modes. It may have that bit too."""
+
+
+def find_heirs(names: Iterable[str], shared: Mapping[str, Inheritance]) -> dict[str, Inheritance]:
+    """Return those of the new `names` that are below one of the `shared` directories. "." is the one that receives all."""
+    heirs: dict[str, Inheritance] = {}
+    for name in sorted(names):  # a directory precedes its contents
+        parent = posixpath.dirname(name) or "."
+        if inheritance := shared.get(parent) or heirs.get(parent):
+            heirs[name] = inheritance
+    return heirs
+
+
 class WriteMethod(NamedTuple):
     """The options of rsync that differ between the files of one push."""
 
@@ -100,14 +122,16 @@ class Destination:
     needs_checksum: bool = False
     """Whether sizes and times could hide a change."""
     in_place: frozenset[str] = frozenset()
-    """Files that are overwritten and not replaced, so that they keep their ACLs and extended attributes."""
+    """Files that are overwritten and not replaced, so that they keep their owners, ACLs and extended attributes."""
     login_uid: int | None = None
     other_mode: frozenset[str] = frozenset()
     """The existing files and directories whose mode differs from the source's."""
+    heirs: Mapping[str, Inheritance] = field(default_factory=dict)
+    """The new files and directories in shared directories."""
     warning: str = ""
 
-    def may_set_times(self, uid: int | None) -> bool:
-        """Whether the push may set the times of a file with this owner."""
+    def may_change(self, uid: int | None) -> bool:
+        """Whether the push may set the times and the mode of a file with this owner."""
         return self.is_root or uid == self.login_uid
 
     def adapt_options(self, wanted: TransferOptions) -> TransferOptions:
@@ -124,6 +148,13 @@ class Destination:
             method = self._choose_method(name, file, wanted)
             if name not in self.kept and method != usual:
                 groups.setdefault(method, set()).add(name)
+        if not self.is_root or wanted.chmod:  # otherwise rsync sets no modes anyway
+            methods = {
+                Inheritance.GROUP: usual._replace(chmod=f"Dg+s,{wanted.chmod}".rstrip(",")),
+                Inheritance.ACL: usual._replace(more=("--no-perms",)),
+            }
+            for name, inheritance in self.heirs.items():
+                groups.setdefault(methods[inheritance], set()).add(name)
         return groups
 
     def _choose_method(self, name: str, file: ExistingFile, wanted: TransferOptions) -> WriteMethod:
@@ -134,13 +165,12 @@ class Destination:
             # A rule such as `go-w` or `D755` must start from the node's mode, not from that of the source.
             chmod = f"{stat.S_IMODE(file.mode):04o},{chmod}"
         elif name in self.other_mode and not self.is_root:
-            more += ["--no-perms", "--executability"]
+            more += KEEP_MODES if self.may_change(file.uid) else ["--no-perms"]
         if name in self.in_place:
             chown = wanted.chown
             more.append(IN_PLACE)
-        is_replaced = not stat.S_ISDIR(file.mode) and name not in self.in_place
-        if not is_replaced and not self.may_set_times(file.uid):
-            more.append("--no-times")
+        if not self.may_change(file.uid) and not stat.S_ISLNK(file.mode):
+            more += ["--no-times", "--checksum"]  # without its time, only the content shows that a file is current
         return WriteMethod(chown, chmod, tuple(more))
 
     def _choose_chown(self, file: ExistingFile, wanted: TransferOptions) -> str:
@@ -153,16 +183,15 @@ class Destination:
             group = str(file.gid)
         return f"{user}:{group}" if group else user
 
-    def choose_mode(self, old: int, source: int) -> int:
-        """Return the mode that a regular file has after a push without `--chmod`, as rsync would choose it."""
-        old = stat.S_IMODE(old)
-        if self.is_root:
-            return old
-        if not source & _EXECUTE:
-            return old & ~_EXECUTE
-        if not old & _EXECUTE:
-            return old | (old & _READ) >> 2
-        return old
+
+def follow_executability(old: int, source: int) -> int:
+    """Return the mode that an existing file gets with `KEEP_MODES`."""
+    old = stat.S_IMODE(old)
+    if not source & _EXECUTE:
+        return old & ~_EXECUTE
+    if not old & _EXECUTE:
+        return old | (old & _READ) >> 2
+    return old
 
 
 class RsyncPass(NamedTuple):
@@ -179,8 +208,9 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
     groups = await asyncio.to_thread(destination.group_files, plan.options)
     if not groups and not destination.kept:
         return [RsyncPass(plan)]
-    if len(sources.roots) == 1 and not sources.roots[0].is_directory:
-        # A list cannot give a file another name.
+    is_single_file = len(sources.roots) == 1 and not sources.roots[0].is_directory
+    if is_single_file or not (destination.existing or destination.kept):
+        # A list can neither give a file another name, nor create the destination.
         [method] = groups
         return [RsyncPass(_with_method(plan, method))]
 

@@ -24,7 +24,15 @@ from ..ssh import portable, quote
 from . import conflicts, guard
 from .command import pull_directory
 from .conflicts import Conflict, SentFile
-from .existing import COMPARED_BYTES, Destination, ExistingFile, parse_attributes, parse_existing
+from .existing import (
+    COMPARED_BYTES,
+    Destination,
+    ExistingFile,
+    Inheritance,
+    find_heirs,
+    parse_attributes,
+    parse_existing,
+)
 from .guard import is_within
 from .lockout import Account, NodeLogins, PushedFile, is_sshd_config
 from .model import TransferOptions, TransferPlan, means_contents, remote_path
@@ -262,8 +270,10 @@ class _Precheck:
         """Whether the destination is the name of the only file, and not its directory."""
         self._existing: dict[str, ExistingFile] = {}
         """What the node has in the place of each entry of the sources. "." is the directory that receives them."""
-        self._with_attributes: set[str] = set()
-        """The existing files whose ACL or extended attributes a new file would not get."""
+        self._in_place: set[str] = set()
+        """The existing files whose owner, ACL or extended attributes a new file would not get."""
+        self._shared: dict[str, Inheritance] = {}
+        """The existing directories that hand something down to new files."""
 
     async def finish(self, on_no_aes: Callable[[], None]) -> Destination:
         plan, written = self._plan, remote_path(self._plan.destination)
@@ -318,6 +328,8 @@ class _Precheck:
         elif places[written].kind != "-":
             local = await self._sources.stat_all()
             await self._find_existing(local, parent if self._is_renamed else written)
+        elif await self._is_parent_shared(parent):
+            local = await self._sources.stat_all()
         kept = await self._check_entries()
         await self._check_links(local, kept)
         if not plan.options.delete:
@@ -340,7 +352,9 @@ class _Precheck:
         described = await asyncio.to_thread(dict, parse_existing(await self._ask_many(calls)))
         found = {name: file for name, file in described.items() if name in entry_names}
         self._existing = {entry_names[name]: file for name, file in found.items()}
-        self._with_attributes = {entry_names[name] for name in await self._find_attributes(directory, found)}
+        marked = await self._find_attributes(directory, found)
+        self._shared = _find_shared(found, marked)
+        self._in_place = {entry_names[name] for name, file in found.items() if self._must_overwrite(name, file, marked)}
         if self._plan.options.sudo:
             inside = [f"{directory}/{name}" for name, file in self._existing.items() if stat.S_ISDIR(file.mode)]
             [[hidden]] = await self._script.ask([("find_hidden", directory, *inside)])
@@ -354,16 +368,27 @@ class _Precheck:
             texts += [text for [text] in await self._script.ask(some_calls)]
         return "".join(texts)
 
-    async def _find_attributes(self, directory: str, found: Mapping[str, ExistingFile]) -> list[str]:
-        """Return the files that have an ACL or extended attributes, or whose directory gives new files an ACL."""
-        files = [name for name, file in found.items() if stat.S_ISREG(file.mode)]
-        parents = {name: posixpath.dirname(name) or "." for name in files}
+    async def _find_attributes(self, directory: str, found: Mapping[str, ExistingFile]) -> set[str]:
+        """Return the files that have an ACL or extended attributes, and the directories that have a default ACL."""
         calls = []
-        for pattern, names in ((_KEPT_ATTRIBUTES, files), (_DEFAULT_ACL, set(parents.values()))):
-            paths = [f"./{name}" for name in names]
+        for pattern, is_wanted in ((_KEPT_ATTRIBUTES, stat.S_ISREG), (_DEFAULT_ACL, stat.S_ISDIR)):
+            paths = [f"./{name}" for name, file in found.items() if is_wanted(file.mode)]
             calls += [("find_attributes", directory, pattern, *some) for some in _split(paths, _NAMES_PER_CALL)]
-        marked = await asyncio.to_thread(parse_attributes, await self._ask_many(calls), found)
-        return [name for name in files if name in marked or parents[name] in marked]
+        return await asyncio.to_thread(parse_attributes, await self._ask_many(calls), found)
+
+    def _must_overwrite(self, name: str, file: ExistingFile, marked: set[str]) -> bool:
+        """Whether a new file in its place would have another owner or other attributes."""
+        parent = posixpath.dirname(name) or "."
+        is_foreign = not self._script.is_root and str(file.uid) != self._script.login.uid
+        return stat.S_ISREG(file.mode) and (is_foreign or name in marked or parent in marked)
+
+    async def _is_parent_shared(self, parent: str) -> bool:
+        """Fill `_shared` for a destination that does not exist yet."""
+        calls = [("describe", parent, "./."), ("find_attributes", parent, _DEFAULT_ACL, "./.")]
+        [description], [attributes] = await self._script.ask(calls)
+        found = dict(parse_existing(description))
+        self._shared = _find_shared(found, parse_attributes(attributes, found))
+        return bool(self._shared)
 
     def _refuse_hidden(self, path: str) -> None:
         """Where sudoers allows only rsync, we cannot see whose files root would take."""
@@ -398,11 +423,11 @@ class _Precheck:
                 reason = conflicts.explain_other_type(self._get_target(entry), file.mode, info.st_mode)
                 raise RefusedError(f"nothing was copied, because {reason}")
 
-    def _refuse_shared_file(self, entry: SourceEntry, file: ExistingFile) -> None:
-        """Replacing such a file would drop its attributes, and overwriting it would change its other names, which may be a snapshot."""
-        if entry.name in self._with_attributes and stat.S_ISREG(file.mode) and file.links > 1:
+    def _refuse_linked_file(self, entry: SourceEntry, file: ExistingFile) -> None:
+        """Replacing it would drop its owner or attributes, and overwriting it would change its other names, which may be a snapshot."""
+        if entry.name in self._in_place and file.links > 1:
             raise RefusedError(
-                f"nothing was copied, because {clean(self._get_target(entry))} has both hard links and an ACL or "
+                f"nothing was copied, because {clean(self._get_target(entry))} has hard links, and also another owner, an ACL or "
                 "extended attributes; fix: remove it on the node first, or replace it there by a copy from `cp -a`"
             )
 
@@ -418,14 +443,15 @@ class _Precheck:
                 if file.mode != info.st_mode and not stat.S_ISLNK(file.mode):
                     other_mode.add(entry.name)
                 if not file.looks_like(info):
-                    self._refuse_shared_file(entry, file)
+                    self._refuse_linked_file(entry, file)
                 elif is_small or file.has_other_millisecond(info):
                     needs_checksum = True
         gid = "0" if self._plan.options.sudo else self._script.login.gid
         is_inherited = any(stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID for file in self._existing.values())
         new_group = int(gid) if gid.isdecimal() and not is_inherited else None
-        in_place = self._with_attributes.intersection(existing)
+        in_place = self._in_place.intersection(existing)
         uid = self._script.login.uid
+        new_names = (entry.name for entry in local if entry.name not in existing and entry.name not in kept)
         links = [root.path for root in self._sources.roots if root.name and os.path.islink(root.path)]
         warnings = self._describe_exposed(local), _describe_links(links)
         return Destination(
@@ -437,6 +463,7 @@ class _Precheck:
             in_place=frozenset(in_place),
             login_uid=int(uid) if uid.isdecimal() else None,
             other_mode=frozenset(other_mode),
+            heirs=find_heirs(new_names, self._shared) if self._shared else {},
             warning="; ".join(filter(None, warnings)),
         )
 
@@ -549,6 +576,16 @@ class _Precheck:
             wanted = options.chown.partition(":")[0] or uid
             owner = next((account.name for account in logins.accounts.values() if account.uid == wanted), wanted)
         return PushedFile(path, owner, _apply_chmod(mode, options.chmod), text)
+
+
+def _find_shared(found: Mapping[str, ExistingFile], with_default_acl: set[str]) -> dict[str, Inheritance]:
+    shared = {}
+    for name, file in found.items():
+        if stat.S_ISDIR(file.mode) and name in with_default_acl:
+            shared[name] = Inheritance.ACL
+        elif stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID:
+            shared[name] = Inheritance.GROUP
+    return shared
 
 
 def _split(items: Sequence[_Item], size: int) -> Iterator[Sequence[_Item]]:

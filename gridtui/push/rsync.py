@@ -59,8 +59,10 @@ class Rsync:
         on_progress: OnTransferProgress | None = None,
         file_list: str = "",
         password: str | None = None,
+        umask: int | None = None,
     ) -> None:
         self._password = password
+        self._umask = umask
         self._plan, self._link, self._rate, self._file_list = plan, link, rate, file_list
         self._on_progress = on_progress
         self._node = link.node.name
@@ -145,7 +147,7 @@ class Rsync:
             password_pipe,
         )
         try:
-            process = self._process = await children.start(argv, command.build_environment())
+            process = self._process = await children.start(argv, command.build_environment(), umask=self._umask)
         except OSError as error:
             stderr.feed(f"cannot run rsync on this machine: {error.strerror}\n".encode())
             return self._build_result(None, report, stderr, started), stderr

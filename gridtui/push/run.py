@@ -217,8 +217,18 @@ class TransferRun:
 
     async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
         password = self._passwords.get(link.node.name)
+        umask = None
+        if plan.direction is Direction.PULL and not (plan.options.chmod or plan.options.more):
+            plan = replace(plan, options=replace(plan.options, more=command.KEEP_MODES))
+            umask = 0  # new files get the node's mode
         rsync = Rsync(
-            plan, link, rate=self._rate, on_progress=self._on_progress, file_list=file_list, password=password
+            plan,
+            link,
+            rate=self._rate,
+            on_progress=self._on_progress,
+            file_list=file_list,
+            password=password,
+            umask=umask,
         )
         with self._fanout.running(rsync):
             result = await rsync.finish()

@@ -26,7 +26,7 @@ from ..errors import ShellError, SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble
 from . import command, conflicts, precheck
-from .existing import COMPARED_BYTES, MAY_BE_INCOMPLETE, ROOT_MODE_MASK, Destination
+from .existing import COMPARED_BYTES, MAY_BE_INCOMPLETE, ROOT_MODE_MASK, Destination, Inheritance, follow_executability
 from .model import (
     Direction,
     TransferPlan,
@@ -186,6 +186,8 @@ class _SftpCopier:
         self._reported_at = 0.0
         self._kept: set[bytes] = set()
         self._in_place: set[bytes] = set()
+        self._below_acl: set[bytes] = set()
+        """The new files and directories whose mode a default ACL limits."""
         self._found = Destination()
         self._pulled: dict[bytes, bytes] = {}
         """The source of each local file. The precheck needs a shell to see that two have one name."""
@@ -194,8 +196,13 @@ class _SftpCopier:
         """Upload the sources to the same paths as rsync would (rsync(1), USAGE)."""
         self._found = found
         destination = os.fsencode(remote_path(plan.destination))
-        self._kept = {os.path.join(destination, os.fsencode(name)) if name else destination for name in found.kept}
-        self._in_place = {os.path.join(destination, os.fsencode(name)) for name in found.in_place}
+
+        def locate(name: str) -> bytes:
+            return os.path.join(destination, os.fsencode(name)) if name else destination
+
+        self._kept = set(map(locate, found.kept))
+        self._in_place = set(map(locate, found.in_place))
+        self._below_acl = {locate(name) for name, inheritance in found.heirs.items() if inheritance is Inheritance.ACL}
         several = len(plan.sources) > 1 or destination.endswith(b"/")
         for text in plan.sources:
             source = os.fsencode(text)
@@ -205,8 +212,10 @@ class _SftpCopier:
                 await self._ensure_directory(destination)
                 await self._upload(source, os.path.join(destination, os.path.basename(source)), 0)
             else:
-                if found.in_place:
+                if self._in_place:
                     self._in_place.add(destination)
+                if self._below_acl:
+                    self._below_acl.add(destination)
                 await self._upload(source, destination, 0)
 
     async def _upload(self, source: bytes, target: bytes, depth: int) -> None:
@@ -238,11 +247,19 @@ class _SftpCopier:
         # Set last: the directory may be read-only, and adding files changes its time.
         attributes = self._build_attributes(info)
         if not existed:
+            attributes.permissions = await self._inherit_mode(target, target, attributes.permissions or 0)
             await self._client.setstat(target, attributes)
             return
         attributes.permissions = None
         with contextlib.suppress(asyncssh.SFTPPermissionDenied):  # only the owner may set the time
             await self._client.setstat(target, attributes)
+
+    async def _inherit_mode(self, target: bytes, created: bytes, wanted: int) -> int:
+        """Return the mode for a new target, with what its directory has handed down to the path `created`."""
+        given = (await self._client.stat(created)).permissions or 0
+        if target in self._below_acl:
+            wanted &= given
+        return wanted | given & stat.S_ISGID
 
     def _build_attributes(self, info: os.stat_result) -> asyncssh.SFTPAttrs:
         """Return the mode and times of a new file."""
@@ -252,9 +269,10 @@ class _SftpCopier:
     async def _is_unchanged(
         self, source: bytes, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs
     ) -> bool:
-        if (existing.size, existing.mtime) != (info.st_size, int(info.st_mtime)):
+        has_own_time = target in self._in_place and not self._found.may_change(existing.uid)
+        if existing.size != info.st_size or not (has_own_time or existing.mtime == int(info.st_mtime)):
             return False
-        if not self._found.needs_checksum:
+        if not (has_own_time or self._found.needs_checksum):
             return True
         if info.st_size > COMPARED_BYTES:
             return False  # reading it would take as long as sending it
@@ -273,6 +291,9 @@ class _SftpCopier:
         except (asyncssh.SFTPPermissionDenied, asyncssh.SFTPOpUnsupported):
             if self._found.is_root:
                 raise
+            owner.uid = (await self._client.stat(temporary)).uid
+            with contextlib.suppress(asyncssh.SFTPPermissionDenied, asyncssh.SFTPOpUnsupported):
+                await self._client.setstat(temporary, owner)
 
     async def _upload_file(self, source: bytes, target: bytes, info: os.stat_result) -> None:
         existing = await self._stat(target)
@@ -290,12 +311,17 @@ class _SftpCopier:
             return
         attributes = self._build_attributes(info)
         if existing:
-            attributes.permissions = self._found.choose_mode(existing.permissions or 0, info.st_mode)
+            attributes.permissions = self._choose_mode(info, existing)
+        mode = attributes.permissions or 0
+        is_below_acl = target in self._below_acl
         temporary = _temporary_name(target)
         try:
             # sshd would create it with mode 0644, and another user could open it before the mode is set.
-            async with self._client.open(temporary, "xb", asyncssh.SFTPAttrs(permissions=0o600)):
+            first_mode = mode | 0o600 if is_below_acl else 0o600
+            async with self._client.open(temporary, "xb", asyncssh.SFTPAttrs(permissions=first_mode)):
                 pass
+            if is_below_acl:
+                attributes.permissions = await self._inherit_mode(target, temporary, mode)
             await self._client.put(source, temporary, progress_handler=self._make_progress_handler(), sparse=False)
             if existing:
                 await self._copy_owner(existing, temporary)
@@ -314,15 +340,20 @@ class _SftpCopier:
             await self._client.put(source, target, progress_handler=self._make_progress_handler(), sparse=False)
         except asyncssh.SFTPFailure as error:
             raise _SftpTransferError(f"SFTP: {clean(error.reason, 300)}; {MAY_BE_INCOMPLETE}") from None
-        if self._found.may_set_times(existing.uid):
+        if self._found.may_change(existing.uid):
             await self._client.utime(target, (int(info.st_atime), int(info.st_mtime)))
         self._count_file(info.st_size)
 
     async def _update_mode(self, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs) -> None:
+        mode = self._choose_mode(info, existing)
+        if mode != stat.S_IMODE(existing.permissions or 0):
+            await self._client.chmod(target, mode)
+
+    def _choose_mode(self, info: os.stat_result, existing: asyncssh.SFTPAttrs) -> int:
+        """Return the mode that an existing file has after the push."""
         old = stat.S_IMODE(existing.permissions or 0)
-        new = self._found.choose_mode(old, info.st_mode)
-        if new != old:
-            await self._client.chmod(target, new)
+        is_foreign = self._found.login_uid not in (None, existing.uid)
+        return old if self._found.is_root or is_foreign else follow_executability(old, info.st_mode)
 
     async def _rename(self, temporary: bytes, target: bytes) -> None:
         try:
@@ -384,10 +415,12 @@ class _SftpCopier:
     async def _download_directory(self, source: bytes, target: bytes, info: asyncssh.SFTPAttrs, depth: int) -> None:
         if depth > _MAX_DEPTH:
             raise _SftpTransferError(f"directories are nested too deeply: {clean(source, 300)}")
+        old_mode = None
         try:
             os.mkdir(target, 0o700)
         except FileExistsError:
-            if not stat.S_ISDIR(os.lstat(target).st_mode):
+            old_mode = os.lstat(target).st_mode
+            if not stat.S_ISDIR(old_mode):
                 raise _SftpTransferError(f"{clean(target, 300)} exists and is not a directory") from None
         seen: set[bytes] = set()
         async for name, attributes in self._entries(source):
@@ -395,7 +428,7 @@ class _SftpCopier:
                 raise _SftpTransferError(f"invalid file name from the node: {clean(name, 300)}")
             seen.add(name)
             await self._download(os.path.join(source, name), os.path.join(target, name), attributes, depth + 1)
-        _apply_attributes(target, info)
+        _apply_attributes(target, info, old_mode)
 
     async def _entries(self, directory: bytes) -> AsyncIterator[tuple[bytes, asyncssh.SFTPAttrs]]:
         async for entry in self._client.scandir(directory):
@@ -415,12 +448,13 @@ class _SftpCopier:
             and existing.st_size == size
             and int(existing.st_mtime) == info.mtime
         ):
+            _apply_attributes(target, info, existing.st_mode)
             return
         temporary = _temporary_name(target)
         try:
             os.close(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
             await self._client.get(source, temporary, progress_handler=self._make_progress_handler(), sparse=False)
-            _apply_attributes(temporary, info)
+            _apply_attributes(temporary, info, existing.st_mode if existing else None)
             os.replace(temporary, target)
         except BaseException:
             with contextlib.suppress(OSError, asyncssh.Error):
@@ -470,9 +504,12 @@ def _is_file(info: asyncssh.SFTPAttrs) -> bool:
     return stat.S_ISREG(info.permissions or 0)
 
 
-def _apply_attributes(path: bytes, info: asyncssh.SFTPAttrs) -> None:
-    """Set mode and time. Set-user-ID and other special bits from a node are dropped."""
+def _apply_attributes(path: bytes, info: asyncssh.SFTPAttrs, old_mode: int | None) -> None:
+    """Set mode and time. `old_mode` is None for a new file. Set-user-ID and other special bits from a node are dropped."""
     if info.permissions is not None:
-        os.chmod(path, info.permissions & 0o777)
+        if old_mode is None:
+            os.chmod(path, info.permissions & 0o777)
+        elif stat.S_ISREG(old_mode):
+            os.chmod(path, follow_executability(old_mode, info.permissions) & 0o777)
     if info.mtime is not None and 0 <= info.mtime < 1 << 40:
         os.utime(path, (info.mtime, info.mtime))

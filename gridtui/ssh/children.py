@@ -48,6 +48,7 @@ async def start(
     limit: int = 1 << 16,
     stdin: int = asyncio.subprocess.DEVNULL,
     output: int = asyncio.subprocess.PIPE,
+    umask: int | None = None,
 ) -> ChildProcess:
     """Start a program with, by default, piped outputs and no input. Raises OSError."""
     loop = asyncio.get_running_loop()
@@ -60,6 +61,7 @@ async def start(
         env=env,
         start_new_session=True,
         preexec_fn=_exit_with_parent,
+        umask=-1 if umask is None else umask,
     )
     return ChildProcess(transport, protocol, loop)
 

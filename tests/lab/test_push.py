@@ -130,6 +130,8 @@ def test_a_plain_user(lab: Lab, program: Program, tmp_path: Path) -> None:
     assert "permission denied: /etc/shadow" in unreadable.stderr
 
 
+DEFAULT_ACL = "0200000001000700ffffffff04000700ffffffff20000000ffffffff"
+"""user::rwx, group::rwx, other::---, as Linux stores it."""
 SHARED_FOLDER = """
 mkdir -p /srv/push && cd /srv/push
 mkdir team mine
@@ -163,6 +165,49 @@ def test_a_plain_user_keeps_existing_modes(lab, program, tmp_path, transport):
     found = lab.run("node1", ["stat", "-c", "%a", *paths]).stdout.split()
     assert found == ["2770", "700", *(mode for _, mode in modes.values())]
     assert "; 0 files" in program.run(*push).stderr
+
+
+TEAM_FOLDERS = f"""
+getent group team || groupadd team
+usermod -aG team grid
+for top in /srv/push/ours /srv/push/cp; do
+    mkdir -p $top/group $top/acl $top/plain && cd $top
+    echo old | tee group/notes plain/notes >/dev/null
+    echo new >group/same
+    chown -R lab:team .
+    chmod 2775 group && chmod 770 acl plain && chmod 660 group/notes plain/notes
+    python3 -c "import os; os.setxattr('acl', 'system.posix_acl_default', bytes.fromhex('{DEFAULT_ACL}'))"
+done
+"""
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("transport", [[], ["--sftp", "only"], ["--via", "peers"]], ids=["rsync", "sftp", "peers"])
+def test_a_plain_user_gets_the_result_of_cp_in_shared_folders(lab, program, tmp_path, transport):
+    for name in ("group/notes", "group/a/b/file", "group/same", "acl/file", "acl/a/file", "plain/notes"):
+        fill(tmp_path / "source" / name, 300_000)
+    (tmp_path / "source/group/same").write_text("new\n")
+    lab.run("node1", ["sh", "-ec", TEAM_FOLDERS])
+    push = ("-i", as_grid(lab, program), "push", "-w", "node1", *transport)
+    assert program.run(*push, "source/", "~/push").status == 0
+    lab.run("node1", ["rm", "/home/grid/push/group/same"])  # cp would fail to write what is already there
+    copies = {"": "", "group/a/": "group/missing", "acl/a/": "acl/missing", "acl/file": "acl/renamed"}
+    for source, target in copies.items():
+        done = program.run(*push, f"source/{source}", f"/srv/push/ours/{target}")
+        assert done.status == 0, done
+        copy = f"umask 022; cp -rT /home/grid/push/{source} /srv/push/cp/{target}"
+        lab.run("node1", ["su", "grid", "-c", copy])
+
+    def describe(top):
+        return lab.run("node1", ["sh", "-c", f"find /srv/push/{top} -printf '%P %u %g %m %s\\n' | sort"]).stdout
+
+    assert describe("ours") == describe("cp")
+    assert "; 0 files" in program.run(*push, "source/", "/srv/push/ours").stderr
+
+    lab.run("node1", ["sh", "-c", "cd /srv/push/ours/group; echo secret >notes; chmod 600 notes"])
+    before = describe("ours")
+    assert program.run(*push, "source/group/notes", "/srv/push/ours/group/").status == 1
+    assert describe("ours") == before
 
 
 def test_a_full_disk_names_the_risk_to_a_file_with_attributes(lab, program, tmp_path):

@@ -113,6 +113,18 @@ async def test_a_pull_gives_nobody_rights_here(transfer, source, tmp_path):
     assert read_attributes(tmp_path / "out/n/source/program") == (0, 0, 0o775)
 
 
+async def test_a_pull_keeps_local_modes(transfer, source, tmp_path):
+    pulled = tmp_path / "out/n/source"
+    assert (await transfer(source, tmp_path / "out", Direction.PULL)).ok
+    for name, mode in {"data": 0o700, "secret": 0o600, "app.conf": 0o600, "data/added": 0o640}.items():
+        (pulled / name).chmod(mode)
+    (source / "app.conf").write_text("the newest")
+    (source / "data/added").chmod(0o775)
+    assert (await transfer(source, tmp_path / "out", Direction.PULL)).files == 1
+    modes = [read_attributes(pulled / name)[2] for name in ("data", "secret", "app.conf", "data/added", "new/file")]
+    assert modes == [0o700, 0o600, 0o600, 0o750, 0o664]
+
+
 @pytest.mark.parametrize(
     ("name", "to", "linked", "points_to"),
     [

@@ -192,7 +192,9 @@ class Relay:
         if found.kept - {""}:
             raise RelayError("the sources contain directories of the system or of a home")
         if found.in_place:
-            raise RelayError("existing files must keep their ACLs or extended attributes")
+            raise RelayError("existing files must keep their owners, ACLs or extended attributes")
+        if found.heirs:
+            raise RelayError("new files must get the group or the ACL of their directory")
         if await asyncio.to_thread(found.group_files, self._plan.options):
             raise RelayError("existing files must keep their owners or modes")
         if found.is_root and found.existing:
