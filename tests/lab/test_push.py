@@ -210,6 +210,15 @@ def test_a_plain_user_gets_the_result_of_cp_in_shared_folders(lab, program, tmp_
     assert describe("ours") == before
 
 
+def test_a_broadcast_of_a_read_only_directory_leaves_nothing(lab, program, tmp_path):
+    fill(tmp_path / "source/raw/data", 1000).parent.chmod(0o555)
+    for seed in (1, 2):
+        fill(tmp_path / "source/model", 2 << 20, seed)
+        done = program.run("-i", as_grid(lab, program), "push", "--json", "--via", "peers", "source/", "~/push")
+        assert {result["via"] for result in done.json["results"]} == {"peers"}, done
+    assert lab.run("node1", ["find", "/home/grid", "-name", ".gridtui-peers-*"]).stdout == ""
+
+
 def test_a_full_disk_names_the_risk_to_a_file_with_attributes(lab, program, tmp_path):
     prepare = "mkdir /srv/push; mount -t tmpfs -o size=1m none /srv/push; echo old >/srv/push/file"
     acl = "0200000001000600ffffffff02000600e803000004000000ffffffff10000600ffffffff20000000ffffffff"

@@ -101,7 +101,10 @@ async def broadcast(
 def _check_plan(plan: TransferPlan, nodes: Sequence[Node]) -> None:
     if problem := find_rsync_problem():
         raise RelayError(problem)
+    # The deletion would follow the copy, and so obey the new version of a file of rules, unlike its dry run.
+    deletes_by_rules = plan.options.delete and any(word.startswith("--filter") for word in plan.options.filters)
     for feature, used in (
+        ("--delete with --filter", deletes_by_rules),
         ("pull", plan.direction is not Direction.PUSH),
         ("--dry-run", plan.options.dry_run),
         ("--sudo", plan.options.sudo),

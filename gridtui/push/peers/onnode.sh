@@ -80,9 +80,16 @@ sweep_keys() { # remove expired lines of earlier runs
     done
 }
 
+remove_stage() { # path. It may have read-only directories. Its files are links to the installed ones, and keep their mode
+    find "$1" -type d ! -perm -700 -exec chmod u+rwx {} \;
+    rm -rf "$1"
+} 2>/dev/null
+
 sweep_directories() { # remove stale directories of killed runs; only exact mktemp names match
     for where in "${base:-/}/.gridtui-peers-" /tmp/gridtui-peers-; do
-        find "${where%/*}/" -maxdepth 1 -type d -user "$(id -u)" -name "${where##*/}????????" -mtime +1 -exec rm -rf {} + 2>/dev/null
+        for stale in "$where"????????; do
+            [ -z "$(find "$stale" -prune -type d -user "$(id -u)" -mtime +1 2>/dev/null)" ] || remove_stage "$stale"
+        done
     done
 }
 
@@ -103,7 +110,10 @@ cleanup() {
         case $(cat "/proc/$grant/comm" 2>/dev/null) in sshd*) kill -TERM "$grant" 2>/dev/null ;; esac
     done
     kill -TERM 0
-    rm -rf "$stage" "$tmp" 2>/dev/null || { sleep 0.3; rm -rf "$stage" "$tmp"; }
+    rm -rf "$stage" "$tmp" 2>/dev/null && return
+    sleep 0.3
+    remove_stage "$stage"
+    rm -rf "$tmp"
 }
 trap cleanup EXIT
 trap 'exit 1' HUP INT TERM PIPE

@@ -63,6 +63,18 @@ async def test_copy_and_delete(cluster: Cluster, tmp_path: Path, size: int, via:
         assert not {entry for entry in os.listdir(tmp_path / name) if entry.startswith((".ssh", ".gridtui"))}
 
 
+async def test_a_deletion_obeys_the_rules_that_its_dry_run_has_seen(cluster: Cluster, tmp_path: Path) -> None:
+    source = fill(tmp_path / "source/model", 3 << 20).parent
+    (source / ".rules").write_text("")
+    checkpoints = [fill(tmp_path / name / "target/a.ckpt", 1) for name in "ab"]
+    for checkpoint in checkpoints:
+        checkpoint.with_name(".rules").write_text("*.ckpt\n")
+    options = TransferOptions(delete=True, filters=("--filter=:- .rules",))
+    results = await broadcast(TransferPlan((f"{source}/",), "target", options=options), *cluster)
+    assert [(one.status, one.deleted) for one in results] == [(TransferStatus.OK, 0)] * 2
+    assert all(checkpoint.exists() for checkpoint in checkpoints)
+
+
 async def test_a_stop_cancels_all_nodes(cluster: Cluster, tmp_path: Path) -> None:
     stop = Stop()
 
