@@ -427,6 +427,16 @@ OTHERS = """
         config.PARSED = dict([path.read_text().split("=")])
         return pool.submit(lambda: len(config.PARSED)).result()
 
+    def find_metric(name): return getattr(sys.modules[__name__], "metric_" + name, None)
+    def list_limits(): return [name for name in globals() if name.startswith("LIMIT_")]
+    def inspect_script(pool):
+        return pool.submit(find_metric, "mean").result(), pool.submit(list_limits).result()
+
+    def read_named(name): return os.getenv(name)
+    def computed_variable(pool):
+        os.environ[name := "-".join(["LATE", "NAME"]).replace("-", "_")] = "1"
+        return pool.submit(read_named, name).result()
+
     def joblib_backend(pool):
         import gridtui.joblib, joblib
         config.LR = 0.75
@@ -443,6 +453,7 @@ OTHER_NAMES += [
     "conditional_setting",
 ]
 OTHER_NAMES += ["embedded_secret", "script_setting", "subfolder", "secret_from_file"]
+OTHER_NAMES += ["inspect_script", "computed_variable"]
 
 FILES = {"input.txt": "content", ".gitignore": "*.big", "weights.big": ""}
 IMPORTS = """
@@ -528,8 +539,13 @@ def test_a_module_that_the_node_imports_again_is_named(run: ScriptRun) -> None:
 def test_variables_that_are_not_sent_are_named(run: ScriptRun) -> None:
     assert "API_TOKEN" in run.warnings["unsent_variables"]
     assert "FROM_SHELL" in run.warnings["unsent_variables"]
+    assert "reads the variable LATE_NAME" in run.warnings["computed_variable"]
     stored = [path for path in (run.folder.parent / "state").rglob("*") if path.is_file()]
     assert not [path for path in stored if b"hunter2" in path.read_bytes()]
+
+
+def test_a_function_that_inspects_the_script_is_named(run: ScriptRun) -> None:
+    assert re.findall(r"(\w+) looks into the script", "".join(run.warnings.values())) == ["find_metric", "list_limits"]
 
 
 def test_a_secret_in_a_sent_variable_is_named(run: ScriptRun) -> None:

@@ -51,9 +51,9 @@ from . import environments, payload, results
 from .environments import Environment, RunOnNodes
 from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, TIMED, VERSION
 from .options import resolve_paths
-from .pickling import send_own_code
+from .pickling import list_script_inspectors, send_own_code
 from .results import CallFailure, JobError
-from .variables import find_embedded_secrets
+from .variables import find_embedded_secrets, select_own
 
 if TYPE_CHECKING:
     from ..jobs import Jobs
@@ -230,6 +230,12 @@ class FunctionCalls:
             raise
         (directory / NUMBERS_FILE).write_text(" ".join(map(str, numbers)))
         self._warn_of_variables(withheld, submission.spec)
+        for name in list_script_inspectors():
+            self._warn_once(
+                f"inspector {name}",
+                f"{name} looks into the script by computed names, but nodes get only what the code names; "
+                "fix: put these values into a dictionary, or into a module",
+            )
         futures = []
         for number, (part, counts) in zip(numbers, parts, strict=True):
             ids = [JobId(number, index) for index in part.array] or [JobId(number)]
@@ -284,6 +290,7 @@ class FunctionCalls:
             )
 
     def _warn_of_differences(self, job: Job, spec: Spec, differences: results.Differences) -> None:
+        self._warn_of_variables(select_own(differences.unset_variables), spec)
         for place in differences.lost_settings:
             self._warn_once(
                 f"setting {place}",

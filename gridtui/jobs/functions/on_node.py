@@ -7,6 +7,7 @@ results go on the last line of the log, which saves a file transfer.
 import base64
 import builtins
 import contextlib
+import copy
 import gc
 import importlib
 import io
@@ -21,7 +22,7 @@ import threading
 import time
 import traceback
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from importlib.machinery import PathFinder
 from importlib.util import find_spec, spec_from_loader
 from multiprocessing.reduction import ForkingPickler
@@ -42,6 +43,8 @@ SETTING_MARK = b"gridtui-lost-setting:"
 """It precedes the file and line of a `PackageSetting` that was not repeated."""
 WRITTEN_MARK = b"gridtui-written:"
 """It precedes a file that the function has written outside the job's directory."""
+VARIABLE_MARK = b"gridtui-unset:"
+"""It precedes an environment variable that the function has looked for in vain."""
 MAX_MARKS = 50
 MAX_MARKED_BYTES = 500
 MAX_INLINE_BYTES = 3000
@@ -78,9 +81,10 @@ subclasses: List[type] = []  # noqa: UP006
 """Keeps them alive: a class refers to its subclasses only weakly."""
 missing_paths: List[str] = []  # noqa: UP006
 lost_settings: List[str] = []  # noqa: UP006
+unset_variables: List[str] = []  # noqa: UP006
 written_paths: List[str] = []  # noqa: UP006
-PATH_MODULES = frozenset(("configparser", "genericpath", "glob", "os", "pathlib", "posixpath"))
-"""They look for files on behalf of their caller."""
+LOOKUP_MODULES = frozenset(("collections", "configparser", "genericpath", "glob", "os", "pathlib", "posixpath"))
+"""They look for files or variables on behalf of their caller."""
 UNWANTED_PATH = re.compile(r"^/(dev|proc|sys|run)/|^/tmp/(tmp|.*/)|/\.|/__pycache__/")
 """Devices, and the usual places of libraries' caches and temporary files."""
 
@@ -169,7 +173,7 @@ def is_job_directory(path: Any = ".") -> bool:
 
 def is_own_lookup(frame: Any) -> bool:
     """Libraries try many paths, which need not be the same on all machines."""
-    while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] in PATH_MODULES:
+    while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] in LOOKUP_MODULES:
         frame = frame.f_back
     name = frame.f_globals.get("__name__")
     return name == "__main__" or name in modules
@@ -182,7 +186,20 @@ def note_missing(path: str) -> None:
         missing_paths.append(path)
 
 
+class WatchedEnvironment(os._Environ):  # type: ignore[type-arg]
+    """Notes the variables that the caller's code does not find. Their names may be computed."""
+
+    def __getitem__(self, name: str) -> Any:
+        try:
+            return super().__getitem__(name)
+        except KeyError:
+            if len(unset_variables) < MAX_MARKS and name not in unset_variables and is_own_lookup(sys._getframe(1)):
+                unset_variables.append(name)
+            raise
+
+
 def watch_lookups() -> None:
+    os.environ.__class__ = WatchedEnvironment
     lookups = [(os, "stat"), (os, "lstat"), (os, "listdir"), (os, "scandir"), (io, "open"), (builtins, "open")]
     for module, name in lookups:
         watched = WatchedLookup(module, name)
@@ -527,6 +544,18 @@ def keep_globals() -> Any:
         namespace.update(original)
 
 
+def copy_call(function: Any, call: Any) -> Any:
+    """Give a call objects of its own, as it would have without a bundle. It may change them."""
+    uncopied = {id(sentinel): sentinel for sentinel in sentinels.values()}
+    if isinstance(function, partial) and function.func is call_initialised:
+        initialiser = function.args[0]  # it runs only once, and its arguments may be large
+        uncopied[id(initialiser)] = initialiser
+    try:
+        return copy.deepcopy((function, call), uncopied)
+    except Exception:  # it holds a module or a lock, which a process pool would have refused
+        return function, call
+
+
 def run(stream: BinaryIO) -> int:
     """Run this job's calls and return the exit status."""
     version, payload = VERSION, load_calls(PAYLOAD_DIR)
@@ -541,22 +570,22 @@ def run(stream: BinaryIO) -> int:
             )
         write_failure(stream, error, all_calls=True)
         return 1
+    is_timed = TIMED in os.environ
     watch_lookups()
     sys.addaudithook(note_written)
     status, began = 0, time.monotonic()
-    for arguments, keywords in calls:
+    for position, call in enumerate(calls, 1):
         try:
-            if function is None:
+            is_last = position == len(calls)
+            called, (arguments, keywords) = (function, call) if is_last else copy_call(function, call)
+            if called is None:
                 called, *arguments = arguments
-                result = called(*arguments, **keywords)
-            else:
-                result = function(*arguments, **keywords)
-            write_record(stream, ("result", result))
+            write_record(stream, ("result", called(*arguments, **keywords)))
         except BaseException as error:
             write_failure(stream, error)
             status = EXIT_RAISED
         stream.flush()  # preserve finished results if the job is killed
-    if TIMED in os.environ:
+    if is_timed:
         sys.stdout.flush()
         os.write(1, b"\n%s%.6f\n" % (SECONDS_MARK, time.monotonic() - began))
     return status
@@ -584,6 +613,7 @@ def main() -> int:
         IMPORTED_MARK: imported_again,
         MISSING_MARK: missing_paths,
         SETTING_MARK: lost_settings,
+        VARIABLE_MARK: unset_variables,
         WRITTEN_MARK: list_remaining(written_paths),
     }
     for mark, texts in marked.items():

@@ -67,6 +67,8 @@ _unloaded: dict[str, tuple[str, bool]] = {}
 """The caller's modules that only pickled functions import: (file, is a package) by name."""
 _imported_packages: set[str] = set()
 """The packages that pickled functions import when they run."""
+_script_inspectors: set[str] = set()
+"""Pickled functions that may look for any name in the script."""
 _specs: dict[str, object] = {}
 """`__spec__` of the caller's modules, to detect reloads."""
 
@@ -143,6 +145,10 @@ def describe_program() -> tuple[dict[str, ModuleType], dict[str, str], set[str]]
     """Return the caller's modules, their sources, and the packages that pickled functions import."""
     sources = {name: _read_source(_get_file(module)) for name, module in _own_modules.items()}
     return _own_modules, sources, _imported_packages
+
+
+def list_script_inspectors() -> list[str]:
+    return sorted(_script_inspectors)
 
 
 def _get_file(module: ModuleType) -> str:
@@ -250,6 +256,16 @@ def _find_home(function: Any) -> ModuleType | None:
         return None
     module = _own_modules.get(function.__globals__.get("__name__", ""))
     return module if module and vars(module) is function.__globals__ else None
+
+
+def _inspects_script(references: References, home: ModuleType, used_globals: dict[str, Any]) -> bool:
+    """Whether a function may read a variable of the script that is not sent. `globals()["NAME"]` gets its value."""
+    script = sys.modules["__main__"]
+    if "__main__" in references.imports or any(value is script for value in used_globals.values()):
+        return True
+    if "modules" in references.names:
+        return "__main__" in references.strings or (home is script and "__name__" in references.globals)
+    return home is script and "globals" in references.globals and references.strings.isdisjoint(vars(script))
 
 
 def _list_creation_hooks(kind: type) -> list[tuple[type, str]]:
@@ -403,6 +419,8 @@ class _StatePickler(_CodePickler):
         references = find_references(function.__code__)
         self._follow(references, home.__package__ or "")
         reads_own_module = "modules" in references.names and "__name__" in references.globals
+        if _inspects_script(references, home, used_globals):
+            _script_inspectors.add(function.__qualname__)
         if reads_own_module or references.globals & _READS_ANY_GLOBAL:
             if home.__name__ == "__main__":  # among all its variables is the executor itself
                 used_globals.update(dict.fromkeys(references.strings & vars(home).keys()))

@@ -34,6 +34,7 @@ from .on_node import (
     RESULTS,
     SECONDS_MARK,
     SETTING_MARK,
+    VARIABLE_MARK,
     WRITTEN_MARK,
 )
 from .pickling import is_own
@@ -176,6 +177,7 @@ class Differences(NamedTuple):
     """The file and line of each."""
     written_paths: list[str]
     """Files outside the job's directory."""
+    unset_variables: list[str]
 
 
 def read_differences(log: Path) -> Differences:
@@ -185,7 +187,7 @@ def read_differences(log: Path) -> Differences:
         matches = re.findall(rb"\n%s([^\n]+)(?=\n)" % mark, tail)
         return [clean(text, 500) for text in matches[:MAX_MARKS]]
 
-    return Differences(*map(read_marked, (IMPORTED_MARK, MISSING_MARK, SETTING_MARK, WRITTEN_MARK)))
+    return Differences(*map(read_marked, (IMPORTED_MARK, MISSING_MARK, SETTING_MARK, WRITTEN_MARK, VARIABLE_MARK)))
 
 
 def result_file(key: AttemptKey) -> str:

@@ -52,6 +52,11 @@ def choose_variables(references: References, sources: Collection[str]) -> Variab
     return Variables(tuple(sent), frozenset(withheld))
 
 
+def select_own(names: Iterable[str]) -> set[str]:
+    """Return those of the variables that this process has, and that do not describe a machine."""
+    return {name for name in names if name in os.environ and not _OF_THE_NODE.fullmatch(name)}
+
+
 def find_embedded_secrets(
     paths: Iterable[Path], secret_names: Collection[str], in_files: Iterable[tuple[str, str]] = ()
 ) -> set[str]:
