@@ -255,6 +255,18 @@ class InventoryQueues:
             return f"fix: gridtui -i FILE {words}, where FILE has the nodes that {files} had at the submission"
         return f"fix: {stored.format_command(words)}"
 
+    def list_replaced(self) -> list[Queue]:
+        """Return the queues whose files now have the same names for their busy nodes, but no address in common."""
+        queues = [self.get(id) for id in self.whole.inventories.list_active() if id != self.own.id]
+        replaced = []
+        for queue in queues:
+            has_same_files = self.loaded.files and self.describe(queue).files == self.loaded.files
+            if has_same_files and not (self.is_mixed(queue.id) or self._list_shared(queue) or queue.dispatcher_info()):
+                busy = queue.list_busy_nodes()
+                if busy and busy <= self._fleet.nodes.keys():
+                    replaced.append(queue)
+        return replaced
+
     def list_unattended(self) -> list[Queue]:
         """Return the other inventories' queues that have no dispatcher, and jobs that the fleet can bring forward."""
         self.claim_certain()

@@ -666,6 +666,7 @@ class Jobs:
         """
         stop = stop or Stop()
         await self._claim_earlier()
+        await self._follow_new_addresses()
         awaited = ids or self._list_servable()
         waiter = AwaitedJobs(self._queue, awaited, on_progress)
         with_secrets = self._recover_secrets(awaited)
@@ -696,6 +697,37 @@ class Jobs:
                 await asyncio.sleep(POLL_INTERVAL)
         return waiter.jobs()
 
+    async def _follow_new_addresses(self) -> None:
+        """An inventory whose addresses have all changed looks like another fleet. It is the same if its nodes have the attempts."""
+        if self._fleet.settings.guard.read_only:
+            return
+        for queue in self._queues.list_replaced():
+            attempts = [placed.attempt for placed in queue.placed()]
+            keys_by_node = {
+                node: [attempt.key for attempt in attempts if attempt.node == node] for node in queue.list_busy_nodes()
+            }
+            async with self._open_engines() as engines:
+                found = await self._find_attempts(engines, keys_by_node, "its former address")
+            if found and all(found.intersection(keys) for keys in keys_by_node.values()):
+                await self.when_unlocked(partial(self._queues.whole.inventories.replace, queue.id, self._queues.loaded))
+
+    async def _find_attempts(
+        self, engines: EngineSet, keys_by_node: Mapping[str, Sequence[AttemptKey]], origin: str
+    ) -> set[AttemptKey]:
+        """Return those of the attempts that their nodes know. `origin` describes them in a warning."""
+        found: set[AttemptKey] = set()
+
+        async def ask(node: str, keys: Sequence[AttemptKey]) -> None:
+            try:
+                reports = await engines.get("ssh").poll(node, keys)
+            except GridtuiError as error:
+                self.on_warning(f"cannot ask {node} for the jobs of {origin}: {error}")
+            else:
+                found.update(report.key for report in reports if report.phase is not Phase.UNKNOWN)
+
+        await asyncio.gather(*(ask(node, keys) for node, keys in keys_by_node.items()))
+        return found
+
     async def _claim_earlier(self, named: Collection[int] = ()) -> None:
         """In a mixed queue, claim the jobs that are on the fleet's machines, and the `named` ones that are on none; see `claims.py`."""
         await self.when_unlocked(self._queues.claim_certain)
@@ -703,19 +735,8 @@ class Jobs:
         if not self._queues.is_mixed(earlier.id) or not earlier.has_active_jobs():
             return
         claims = self._queues.claims
-        found: set[AttemptKey] = set()
-
-        async def ask(node: str, keys: Sequence[AttemptKey]) -> None:
-            try:
-                reports = await engines.get("ssh").poll(node, keys)
-            except GridtuiError as error:
-                self.on_warning(f"cannot ask {node} for the jobs of an earlier gridtui: {error}")
-            else:
-                found.update(report.key for report in reports if report.phase is not Phase.UNKNOWN)
-
-        if doubtful := claims.list_doubtful():
-            async with self._open_engines(earlier) as engines:
-                await asyncio.gather(*(ask(node, keys) for node, keys in doubtful.items()))
+        async with self._open_engines(earlier) as engines:
+            found = await self._find_attempts(engines, claims.list_doubtful(), "an earlier gridtui")
         if claims.choose(named, found) or any(map(claims.is_own, named)):
             self._fleet.require_writable()
             await self._dismiss_stand_in(earlier)

@@ -254,6 +254,16 @@ async def test_an_attempt_gets_the_name_of_its_machine(sites, addresses, name, i
     assert (job.state, job.node, job.attempt) == (JobState.RUNNING, name, 1)
 
 
+async def test_wait_follows_new_addresses_if_the_nodes_have_the_jobs(sites):
+    id = await start(sites.open("inventory", "lab", ["n1"]), "n1")
+    sites.worlds["moved"] = sites.worlds.pop("lab")
+    here = sites.open("inventory", "moved", ["n1"])
+    await run(here, Spec("true"))
+    here.cancel([id])
+    (job,) = await here.wait([id])
+    assert (job.state, job.attempt) == (JobState.CANCELLED, 1)
+
+
 async def test_dependencies_and_licences_span_inventories(sites):
     lab, home = sites.open("lab", "lab"), sites.open("home", "home")
     async with dashboard(lab), dashboard(home):
