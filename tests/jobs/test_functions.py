@@ -83,14 +83,17 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 
 @pytest.mark.slow
-async def test_the_calls_of_a_bundle_share_no_objects(fleet: Fleet) -> None:
+async def test_the_calls_of_an_automatic_bundle_share_no_objects(fleet: Fleet) -> None:
     missing = object()
 
     def take(first: dict[str, int], default: object, second: dict[str, int]) -> tuple[int, int, bool]:
         return first.pop("scale", 1), second.pop("scale", 1), default is missing
 
     function = functools.partial(take, {"scale": 10}, missing)
-    assert await fleet.map(function, [{"scale": 20}] * 3, bundle=3) == [(10, 20, True)] * 3
+    calls = [(({"scale": 20},), {})] * 9
+    futures = [future async for some in fleet.calls.submit_bundled(function, calls, at_once=1) for future in some]
+    assert await asyncio.gather(*futures) == [(10, 20, True)] * 9
+    assert len({future.id for future in futures}) < 9
 
 
 async def test_a_map_gives_results_in_the_order_of_its_items(fleet: Fleet) -> None:

@@ -49,7 +49,7 @@ from ..staging.secret_files import SecretFiles, describe_withheld
 from ..workspaces.ignored import describe_ignored_now
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
-from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, TIMED, VERSION
+from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, SEPARATE, TIMED, VERSION
 from .options import resolve_paths
 from .pickling import list_script_inspectors, send_own_code
 from .results import CallFailure, JobError
@@ -167,7 +167,8 @@ class FunctionCalls:
             yield await self.submit(function, wanted, bundle=1, **options)
             return
         at_once = int(options.get("at_once") or 0)
-        timed: dict[str, Any] = options | {"env": {**(options.get("env") or {}), TIMED: "1"}}
+        options["env"] = {**(options.get("env") or {}), SEPARATE: "1"}  # the measured time includes the copies
+        timed: dict[str, Any] = options | {"env": {**options["env"], TIMED: "1"}}
         first = await self.submit(function, wanted[: min(TIMED_CALLS, at_once or TIMED_CALLS)], bundle=1, **timed)
         yield first
         if at_once:  # it holds for each submission by itself

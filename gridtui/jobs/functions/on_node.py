@@ -35,6 +35,8 @@ RESULTS = ".gridtui-results"
 MARK = b"gridtui-result:"
 SECONDS_MARK, TIMED = b"gridtui-seconds:", "_GRIDTUI_TIMED"
 """With this variable, the log says how long the calls took. Results must not, because verification compares them."""
+SEPARATE = "_GRIDTUI_SEPARATE"
+"""With this variable, calls share no objects. Those of a bundle that the user has asked for do, as in a process pool."""
 IMPORTED_MARK = b"gridtui-imported:"
 """In the log, it precedes a module that may lack the caller's changes."""
 MISSING_MARK = b"gridtui-missing:"
@@ -571,13 +573,13 @@ def run(stream: BinaryIO) -> int:
         write_failure(stream, error, all_calls=True)
         return 1
     is_timed = TIMED in os.environ
+    are_separate = SEPARATE in os.environ
     watch_lookups()
     sys.addaudithook(note_written)
     status, began = 0, time.monotonic()
-    for position, call in enumerate(calls, 1):
+    for call in calls:
         try:
-            is_last = position == len(calls)
-            called, (arguments, keywords) = (function, call) if is_last else copy_call(function, call)
+            called, (arguments, keywords) = copy_call(function, call) if are_separate else (function, call)
             if called is None:
                 called, *arguments = arguments
             write_record(stream, ("result", called(*arguments, **keywords)))
