@@ -66,7 +66,7 @@ def test_training_survives_the_loss_of_a_node(lab, program, tmp_path):
     assert float(results[0][1]) > 90
 
     running = start("disturbed")
-    until(lambda: list(program.state.glob("**/2/-.checkpoint/1.*")), timeout=90)
+    until(lambda: list(program.state.glob("gridtui/jobs/*/2/-.checkpoint/1.*")), timeout=90)
     victim = re.search(rb"\[1\] starting at step 0 on (\w+)", running.so_far())[1].decode()
     lab.stop(victim)
     done = running.wait()
