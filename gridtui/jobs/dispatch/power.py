@@ -100,6 +100,10 @@ class PowerStep:
                 if name not in self._waking:
                     self._waking.add(name)
                     self._context.spawn(self._wake(self._fleet.nodes[name]))
+            elif record.attempts and name in self._fleet.nodes:
+                status = self._fleet.status(name)
+                if status.verdict.asleep and status.reach.pending:  # it is woken as soon as it is known to be off
+                    record.unresponsive_for = 0.0
 
     def _wake_needed(self, nodes: Sequence[Node]) -> None:
         now, restrictions = time.time(), self._context.queue.node_restrictions()
