@@ -479,7 +479,8 @@ class _Precheck:
                 paths.append(self._get_target(entry))
         if not paths:
             return ""
-        return f"{_name_first(paths)} is private here, but stays readable for all on the node; fix: add --chmod Fgo-rwx"
+        fix = "push it by itself with --chmod go-rwx"  # that option changes all files of a push
+        return f"{_name_first(paths)} is private here, but stays readable for all on the node; fix: {fix}"
 
     def _locate(self, name: str) -> str:
         return self._unalias(posixpath.normpath(posixpath.join(self._base, name)))
