@@ -190,7 +190,8 @@ def follow_executability(old: int, source: int) -> int:
     if not source & _EXECUTE:
         return old & ~_EXECUTE
     if not old & _EXECUTE:
-        return old | (old & _READ) >> 2
+        readers = old & _READ
+        return old | (readers >> 2)  # whoever may read it may also run it
     return old
 
 

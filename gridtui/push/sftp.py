@@ -259,7 +259,7 @@ class _SftpCopier:
         given = (await self._client.stat(created)).permissions or 0
         if target in self._below_acl:
             wanted &= given
-        return wanted | given & stat.S_ISGID
+        return wanted | (given & stat.S_ISGID)
 
     def _build_attributes(self, info: os.stat_result) -> asyncssh.SFTPAttrs:
         """Return the mode and times of a new file."""
@@ -269,11 +269,15 @@ class _SftpCopier:
     async def _is_unchanged(
         self, source: bytes, target: bytes, info: os.stat_result, existing: asyncssh.SFTPAttrs
     ) -> bool:
-        has_own_time = target in self._in_place and not self._found.may_change(existing.uid)
-        if existing.size != info.st_size or not (has_own_time or existing.mtime == int(info.st_mtime)):
+        if existing.size != info.st_size:
             return False
-        if not (has_own_time or self._found.needs_checksum):
-            return True
+        # The time of another owner's file is not ours to set, so only its content tells.
+        is_foreign = target in self._in_place and not self._found.may_change(existing.uid)
+        if not is_foreign:
+            if existing.mtime != int(info.st_mtime):
+                return False
+            if not self._found.needs_checksum:
+                return True
         if info.st_size > COMPARED_BYTES:
             return False  # reading it would take as long as sending it
         content = await asyncio.to_thread(Path(os.fsdecode(source)).read_bytes)

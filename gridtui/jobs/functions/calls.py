@@ -273,14 +273,18 @@ class FunctionCalls:
 
     def _warn_of_subfolder(self, spec: Spec) -> None:
         """Relative paths would mean other files than in a local pool."""
-        with contextlib.suppress(OSError, ValueError):  # the working directory is gone, or outside the project
-            folder = Path.cwd().relative_to(os.path.realpath(spec.project)) if spec.project else Path()
-            if folder.parts:
-                self._warn_once(
-                    f"folder {folder}",
-                    f"the function runs at the top of the project, not in your working directory {folder}; "
-                    "fix: use paths that are absolute, or relative to the project",
-                )
+        if not spec.project:
+            return
+        try:
+            folder = Path.cwd().relative_to(os.path.realpath(spec.project))
+        except (OSError, ValueError):  # the working directory is gone, or outside the project
+            return
+        if folder.parts:
+            self._warn_once(
+                f"folder {folder}",
+                f"the function runs at the top of the project, not in your working directory {folder}; "
+                "fix: use paths that are absolute, or relative to the project",
+            )
 
     def _warn_of_variables(self, withheld: set[str], spec: Spec) -> None:
         for name in sorted(withheld - {*spec.env, *spec.secrets}):

@@ -594,7 +594,7 @@ def run(stream: BinaryIO) -> int:
 
 
 def list_remaining(paths: List[str]) -> List[str]:  # noqa: UP006
-    """Return the paths that still exist. A file may have been written under a temporary name."""
+    """Return the paths that still exist, and so were no temporary files."""
     return [path for path in paths if os.access(path, os.F_OK)]
 
 
