@@ -20,7 +20,7 @@ from ..._base.store.database import Database
 from ...errors import StateError
 from ...model import clean
 from .schema import name_peers
-from .transaction import ACTIVE
+from .transaction import ACTIVE_SQL
 
 SCHEDULERS = ""
 """Stands for the place of all attempts that a scheduler has."""
@@ -110,10 +110,9 @@ class EarlierJobs:
         return Evidence(is_mixed or (is_part and not complete), addresses, sorted(required), sources)
 
     def _list_busy_nodes(self) -> set[str]:
-        active = ", ".join(f"'{state}'" for state in sorted(ACTIVE))
         rows = self._database.rows(
             "SELECT DISTINCT a.node, a.peers FROM job j JOIN attempt a USING (number, element, attempt)"
-            f" WHERE j.state IN ({active}) AND a.node <> '' AND NOT a.self_placed"
+            f" WHERE j.state IN ({ACTIVE_SQL}) AND a.node <> '' AND NOT a.self_placed"
         )
         return {name for node, peers in rows for name in (node, *name_peers(peers))}
 

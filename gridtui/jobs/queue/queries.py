@@ -40,7 +40,7 @@ from .model import (
 )
 from .schema import attempt_column, name_peers
 from .scope import Scope, split_name
-from .transaction import ACTIVE, SHOWN_STATES, STATES, PendingState, element_of, job_id
+from .transaction import ACTIVE, ACTIVE_SQL, SHOWN_STATES, STATES, PendingState, element_of, job_id
 from .transitions import decode_files, decode_item, is_due
 
 if TYPE_CHECKING:
@@ -56,10 +56,9 @@ _PROGRESS += ", ".join(STATES)
 _LABELLED = "(labels <> '{}' AND EXISTS (SELECT 1 FROM json_each(labels) one WHERE instr(lower(one.key || '=' || one.value), ?)))"
 MAX_WORDS, MAX_WORD_LENGTH = 16, 200
 _PLACED_STATES = ", ".join(f"'{state}'" for state in sorted(PLACED))
-_ACTIVE_STATES = ", ".join(f"'{state}'" for state in sorted(ACTIVE))
 # Without the index hints SQLite scans whole arrays (13 ms for 100,000 elements).
 _ACTIVE_JOBS = "submission s INDEXED BY submission_active CROSS JOIN job j INDEXED BY job_state USING (number)"
-_IS_ACTIVE = f"(stage = 'running' OR engine_queued + engine_held > 0) AND j.state IN ({_ACTIVE_STATES})"
+_IS_ACTIVE = f"(stage = 'running' OR engine_queued + engine_held > 0) AND j.state IN ({ACTIVE_SQL})"
 _MAX_STEPS = 100_000
 
 

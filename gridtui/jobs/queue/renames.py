@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from ...errors import StateError
 from .inventories import NodeIdentity
 from .schema import decode_peers, encode_peers
-from .transaction import ACTIVE, QueueTransaction, job_id
+from .transaction import ACTIVE_SQL, QueueTransaction, job_id
 
 if TYPE_CHECKING:
     from ..._base.store.database import Database
@@ -53,12 +53,11 @@ def record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes) -> None:
 
 def _rename_attempts(tx: QueueTransaction, renames: Mapping[str, str]) -> None:
     """Only those that may still have something on their nodes. The others keep the name under which they ran."""
-    active = ", ".join(f"'{state}'" for state in sorted(ACTIVE))
     rows = tx.cursor.execute(
         "SELECT number, element, a.attempt, a.node, a.peers, a.destination"
         " FROM attempt a JOIN job j USING (number, element) JOIN submission USING (number)"
         f" WHERE {tx.scope.condition} AND NOT a.self_placed"
-        f" AND (a.kept <> '' OR a.lost OR a.attempt = j.attempt AND j.state IN ({active}))"
+        f" AND (a.kept <> '' OR a.lost OR a.attempt = j.attempt AND j.state IN ({ACTIVE_SQL}))"
     ).fetchall()
     for number, element, attempt, node, stored_peers, destination in rows:
         peers = decode_peers(job_id(number, element), stored_peers)

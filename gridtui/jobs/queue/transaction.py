@@ -30,6 +30,8 @@ SHOWN_STATES: dict[str, JobState] = {state: JobState[state.name] for state in ST
 """How users see each stored state."""
 ACTIVE = frozenset[StoredState]({*PLACED, *PendingState})
 """States in which an engine has the job."""
+ACTIVE_SQL = ", ".join(f"'{state}'" for state in sorted(ACTIVE))
+"""The same, for `state IN (...)`."""
 _COUNTS = ", ".join(STATES)
 _WAITING = (JobState.QUEUED, JobState.HELD, *PendingState)
 
