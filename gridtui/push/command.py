@@ -33,6 +33,8 @@ IN_PLACE = "--inplace"
 """Write into the existing file. rsync does not accept it together with `--partial-dir`."""
 KEEP_MODES = ("--no-perms", "--executability")
 """Existing files keep their mode, except for the execute bits. The umask applies to new ones."""
+COMPARE_NANOSECONDS = "--modify-window=-1"
+"""By default, rsync skips a file that has changed within one second and kept its size. The receiver needs rsync 3.1.3."""
 _PULL_OPTIONS = ("--no-devices", "--chmod=Fug-s")
 """A node's device files and set-user-ID programs must give nobody rights on this machine."""
 

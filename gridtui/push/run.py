@@ -218,9 +218,14 @@ class TransferRun:
     async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
         password = self._passwords.get(link.node.name)
         umask = None
-        if plan.direction is Direction.PULL and not (plan.options.chmod or plan.options.more):
-            plan = replace(plan, options=replace(plan.options, more=command.KEEP_MODES))
-            umask = 0  # new files get the node's mode
+        if plan.direction is Direction.PULL and not plan.options.more:
+            more: list[str] = []
+            if not plan.options.chmod:
+                more += command.KEEP_MODES
+                umask = 0  # new files get the node's mode
+            if await asyncio.to_thread(_stores_nanoseconds, command.pull_directory(plan, link.node.name)):
+                more.append(command.COMPARE_NANOSECONDS)
+            plan = replace(plan, options=replace(plan.options, more=tuple(more)))
         rsync = Rsync(
             plan,
             link,
@@ -273,6 +278,17 @@ def _failed(node: Node, reason: str, exit: int | None = None) -> TransferResult:
 
 def _skipped(node: str, reason: str) -> TransferResult:
     return TransferResult(node, TransferStatus.SKIPPED, error=reason)
+
+
+def _stores_nanoseconds(directory: str) -> bool:
+    """Whether files in a local directory keep their exact times. On exFAT or NTFS, they would always seem changed."""
+    exact = 1_600_000_000_123_456_789
+    try:
+        with tempfile.TemporaryFile(dir=directory) as file:
+            os.utime(file.fileno(), ns=(exact, exact))
+            return os.fstat(file.fileno()).st_mtime_ns == exact
+    except OSError:
+        return False
 
 
 async def _lock_directory(handle: int, wait: float) -> bool:

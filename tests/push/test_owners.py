@@ -113,6 +113,17 @@ async def test_a_pull_gives_nobody_rights_here(transfer, source, tmp_path):
     assert read_attributes(tmp_path / "out/n/source/program") == (0, 0, 0o775)
 
 
+@only_rsync
+async def test_a_pull_notices_a_change_within_one_second(transfer, tmp_path):
+    counter = tmp_path / "counter"
+    for step in (1, 2):
+        counter.write_text(str(step))
+        os.utime(counter, (1e9, 1e9 + step / 10))
+        assert (await transfer(counter, tmp_path / "out", Direction.PULL)).files == 1
+        assert (tmp_path / "out/n/counter").read_text() == str(step)
+    assert (await transfer(counter, tmp_path / "out", Direction.PULL)).files == 0
+
+
 async def test_a_pull_keeps_local_modes(transfer, source, tmp_path):
     pulled = tmp_path / "out/n/source"
     assert (await transfer(source, tmp_path / "out", Direction.PULL)).ok
