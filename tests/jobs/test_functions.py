@@ -96,6 +96,15 @@ async def test_the_calls_of_an_automatic_bundle_share_no_objects(fleet: Fleet) -
     assert len({future.id for future in futures}) < 9
 
 
+@pytest.mark.slow
+async def test_arguments_that_cannot_be_copied_give_a_warning(fleet: Fleet, caplog) -> None:
+    calls = [(({"library": io},), {})] * 9
+    futures = [future async for some in fleet.calls.submit_bundled(len, calls, at_once=1) for future in some]
+    assert await asyncio.gather(*futures) == [1] * 9
+    [warning] = [warning for warning in caplog.messages if "chunksize=1" in warning]
+    assert "'module' object" in warning
+
+
 async def test_a_map_gives_results_in_the_order_of_its_items(fleet: Fleet) -> None:
     offset = 10
 

@@ -324,6 +324,12 @@ class FunctionCalls:
                 f"the function has written {written} on {job.node}, which does not come back; "
                 'fix: pass project=".", and write to a path within it',
             )
+        for error in differences.copy_errors:
+            self._warn_once(
+                "shared arguments",
+                f"cannot copy the arguments for each call ({error}), so later calls may see what a call changes in them; "
+                "fix: pass chunksize=1",
+            )
         for name in differences.imported_modules:
             self._warn_once(
                 f"module {name}",

@@ -47,6 +47,8 @@ WRITTEN_MARK = b"gridtui-written:"
 """It precedes a file that the function has written outside the job's directory."""
 VARIABLE_MARK = b"gridtui-unset:"
 """It precedes an environment variable that the function has looked for in vain."""
+SHARED_MARK = b"gridtui-shared:"
+"""It precedes the reason why the calls of an automatic bundle could not get their own arguments."""
 MAX_MARKS = 50
 MAX_MARKED_BYTES = 500
 MAX_INLINE_BYTES = 3000
@@ -84,6 +86,7 @@ subclasses: List[type] = []  # noqa: UP006
 missing_paths: List[str] = []  # noqa: UP006
 lost_settings: List[str] = []  # noqa: UP006
 unset_variables: List[str] = []  # noqa: UP006
+copy_errors: List[str] = []  # noqa: UP006
 written_paths: List[str] = []  # noqa: UP006
 LOOKUP_MODULES = frozenset(("collections", "configparser", "genericpath", "glob", "os", "pathlib", "posixpath"))
 """They look for files or variables on behalf of their caller."""
@@ -554,7 +557,9 @@ def copy_call(function: Any, call: Any) -> Any:
         uncopied[id(initialiser)] = initialiser
     try:
         return copy.deepcopy((function, call), uncopied)
-    except Exception:  # it holds a module or a lock, which a process pool would have refused
+    except Exception as error:  # it holds a module or a stream, which a process pool would have refused
+        if not copy_errors:
+            copy_errors.append(repr(error))
         return function, call
 
 
@@ -573,13 +578,13 @@ def run(stream: BinaryIO) -> int:
         write_failure(stream, error, all_calls=True)
         return 1
     is_timed = TIMED in os.environ
-    are_separate = SEPARATE in os.environ
+    needs_copies = SEPARATE in os.environ and (len(calls) > 1 or is_timed)  # copying counts towards the time
     watch_lookups()
     sys.addaudithook(note_written)
     status, began = 0, time.monotonic()
     for call in calls:
         try:
-            called, (arguments, keywords) = copy_call(function, call) if are_separate else (function, call)
+            called, (arguments, keywords) = copy_call(function, call) if needs_copies else (function, call)
             if called is None:
                 called, *arguments = arguments
             write_record(stream, ("result", called(*arguments, **keywords)))
@@ -615,6 +620,7 @@ def main() -> int:
         IMPORTED_MARK: imported_again,
         MISSING_MARK: missing_paths,
         SETTING_MARK: lost_settings,
+        SHARED_MARK: copy_errors,
         VARIABLE_MARK: unset_variables,
         WRITTEN_MARK: list_remaining(written_paths),
     }

@@ -34,6 +34,7 @@ from .on_node import (
     RESULTS,
     SECONDS_MARK,
     SETTING_MARK,
+    SHARED_MARK,
     VARIABLE_MARK,
     WRITTEN_MARK,
 )
@@ -178,6 +179,8 @@ class Differences(NamedTuple):
     written_paths: list[str]
     """Files outside the job's directory."""
     unset_variables: list[str]
+    copy_errors: list[str]
+    """Why the calls of a bundle share their arguments."""
 
 
 def read_differences(log: Path) -> Differences:
@@ -187,7 +190,14 @@ def read_differences(log: Path) -> Differences:
         matches = re.findall(rb"\n%s([^\n]+)(?=\n)" % mark, tail)
         return [clean(text, 500) for text in matches[:MAX_MARKS]]
 
-    return Differences(*map(read_marked, (IMPORTED_MARK, MISSING_MARK, SETTING_MARK, WRITTEN_MARK, VARIABLE_MARK)))
+    return Differences(
+        imported_modules=read_marked(IMPORTED_MARK),
+        missing_paths=read_marked(MISSING_MARK),
+        lost_settings=read_marked(SETTING_MARK),
+        written_paths=read_marked(WRITTEN_MARK),
+        unset_variables=read_marked(VARIABLE_MARK),
+        copy_errors=read_marked(SHARED_MARK),
+    )
 
 
 def result_file(key: AttemptKey) -> str:
