@@ -68,21 +68,25 @@ def test_a_sweep_survives_suspension_of_the_caller(lab: Lab, tmp_path: Path) -> 
 
 
 SAVE = """
-import sys, tempfile, gridtui
+import os, sys, tempfile, gridtui
 
 def save(path):
     tempfile.mkstemp()
     open(path, "w").close()
 
+def save_atomically(path):
+    os.replace(tempfile.mkstemp()[1], path)
+
 with gridtui.Executor(sys.argv[1:], cpus=0.1) as pool:
     pool.submit(save, "/dev/null").result()
     print("next", file=sys.stderr)
-    pool.submit(save, "/tmp/result-of-save.txt").result()
+    pool.submit(WRITER, "/tmp/result-of-save.txt").result()
 """
 
 
-def test_a_file_outside_the_project_is_named(lab: Lab, tmp_path: Path) -> None:
-    (tmp_path / "save.py").write_text(SAVE)
+@pytest.mark.parametrize("writer", ["save", "save_atomically"])
+def test_a_file_outside_the_project_is_named(lab: Lab, tmp_path: Path, writer: str) -> None:
+    (tmp_path / "save.py").write_text(SAVE.replace("WRITER", writer))
     (tmp_path / "slots.yaml").write_text("lab:\n  vars: {gridtui_slots: 2}\n")
     words = [sys.executable, tmp_path / "save.py", lab.inventory, tmp_path / "slots.yaml"]
     state = {"XDG_STATE_HOME": str(tmp_path / "state")}

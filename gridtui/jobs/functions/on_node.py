@@ -219,11 +219,14 @@ def watch_lookups() -> None:
 
 
 def note_written(event: str, arguments: Any) -> None:
-    """An audit hook that notes the files which are opened for writing, and which nobody will fetch."""
-    if event != "open" or len(written_paths) >= MAX_MARKS:
+    """An audit hook that notes the files which are written or moved to a place from which nobody will fetch them."""
+    if event == "open" and arguments[2] & (os.O_WRONLY | os.O_RDWR):
+        path = arguments[0]
+    elif event == "os.rename":
+        path = arguments[1]
+    else:
         return
-    path, _, flags = arguments
-    if isinstance(path, int) or not flags & (os.O_WRONLY | os.O_RDWR):
+    if isinstance(path, int) or len(written_paths) >= MAX_MARKS:
         return
     with contextlib.suppress(OSError, TypeError):  # the working directory is gone
         path = os.path.abspath(os.fsdecode(path))
