@@ -9,14 +9,22 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 
 from .._base import platform
 from ..model import Node
 from ..ssh import portable, preamble, system
-from .model import PARTIAL_DIRECTORY, Direction, TransferOptions, TransferPlan, normalise_destination, remote_path
+from .model import (
+    PARTIAL_DIRECTORY,
+    WILDCARD,
+    Direction,
+    TransferOptions,
+    TransferPlan,
+    normalise_destination,
+    remote_path,
+)
 
 BUSY = "gridtui-push-busy"
 """Printed to standard error by the node if the destination is locked."""
@@ -144,7 +152,9 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
     return [*words, *wanted.filters, *wanted.more]
 
 
-def split_plan(plan: TransferPlan, is_listed: bool) -> tuple[TransferPlan | None, TransferPlan]:
+def split_plan(
+    plan: TransferPlan, is_listed: bool, replaced_directories: Sequence[str] = ()
+) -> tuple[TransferPlan | None, TransferPlan]:
     """Return the plans that delete and that copy, for a push with a file list: rsync deletes only in directories that it sends.
 
     If every file `is_listed`, the copy needs no filters and no recursion.
@@ -152,11 +162,21 @@ def split_plan(plan: TransferPlan, is_listed: bool) -> tuple[TransferPlan | None
     wanted = plan.options
     only_delete = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
     deletion = replace(wanted, chmod="", chown="", checksum=False, more=(*wanted.more, *only_delete))
-    # --force lets a file replace a directory, as --delete would.
-    force = ["--force"] if wanted.delete else []
+    force = []
+    if wanted.filters and not wanted.dry_run:
+        # Only the deletion knows which files the filters protect. It removes a directory if it does not see the file that replaces it.
+        hidden = (f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories)
+        deletion = replace(deletion, filters=(*hidden, *wanted.filters))
+    elif wanted.delete:
+        force = ["--force"]  # lets a file replace a directory, as --delete would
     recursive = [] if is_listed else ["--recursive"]
     copy = replace(wanted, delete=False, filters=(), more=(*wanted.more, *force, *recursive))
     return replace(plan, options=deletion) if wanted.delete else None, replace(plan, options=copy)
+
+
+def _escape_rule(name: str) -> str:
+    """In a filter rule, a backslash is special only if there is also a wildcard (rsync(1), PATTERN MATCHING RULES)."""
+    return re.sub(r"[*?[\\]", r"\\\g<0>", name) if WILDCARD.search(name) else name
 
 
 def build_argv(

@@ -18,6 +18,8 @@ from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import NamedTuple
 
+from ..errors import InputError
+from ..model import clean
 from .command import IN_PLACE, KEEP_MODES, split_plan
 from .model import TransferOptions, TransferPlan
 from .sources import PushSources
@@ -126,9 +128,13 @@ class Destination:
     login_uid: int | None = None
     other_mode: frozenset[str] = frozenset()
     """The existing files and directories whose mode differs from the source's."""
+    replaced_directories: tuple[str, ...] = ()
+    """The directories in whose place the source has a file or link."""
     heirs: Mapping[str, Inheritance] = field(default_factory=dict)
     """The new files and directories in shared directories."""
     warning: str = ""
+    rsync_path: str | None = ""
+    """The destination in a form in which rsync cannot take it for a pattern of other paths. None if there is no such form."""
 
     def may_change(self, uid: int | None) -> bool:
         """Whether the push may set the times and the mode of a file with this owner."""
@@ -205,7 +211,16 @@ class RsyncPass(NamedTuple):
 
 async def plan_passes(sources: PushSources, destination: Destination) -> list[RsyncPass]:
     """Return the runs of rsync that push the sources to one node. Usually, there is one. Raises InputError."""
-    plan = replace(sources.plan, options=destination.adapt_options(sources.plan.options))
+    if destination.rsync_path is None:
+        raise InputError(
+            f"nothing was copied, because rsync would read {clean(sources.plan.destination)} as a pattern for other paths; "
+            "fix: name one path in full, and create it first if its name has *, ? or ["
+        )
+    plan = replace(
+        sources.plan,
+        destination=destination.rsync_path or sources.plan.destination,
+        options=destination.adapt_options(sources.plan.options),
+    )
     groups = await asyncio.to_thread(destination.group_files, plan.options)
     if not groups and not destination.kept:
         return [RsyncPass(plan)]
@@ -215,7 +230,7 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
         [method] = groups
         return [RsyncPass(_with_method(plan, method))]
 
-    deletion, copy = split_plan(plan, is_listed=sources.is_filtered or bool(groups))
+    deletion, copy = split_plan(plan, sources.is_filtered or bool(groups), destination.replaced_directories)
     passes = [RsyncPass(deletion)] if deletion else []
     if not groups:
         return [*passes, RsyncPass(copy, await sources.build_file_list(destination.kept))]

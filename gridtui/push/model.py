@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import cast
@@ -134,6 +135,15 @@ def remote_path(path: str) -> str:
         path = path[2:].lstrip("/") or "./"
     # Without `./`, rsync would read `name:` as a host and `-name` as an option.
     return path if path.startswith(("/", "./", "../")) or path in (".", "..") else f"./{path}"
+
+
+WILDCARD = re.compile(r"[*?[]")
+"""The characters that make a remote path a pattern for rsync."""
+
+
+def escape_wildcards(path: str) -> str:
+    """Return a pattern that matches only this path, if it exists. rsync has no reliable escape for a backslash."""
+    return WILDCARD.sub(r"[\g<0>]", path)
 
 
 def means_contents(source: str) -> bool:

@@ -35,6 +35,7 @@ _ITEM = re.compile(rb"(?:[<>ch.][fdLDS][^ ]{9}|\*deleting {2,3}) .+", re.DOTALL)
 _FAILED = re.compile(
     r'rsync: (?:\[[\w ]+\] )?[^"]{1,80}?(?:"(?P<name>.*)"[^"]{0,80})?: (?P<why>[^:"]{1,100}) \((?P<number>\d+)\)'
 )
+_IN_THE_WAY = re.compile(r"could not make way for new [a-z ]+: (?P<name>.*)")
 _TEMPORARY = re.compile(r"(^|/)\.([^/]+)\.[A-Za-z0-9]{6}$")
 _CODE = re.compile(r"rsync (?:error|warning): (?P<why>.*) \(code (?P<code>\d+)\) at ")
 
@@ -179,6 +180,8 @@ def explain_failure(code: int, stderr: RsyncStderr) -> str:
     """
     failures: list[str] = []
     for line in stderr.lines:
+        if match := _IN_THE_WAY.fullmatch(line):
+            failures.append(f"cannot replace the directory {match['name']}: it is not empty; fix: move it away first")
         match = _FAILED.fullmatch(line)
         if match and (text := _format_failure(match)) not in failures:
             failures.append(text)

@@ -13,6 +13,7 @@ import stat
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -21,7 +22,7 @@ from ..errors import InputError
 from ..inventory.become import RunCommand, build_password_input, build_root_shell
 from ..model import clean
 from ..ssh import portable, quote
-from . import conflicts, guard
+from . import chown, conflicts, guard
 from .command import pull_directory
 from .conflicts import Conflict, SentFile
 from .existing import (
@@ -35,7 +36,7 @@ from .existing import (
 )
 from .guard import is_within
 from .lockout import Account, NodeLogins, PushedFile, is_sshd_config
-from .model import TransferOptions, TransferPlan, means_contents, remote_path
+from .model import WILDCARD, TransferOptions, TransferPlan, escape_wildcards, means_contents, remote_path
 from .sources import PushSources, SourceEntry
 
 MAX_OUTPUT = 64 << 20
@@ -46,7 +47,7 @@ _LOGIN = f'printf "%s\\0" {_MARK} "$(id -un)" "$(id -u)" "$HOME" "$(id -g)" "$(i
 # sudoers may allow only rsync. Unlike a refused command, `sudo -l` alarms no administrator.
 _COMMAND = _LOGIN + '{ [ "$1" ] && sudo -n -l /bin/sh >/dev/null && sudo -n /bin/sh -s || /bin/sh -s; } 2>/dev/null'
 _WITH_PASSWORD = _LOGIN + f"{{ {build_root_shell('')} || {build_root_shell('', '')}; }} 2>/dev/null"
-_FIELDS = {"look": 3, "find_foreign_link": 3, "find_foreign_source": 3}
+_FIELDS = {"look": 3, "find_foreign_link": 3, "find_foreign_source": 3, "find_ids": 3}
 _NAMES_PER_CALL = 200
 """Few enough for the command line of stat(1)."""
 _CALLS_PER_COMMAND = 200
@@ -117,6 +118,8 @@ async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: s
 
     Raises RefusedError if a file would be lost, or root would read through another user's link. Also raises what `run` raises.
     """
+    if plan.options.chown:
+        _check_owner(plan, await asyncio.to_thread(chown.look_up_locally, plan.options.chown))
     script = _NodeScript(plan, run, password)
     patterns = [remote_path(source) for source in plan.sources]
     calls = [(function, pattern) for function in ("find_foreign_source", "expand_source") for pattern in patterns]
@@ -147,6 +150,11 @@ async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: s
     if found:
         raise RefusedError(f"nothing was copied, because {found[0].reason}")
     return _describe_links([root.path for root in roots if stat.S_ISLNK(root.mode)])
+
+
+def _check_owner(plan: TransferPlan, ids: chown.OwnerIds) -> None:
+    if reason := chown.explain_refusal(plan.options.chown, ids, plan.direction):
+        raise RefusedError(f"nothing was copied, because {reason}")
 
 
 def _describe_links(paths: Sequence[str]) -> str:
@@ -294,6 +302,10 @@ class _Precheck:
             on_no_aes()
         places = {path: _Place(*answer) for path, answer in zip(paths, answers, strict=True)}
         login = self._script.login
+        if plan.options.chown and login.uid:
+            _check_owner(plan, await self._find_owner_ids())
+        if plan.options.dry_run and places[parent].kind == "-":  # rsync would notice it only in the real run
+            raise RefusedError(f"no such directory: {clean(posixpath.normpath(parent))}; fix: create it first")
         own = Account(login.name, login.uid, posixpath.normpath(login.home))
         logins = self._logins = NodeLogins.parse(own, login.groups.split(), login.port, passwd, key_settings)
         for usual, place in (("/home", places["/home"]), (f"{own.home}/.ssh", places["./.ssh"])):
@@ -338,7 +350,28 @@ class _Precheck:
         is_altered = plan.options.chmod or plan.options.chown or kept
         if exists and contents and (is_altered or _describe(contents[0].path) != attributes):
             kept.add("")
-        return await asyncio.to_thread(self._build_destination, local, kept)
+        destination = await asyncio.to_thread(self._build_destination, local, kept)
+        return replace(destination, rsync_path=await self._choose_rsync_path(places[written]))
+
+    async def _find_owner_ids(self) -> chown.OwnerIds:
+        user, _, group = self._plan.options.chown.partition(":")
+        [[uid, gid, own_gids]] = await self._script.ask([("find_ids", user, group)])
+        writer_uid = "0" if self._script.is_root else self._script.login.uid
+        return chown.OwnerIds(uid, gid, writer_uid, own_gids.split())
+
+    async def _choose_rsync_path(self, place: _Place) -> str | None:
+        """See `Destination.rsync_path`. The node's rsync takes the first match of a pattern, or else the pattern as a name."""
+        destination = self._plan.destination
+        if not WILDCARD.search(destination):
+            return destination
+        if place.kind in "dlf" and "\\" not in destination:
+            return escape_wildcards(destination)
+        written = remote_path(destination)
+        [[listing]] = await self._script.ask([("expand_source", written)])
+        matches = {posixpath.normpath(path) for path, _ in _parse_listing(listing)}
+        if place.kind == "?" or matches - {posixpath.normpath(written)}:
+            return None
+        return destination
 
     async def _find_existing(self, local: Mapping[SourceEntry, os.stat_result], directory: str) -> None:
         """Fill `_existing`. The entries go into `directory`."""
@@ -434,6 +467,7 @@ class _Precheck:
     def _build_destination(self, local: Mapping[SourceEntry, os.stat_result], kept: set[str]) -> Destination:
         existing: dict[str, ExistingFile] = {}
         other_mode: set[str] = set()
+        replaced_directories: list[str] = []
         is_small = sum(info.st_size for info in local.values() if stat.S_ISREG(info.st_mode)) <= COMPARED_BYTES
         needs_checksum = False
         for entry, info in local.items():
@@ -446,6 +480,8 @@ class _Precheck:
                     self._refuse_linked_file(entry, file)
                 elif is_small or file.has_other_millisecond(info):
                     needs_checksum = True
+            elif file and stat.S_ISDIR(file.mode):
+                replaced_directories.append(entry.name)
         gid = "0" if self._plan.options.sudo else self._script.login.gid
         is_inherited = any(stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID for file in self._existing.values())
         new_group = int(gid) if gid.isdecimal() and not is_inherited else None
@@ -463,6 +499,7 @@ class _Precheck:
             in_place=frozenset(in_place),
             login_uid=int(uid) if uid.isdecimal() else None,
             other_mode=frozenset(other_mode),
+            replaced_directories=tuple(replaced_directories),
             heirs=find_heirs(new_names, self._shared) if self._shared else {},
             warning="; ".join(filter(None, warnings)),
         )

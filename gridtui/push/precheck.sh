@@ -21,6 +21,17 @@ look() {
 
 attributes() { printf '%s\0' "$(stat -Lc '%a %U %G' "$1" 2>/dev/null)"; }
 
+# find_ids USER GROUP: their numbers if they exist, and those of our own groups.
+find_ids() {
+    id -u -- "$1" 2>/dev/null | tr -d '\n' | answer
+    if command -v getent >/dev/null; then
+        getent group -- "$2"
+    else
+        cat /etc/group
+    fi 2>/dev/null | WANTED=$2 awk -F: '$1 == ENVIRON["WANTED"] { printf "%s", $3; exit }' | answer
+    id -G | answer
+}
+
 lacks_aes() { grep -qsw aes /proc/cpuinfo || printf yes; printf '\0'; }
 
 answer() {

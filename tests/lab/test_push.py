@@ -210,6 +210,17 @@ def test_a_plain_user_gets_the_result_of_cp_in_shared_folders(lab, program, tmp_
     assert describe("ours") == before
 
 
+def test_a_plain_user_cannot_give_files_away(lab, program, tmp_path):
+    lab.run("node1", ["sh", "-c", "getent group team || groupadd team; usermod -aG team grid"])
+    push = ("-i", as_grid(lab, program), "push", "-w", "node1", fill(tmp_path / "file", 1000), "~/push/", "--chown")
+    for owner in ("lab", ":lab", ":0"):
+        refused = program.run(*push, owner)
+        assert refused.status == 1, refused
+        assert f"only root can give files to {owner} on the node; fix: add --sudo" in refused.stderr
+    assert program.run(*push, "grid:team").status == 0
+    assert lab.run("node1", ["stat", "-c", "%U:%G", "/home/grid/push/file"]).stdout == "grid:team\n"
+
+
 def test_a_broadcast_of_a_read_only_directory_leaves_nothing(lab, program, tmp_path):
     fill(tmp_path / "source/raw/data", 1000).parent.chmod(0o555)
     for seed in (1, 2):

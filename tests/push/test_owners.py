@@ -3,6 +3,7 @@
 import os
 import struct
 import subprocess
+from functools import partial
 
 import pytest
 
@@ -293,3 +294,63 @@ async def test_delete_allows_another_type(transfer, tmp_path, direction):
     destination = target if direction is Direction.PUSH else target.parent
     assert (await transfer(f"{tmp_path}/source/", destination, direction, delete=True)).ok
     assert (target / "a/b").is_file()
+
+
+@only_rsync
+@pytest.mark.parametrize("excluded", ["--exclude=*.log", "--filter=P *.log"])
+@pytest.mark.parametrize("name", ["a", "a[1]\\"])
+async def test_a_file_does_not_replace_a_directory_with_excluded_files(transfer, tmp_path, excluded, name):
+    create(tmp_path / "source" / name, LAPTOP)
+    precious = create(tmp_path / "target" / name / "precious.log")
+    create(precious.with_name("stale"))
+    (tmp_path / "target").chmod(0o711)  # so that the push takes two passes
+    push = partial(transfer, f"{tmp_path}/source/", tmp_path / "target", delete=True, filters=(excluded,))
+    assert f"cannot replace the directory {name}: it is not empty" in (await push()).error
+    assert precious.exists()
+    precious.rename(precious.with_name("stale"))
+    assert (await push()).ok
+    assert precious.parent.is_file()
+
+
+@pytest.mark.parametrize("name", ["run[1]", "run?", "r*", "[a-z]un1"])
+@pytest.mark.parametrize("ending", ["", "/", "/sub", "/sub/file"])
+async def test_the_destination_is_no_pattern(transfer, tmp_path, name, ending):
+    for top in ("ours", "theirs"):
+        create(tmp_path / top / "run1/sub/file")
+        create(tmp_path / top / name / "sub/file")
+    source = create(tmp_path / "file", text="newer")
+    assert (await transfer(source, f"{tmp_path}/ours/{name}{ending}")).ok
+    subprocess.run(["cp", source, f"{tmp_path}/theirs/{name}{ending}"], check=True, umask=0o022)  # noqa: ASYNC221
+    assert describe_tree(tmp_path / "ours") == describe_tree(tmp_path / "theirs")
+
+
+@only_rsync
+@pytest.mark.parametrize("name", ["run[1]/", "r*/", "run1/fil?", "run\\[2]/", "r*/file"])
+async def test_a_new_destination_that_matches_other_paths_is_refused(transfer, tmp_path, name):
+    top = create(tmp_path / "target/run1/file").parents[1]
+    create(top / "run[2]/file")
+    before = describe_tree(top)
+    result = await transfer(create(tmp_path / "file", text="newer"), f"{top}/{name}")
+    assert "as a pattern for other paths" in result.error
+    assert describe_tree(top) == before
+    assert (await transfer(tmp_path / "file", f"{top}/run[3]/")).ok
+    assert (top / "run[3]/file").read_text() == "newer"
+
+
+@only_rsync
+@pytest.mark.parametrize("direction", Direction)
+@pytest.mark.parametrize(("chown", "error"), [("nosuch:root", "no user nosuch;"), ("root:nosuch", "no group nosuch;")])
+async def test_an_unknown_owner_is_refused(transfer, source, tmp_path, direction, chown, error):
+    target = create_target(tmp_path / "target")
+    before = describe_tree(target)
+    assert error in (await transfer(f"{source}/", target, direction, chown=chown)).error
+    assert describe_tree(target) == before
+    assert (await transfer(f"{source}/", target, direction, chown="daemon:daemon")).ok
+
+
+@only_rsync
+@pytest.mark.parametrize("dry_run", [True, False])
+async def test_a_missing_parent_fails_also_in_a_dry_run(transfer, source, tmp_path, dry_run):
+    result = await transfer(f"{source}/", tmp_path / "missing/new", dry_run=dry_run)
+    assert not result.ok
+    assert f"{tmp_path}/missing" in result.error

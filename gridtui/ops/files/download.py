@@ -6,7 +6,6 @@ import asyncio
 import itertools
 import os
 import posixpath
-import re
 import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -17,6 +16,7 @@ from pathlib import Path
 from ... import push
 from ...errors import GridtuiError
 from ...push.command import pull_directory
+from ...push.model import escape_wildcards
 from .access import NodeFiles, SudoSession
 from .model import DirectoryListing, FileContent, FileError
 
@@ -71,8 +71,8 @@ class DownloadRun:
     async def _fetch(self, download: NodeDownload, source: DirectoryListing | FileContent, staging: str) -> None:
         if (real_name := posixpath.basename(source.path)) in ("", ".", ".."):
             raise FileError("failed", "cannot download the root directory")
-        # rsync expands wildcards, and has no reliable escape for a backslash. Other matches are deleted with `staging`.
-        pattern = re.sub(r"[*?[]", r"[\g<0>]", source.path).replace("\\", "?")
+        # Other matches of the `?` are deleted with `staging`.
+        pattern = escape_wildcards(source.path).replace("\\", "?")
         plan = push.TransferPlan((pattern,), staging, push.Direction.PULL, push.TransferOptions(sudo=bool(self._sudo)))
         arrived = Path(pull_directory(plan, download.node), real_name)
 

@@ -1,0 +1,54 @@
+"""Check `--chown` before a transfer. rsync reports success for an unknown name, and for an owner that it may not set."""
+
+from __future__ import annotations
+
+import contextlib
+import grp
+import os
+import pwd
+from collections.abc import Collection
+from typing import NamedTuple
+
+from ..model import clean
+from .model import Direction
+
+
+class OwnerIds(NamedTuple):
+    """What the receiving machine knows about the wanted owner, and about the user who writes the files."""
+
+    uid: str
+    """Empty if the name is unknown, like `gid`."""
+    gid: str
+    writer_uid: str
+    writer_gids: Collection[str]
+
+
+def look_up_locally(chown: str) -> OwnerIds:
+    """Return the ids for a pull. Blocks, because the names may come from a directory service."""
+    user, _, group = chown.partition(":")
+    uid = ""
+    gid = ""
+    with contextlib.suppress(KeyError):
+        uid = str(pwd.getpwnam(user).pw_uid)
+    with contextlib.suppress(KeyError):
+        gid = str(grp.getgrnam(group).gr_gid)
+    return OwnerIds(uid, gid, str(os.geteuid()), [str(own) for own in (os.getegid(), *os.getgroups())])
+
+
+def explain_refusal(chown: str, ids: OwnerIds, direction: Direction) -> str:
+    """Return why the files cannot get this owner and group, or ""."""
+    is_push = direction is Direction.PUSH
+    place = "the node" if is_push else "this machine"
+    user, _, group = chown.partition(":")
+    uid = user if user.isdecimal() else ids.uid
+    gid = group if group.isdecimal() else ids.gid
+    if user and not uid:
+        return f"{place} has no user {clean(user)}; fix: correct --chown, or create the user"
+    if group and not gid:
+        return f"{place} has no group {clean(group)}; fix: correct --chown, or create the group"
+    is_other_user = bool(user) and uid != ids.writer_uid
+    is_other_group = bool(group) and gid not in ids.writer_gids
+    if ids.writer_uid != "0" and (is_other_user or is_other_group):
+        fix = "add --sudo" if is_push else "leave out --chown"
+        return f"only root can give files to {clean(chown)} on {place}; fix: {fix}"
+    return ""
