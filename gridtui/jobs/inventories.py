@@ -26,7 +26,8 @@ from .claims import Claims
 from .dispatch.routing import find_candidates
 from .queue import Queue
 from .queue.earlier import SCHEDULERS
-from .queue.inventories import StoredInventory, identify_node
+from .queue.inventories import NodeIdentity, StoredInventory, identify_node
+from .queue.renames import NewAddresses
 
 if TYPE_CHECKING:
     from ..inventory import Selection
@@ -74,7 +75,7 @@ class InventoryQueues:
         self._stored: StoredInventory | None = None
         """The description with which `_own_id` was stored."""
         self._followed: StoredInventory | None = None
-        """The description that `follow_reload` has last seen."""
+        """The description that `follow_renames` has last seen."""
         self._has_loaded_first = False
         self._last_nodes: dict[str, Mapping[str, Node]] = {}
         """The nodes that the fleet last had, for each inventory that it has been."""
@@ -148,11 +149,20 @@ class InventoryQueues:
                 self._last_nodes[self._own_id] = self._fleet.nodes
         return self._open(self._own_id)
 
-    def follow_renames(self, queue: Queue) -> None:
+    def list_readdressed(self, queue: Queue) -> set[str]:
+        """Return the nodes that have to be asked for their attempts, for `follow_renames`."""
+        return set() if self.is_mixed(queue.id) else queue.list_readdressed(self._identify_nodes(queue))
+
+    def follow_renames(self, queue: Queue, answers: NewAddresses) -> None:
         """Give a queue's attempts the names that their machines have now. Call it with the lease, before the dispatcher starts."""
         if not self.is_mixed(queue.id):
-            names = self.build_view(queue).nodes
-            queue.record_nodes({name: node for name, node in (self.loaded.nodes or {}).items() if name in names})
+            queue.record_nodes(self._identify_nodes(queue), answers)
+        if queue is self.own:
+            self._followed = self.loaded
+
+    def _identify_nodes(self, queue: Queue) -> dict[str, NodeIdentity]:
+        names = self.build_view(queue).nodes
+        return {name: node for name, node in (self.loaded.nodes or {}).items() if name in names}
 
     def follow_reload(self, queue: Queue) -> bool:
         """Like `follow_renames`, while the fleet's own dispatcher runs. Return False if it has to start again for that."""
@@ -160,8 +170,7 @@ class InventoryQueues:
         if self._followed is not loaded:
             if queue.has_renamed_attempts(loaded.nodes or {}):
                 return False
-            self.follow_renames(queue)
-            self._followed = loaded
+            self.follow_renames(queue, NewAddresses())  # its connections to the old addresses stay open
         return True
 
     def get_owner(self, number: int) -> Queue:

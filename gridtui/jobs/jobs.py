@@ -57,6 +57,7 @@ from .model import (
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
+from .queue.renames import NewAddresses
 from .queue.waiting import AwaitedJobs, ProgressCallback
 from .secrets import SecretStore, read_secrets
 from .spec.arrays import format_ids
@@ -97,6 +98,10 @@ class JobDetails:
     after: Sequence[JobDependency]
 
 
+_MISSING_MACHINE = (
+    "it has jobs, but the inventory no longer leads to it, so they cannot be stopped and may run twice; "
+    "fix: put its address back into the inventory, and repeat this command"
+)
 _REBOOT_REASON = "reboot pending"
 
 
@@ -131,6 +136,8 @@ class Jobs:
         self._secrets = SecretStore()
         self._stopped = asyncio.Event()
         self._stopped.set()
+        self._missing_nodes: set[str] = set()
+        """Nodes that have attempts but are not in the inventory, and about which the user was warned."""
         self._draining: set[str] = set()
         self._resumed = asyncio.Event()
         """Each pause replaces it, and sets it at its end."""
@@ -457,7 +464,7 @@ class Jobs:
             stack.callback(self._note_stop, stop)
             waker = stack.enter_context(queue.lease(is_stand_in=not is_own))
             waker.on_message = on_message
-            await self.when_unlocked(partial(self._queues.follow_renames, queue))
+            await self._follow_edits(queue)
             if not self._queues.can_dispatch(queue):  # only with the lease is that certain
                 hint = self._queues.format_fix(queue, "job wait")
                 raise UsageError("cannot dispatch the jobs of another inventory", hint=hint)
@@ -477,6 +484,21 @@ class Jobs:
                 stack.callback(setattr, self, "_dispatcher", None)
             await stack.enter_async_context(self._fleet.monitoring())
             yield dispatcher
+
+    async def _follow_edits(self, queue: Queue) -> None:
+        """Keep the attempts with their machines after an edit of the inventory. Needs the queue's lease."""
+        answers = NewAddresses()
+        if names := self._queues.list_readdressed(queue):
+            attempts = [placed.attempt for placed in queue.placed() if placed.attempt.engine == "ssh"]
+            is_known = await self._ask_new_addresses(attempts, names)
+            replaced = frozenset(name for name, knows in is_known.items() if not knows)
+            answers = NewAddresses(replaced, silent=frozenset(names - is_known.keys()))
+        await self.when_unlocked(partial(self._queues.follow_renames, queue, answers))
+        if queue is self._queue and not self._queues.is_mixed(queue.id):
+            missing = queue.list_busy_nodes() - self._fleet.nodes.keys()
+            for name in sorted(missing - self._missing_nodes):
+                self._warn(name, _MISSING_MACHINE)
+            self._missing_nodes = missing
 
     def _note_stop(self, stop: Stop) -> None:
         if self._stop is stop:  # otherwise another call holds the lease
@@ -702,31 +724,42 @@ class Jobs:
         if self._fleet.settings.guard.read_only:
             return
         for queue in self._queues.list_replaced():
-            attempts = [placed.attempt for placed in queue.placed()]
-            keys_by_node = {
-                node: [attempt.key for attempt in attempts if attempt.node == node] for node in queue.list_busy_nodes()
-            }
-            async with self._open_engines() as engines:
-                found = await self._find_attempts(engines, keys_by_node, "its former address")
-            if found and all(found.intersection(keys) for keys in keys_by_node.values()):
+            busy = queue.list_busy_nodes()
+            is_known = await self._ask_new_addresses([placed.attempt for placed in queue.placed()], busy)
+            if all(map(is_known.get, busy)):
                 await self.when_unlocked(partial(self._queues.whole.inventories.replace, queue.id, self._queues.loaded))
 
-    async def _find_attempts(
+    async def _ask_new_addresses(self, attempts: Iterable[Attempt], names: Container[str]) -> dict[str, bool]:
+        """Return for each of these nodes that answers whether it knows one of its attempts."""
+        keys_by_node: dict[str, list[AttemptKey]] = {}
+        for attempt in attempts:
+            for rank, node in enumerate((attempt.node, *attempt.peers)):
+                if node in names:
+                    keys_by_node.setdefault(node, []).append(attempt.key.of_rank(rank))
+        async with self._open_engines() as engines:
+            is_known = await self._ask_for_attempts(engines, keys_by_node, "its former address")
+        answered = {node: keys for node, keys in keys_by_node.items() if not is_known.keys().isdisjoint(keys)}
+        return {node: any(map(is_known.get, keys)) for node, keys in answered.items()}
+
+    async def _ask_for_attempts(
         self, engines: EngineSet, keys_by_node: Mapping[str, Sequence[AttemptKey]], origin: str
-    ) -> set[AttemptKey]:
-        """Return those of the attempts that their nodes know. `origin` describes them in a warning."""
-        found: set[AttemptKey] = set()
+    ) -> dict[AttemptKey, bool]:
+        """Return whether their nodes know the attempts, as far as they answer. `origin` describes them in a warning."""
+        is_known: dict[AttemptKey, bool] = {}
 
         async def ask(node: str, keys: Sequence[AttemptKey]) -> None:
             try:
                 reports = await engines.get("ssh").poll(node, keys)
             except GridtuiError as error:
                 self.on_warning(f"cannot ask {node} for the jobs of {origin}: {error}")
-            else:
-                found.update(report.key for report in reports if report.phase is not Phase.UNKNOWN)
+                return
+            asked = set(keys)
+            for report in reports:
+                if report.key in asked:
+                    is_known[report.key] = report.phase is not Phase.UNKNOWN
 
         await asyncio.gather(*(ask(node, keys) for node, keys in keys_by_node.items()))
-        return found
+        return is_known
 
     async def _claim_earlier(self, named: Collection[int] = ()) -> None:
         """In a mixed queue, claim the jobs that are on the fleet's machines, and the `named` ones that are on none; see `claims.py`."""
@@ -736,7 +769,8 @@ class Jobs:
             return
         claims = self._queues.claims
         async with self._open_engines(earlier) as engines:
-            found = await self._find_attempts(engines, claims.list_doubtful(), "an earlier gridtui")
+            is_known = await self._ask_for_attempts(engines, claims.list_doubtful(), "an earlier gridtui")
+        found = set(filter(is_known.get, is_known))
         if claims.choose(named, found) or any(map(claims.is_own, named)):
             self._fleet.require_writable()
             await self._dismiss_stand_in(earlier)

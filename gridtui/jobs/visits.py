@@ -19,6 +19,7 @@ from ..errors import LockedError, UsageError
 from .dispatch.routing import EngineRouter, find_candidates
 from .engines.ssh import SshEngine
 from .model import AttemptKey, JobId, JobState
+from .queue.inventories import identify_node
 
 if TYPE_CHECKING:
     from .dispatch.dispatcher import Dispatcher
@@ -162,6 +163,7 @@ class NodeVisit:
 
     async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
         """Deliver the requests to cancel, hold or release `ids`, and empty the backlogs of `nodes`. Returns errors by node."""
+        await self._follow_edits()
         queue, handed = self._queue, self._queue.handovers.read()
         requests: dict[str, dict[AttemptKey, str]] = defaultdict(dict)
         for placed in queue.placed():
@@ -207,6 +209,14 @@ class NodeVisit:
         if requests.keys() - errors:
             await self._visit(GLANCE_TIMEOUT, is_done)
         return errors
+
+    async def _follow_edits(self) -> None:
+        """Open a dispatcher if attempts may have to get other node names. Otherwise, a request could go to the wrong machine."""
+        nodes = {name: identify_node(node) for name, node in self._fleet.nodes.items()}
+        if self._queue.has_renamed_attempts(nodes) or self._queue.list_readdressed(nodes):
+            with contextlib.suppress(LockedError):  # that dispatcher still has the right connections
+                async with self._open_dispatcher(Stop()):
+                    pass
 
     async def recall_share(self, opened: Collection[str]) -> set[int]:
         """Take back the ends of the backlogs for nodes that accept jobs again. Returns the submissions to hand over anew."""

@@ -120,6 +120,57 @@ def test_a_dispatcher_moves_the_backlog_of_a_lost_node(lab, laptop):
     assert len(laptop.list_starts(["node2"])) == 2 and len(list(laptop.project.glob("result*"))) == 18
 
 
+def assign_names(laptop, **machines):
+    """Rewrite the inventory, so that each name leads to the given node of the lab."""
+    path = Path(laptop.env["GRIDTUI_INVENTORY"])
+    group = yaml.safe_load(path.read_text())["lab"]
+    hosts = yaml.safe_load(laptop.lab.inventory.read_text())["lab"]["hosts"]
+    group["hosts"] = {name: hosts[node] for name, node in machines.items()}
+    path.write_text(json.dumps({"lab": group}))
+
+
+@pytest.mark.timeout(200)
+def test_a_cancel_reaches_a_renamed_node(laptop):
+    assign_names(laptop, a="node1")
+    laptop.detach(6, "sleep 301")
+    until(lambda: len(laptop.list_starts()) == 2, timeout=60)
+    assign_names(laptop, b="node1")
+    assert "the nodes have confirmed it" in laptop.call("job", "cancel", "1").stderr
+    until(lambda: not laptop.ask("pgrep -x -f 'sleep 301'"), timeout=30)
+    assert {job["state"] for job in laptop.list_jobs()} == {"cancelled"}
+    assert len(laptop.list_starts()) == 2
+
+
+@pytest.mark.timeout(200)
+def test_another_machine_under_the_same_name_confirms_no_cancel(laptop):
+    assign_names(laptop, a="node1", b="node2")
+    laptop.detach(6, "sleep 301", "--where", "b")
+    until(lambda: len(laptop.list_starts()) == 2, timeout=60)
+    assign_names(laptop, a="node1", b="node3")
+    refused = laptop.call("job", "cancel", "1", status=(4,)).stderr
+    assert "b (old address): it has jobs" in refused and "confirmed" not in refused
+    assign_names(laptop, a="node1", b="node2")
+    assert "the nodes have confirmed it" in laptop.call("job", "cancel", "1").stderr
+    until(lambda: not laptop.ask("pgrep -x -f 'sleep 301'"), timeout=30)
+    assert len(laptop.list_starts()) == 2
+
+
+@pytest.mark.timeout(200)
+def test_another_machine_under_the_same_name_does_not_repeat_the_jobs(laptop):
+    assign_names(laptop, a="node1", b="node2")
+    laptop.ask("touch /tmp/slow")
+    laptop.detach(6, "while [ -e /tmp/slow ]; do sleep 0.2; done", "--where", "b")
+    assign_names(laptop, a="node1", b="node3")
+    waiting = laptop.start("job", "wait")
+    until(lambda: {job["node"] for job in laptop.list_jobs()} == {"b (old address)"}, timeout=60)
+    laptop.call("run", "--where", "b", "--", "true")
+    waiting.close()
+    assign_names(laptop, a="node1", b="node3", old="node2")
+    laptop.ask("rm /tmp/slow")
+    laptop.call("job", "wait")
+    assert len(laptop.list_starts()) == 6 == len(list(laptop.project.glob("result*")))
+
+
 @pytest.mark.timeout(200)
 def test_a_cancel_names_a_lost_node_and_reaches_it_later(lab, laptop):
     laptop.settings("[jobs]\nlost_after = 5")

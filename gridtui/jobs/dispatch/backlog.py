@@ -141,11 +141,13 @@ class BacklogStep:
 
     def _spawn_start(self, attempt: TrackedAttempt, placement: Placement) -> None:
         key, record = attempt.key, self._tracker.node(placement.node)
-        record.arriving[key] = Allocation(attempt.request.spec.needs, placement.gpus, time.time(), queue=key.queue)
+        allocation = Allocation(attempt.request.spec.needs, placement.gpus, time.time(), queue=key.queue)
+        record.arriving[key] = allocation
         record.version += 1
 
         def on_done(_: object) -> None:
-            del record.arriving[key]
+            if record.arriving.get(key) is allocation:  # a round may have started it again before this callback
+                del record.arriving[key]
             record.version += 1
             if attempt.handed_over:
                 self._refusals[key.id.number, placement.node] = loop_time() + RETRY_DELAY

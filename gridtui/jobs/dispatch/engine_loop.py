@@ -162,6 +162,9 @@ class EngineLoop:
                     if attempt.group:
                         self._rank_step.lose(attempt.group, attempt, "no contact for too long")
                 self._mark_lost([attempt.key for attempt in attempts if not attempt.group], NO_CONTACT.format(node))
+                self._context.on_warning(
+                    node, "no contact for too long; its jobs count as lost, but may still run there"
+                )
             else:
                 reason = f"cancelled, but may still run: {self.engine.name} was unavailable"
                 self._queue.abandon(keys, reason, time.time())

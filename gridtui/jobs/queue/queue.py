@@ -314,12 +314,17 @@ class Queue:
         renamed = renames.find_renames(renames.read_dispatched(self._database, self.id), current)
         return bool(renamed) and not self.list_busy_nodes().isdisjoint(renamed)
 
-    def record_nodes(self, current: renames.Nodes) -> None:
+    def list_readdressed(self, current: renames.Nodes) -> set[str]:
+        """Return the nodes with an active attempt that have a new address among the `current` nodes."""
+        readdressed = renames.find_readdressed(renames.read_dispatched(self._database, self.id), current)
+        return readdressed & self.list_busy_nodes() if readdressed else set()
+
+    def record_nodes(self, current: renames.Nodes, answers: renames.NewAddresses) -> None:
         """Store the nodes that the dispatcher has, and give each attempt its machine's current name."""
         before = renames.read_dispatched(self._database, self.id)
         if not current.items() <= before.items() or renames.find_renames(before, current):
             with self._transaction() as tx:
-                renames.record_nodes(tx, before, current)
+                renames.record_nodes(tx, before, current, answers)
 
     def has_active_jobs(self) -> bool:
         return bool(self.list_unfinished(limit=1))

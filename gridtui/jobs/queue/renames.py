@@ -1,6 +1,7 @@
 """Keep attempts with their machines when an edit of the inventory renames nodes, or swaps their addresses.
 
 An attempt knows only its node's name. So the holder of the lease stores which machine it means by each name, and the next one compares.
+If a name now leads to a machine that does not know its attempts, they get a name that no inventory has, until the old address returns.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ...errors import StateError
 from .inventories import NodeIdentity
@@ -19,6 +20,15 @@ if TYPE_CHECKING:
     from ..._base.store.database import Database
 
 Nodes = Mapping[str, NodeIdentity]
+
+
+class NewAddresses(NamedTuple):
+    """What the nodes with a new address have said about their attempts. Those that know them are the same machines as before."""
+
+    replaced: frozenset[str] = frozenset()
+    """They know none, so the name now means another machine."""
+    silent: frozenset[str] = frozenset()
+    """They have not answered, and are asked again next time."""
 
 
 def read_dispatched(database: Database, inventory: str) -> dict[str, NodeIdentity]:
@@ -42,12 +52,21 @@ def find_renames(before: Nodes, nodes: Nodes) -> dict[str, str]:
     return renames
 
 
-def record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes) -> None:
+def find_readdressed(before: Nodes, nodes: Nodes) -> set[str]:
+    """Return the names whose former address is no longer among `nodes`. The new one may lead to the same machine."""
+    machines = {node.machine for node in nodes.values()}
+    return {name for name, old in before.items() if name in nodes and old.machine not in machines}
+
+
+def record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes, answers: NewAddresses) -> None:
     """Give the attempts their machines' names in `nodes`. A node that is missing is remembered, because it may return."""
-    renames = find_renames(before, nodes)
+    former_names = {name: f"{name} (old address)" for name in answers.replaced}
+    renames = find_renames(before, nodes) | former_names
     if renames:
         _rename_attempts(tx, renames)
     known = {name: node for name, node in before.items() if name not in renames} | dict(nodes)
+    known |= {former: before[name] for name, former in former_names.items()}
+    known |= {name: before[name] for name in answers.silent}
     tx.cursor.execute("UPDATE inventory SET dispatched = ? WHERE id = ?", (json.dumps(known), tx.scope.id))
 
 
