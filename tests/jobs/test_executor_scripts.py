@@ -162,6 +162,7 @@ MODULES = {
     "../dist-packages/switchable.py": "LEVEL = 0\ndef set_level(level): globals().update(LEVEL=level)",
     "../dist-packages/seeded.py": "SEED = 0\ndef seed(seed): globals().update(SEED=seed)\ndef describe(): pass",
     "plugin.py": "NAME = 'old'",
+    "preparation.py": "import seeded\ndef prepare():\n    previous = seeded.seed(2)\ndef unused():\n    seeded.seed(3)",
     "../site-packages/only_here.py": "",
 }
 
@@ -404,8 +405,9 @@ OTHERS = """
     def conditional_setting(pool):
         return pool.submit(read_switch).result()
 
-    import seeded
+    import preparation, seeded
     if __name__ == "__main__":
+        preparation.prepare()
         seeded.seed(1)
         seeded.describe()
     def read_seed(): return seeded.SEED
@@ -437,6 +439,23 @@ OTHERS = """
         os.environ[name := "-".join(["LATE", "NAME"]).replace("-", "_")] = "1"
         return pool.submit(read_named, name).result()
 
+    class Simulation:
+        def __init__(self): self.generator = random.Random(1)
+    GENERATOR, SIMULATION = random.Random(), Simulation()
+    def draw_twice(_): return GENERATOR.random(), SIMULATION.generator.random()
+    def global_generator(pool):
+        return len(set(pool.map(draw_twice, range(2))))
+
+    @functools.cache
+    def load_options(): return {"rate": 0.1}
+    def filled_cache(pool):
+        logging.root.setLevel(logging.ERROR)
+        load_options()["rate"] = 0.5
+        try:
+            return pool.submit(lambda: load_options()["rate"]).result()
+        finally:
+            logging.root.setLevel(logging.WARNING)
+
     def joblib_backend(pool):
         import gridtui.joblib, joblib
         config.LR = 0.75
@@ -453,11 +472,12 @@ OTHER_NAMES += [
     "conditional_setting",
 ]
 OTHER_NAMES += ["embedded_secret", "script_setting", "subfolder", "secret_from_file"]
-OTHER_NAMES += ["inspect_script", "computed_variable"]
+OTHER_NAMES += ["inspect_script", "computed_variable", "global_generator", "filled_cache"]
 
 FILES = {"input.txt": "content", ".gitignore": "*.big", "weights.big": ""}
 IMPORTS = """
-    import argparse, contextlib, importlib, json, multiprocessing, operator, os, pathlib, random, subprocess, sys, traceback
+    import argparse, contextlib, functools, importlib, json, logging, multiprocessing, operator, os, pathlib, random
+    import subprocess, sys, traceback
     from concurrent.futures import ProcessPoolExecutor
     sys.path += ["../site-packages", "../dist-packages"]  # nodes have only the second
     import config, helpers
@@ -548,6 +568,14 @@ def test_a_function_that_inspects_the_script_is_named(run: ScriptRun) -> None:
     assert re.findall(r"(\w+) looks into the script", "".join(run.warnings.values())) == ["find_metric", "list_limits"]
 
 
+def test_a_generator_that_all_jobs_get_in_one_state_is_named(run: ScriptRun) -> None:
+    assert re.findall(r"the generator in (\w+)", "".join(run.warnings.values())) == ["GENERATOR", "SIMULATION"]
+
+
+def test_a_filled_cache_is_named_despite_the_level_of_the_root_logger(run: ScriptRun) -> None:
+    assert "nodes do not get the cached results of load_options" in run.warnings["filled_cache"]
+
+
 def test_a_secret_in_a_sent_variable_is_named(run: ScriptRun) -> None:
     assert "the value of HUB_TOKEN is in the data" in run.warnings["embedded_secret"]
     assert "the value of DB is in the data" in run.warnings["secret_from_file"]
@@ -567,6 +595,7 @@ def test_a_setting_that_is_not_repeated_is_named(run: ScriptRun) -> None:
     assert "conditional.py:4 may change an installed package" in run.warnings["conditional_setting"]
     line = (run.folder / "main.py").read_text().splitlines().index("    seeded.seed(1)") + 1
     assert re.findall(r"main.py:(\d+) may change", "".join(run.warnings.values())) == [str(line)]
+    assert re.findall(r"preparation.py:(\d+) may change", "".join(run.warnings.values())) == ["3"]
 
 
 def test_a_later_change_of_directory_does_not_change_the_project(run: ScriptRun) -> None:

@@ -51,7 +51,7 @@ from . import environments, payload, results
 from .environments import Environment, RunOnNodes
 from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, SEPARATE, TIMED, VERSION
 from .options import resolve_paths
-from .pickling import list_script_inspectors, send_own_code
+from .pickling import list_warnings, send_own_code
 from .results import CallFailure, JobError
 from .variables import find_embedded_secrets, select_own
 
@@ -231,12 +231,8 @@ class FunctionCalls:
             raise
         (directory / NUMBERS_FILE).write_text(" ".join(map(str, numbers)))
         self._warn_of_variables(withheld, submission.spec)
-        for name in list_script_inspectors():
-            self._warn_once(
-                f"inspector {name}",
-                f"{name} looks into the script by computed names, but nodes get only what the code names; "
-                "fix: put these values into a dictionary, or into a module",
-            )
+        for warning in list_warnings():
+            self._warn_once(warning, warning)
         futures = []
         for number, (part, counts) in zip(numbers, parts, strict=True):
             ids = [JobId(number, index) for index in part.array] or [JobId(number)]
@@ -246,12 +242,12 @@ class FunctionCalls:
     def _warn_once(self, topic: str, message: str) -> None:
         if topic not in self._warned:
             self._warned.add(topic)
-            _log.warning("%s", message)
+            _warn_of_results(message)
 
     def _warn_sparingly(self, kind: str, message: str) -> None:
         self._warning_counts[kind] += 1
         if self._warning_counts[kind] <= MAX_WARNINGS:
-            _log.warning("%s", message)
+            _warn_of_results(message)
         else:
             self._warn_once(kind, f"further {kind} are not shown; see gridtui job show ID and gridtui job logs ID")
 
@@ -269,7 +265,7 @@ class FunctionCalls:
             return
         self._walked_projects.add(spec.project)
         if warning := await asyncio.to_thread(describe_ignored_now, spec):
-            _log.warning("%s", warning)
+            _warn_of_results(warning)
 
     def _warn_of_subfolder(self, spec: Spec) -> None:
         """Relative paths would mean other files than in a local pool."""
@@ -666,6 +662,12 @@ def _find_unsent(missing_paths: Sequence[str], job: Job, spec: Spec) -> str | No
             if not spec.project or changed < job.submitted:  # otherwise a job may have delivered it
                 return path
     return None
+
+
+def _warn_of_results(message: str) -> None:
+    """Log that results may be wrong. Scripts raise the root logger's level against chatter, so only the level of ours hides this."""
+    if _log.level <= logging.WARNING:
+        _log.handle(_log.makeRecord(_log.name, logging.WARNING, __file__, 0, "%s", (message,), None))
 
 
 def _find_unshared(written_paths: Sequence[str], job: Job) -> str | None:

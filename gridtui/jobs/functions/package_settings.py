@@ -24,6 +24,8 @@ _SETTER = re.compile(
     r"|add_type|pickle|update|rc"
 )
 """Names of functions that only change the state of their process, so that it is harmless to call them again."""
+_RETURNING_SETTER = re.compile(r"set_.*|seterr|seed|manual_seed|field_size_limit")
+"""Those of them that are also recognised if their result is assigned."""
 _IGNORED = frozenset(("atexit", "decimal", "dotenv", "gridtui", "multiprocessing", "os", "random", "signal"))
 """The state of these packages is sent in another way, or does not reach the workers of a process pool either."""
 _ONLY_FOR_MESSAGES = frozenset(("logging", "warnings"))
@@ -49,10 +51,11 @@ def list_package_settings() -> list[tuple[Any, ...]]:
     """Return the fields of each `PackageSetting`, in the order of the imports. Needs `send_own_code`."""
     own_modules, sources, imported_by_functions = describe_program()
     own_packages = {name.partition(".")[0] for name in own_modules}
+    called = _list_called(sources.get("__main__", ""))
     settings = []
     for name, source in sources.items():
         module = own_modules[name]
-        imports, effects = _analyse(source, is_script=name == "__main__")
+        imports, effects = _analyse(source, name == "__main__", called)
         installed = {alias: item for alias, item in imports.items() if item.package not in own_packages}
         for effect in effects:
             if effect.package in own_packages or effect.package not in sys.modules:
@@ -87,32 +90,61 @@ def _add_code(
     return setting._replace(code="\n".join(lines), variables=pickle_value(variables, setting.place).data)
 
 
+@lru_cache(maxsize=4)
+def _list_called(script: str) -> frozenset[str]:
+    """Return the names of the functions that the script calls for the sake of their effect."""
+    tree = _parse(script)
+    names = set()
+    for statement in _walk_statements(tree, _list_functions(tree), is_script=True):
+        match statement:
+            case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name))):
+                names.add(name)
+    return frozenset(names)
+
+
 @lru_cache(maxsize=1024)
-def _analyse(source: str, is_script: bool) -> tuple[dict[str, _Import], list[_Effect]]:
-    """Return a module's absolute imports by the names that they bind, and the effects of its top level on them."""
-    try:
-        tree = ast.parse(source)
-    except (SyntaxError, ValueError):  # the file was edited after its import
-        return {}, []
+def _analyse(source: str, is_script: bool, called: frozenset[str]) -> tuple[dict[str, _Import], list[_Effect]]:
+    """Return a module's absolute imports by the names that they bind, and its effects on them.
+
+    These are the effects of its top level, and of those of its functions that the script has `called`.
+    """
+    tree = _parse(source)
     imports = dict(_list_imports(tree))
-    functions = {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
-    effects = []
-    for statement in _walk_statements(tree, functions, is_script):
-        for target, is_setter in _list_targets(statement):
-            imported = imports.get(_find_root(target))
-            if imported is None or imported.package in _IGNORED:
-                continue
-            if not is_setter and (is_script or imported.package in sys.stdlib_module_names):
-                continue  # it acts on files and the like
-            if imported.package == "sys" and not isinstance(statement, ast.Expr):
-                continue  # its streams and paths belong to this machine
-            # Within a condition or function, we know neither whether it ran, nor with which values.
-            is_unconditional = statement in tree.body and not isinstance(statement, _DEFINITIONS)
-            is_repeatable = is_setter and is_unconditional and not is_script
-            is_optional = imported.package in _ONLY_FOR_MESSAGES and "'error'" not in ast.unparse(statement)
-            repeatable = statement if is_repeatable else None
-            effects.append(_Effect(statement.lineno, imported.package, repeatable, is_optional))
+    functions = _list_functions(tree)
+
+    def find_effects(parent: ast.AST, is_run_by_script: bool) -> Iterator[_Effect]:
+        for statement in _walk_statements(parent, functions, is_run_by_script):
+            for target, is_setter in _list_targets(statement):
+                imported = imports.get(_find_root(target))
+                if imported is None or imported.package in _IGNORED:
+                    continue
+                if not is_setter and (is_run_by_script or imported.package in sys.stdlib_module_names):
+                    continue  # it acts on files and the like
+                if imported.package == "sys" and not isinstance(statement, ast.Expr):
+                    continue  # its streams and paths belong to this machine
+                # Within a condition or function, we know neither whether it ran, nor with which values.
+                is_unconditional = statement in tree.body and not isinstance(statement, _DEFINITIONS)
+                is_repeatable = is_setter and is_unconditional and not is_run_by_script
+                is_optional = imported.package in _ONLY_FOR_MESSAGES and "'error'" not in ast.unparse(statement)
+                repeatable = statement if is_repeatable else None
+                yield _Effect(statement.lineno, imported.package, repeatable, is_optional)
+
+    effects = list(find_effects(tree, is_script))
+    for name in sorted(called):
+        if not is_script and name in functions:
+            effects += find_effects(functions.pop(name), is_run_by_script=True)
     return imports, effects
+
+
+def _parse(source: str) -> ast.Module:
+    try:
+        return ast.parse(source)
+    except (SyntaxError, ValueError):  # the file was edited after its import
+        return ast.Module([], [])
+
+
+def _list_functions(tree: ast.Module) -> dict[str, ast.FunctionDef]:
+    return {node.name: node for node in tree.body if isinstance(node, ast.FunctionDef)}
 
 
 def _list_imports(tree: ast.Module) -> Iterator[tuple[str, _Import]]:
@@ -146,6 +178,8 @@ def _list_targets(statement: ast.stmt) -> list[tuple[ast.expr, bool]]:
     match statement:
         case ast.Expr(ast.Call(ast.Name(name) | ast.Attribute(attr=name) as function)):
             return [(function, bool(_SETTER.fullmatch(name)))]
+        case ast.Assign([ast.Name()], ast.Call(ast.Attribute(ast.Name() | ast.Attribute(), name) as function)):
+            return [(function, True)] if _RETURNING_SETTER.fullmatch(name) else []
         case ast.Assign(targets):
             return [(target, True) for target in targets if not isinstance(target, ast.Name)]
         case ast.AugAssign(ast.Attribute() | ast.Subscript() as target):

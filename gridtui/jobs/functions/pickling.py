@@ -41,6 +41,8 @@ _IMPORTS_BY_TEXT = frozenset(("import_module", "__import__", "modules"))
 _READS_COMMAND_LINE = frozenset(("argv", "parse_args", "parse_known_args"))
 _PER_PROCESS = (("os", "environ"), ("random", "_inst"), ("numpy.random.mtrand", "_rand"))
 """Objects of which each process has its own. With a copy, `from random import random` would give all jobs the same numbers."""
+_GENERATORS = frozenset(("random.Random", "itertools.count", "numpy.Generator", "numpy.RandomState", "torch.Generator"))
+"""Types whose state has to advance from call to call, by top-level package and name."""
 _LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
 _CACHED_FUNCTION = type(cache(len))
 _MAX_PATH = 4096
@@ -67,8 +69,8 @@ _unloaded: dict[str, tuple[str, bool]] = {}
 """The caller's modules that only pickled functions import: (file, is a package) by name."""
 _imported_packages: set[str] = set()
 """The packages that pickled functions import when they run."""
-_script_inspectors: set[str] = set()
-"""Pickled functions that may look for any name in the script."""
+_warnings: set[str] = set()
+"""Why the pickled functions may give other results on a node."""
 _specs: dict[str, object] = {}
 """`__spec__` of the caller's modules, to detect reloads."""
 
@@ -147,8 +149,8 @@ def describe_program() -> tuple[dict[str, ModuleType], dict[str, str], set[str]]
     return _own_modules, sources, _imported_packages
 
 
-def list_script_inspectors() -> list[str]:
-    return sorted(_script_inspectors)
+def list_warnings() -> list[str]:
+    return sorted(_warnings)
 
 
 def _get_file(module: ModuleType) -> str:
@@ -240,6 +242,11 @@ class _CodePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is object:
             return on_node.get_sentinel, (id(value),)
         if kind is _CACHED_FUNCTION and value.__module__ in _own_modules:
+            if value.cache_info().currsize:
+                _warnings.add(
+                    f"nodes do not get the cached results of {value.__qualname__}, and call it again; "
+                    "fix: if it may return something else there, pass its result as an argument"
+                )
             return on_node.restore_cached, (value.__wrapped__, value.cache_parameters())
         if kind in _LOCKS and self._is_lenient:
             return on_node.create_lock, (_LOCKS[kind],)
@@ -266,6 +273,14 @@ def _inspects_script(references: References, home: ModuleType, used_globals: dic
     if "modules" in references.names:
         return "__main__" in references.strings or (home is script and "__name__" in references.globals)
     return home is script and "globals" in references.globals and references.strings.isdisjoint(vars(script))
+
+
+def _holds_generator(value: Any) -> bool:
+    """Whether it is a random generator or a counter, or an instance of the caller's classes that has one as an attribute."""
+    is_own_instance = type(value).__module__ in _own_modules and not isinstance(value, type)
+    attributes = getattr(value, "__dict__", {}).values() if is_own_instance else ()
+    kinds = map(type, (value, *attributes))
+    return any(f"{str(kind.__module__).partition('.')[0]}.{kind.__name__}" in _GENERATORS for kind in kinds)
 
 
 def _list_creation_hooks(kind: type) -> list[tuple[type, str]]:
@@ -420,7 +435,10 @@ class _StatePickler(_CodePickler):
         self._follow(references, home.__package__ or "")
         reads_own_module = "modules" in references.names and "__name__" in references.globals
         if _inspects_script(references, home, used_globals):
-            _script_inspectors.add(function.__qualname__)
+            _warnings.add(
+                f"{function.__qualname__} looks into the script by computed names, but nodes get only what the code names; "
+                "fix: put these values into a dictionary, or into a module"
+            )
         if reads_own_module or references.globals & _READS_ANY_GLOBAL:
             if home.__name__ == "__main__":  # among all its variables is the executor itself
                 used_globals.update(dict.fromkeys(references.strings & vars(home).keys()))
@@ -496,6 +514,11 @@ class _StatePickler(_CodePickler):
         if _is_own_module(value):
             self._aliases[value].add(name)
             return _NodeCall(on_node.get_module, value.__name__)
+        if _holds_generator(value):
+            _warnings.add(
+                f"each job gets the generator in {name} in the same state, and so draws the same values; "
+                "fix: create it within the function, with a seed from the arguments"
+            )
         if self._can_send(value):
             return value
         # Modules are listed in the order in which their imports have ended, so the first one has defined the value.
