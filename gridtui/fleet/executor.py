@@ -26,6 +26,7 @@ from ..errors import UsageError
 from ..jobs.functions import JobFuture, payload
 from ..jobs.functions.on_node import call_initialised
 from ..jobs.functions.options import resolve_paths
+from ..jobs.functions.pickling import check_initialiser
 from ..jobs.model import JobId, JobState
 from ..jobs.spec.parsers import suggest_name
 from ..settings import Settings
@@ -104,6 +105,7 @@ class Executor(concurrent.futures.Executor):
         options = resolve_paths(options)
         self._fleet = FleetCore.open(inventory or (), settings)
         self._options = {"trust": False} | ({"at_once": max_workers} if max_workers else {}) | options
+        check_initialiser(initializer)
         self._initializer = partial(initializer, *initargs) if initializer else None
         self._lock = threading.Lock()
         self._batch: list[tuple[payload.PackedCalls, GridFuture[Any]]] = []

@@ -446,6 +446,19 @@ OTHERS = """
     def global_generator(pool):
         return len(set(pool.map(draw_twice, range(2))))
 
+    SPECIES, KNOWN, FACTOR = {"H", "He"}, {"H", "Li"}, 3
+    def list_known(): return [name in KNOWN for name in SPECIES]
+    def iterate_set(pool):
+        return sorted(pool.submit(list_known).result())
+
+    def evaluate(formula): return eval(formula)
+    def evaluate_formula(pool):
+        return pool.submit(evaluate, "FACTOR * 2").result()
+
+    def seeding_initializer(pool):
+        with open_pool(initializer=random.seed, initargs=(3,)) as seeded_pool:
+            return seeded_pool.submit(random.random).result()
+
     @functools.cache
     def load_options(): return {"rate": 0.1}
     def filled_cache(pool):
@@ -473,6 +486,7 @@ OTHER_NAMES += [
 ]
 OTHER_NAMES += ["embedded_secret", "script_setting", "subfolder", "secret_from_file"]
 OTHER_NAMES += ["inspect_script", "computed_variable", "global_generator", "filled_cache"]
+OTHER_NAMES += ["iterate_set", "evaluate_formula", "seeding_initializer"]
 
 FILES = {"input.txt": "content", ".gitignore": "*.big", "weights.big": ""}
 IMPORTS = """
@@ -565,7 +579,16 @@ def test_variables_that_are_not_sent_are_named(run: ScriptRun) -> None:
 
 
 def test_a_function_that_inspects_the_script_is_named(run: ScriptRun) -> None:
-    assert re.findall(r"(\w+) looks into the script", "".join(run.warnings.values())) == ["find_metric", "list_limits"]
+    named = re.findall(r"(\w+) looks into the script", "".join(run.warnings.values()))
+    assert set(named) == {"find_metric", "list_limits", "evaluate"}
+
+
+def test_a_set_whose_order_matters_is_named(run: ScriptRun) -> None:
+    assert re.findall(r"the set (\w+) has another order", run.warnings["iterate_set"]) == ["SPECIES"]
+
+
+def test_a_seed_in_the_initializer_is_named(run: ScriptRun) -> None:
+    assert "the initializer sets its seed in every job" in run.warnings["seeding_initializer"]
 
 
 def test_a_generator_that_all_jobs_get_in_one_state_is_named(run: ScriptRun) -> None:

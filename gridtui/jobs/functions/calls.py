@@ -51,7 +51,7 @@ from . import environments, payload, results
 from .environments import Environment, RunOnNodes
 from .on_node import EXIT_RAISED, PAYLOAD_DIR, RESULTS, SEPARATE, TIMED, VERSION
 from .options import resolve_paths
-from .pickling import list_warnings, send_own_code
+from .pickling import send_own_code, take_warnings
 from .results import CallFailure, JobError
 from .variables import find_embedded_secrets, select_own
 
@@ -231,7 +231,7 @@ class FunctionCalls:
             raise
         (directory / NUMBERS_FILE).write_text(" ".join(map(str, numbers)))
         self._warn_of_variables(withheld, submission.spec)
-        for warning in list_warnings():
+        for warning in take_warnings():
             self._warn_once(warning, warning)
         futures = []
         for number, (part, counts) in zip(numbers, parts, strict=True):

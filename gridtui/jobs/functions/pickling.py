@@ -43,6 +43,7 @@ _PER_PROCESS = (("os", "environ"), ("random", "_inst"), ("numpy.random.mtrand", 
 """Objects of which each process has its own. With a copy, `from random import random` would give all jobs the same numbers."""
 _GENERATORS = frozenset(("random.Random", "itertools.count", "numpy.Generator", "numpy.RandomState", "torch.Generator"))
 """Types whose state has to advance from call to call, by top-level package and name."""
+_SOURCES_OF_ENTROPY = ("getpid", "time", "time_ns", "urandom")
 _LOCKS = {type(threading.Lock()): "Lock", type(threading.RLock()): "RLock"}
 _CACHED_FUNCTION = type(cache(len))
 _MAX_PATH = 4096
@@ -149,8 +150,23 @@ def describe_program() -> tuple[dict[str, ModuleType], dict[str, str], set[str]]
     return _own_modules, sources, _imported_packages
 
 
-def list_warnings() -> list[str]:
-    return sorted(_warnings)
+def check_initialiser(initialiser: Any) -> None:
+    """Note a warning if it seeds random numbers. A process pool runs it only once per worker."""
+    names = {getattr(initialiser, "__name__", "")}
+    if isinstance(initialiser, FunctionType):
+        names |= find_references(initialiser.__code__).names
+    if any("seed" in name.lower() for name in names) and names.isdisjoint(_SOURCES_OF_ENTROPY):
+        _warnings.add(
+            "the initializer sets its seed in every job, so they may all draw the same numbers; "
+            "fix: set the seed within the function, from its arguments"
+        )
+
+
+def take_warnings() -> list[str]:
+    """Return those since the last call. Another thread may be adding more."""
+    taken = sorted(_warnings.copy())
+    _warnings.difference_update(taken)
+    return taken
 
 
 def _get_file(module: ModuleType) -> str:
@@ -270,9 +286,16 @@ def _inspects_script(references: References, home: ModuleType, used_globals: dic
     script = sys.modules["__main__"]
     if "__main__" in references.imports or any(value is script for value in used_globals.values()):
         return True
+    if home is script and not references.globals.isdisjoint(("eval", "exec")):
+        return True
     if "modules" in references.names:
         return "__main__" in references.strings or (home is script and "__name__" in references.globals)
     return home is script and "globals" in references.globals and references.strings.isdisjoint(vars(script))
+
+
+def _has_random_order(value: Any) -> bool:
+    """Whether it is a set with strings, whose hashes differ between processes unless these are forked."""
+    return isinstance(value, set | frozenset) and len(value) > 1 and any(isinstance(item, str) for item in value)
 
 
 def _holds_generator(value: Any) -> bool:
@@ -439,6 +462,9 @@ class _StatePickler(_CodePickler):
                 f"{function.__qualname__} looks into the script by computed names, but nodes get only what the code names; "
                 "fix: put these values into a dictionary, or into a module"
             )
+        for name in references.iterated:
+            if _has_random_order(vars(home).get(name)):
+                _warnings.add(f"the set {name} has another order in each job; fix: use sorted({name}), or a list")
         if reads_own_module or references.globals & _READS_ANY_GLOBAL:
             if home.__name__ == "__main__":  # among all its variables is the executor itself
                 used_globals.update(dict.fromkeys(references.strings & vars(home).keys()))

@@ -9,6 +9,7 @@ from itertools import pairwise
 from types import CodeType
 
 _ATTRIBUTE_ACCESS = ("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR", "IMPORT_FROM")
+_KEEPS_ORDER = ("enumerate", "iter", "list", "tuple", "zip")
 
 
 @dataclass(slots=True)
@@ -21,6 +22,8 @@ class References:
     """Only the global variables and built-in functions."""
     values: set[str] = field(default_factory=set)
     """Names that are used by themselves: `config` in `vars(config)`, but not in `config.rate`."""
+    iterated: set[str] = field(default_factory=set)
+    """Global variables whose items are taken in order."""
     strings: set[str] = field(default_factory=set)
     imports: set[str] = field(default_factory=set)
     """Names that may be modules, with leading dots if they are relative. `from a import b` gives `a` and `a.b`."""
@@ -29,6 +32,7 @@ class References:
         self.names |= other.names
         self.globals |= other.globals
         self.values |= other.values
+        self.iterated |= other.iterated
         self.strings |= other.strings
         self.imports |= other.imports
 
@@ -48,6 +52,10 @@ def find_references(code: CodeType) -> References:
         references.values.update(_list_used_values(instruction, following))
         if instruction.opname in ("LOAD_GLOBAL", "LOAD_NAME"):
             references.globals.add(instruction.argval)
+            if following.opname == "GET_ITER":
+                references.iterated.add(instruction.argval)
+            elif instruction.argval in _KEEPS_ORDER and following.opname == instruction.opname:
+                references.iterated.add(following.argval)
         elif instruction.opname == "IMPORT_NAME":
             level = instructions[position - 2].argval
             members = instructions[position - 1].argval or ()
