@@ -21,7 +21,7 @@ from .._base.fanout import Stop
 from .._base.ticks import wait_for_tick
 from ..errors import GridtuiError, LockedError, SelectionError, StateError, UsageError
 from ..events import Event, StatusUpdated
-from ..model import Node, clean
+from ..model import Node, clean, login_key
 from .claims import Claims
 from .dispatch.routing import find_candidates
 from .queue import Queue
@@ -79,6 +79,8 @@ class InventoryQueues:
         self._has_loaded_first = False
         self._last_nodes: dict[str, Mapping[str, Node]] = {}
         """The nodes that the fleet last had, for each inventory that it has been."""
+        self.rerouted: list[Node] = []
+        """Nodes that ssh_config leads elsewhere since a reload. Their connections must be closed before a job starts there."""
 
     def close(self) -> None:
         for queue in self._opened.values():
@@ -129,8 +131,25 @@ class InventoryQueues:
         """The description of the fleet's inventory. It is a new object after each reload."""
         nodes = self._fleet.nodes
         if self._described is None or self._described[0] is not nodes:
-            self._described = nodes, StoredInventory.describe(self._fleet.access.inventory.sources, nodes)
+            description = StoredInventory.describe(
+                self._fleet.access.inventory.sources, nodes, self._fleet.settings.ssh
+            )
+            if self._described:
+                self._note_rerouted(*self._described, description)
+            self._described = nodes, description
         return self._described[1]
+
+    def _note_rerouted(self, old_nodes: Mapping[str, Node], old: StoredInventory, new: StoredInventory) -> None:
+        unchanged = old.list_shared(new)
+        for name, node in self._fleet.nodes.items():
+            is_same_login = name in old_nodes and login_key(old_nodes[name].for_jobs()) == login_key(node.for_jobs())
+            if is_same_login and name not in unchanged:
+                self.rerouted.append(node)
+
+    def is_outdated(self, queue: Queue) -> bool:
+        """Whether another process has stored other nodes for the fleet's inventory, because it has read the files later."""
+        stored = queue.inventories.get(queue.id)
+        return bool(self.loaded.files and self.loaded.nodes) and stored.nodes != self.loaded.nodes
 
     @property
     def own(self) -> Queue:
@@ -168,7 +187,7 @@ class InventoryQueues:
         """Like `follow_renames`, while the fleet's own dispatcher runs. Return False if it has to start again for that."""
         loaded = self.loaded
         if self._followed is not loaded:
-            if queue.has_renamed_attempts(loaded.nodes or {}):
+            if self.rerouted or queue.has_renamed_attempts(loaded.nodes or {}):
                 return False
             self.follow_renames(queue, NewAddresses())  # its connections to the old addresses stay open
         return True
@@ -180,7 +199,7 @@ class InventoryQueues:
     def describe(self, queue: Queue) -> StoredInventory:
         if queue.id == queue.inventories.first_id and not self._has_loaded_first:
             self._has_loaded_first = True
-            self.whole.inventories.load_first()
+            self.whole.inventories.load_first(self._fleet.settings.ssh)
         if self.is_mixed(queue.id):
             return replace(self.loaded, id=queue.id)
         return queue.inventories.get(queue.id)
@@ -216,7 +235,8 @@ class InventoryQueues:
             return {}
         stored = self.describe(queue).nodes or {}  # another process may have stored an edit since
         nodes = self._last_nodes[queue.id]
-        return {name: node for name, node in nodes.items() if identify_node(node) == stored.get(name)}
+        settings = self._fleet.settings.ssh
+        return {name: node for name, node in nodes.items() if identify_node(node, settings) == stored.get(name)}
 
     def can_reach(self, queue: Queue, names: Collection[str]) -> bool:
         """Whether these nodes of a queue's inventory are also nodes of the fleet, or former ones."""

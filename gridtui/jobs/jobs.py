@@ -136,6 +136,8 @@ class Jobs:
         self._secrets = SecretStore()
         self._stopped = asyncio.Event()
         self._stopped.set()
+        self._reload: asyncio.Task[None] | None = None
+        self._reload_error = ""
         self._missing_nodes: set[str] = set()
         """Nodes that have attempts but are not in the inventory, and about which the user was warned."""
         self._draining: set[str] = set()
@@ -437,11 +439,36 @@ class Jobs:
             while True:
                 await (resumed := self._resumed).wait()
                 queue = await self.when_unlocked(self._queues.store_own)
+                await self._disconnect_rerouted()
                 async with self._open_dispatcher(queue, stop) as dispatcher, self._stand_ins.running():
+                    dispatcher.before_placing = partial(self._require_current_inventory, queue)
                     await dispatcher.run(stop, should_end)
                     if stop.count or not is_interrupted():
                         return
                     await stack.enter_async_context(self._fleet.hold_connections())  # some jobs end with theirs
+
+    def _require_current_inventory(self, queue: Queue) -> None:
+        """Raise StateError, and reload the inventory in the background, if jobs were submitted with a newer version of it."""
+        if not self._queues.is_outdated(queue):
+            return
+        if self._reload is None or self._reload.done():
+            self._reload = asyncio.create_task(self._reload_inventory())
+        raise StateError(self._reload_error or "the inventory has changed")
+
+    async def _reload_inventory(self) -> None:
+        try:
+            await self._fleet.live.reload()
+        except GridtuiError as error:
+            self._reload_error = f"cannot load the changed inventory: {error}"
+        else:
+            self._reload_error = ""
+
+    async def _disconnect_rerouted(self) -> None:
+        while self._queues.rerouted:
+            node = self._queues.rerouted.pop()
+            async with self._fleet.hold_connections() as pool:
+                await pool.disconnect(node)
+                await pool.disconnect(node.for_jobs())
 
     @asynccontextmanager
     async def _open_dispatcher(self, queue: Queue, stop: Stop) -> AsyncIterator[Dispatcher]:

@@ -301,7 +301,7 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
     name = re.sub(r"[^\w.@-]", "_", f"{getpass.getuser()}@{socket.gethostname()}", flags=re.ASCII)[:80]
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(sessions.close)
-        loaded = StoredInventory.describe(fleet.access.inventory.sources, fleet.nodes)
+        loaded = StoredInventory.describe(fleet.access.inventory.sources, fleet.nodes, fleet.settings.ssh)
         own_id = _hold_leases(stack, loaded)
         copies, errors = await _list_copies(sessions, replicas)
         id = _choose_queue({copy.about.queue for copy in copies}, wanted, own_id, errors)

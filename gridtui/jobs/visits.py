@@ -212,7 +212,7 @@ class NodeVisit:
 
     async def _follow_edits(self) -> None:
         """Open a dispatcher if attempts may have to get other node names. Otherwise, a request could go to the wrong machine."""
-        nodes = {name: identify_node(node) for name, node in self._fleet.nodes.items()}
+        nodes = {name: identify_node(node, self._fleet.settings.ssh) for name, node in self._fleet.nodes.items()}
         if self._queue.has_renamed_attempts(nodes) or self._queue.list_readdressed(nodes):
             with contextlib.suppress(LockedError):  # that dispatcher still has the right connections
                 async with self._open_dispatcher(Stop()):

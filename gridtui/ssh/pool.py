@@ -162,6 +162,13 @@ class Pool:
             if entry := self._entries.get(login_key(hop)):
                 entry.is_requested = True
 
+    async def disconnect(self, node: Node) -> None:
+        """Close a login's connection now, because ssh_config has changed. The next one takes the new route."""
+        entry = self._entries.get(login_key(node))
+        self.forget(node)
+        if entry and entry.connection:
+            await entry.connection.close()
+
     def note_home(self, node: Node, source: str, address: str) -> None:
         """Remember the network file system of a login's home, so that a hanging login can be explained; see `homes`."""
         if not node.local and (route := self._routes.known(node)):

@@ -171,6 +171,57 @@ def test_another_machine_under_the_same_name_does_not_repeat_the_jobs(laptop):
     assert len(laptop.list_starts()) == 6 == len(list(laptop.project.glob("result*")))
 
 
+def assign_aliases(laptop, file, **machines):
+    """Write an inventory whose names lead to the given nodes only through its own ssh_config."""
+    group = yaml.safe_load(laptop.lab.inventory.read_text())["lab"]
+    config = laptop.project.parent / f"{file}.config"
+    blocks = (f"Host {name}\n  HostName {group['hosts'][node]['ansible_host']}\n" for name, node in machines.items())
+    config.write_text("".join(blocks))
+    group["hosts"] = {name: {"ansible_ssh_extra_args": f"-F {config}"} for name in machines}
+    group["vars"]["gridtui_slots"] = 2
+    path = config.with_suffix(".yaml")
+    path.write_text(json.dumps({"lab": group}))
+    return path
+
+
+@pytest.mark.timeout(200)
+def test_a_cancel_follows_the_machine_behind_an_alias(laptop):
+    laptop.env["GRIDTUI_INVENTORY"] = str(assign_aliases(laptop, "lab", a="node1", b="node2"))
+    laptop.detach(4, "sleep 301", "--where", "a")
+    until(lambda: len(laptop.list_starts()) == 2, timeout=60)
+    assign_aliases(laptop, "lab", a="node3", b="node2")
+    assert "confirmed" not in laptop.call("job", "cancel", "1", status=(4,)).stderr
+    assign_aliases(laptop, "lab", a="node2", b="node1")
+    assert "the nodes have confirmed it" in laptop.call("job", "cancel", "1").stderr
+    until(lambda: not laptop.ask("pgrep -x -f 'sleep 301'"), timeout=30)
+
+
+@pytest.mark.timeout(200)
+def test_inventories_with_the_same_alias_share_no_jobs(laptop):
+    lab, home = assign_aliases(laptop, "lab", a="node1"), assign_aliases(laptop, "home", a="node2")
+    laptop.call("-i", lab, "job", "submit", "--", "echo lab >>~/ran")
+    laptop.call("-i", home, "run", "--", "sleep 4")
+    laptop.call("-i", lab, "job", "wait")
+    assert laptop.list_starts(["node1"]) == laptop.list_starts() == ["lab"]
+
+
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize("place", ["inventory", "ssh_config"])
+def test_an_open_dispatcher_places_by_the_edited_inventory(laptop, place):
+    def assign(**machines):
+        if place == "inventory":
+            assign_names(laptop, **machines)
+        else:
+            laptop.env["GRIDTUI_INVENTORY"] = str(assign_aliases(laptop, "lab", **machines))
+
+    assign(a="node1", b="node2")
+    laptop.start("job", "dispatch")
+    laptop.call("job", "submit", "--where", "a", "--", "hostname >~/ran")
+    until(lambda: laptop.list_starts() == ["node1"], timeout=30)
+    assign(a="node3", b="node2")
+    assert laptop.call("run", "--where", "a", "--", "hostname").stdout == "node3\n"
+
+
 @pytest.mark.timeout(200)
 def test_a_cancel_names_a_lost_node_and_reaches_it_later(lab, laptop):
     laptop.settings("[jobs]\nlost_after = 5")

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from ...exec.log import LoggedRun
     from ...fleet.core import FleetCore
     from ...inventory import Inventory
+    from ...model import Node
+    from ...settings import SshSettings
 
 _MAX_INPUT = 256 << 20
 """Bytes. Standard input is held in memory."""
@@ -124,7 +126,7 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
     fleet = context.prompting_fleet()
     fleet.access.require_writable()
     if last:
-        _compare_inventories(last, fleet.inventory)
+        _compare_inventories(last, fleet.inventory, fleet.settings.ssh)
     reject_misplaced(context, fleet, words)
     Task(text)  # validate before reading input or prompting
     passwords.require_sudo(sudo, options.ask_become_pass, options.become_password_fd)
@@ -138,7 +140,7 @@ command.allow_interspersed_args = False
 """Options after the first word of COMMAND belong to COMMAND: `gridtui exec -w web uname -a` works as with ssh."""
 
 
-def _compare_inventories(last: LoggedRun, inventory: Inventory) -> None:
+def _compare_inventories(last: LoggedRun, inventory: Inventory, settings: SshSettings) -> None:
     """Refuse to retry with another inventory, unless the failed nodes are the same machines and logins in it."""
     import shlex
 
@@ -150,7 +152,7 @@ def _compare_inventories(last: LoggedRun, inventory: Inventory) -> None:
             f"cannot retry: {last_run} had other hosts", hint=f"add -i {hosts}" if hosts else "leave out -i"
         )
     has_same_files = set(map(os.path.realpath, last._sources)) == set(map(os.path.realpath, inventory.sources))
-    if last._sources and not (hosts or has_same_files or _has_same_logins(last, inventory)):
+    if last._sources and not (hosts or has_same_files or _has_same_logins(last, inventory, settings)):
         options = " ".join(f"-i {shlex.quote(source)}" for source in last._sources)
         raise UsageError(
             f"cannot retry: {last_run} used another inventory",
@@ -158,7 +160,7 @@ def _compare_inventories(last: LoggedRun, inventory: Inventory) -> None:
         )
 
 
-def _has_same_logins(last: LoggedRun, inventory: Inventory) -> bool:
+def _has_same_logins(last: LoggedRun, inventory: Inventory, settings: SshSettings) -> bool:
     from ...inventory import identity, load
     from ...jobs.queue.inventories import identify_node
 
@@ -168,9 +170,11 @@ def _has_same_logins(last: LoggedRun, inventory: Inventory) -> bool:
     except InventoryError:
         return False
     pairs = [(before.get(name), inventory.nodes[name]) for name in last.failed if name in inventory.nodes]
-    return all(
-        old and (identify_node(old).machine, old.user) == (identify_node(new).machine, new.user) for old, new in pairs
-    )
+
+    def identify(node: Node) -> tuple[str, str | None]:
+        return identify_node(node, settings).machine, node.user
+
+    return all(old and identify(old) == identify(new) for old, new in pairs)
 
 
 async def _exec(

@@ -94,6 +94,8 @@ class Dispatcher:
         self._idle_ticks = 0
         self._is_paused: Callable[[str], bool] | None = None
         """During a visit: whether an engine must not start jobs."""
+        self.before_placing: Callable[[], None] = lambda: None
+        """Called in each round, after the waiting jobs have been read. If it raises StateError, they go on waiting."""
 
     @property
     def reserved_nodes(self) -> Mapping[int, str]:
@@ -269,6 +271,7 @@ class Dispatcher:
             if self._settings.licences:
                 self._count_foreign_licences()
             routed = self._route(self._queue.ready_jobs(time.time()))[0]
+            self.before_placing()
             engine_loops = [self._get_engine_loop(name) for name in dict.fromkeys([*self._engine_loops, *routed])]
         for engine_loop in engine_loops:
             ready = routed[engine_loop.engine.name]

@@ -19,8 +19,9 @@ from typing import Any, NamedTuple
 
 from ..._base.store import files
 from ..._base.store.database import Database
-from ...errors import GridtuiError, StateError, UsageError
+from ...errors import GridtuiError, ResolveError, StateError, UsageError
 from ...model import Node, clean
+from ...settings import SshSettings
 from .earlier import EarlierJobs
 from .model import unknown_job_error
 
@@ -36,18 +37,43 @@ class NodeIdentity(NamedTuple):
     """Digests of where a node's name leads."""
 
     address: str
+    """As the inventory has it. It may be an alias of ssh_config."""
     machine: str
-    """The address together with the port and the route."""
+    """The real host name together with the port and the route."""
     login: str
     """The machine together with the user that runs jobs."""
 
 
-def identify_node(node: Node) -> NodeIdentity:
-    route = [node.ssh_options.get(option) for option in _ROUTE_OPTIONS]
-    machine = ["local"] if node.local else [node.address, node.port or 22, *route]
-    login = [*machine, node.for_jobs().user, node.ssh_options.get("user")]
+def identify_node(node: Node, settings: SshSettings) -> NodeIdentity:
+    """Reads ssh_config, but runs none of its `Match` conditions: a laptop's jobs must not depend on its current network."""
+    address: list[object] = ["local"]
+    machine = address
+    user = node.for_jobs().user
+    if not node.local:
+        configured, proxies = _read_ssh_config(node, settings)
+        address = [node.address]
+        hostname = configured.get("hostname", "%h").replace("%h", node.address)
+        options = proxies | dict(node.ssh_options)
+        machine = [hostname, int(configured.get("port", node.port or 22)), *map(options.get, _ROUTE_OPTIONS)]
+        user = user or configured.get("user")
+    login = [*machine, user, node.ssh_options.get("user")]
     length = 5 if node.encrypted else 16  # too short to tell an encrypted address or user
-    return NodeIdentity(_digest(machine[:1])[:length], _digest(machine)[:length], _digest(login)[:length])
+    return NodeIdentity(_digest(address)[:length], _digest(machine)[:length], _digest(login)[:length])
+
+
+def _read_ssh_config(node: Node, settings: SshSettings) -> tuple[Mapping[str, str], dict[str, str]]:
+    """Return a node's first `hostname`, `port` and `user`, and its first `proxyjump` and `proxycommand`, as far as it has them."""
+    from ...ssh.config import build_query
+
+    try:
+        config = build_query(node, settings).host_config
+    except ResolveError:  # its login fails with this error
+        return {}, {}
+    proxies: dict[str, str] = {}
+    for keyword, value in config.lines:
+        if keyword in ("proxyjump", "proxycommand"):
+            proxies.setdefault(keyword, value.replace("%n", node.address))
+    return config.own, proxies
 
 
 def _digest(values: Sequence[object]) -> str:
@@ -68,8 +94,8 @@ class StoredInventory:
     """None for jobs of an earlier release, until their inventory is found."""
 
     @classmethod
-    def describe(cls, sources: Sequence[Path], nodes: Mapping[str, Node]) -> StoredInventory:
-        identities = {name: identify_node(node) for name, node in nodes.items()}
+    def describe(cls, sources: Sequence[Path], nodes: Mapping[str, Node], settings: SshSettings) -> StoredInventory:
+        identities = {name: identify_node(node, settings) for name, node in nodes.items()}
         return cls("", tuple(str(source.absolute()) for source in sources), resolve_sources(sources), identities)
 
     @property
@@ -197,14 +223,14 @@ class InventoryRecords:
 
     # ---- jobs of earlier releases; see earlier.py ----
 
-    def load_first(self) -> None:
+    def load_first(self, settings: SshSettings) -> None:
         """Store the nodes of the inventory that an earlier release last used, so that its copies can serve its jobs."""
         from ...inventory import load
 
         first = self.get(self.first_id)
         if first.nodes is None and (sources := first.find_sources()):
             with contextlib.suppress(GridtuiError, OSError):  # only its own files serve these jobs then
-                loaded = StoredInventory.describe(sources, load(list(sources)).nodes)
+                loaded = StoredInventory.describe(sources, load(list(sources)).nodes, settings)
                 if self._can_be_first(loaded):
                     self.replace(first.id, loaded)
                 elif loaded.nodes:
