@@ -9,6 +9,7 @@ import os
 import posixpath
 import pwd
 import re
+import shlex
 import stat
 import tempfile
 from collections import Counter
@@ -113,8 +114,10 @@ async def _refuse_same_names(sources: PushSources) -> None:
         raise RefusedError(f"nothing was copied, because {conflict.reason}")
 
 
-async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: str | None = None) -> str:
-    """Return a warning about the sources, or "".
+async def check_pull(
+    plan: TransferPlan, node: str, run: RunCommand, password: str | None = None, *, has_patterns: bool = True
+) -> str:
+    """Return a warning about the sources, or "". Without `has_patterns`, the transport takes the sources as names.
 
     Raises RefusedError if a file would be lost, or root would read through another user's link. Also raises what `run` raises.
     """
@@ -131,6 +134,8 @@ async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: s
         for [text] in answers[len(patterns) :]
         for path, mode in _parse_listing(text)
     ]
+    if has_patterns:
+        await _refuse_ambiguous_sources(script, patterns, roots)
     directory = pull_directory(plan, node)
     trees = await asyncio.to_thread(_choose_trees, roots, directory, plan.options)
     listings = await script.ask([("list_tree", tree.path) for tree in trees]) if trees else []
@@ -150,6 +155,19 @@ async def check_pull(plan: TransferPlan, node: str, run: RunCommand, password: s
     if found:
         raise RefusedError(f"nothing was copied, because {found[0].reason}")
     return _describe_links([root.path for root in roots if stat.S_ISLNK(root.mode)])
+
+
+async def _refuse_ambiguous_sources(script: _NodeScript, patterns: Sequence[str], matches: Sequence[SentFile]) -> None:
+    """Refuse a source such as `run[1]` that exists under this very name, while rsync would fetch other paths in its place."""
+    matched = {posixpath.normpath(match.path) for match in matches}
+    doubtful = [path for path in patterns if WILDCARD.search(path) and posixpath.normpath(path) not in matched]
+    answers = await script.ask([("look", path) for path in doubtful]) if doubtful else []
+    for path, answer in zip(doubtful, answers, strict=True):
+        if _Place(*answer).kind in "dlf":
+            raise RefusedError(
+                f"nothing was copied, because {clean(path)} exists, but is also a pattern for other paths; "
+                f"fix: write {clean(shlex.quote(escape_wildcards(path)))}"
+            )
 
 
 def _check_owner(plan: TransferPlan, ids: chown.OwnerIds) -> None:
@@ -346,6 +364,8 @@ class _Precheck:
         await self._check_links(local, kept)
         if not plan.options.delete:
             await asyncio.to_thread(self._check_types, local)
+        if plan.options.chown.partition(":")[0]:
+            self._refuse_foreign_files(local, kept)
         contents = [root for root in self._sources.roots if not root.name]
         is_altered = plan.options.chmod or plan.options.chown or kept
         if exists and contents and (is_altered or _describe(contents[0].path) != attributes):
@@ -387,7 +407,10 @@ class _Precheck:
         self._existing = {entry_names[name]: file for name, file in found.items()}
         marked = await self._find_attributes(directory, found)
         self._shared = _find_shared(found, marked)
-        self._in_place = {entry_names[name] for name, file in found.items() if self._must_overwrite(name, file, marked)}
+        foreign_gids = await self._find_foreign_groups(found)
+        self._in_place = {
+            entry_names[name] for name in found if self._must_overwrite(name, found, marked, foreign_gids)
+        }
         if self._plan.options.sudo:
             inside = [f"{directory}/{name}" for name, file in self._existing.items() if stat.S_ISDIR(file.mode)]
             [[hidden]] = await self._script.ask([("find_hidden", directory, *inside)])
@@ -409,11 +432,32 @@ class _Precheck:
             calls += [("find_attributes", directory, pattern, *some) for some in _split(paths, _NAMES_PER_CALL)]
         return await asyncio.to_thread(parse_attributes, await self._ask_many(calls), found)
 
-    def _must_overwrite(self, name: str, file: ExistingFile, marked: set[str]) -> bool:
-        """Whether a new file in its place would have another owner or other attributes."""
+    async def _find_foreign_groups(self, found: Mapping[str, ExistingFile]) -> set[int]:
+        """Return those groups of the files that must be kept, but that the login cannot give to a new file."""
+        gids = {
+            file.gid for file in found.values() if stat.S_ISREG(file.mode) and str(file.gid) != self._script.login.gid
+        }
+        has_new_group = bool(self._plan.options.chown.partition(":")[2])
+        if self._script.is_root or has_new_group or not gids:
+            return set()
+        own_gids = (await self._find_owner_ids()).writer_gids
+        return {gid for gid in gids if str(gid) not in own_gids}
+
+    def _must_overwrite(
+        self, name: str, found: Mapping[str, ExistingFile], marked: set[str], foreign_gids: set[int]
+    ) -> bool:
+        """Whether a new file in its place would have another owner, another group or other attributes."""
+        file = found[name]
         parent = posixpath.dirname(name) or "."
-        is_foreign = not self._script.is_root and str(file.uid) != self._script.login.uid
-        return stat.S_ISREG(file.mode) and (is_foreign or name in marked or parent in marked)
+        directory = found.get(parent)
+        inherits_group = directory is not None and bool(directory.mode & stat.S_ISGID) and directory.gid == file.gid
+        loses_group = file.gid in foreign_gids and not inherits_group
+        loses_attributes = name in marked or parent in marked
+        return stat.S_ISREG(file.mode) and (self._is_foreign(file) or loses_group or loses_attributes)
+
+    def _is_foreign(self, file: ExistingFile) -> bool:
+        """Whether the push cannot give a file this one's owner, nor take this one from its owner."""
+        return not self._script.is_root and str(file.uid) != self._script.login.uid
 
     async def _is_parent_shared(self, parent: str) -> bool:
         """Fill `_shared` for a destination that does not exist yet."""
@@ -456,6 +500,16 @@ class _Precheck:
                 reason = conflicts.explain_other_type(self._get_target(entry), file.mode, info.st_mode)
                 raise RefusedError(f"nothing was copied, because {reason}")
 
+    def _refuse_foreign_files(self, local: Iterable[SourceEntry], kept: set[str]) -> None:
+        """Without root, rsync would leave them to their owners despite `--chown`, and report success."""
+        for entry in local:
+            file = self._existing.get(entry.name)
+            if file and self._is_foreign(file) and entry.name not in kept:
+                raise RefusedError(
+                    f"nothing was copied, because only root can take {clean(self._get_target(entry))} from its owner; "
+                    "fix: add --sudo, or leave out --chown"
+                )
+
     def _refuse_linked_file(self, entry: SourceEntry, file: ExistingFile) -> None:
         """Replacing it would drop its owner or attributes, and overwriting it would change its other names, which may be a snapshot."""
         if entry.name in self._in_place and file.links > 1:
@@ -489,7 +543,7 @@ class _Precheck:
         uid = self._script.login.uid
         new_names = (entry.name for entry in local if entry.name not in existing and entry.name not in kept)
         links = [root.path for root in self._sources.roots if root.name and os.path.islink(root.path)]
-        warnings = self._describe_exposed(local), _describe_links(links)
+        warnings = self._describe_exposed(local), _describe_links(links), self._describe_kept(kept)
         return Destination(
             frozenset(kept),
             existing,
@@ -502,6 +556,16 @@ class _Precheck:
             replaced_directories=tuple(replaced_directories),
             heirs=find_heirs(new_names, self._shared) if self._shared else {},
             warning="; ".join(filter(None, warnings)),
+        )
+
+    def _describe_kept(self, kept: set[str]) -> str:
+        """Name the sources that `--chown` and `--chmod` do not reach."""
+        options = self._plan.options
+        paths = [self._locate(root.name) for root in self._sources.roots if root.name and root.name in kept]
+        if not paths or not (options.chown or options.chmod):
+            return ""
+        return (
+            f"the directory {_name_first(paths)} keeps its owner and mode, because the system or a login may need them"
         )
 
     def _describe_exposed(self, local: Mapping[SourceEntry, os.stat_result]) -> str:

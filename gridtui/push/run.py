@@ -82,6 +82,8 @@ class TransferRun:
     ) -> None:
         self._sudo = SudoPassword(ask_sudo)
         self._passwords: dict[str, str | None] = {}
+        self._first_pulls: set[str] = set()
+        """Nodes whose local directory is new. It has no mode to keep, and gets that of the source."""
         self._plan, self._nodes, self._pool, self._sftp = plan, nodes, pool, sftp
         self._masters = _masters or create_masters(plan, settings, ask)
         self._own_masters = contextlib.nullcontext() if _masters else self._masters
@@ -117,6 +119,8 @@ class TransferRun:
     async def _pull_with_lock(self, node: Node, turn: HeldSlot) -> TransferResult:
         directory = command.pull_directory(self._plan, node.name)
         try:
+            if not os.path.lexists(directory):  # noqa: ASYNC240
+                self._first_pulls.add(node.name)
             os.makedirs(directory, mode=0o755, exist_ok=True)
             handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         except OSError as error:
@@ -220,7 +224,7 @@ class TransferRun:
         umask = None
         if plan.direction is Direction.PULL and not plan.options.more:
             more: list[str] = []
-            if not plan.options.chmod:
+            if not plan.options.chmod and link.node.name not in self._first_pulls:
                 more += command.KEEP_MODES
                 umask = 0  # new files get the node's mode
             if await asyncio.to_thread(_stores_nanoseconds, command.pull_directory(plan, link.node.name)):

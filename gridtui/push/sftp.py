@@ -103,7 +103,7 @@ async def transfer_files(
                 found = replace(found, is_root=True)
             warning = found.warning
         else:
-            warning = await precheck.check_pull(plan, node.name, run_command)
+            warning = await precheck.check_pull(plan, node.name, run_command, has_patterns=False)
         async with await _start_client(ssh) as client:
             copier = _SftpCopier(client, node.name, count, on_progress)
             await (copier.push(plan, found) if is_push else copier.pull(plan))

@@ -221,6 +221,37 @@ def test_a_plain_user_cannot_give_files_away(lab, program, tmp_path):
     assert lab.run("node1", ["stat", "-c", "%U:%G", "/home/grid/push/file"]).stdout == "grid:team\n"
 
 
+@pytest.mark.parametrize("transport", [[], ["--sftp", "only"], ["--via", "peers"]], ids=["rsync", "sftp", "peers"])
+def test_a_plain_user_keeps_a_group_that_is_not_theirs(lab, program, tmp_path, transport):
+    lab.run(
+        "node1",
+        ["sh", "-ec", "install -d -o grid /srv/push; install -o grid -g daemon -m 640 /dev/null /srv/push/file"],
+    )
+    push = ("-i", as_grid(lab, program), "push", "-w", "node1", *transport)
+    assert program.run(*push, fill(tmp_path / "file", 2 << 20), "/srv/push/").status == 0
+    assert lab.run("node1", ["stat", "-c", "%U:%G %a %s", "/srv/push/file"]).stdout == "grid:daemon 640 2097152\n"
+
+
+def test_a_chown_that_would_be_ignored_is_named(lab, program, tmp_path):
+    prepare = "install -d -o grid /srv/push; install -o lab -g grid -m 664 /dev/null /srv/push/file"
+    lab.run("node1", ["sh", "-ec", prepare])
+    push = ("push", "-w", "node1", "--chown", "grid")
+    refused = program.run("-i", as_grid(lab, program), *push, fill(tmp_path / "file", 1000), "/srv/push/")
+    assert "only root can take /srv/push/file from its owner" in refused.stderr
+    (tmp_path / "misc").mkdir()
+    done = program.run("-i", program.inventory(lab.inventory_as("root")), *push, tmp_path / "misc", "/var/lib/")
+    assert "the directory /var/lib/misc keeps its owner and mode" in done.stderr
+
+
+def test_a_broadcast_keeps_exact_times(lab, program, tmp_path):
+    source = fill(tmp_path / "source" / ("long" * 40), 2 << 20)
+    os.utime(source, ns=(0, 1_700_000_000_012_345_678))
+    done = program.run("-i", as_grid(lab, program), "push", "--json", "--via", "peers", "source/", "~/push")
+    assert {result["via"] for result in done.json["results"]} == {"peers"}, done
+    times = lab.run("node1", ["stat", "-c", "%.9Y", f"/home/grid/push/{source.name}"]).stdout
+    assert times == "1700000000.012345678\n"
+
+
 def test_a_broadcast_of_a_read_only_directory_leaves_nothing(lab, program, tmp_path):
     fill(tmp_path / "source/raw/data", 1000).parent.chmod(0o555)
     for seed in (1, 2):

@@ -354,3 +354,23 @@ async def test_a_missing_parent_fails_also_in_a_dry_run(transfer, source, tmp_pa
     result = await transfer(f"{source}/", tmp_path / "missing/new", dry_run=dry_run)
     assert not result.ok
     assert f"{tmp_path}/missing" in result.error
+
+
+@only_rsync
+async def test_a_source_that_is_both_a_name_and_a_pattern_is_refused(transfer, tmp_path):
+    create(tmp_path / "run[1]/meant")
+    pull = partial(transfer, destination=tmp_path / "out", direction=Direction.PULL, delete=True)
+    assert (await pull(f"{tmp_path}/run[1]/")).ok
+    create(tmp_path / "run1/other")
+    error = (await pull(f"{tmp_path}/run[1]/")).error
+    assert (await pull(error.partition("fix: write ")[2].strip("'"))).ok
+    assert os.listdir(tmp_path / "out/n") == ["meant"]
+
+
+@only_rsync
+async def test_the_contents_of_a_private_directory_stay_private_after_a_pull(transfer, tmp_path):
+    private = create(tmp_path / "private/result").parent
+    private.chmod(0o700)
+    for _ in range(2):
+        assert (await transfer(f"{private}/", tmp_path / "out", Direction.PULL)).ok
+        assert read_attributes(tmp_path / "out/n")[2] == 0o700

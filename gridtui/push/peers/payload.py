@@ -194,7 +194,7 @@ class ArchivePacker:
                     pad = b""
                     continue
                 hashed = hashlib.sha256()
-                yield self._pack(pad + _encode_header(info))
+                yield self._pack(pad + _encode_exact_time(status.st_mtime_ns) + _encode_header(info))
                 yield from self._content(path, info.size, hashed)
                 pad = bytes(-info.size % _TAR_BLOCK)
                 sums.append(_format_checksum(hashed.hexdigest(), entry.name))
@@ -287,6 +287,22 @@ def _build_header(entry: ArchiveEntry, path: bytes, status: os.stat_result) -> t
 
 def _encode_header(info: tarfile.TarInfo) -> bytes:
     return info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape")
+
+
+def _encode_exact_time(nanoseconds: int) -> bytes:
+    """Return an extended header of pax(1) for the next file. With whole seconds, a later push could miss a change.
+
+    The other headers are not in that format, because tar would convert their names to the node's character set.
+    """
+    seconds, fraction = divmod(nanoseconds, 10**9)
+    if seconds < 0 or not fraction:
+        return b""
+    text = b" mtime=%d.%09d\n" % (seconds, fraction)
+    record = b"%d%s" % (len(text) + 2, text)  # the length includes its own two digits
+    info = tarfile.TarInfo("time")
+    info.type = tarfile.XHDTYPE
+    info.size = len(record)
+    return info.tobuf(tarfile.USTAR_FORMAT) + record.ljust(_TAR_BLOCK, b"\0")
 
 
 def _format_checksum(digest: str, name: bytes) -> bytes:
