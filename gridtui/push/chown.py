@@ -35,13 +35,20 @@ def look_up_locally(chown: str) -> OwnerIds:
     return OwnerIds(uid, gid, str(os.geteuid()), [str(own) for own in (os.getegid(), *os.getgroups())])
 
 
+def choose_ids(chown: str, ids: OwnerIds) -> tuple[str, str]:
+    """Return the wanted uid and gid. Each is empty if it is not given, or unknown."""
+    user, _, group = chown.partition(":")
+    uid = user if user.isdecimal() or not user else ids.uid
+    gid = group if group.isdecimal() or not group else ids.gid
+    return uid, gid
+
+
 def explain_refusal(chown: str, ids: OwnerIds, direction: Direction) -> str:
     """Return why the files cannot get this owner and group, or ""."""
     is_push = direction is Direction.PUSH
     place = "the node" if is_push else "this machine"
     user, _, group = chown.partition(":")
-    uid = user if user.isdecimal() else ids.uid
-    gid = group if group.isdecimal() else ids.gid
+    uid, gid = choose_ids(chown, ids)
     if user and not uid:
         return f"{place} has no user {clean(user)}; fix: correct --chown, or create the user"
     if group and not gid:

@@ -153,22 +153,24 @@ def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
 
 
 def split_plan(
-    plan: TransferPlan, is_listed: bool, replaced_directories: Sequence[str] = ()
+    plan: TransferPlan, is_listed: bool, replaced_directories: Sequence[str], replaced_files: Sequence[str]
 ) -> tuple[TransferPlan | None, TransferPlan]:
     """Return the plans that delete and that copy, for a push with a file list: rsync deletes only in directories that it sends.
 
-    If every file `is_listed`, the copy needs no filters and no recursion.
+    If every file `is_listed`, the copy needs no filters and no recursion. The other arguments are those of a `Destination`.
     """
     wanted = plan.options
-    only_delete = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
-    deletion = replace(wanted, chmod="", chown="", checksum=False, more=(*wanted.more, *only_delete))
+    rules = [f"--exclude=/{_escape_rule(name)}" for name in replaced_files]  # the deletion would fail to look into them
     force = []
     if wanted.filters and not wanted.dry_run:
         # Only the deletion knows which files the filters protect. It removes a directory if it does not see the file that replaces it.
-        hidden = (f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories)
-        deletion = replace(deletion, filters=(*hidden, *wanted.filters))
+        rules += [f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories]
     elif wanted.delete:
         force = ["--force"]  # lets a file replace a directory, as --delete would
+    only_delete = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
+    deletion = replace(
+        wanted, chmod="", chown="", checksum=False, filters=(*rules, *wanted.filters), more=(*wanted.more, *only_delete)
+    )
     recursive = [] if is_listed else ["--recursive"]
     copy = replace(wanted, delete=False, filters=(), more=(*wanted.more, *force, *recursive))
     return replace(plan, options=deletion) if wanted.delete else None, replace(plan, options=copy)

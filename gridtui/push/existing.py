@@ -130,6 +130,8 @@ class Destination:
     """The existing files and directories whose mode differs from the source's."""
     replaced_directories: tuple[str, ...] = ()
     """The directories in whose place the source has a file or link."""
+    replaced_files: tuple[str, ...] = ()
+    """The files in whose place the source has a directory."""
     heirs: Mapping[str, Inheritance] = field(default_factory=dict)
     """The new files and directories in shared directories."""
     warning: str = ""
@@ -230,7 +232,8 @@ async def plan_passes(sources: PushSources, destination: Destination) -> list[Rs
         [method] = groups
         return [RsyncPass(_with_method(plan, method))]
 
-    deletion, copy = split_plan(plan, sources.is_filtered or bool(groups), destination.replaced_directories)
+    is_listed = sources.is_filtered or bool(groups)
+    deletion, copy = split_plan(plan, is_listed, destination.replaced_directories, destination.replaced_files)
     passes = [RsyncPass(deletion)] if deletion else []
     if not groups:
         return [*passes, RsyncPass(copy, await sources.build_file_list(destination.kept))]

@@ -53,7 +53,7 @@ _NAMES_PER_CALL = 200
 """Few enough for the command line of stat(1)."""
 _CALLS_PER_COMMAND = 200
 """Few enough for MAX_OUTPUT and the time limit."""
-_CHMOD = re.compile(r"F?(?:([0-7]{3,4})|([ugoa]*)([-+=])([rwxXst]*))")
+_CHMOD = re.compile(r"([DF]?)(?:([0-7]{3,4})|([ugoa]*)([-+=])([rwxXst]*))")
 _KEPT_ATTRIBUTES = r"^(user|trusted)\.|^system\.posix_acl_access"
 """Not those that a file system or SELinux gives to every file."""
 _DEFAULT_ACL = r"^system\.posix_acl_default"
@@ -154,7 +154,14 @@ async def check_pull(
         found = await _drop_excluded(found, plan.options)
     if found:
         raise RefusedError(f"nothing was copied, because {found[0].reason}")
-    return _describe_links([root.path for root in roots if stat.S_ISLNK(root.mode)])
+    links = [root.path for root in roots if stat.S_ISLNK(root.mode)]
+    return "; ".join(filter(None, (_describe_links(links), _describe_virtual(patterns))))
+
+
+def _describe_virtual(paths: Sequence[str]) -> str:
+    """Warn of the kernel's files, whose sizes are false."""
+    virtual = [path for path in paths if is_within(path, "/proc") or is_within(path, "/sys")]
+    return f"{_name_first(virtual)} may arrive empty; fix: read it with gridtui exec cat" if virtual else ""
 
 
 async def _refuse_ambiguous_sources(script: _NodeScript, patterns: Sequence[str], matches: Sequence[SentFile]) -> None:
@@ -300,6 +307,8 @@ class _Precheck:
         """The existing files whose owner, ACL or extended attributes a new file would not get."""
         self._shared: dict[str, Inheritance] = {}
         """The existing directories that hand something down to new files."""
+        self._owner_ids: chown.OwnerIds | None = None
+        """Only with `--chown`."""
 
     async def finish(self, on_no_aes: Callable[[], None]) -> Destination:
         plan, written = self._plan, remote_path(self._plan.destination)
@@ -321,7 +330,8 @@ class _Precheck:
         places = {path: _Place(*answer) for path, answer in zip(paths, answers, strict=True)}
         login = self._script.login
         if plan.options.chown and login.uid:
-            _check_owner(plan, await self._find_owner_ids())
+            self._owner_ids = await self._find_owner_ids()
+            _check_owner(plan, self._owner_ids)
         if plan.options.dry_run and places[parent].kind == "-":  # rsync would notice it only in the real run
             raise RefusedError(f"no such directory: {clean(posixpath.normpath(parent))}; fix: create it first")
         own = Account(login.name, login.uid, posixpath.normpath(login.home))
@@ -522,6 +532,7 @@ class _Precheck:
         existing: dict[str, ExistingFile] = {}
         other_mode: set[str] = set()
         replaced_directories: list[str] = []
+        replaced_files: list[str] = []
         is_small = sum(info.st_size for info in local.values() if stat.S_ISREG(info.st_mode)) <= COMPARED_BYTES
         needs_checksum = False
         for entry, info in local.items():
@@ -536,6 +547,8 @@ class _Precheck:
                     needs_checksum = True
             elif file and stat.S_ISDIR(file.mode):
                 replaced_directories.append(entry.name)
+            elif file and stat.S_ISDIR(info.st_mode) and not stat.S_ISLNK(file.mode):
+                replaced_files.append(entry.name)
         gid = "0" if self._plan.options.sudo else self._script.login.gid
         is_inherited = any(stat.S_ISDIR(file.mode) and file.mode & stat.S_ISGID for file in self._existing.values())
         new_group = int(gid) if gid.isdecimal() and not is_inherited else None
@@ -554,19 +567,25 @@ class _Precheck:
             login_uid=int(uid) if uid.isdecimal() else None,
             other_mode=frozenset(other_mode),
             replaced_directories=tuple(replaced_directories),
+            replaced_files=tuple(replaced_files),
             heirs=find_heirs(new_names, self._shared) if self._shared else {},
             warning="; ".join(filter(None, warnings)),
         )
 
     def _describe_kept(self, kept: set[str]) -> str:
-        """Name the sources that `--chown` and `--chmod` do not reach."""
+        """Name the directories that `--chown` or `--chmod` would change, but do not reach."""
         options = self._plan.options
-        paths = [self._locate(root.name) for root in self._sources.roots if root.name and root.name in kept]
-        if not paths or not (options.chown or options.chmod):
+        uid, gid = chown.choose_ids(options.chown, self._owner_ids) if self._owner_ids else ("", "")
+        paths = []
+        for name in sorted(kept):
+            file = self._existing.get(name or ".")
+            if file and stat.S_ISDIR(file.mode):
+                has_owner = uid in ("", str(file.uid)) and gid in ("", str(file.gid))
+                if not has_owner or _apply_chmod(file.mode, options.chmod, "D") != file.mode:
+                    paths.append(self._locate(name))
+        if not paths:
             return ""
-        return (
-            f"the directory {_name_first(paths)} keeps its owner and mode, because the system or a login may need them"
-        )
+        return f"the directory {_name_first(paths)} keeps its owner and mode; fix: change it with gridtui exec"
 
     def _describe_exposed(self, local: Mapping[SourceEntry, os.stat_result]) -> str:
         """Name the private files that replace files which everybody on the node may read."""
@@ -730,16 +749,21 @@ def _describe(directory: str) -> str:
     return f"{stat.S_IMODE(info.st_mode):o} {' '.join(_get_names(info))}"
 
 
-def _apply_chmod(mode: int, chmod: str) -> int:
-    """Return the read and write permissions of a file after rsync's `--chmod`."""
+def _apply_chmod(mode: int, chmod: str, kind: str = "F") -> int:
+    """Return the mode of a file, or with `kind` "D" of a directory, after rsync's `--chmod`. Ignores the letters s and t."""
     for match in filter(None, map(_CHMOD.fullmatch, chmod.split(","))):
-        octal, who, operator, letters = match.groups()
+        prefix, octal, who, operator, letters = match.groups()
+        if prefix not in ("", kind):
+            continue
         if octal:
-            mode = int(octal, 8)
+            mode = stat.S_IFMT(mode) | int(octal, 8)
             continue
         mask = sum(
             bits for letter, bits in zip("ugo", (0o700, 0o70, 0o7), strict=True) if letter in who or who in ("", "a")
         )
-        wanted = mask & (0o444 * ("r" in letters) | 0o222 * ("w" in letters))
+        bits = {"r": 0o444, "w": 0o222, "x": 0o111, "X": 0o111 if kind == "D" else 0}
+        wanted = 0
+        for letter in letters:
+            wanted |= mask & bits.get(letter, 0)
         mode = {"+": mode | wanted, "-": mode & ~wanted, "=": mode & ~mask | wanted}[operator]
     return mode

@@ -288,9 +288,13 @@ async def test_another_type_replaces_nothing(transfer, tmp_path, direction, old,
 
 @only_rsync
 @pytest.mark.parametrize("direction", Direction)
-async def test_delete_allows_another_type(transfer, tmp_path, direction):
+@pytest.mark.parametrize("mode", [0o755, 0o711], ids=["one pass", "two passes"])
+async def test_delete_allows_another_type(transfer, tmp_path, direction, mode):
     create(tmp_path / "source/a/b")
     target = create(tmp_path / "out/n/a").parent
+    target.chmod(mode)
+    plan = {"direction": direction, "delete": True, "dry_run": True}
+    assert (await transfer(f"{tmp_path}/source/", target if direction is Direction.PUSH else target.parent, **plan)).ok
     destination = target if direction is Direction.PUSH else target.parent
     assert (await transfer(f"{tmp_path}/source/", destination, direction, delete=True)).ok
     assert (target / "a/b").is_file()
@@ -374,3 +378,26 @@ async def test_the_contents_of_a_private_directory_stay_private_after_a_pull(tra
     for _ in range(2):
         assert (await transfer(f"{private}/", tmp_path / "out", Direction.PULL)).ok
         assert read_attributes(tmp_path / "out/n")[2] == 0o700
+
+
+@only_rsync
+@pytest.mark.parametrize(
+    ("options", "warns"),
+    [
+        ({"chown": "7"}, True),
+        ({"chown": ":0"}, True),
+        ({"chown": "root:34"}, False),
+        ({"chmod": "D700"}, True),
+        ({"chmod": "o+X"}, True),
+        ({"chmod": "D750,F600"}, False),
+        ({"chmod": "go-w"}, False),
+    ],
+)
+async def test_a_destination_that_options_do_not_change_is_named(transfer, source, tmp_path, options, warns):
+    target = create_target(tmp_path / "target")
+    result = await transfer(f"{source}/", target, **options)
+    assert (f"the directory {target} keeps its owner and mode" in result.warning) is warns
+
+
+async def test_a_file_of_the_kernel_gets_a_warning(transfer, tmp_path):
+    assert "/proc/meminfo may arrive empty" in (await transfer("/proc/meminfo", tmp_path, Direction.PULL)).warning

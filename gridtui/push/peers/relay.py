@@ -193,8 +193,8 @@ class Relay:
             raise RelayError("the sources contain directories of the system or of a home")
         if found.in_place:
             raise RelayError("existing files must keep their owners, ACLs or extended attributes")
-        if found.replaced_directories:
-            raise RelayError("a file replaces a directory")
+        if found.replaced_directories or found.replaced_files:
+            raise RelayError("a file replaces a directory, or a directory a file")
         if found.heirs:
             raise RelayError("new files must get the group or the ACL of their directory")
         if await asyncio.to_thread(found.group_files, self._plan.options):
