@@ -13,6 +13,7 @@ from gridtui.jobs.engines.channels import JobLogins
 from gridtui.jobs.functions.environments import create_environment
 from gridtui.jobs.model import AttemptKey, JobId
 from gridtui.model import Node
+from gridtui.settings import SshSettings
 from gridtui.ssh import Completed, refusals
 
 KEY = AttemptKey("0abcdef0", JobId(1), 1)
@@ -27,7 +28,7 @@ def logins(**homes: AttemptKey | SshError | None) -> JobLogins:
             raise found
         return AsyncMock(run=AsyncMock(return_value=Completed(0, f"spool:\n{found}\n".encode(), b"")))
 
-    return JobLogins(AsyncMock(return_value=AsyncMock(connect=AsyncMock(side_effect=connect))))
+    return JobLogins(AsyncMock(return_value=AsyncMock(connect=AsyncMock(side_effect=connect))), SshSettings())
 
 
 @pytest.mark.parametrize(
@@ -44,6 +45,16 @@ async def test_an_attempt_is_found(homes: dict[str, Any], user: str) -> None:
     logins().remember([Node("n", "n", user="old")])
     logins().remember([NODE])
     assert (await logins(**homes).find(NODE, KEY)).user == user
+
+
+async def test_an_attempt_is_found_after_ssh_config_has_named_another_user(tmp_path) -> None:
+    def configure(user: str) -> Node:
+        (tmp_path / user).write_text(f"Host *\n  User {user}\n")
+        return Node("n", "n", ssh_options={"config": str(tmp_path / user)})
+
+    logins().remember([configure("old")])
+    assert (await logins().find(configure("old"), KEY)).user is None  # it needs no second login
+    assert (await logins(old=KEY, **{"": None}).find(configure("new"), KEY)).user == "old"
 
 
 @pytest.mark.parametrize("error", [ConnectError("no route"), ShellError("timeout")])

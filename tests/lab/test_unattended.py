@@ -1,8 +1,10 @@
 """Handed-over jobs through a night."""
 
+import contextlib
 import json
 import os
 import signal
+import sqlite3
 from pathlib import Path
 
 import pytest
@@ -220,6 +222,44 @@ def test_an_open_dispatcher_places_by_the_edited_inventory(laptop, place):
     until(lambda: laptop.list_starts() == ["node1"], timeout=30)
     assign(a="node3", b="node2")
     assert laptop.call("run", "--where", "a", "--", "hostname").stdout == "node3\n"
+
+
+@pytest.mark.timeout(200)
+def test_other_commands_tell_of_a_machine_that_an_open_dispatcher_has_lost(laptop):
+    laptop.settings("[jobs]\nlost_after = 20")
+    laptop.env["GRIDTUI_INVENTORY"] = str(assign_aliases(laptop, "lab", a="node1", b="node2"))
+    laptop.ask("touch /tmp/slow", ["node2"])
+    laptop.start("job", "dispatch")
+    command = "hostname >>~/ran; while [ -e /tmp/slow ]; do sleep 0.2; done"
+    laptop.call("job", "submit", "--where", "b", "--array", "1-2", "--", command)
+    until(lambda: len(laptop.list_starts()) == 2, timeout=30)
+    assign_aliases(laptop, "lab", a="node1", b="node3")
+    laptop.call("job", "submit", "--", "true")
+    until(lambda: "b (old address)" in {job["node"] for job in laptop.list_jobs()}, timeout=30)
+    assert "cannot reach b (old address)" in laptop.call("job", "cancel", "1.1", status=(4,)).stderr
+    assert "may have run twice: 1.2;" in laptop.call("job", "wait", "1.2").stderr
+
+
+@pytest.mark.timeout(200)
+def test_a_dispatcher_starts_nothing_on_a_node_that_was_removed(laptop):
+    assign_names(laptop, a="node1", b="node2")
+    laptop.call(
+        "job", "submit", "--array", "1-12", "--", "hostname >>~/ran; while [ -e /tmp/slow ]; do sleep 0.2; done"
+    )
+    laptop.ask("touch /tmp/slow")
+    laptop.start("job", "dispatch")
+    until(lambda: len(laptop.list_starts()) == 4, timeout=30)
+    assign_names(laptop, a="node1")
+    until(lambda: has_stored_nodes(laptop, {"a"}), timeout=30)
+    laptop.ask("rm /tmp/slow")
+    laptop.call("job", "wait")
+    assert (len(laptop.list_starts(["node2"])), len(laptop.list_starts())) == (2, 12)
+
+
+def has_stored_nodes(laptop, names):
+    with contextlib.closing(sqlite3.connect(Path(laptop.env["XDG_STATE_HOME"], "gridtui/queue.db"))) as queue:
+        (body,) = queue.execute("SELECT body FROM inventory").fetchone()
+    return json.loads(body)["nodes"].keys() == names
 
 
 @pytest.mark.timeout(200)

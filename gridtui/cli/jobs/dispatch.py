@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ...errors import LockedError, UsageError
+from ...errors import GridtuiError, LockedError, UsageError
 from ...jobs.summaries import format_counts
 from ...model import clean
 from .. import exits, output
@@ -61,7 +61,7 @@ async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
 
     interrupts.cancel_on_repeat(task)
     fleet.jobs.on_warning = on_warning
-    reporters = [asyncio.create_task(part(fleet)) for part in (_show_counts, _warn_session_bound)]
+    reporters = [asyncio.create_task(part(fleet)) for part in (_show_counts, _warn_session_bound, _follow_inventory)]
     try:
         await task
     except asyncio.CancelledError:
@@ -90,6 +90,19 @@ async def _run_dispatcher(fleet: FleetCore, stop: Stop, until_done: bool, standb
             reported = True
             output.note(f"standing by: {_describe_dispatcher(fleet) or 'another dispatcher is running'}")
         await asyncio.sleep(_INTERVAL)
+
+
+async def _follow_inventory(fleet: FleetCore) -> None:
+    from ...inventory.reload import InventoryWatch
+
+    async def reload() -> None:
+        try:
+            await fleet.live.reload()
+        except GridtuiError as error:
+            fleet.jobs.on_warning(f"inventory not reloaded: {error}")
+
+    watch = await asyncio.to_thread(InventoryWatch, fleet.inventory)
+    await watch.follow(lambda: fleet.inventory, reload, rerun=True)
 
 
 def _describe_dispatcher(fleet: FleetCore) -> str:

@@ -193,7 +193,7 @@ async def _prepare_session(
     key, node = request.key, request.node
     if node not in fleet.nodes:
         raise UsageError(f"cannot enter job {key.id}: {clean(node)} is not in the inventory")
-    login = await JobLogins(get_pool).find(fleet.nodes[node], key)
+    login = await JobLogins(get_pool, fleet.settings.ssh).find(fleet.nodes[node], key)
     connection = await pool.connect(login)
     if is_owner and not request.spec._has_terminal:
         output.note(clean(f"job {key.id} on {node}: resources are reserved until the shell exits"))

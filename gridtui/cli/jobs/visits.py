@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
-from ...jobs.model import ENDED, JobId, JobState
+from ...jobs.model import ENDED, Attempt, JobId, JobState
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, run_and_close
@@ -274,11 +274,13 @@ def _deliver_to_inventory(
         handed = queue.handovers.read()
         is_mixed = inventory.id == queue.inventories.first_id and queue.inventories.earlier.is_mixed
         is_attended = queue.dispatcher_info() is not None and not is_mixed  # it may serve another fleet
-        attempts = [
-            placed.attempt
-            for placed in queue.placed()
-            if placed.attempt.engine == "ssh" and (placed.attempt.key.id.number in handed or not is_attended)
-        ]
+
+        def is_left_to_dispatcher(attempt: Attempt) -> bool:
+            has_lost_node = inventory.nodes is not None and attempt.node not in inventory.nodes
+            return is_attended and attempt.key.id.number not in handed and not has_lost_node
+
+        placed_attempts = (placed.attempt for placed in queue.placed() if placed.attempt.engine == "ssh")
+        attempts = [attempt for attempt in placed_attempts if not is_left_to_dispatcher(attempt)]
         is_on_nodes = any(attempt.key.id._is_in(ids) for attempt in attempts)
         displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
         numbers = displaced.union(filter(queue.count_waiting, handed if opened else handed.keys() & resumed))

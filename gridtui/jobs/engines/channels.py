@@ -15,9 +15,11 @@ from pathlib import Path
 
 from ..._base import store
 from ..._base.cancellation import time_limit
-from ...errors import ConnectError, HostKeyError, LoginError, ShellError, SshError, StateError
+from ...errors import ConnectError, HostKeyError, LoginError, ResolveError, ShellError, SshError, StateError
 from ...model import Node
+from ...settings import SshSettings
 from ...ssh import Connection, Pool, portable
+from ...ssh.config import build_query, local_user
 from .. import sandbox
 from ..model import AttemptKey, AttemptReport
 from ..runner import Greeting, RunnerClient
@@ -152,8 +154,9 @@ _LIST_ATTEMPTS = portable(f'ls "{HOME}/spool" "{HOME}/kept" "{HOME}"/backlog/* 2
 class JobLogins:
     """Finds the login that has an attempt. Attempts live in a login's home, and the inventory may name another login by now."""
 
-    def __init__(self, pool: Callable[[], Awaitable[Pool]]) -> None:
+    def __init__(self, pool: Callable[[], Awaitable[Pool]], settings: SshSettings) -> None:
         self._pool = pool
+        self._settings = settings
         self._listings: dict[tuple[str, str | None], frozenset[bytes]] = {}
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.started: dict[AttemptKey, str | None] = {}
@@ -170,10 +173,23 @@ class JobLogins:
         for node in map(Node.for_jobs, nodes):
             if not node.local and "user" not in node.encrypted:
                 before = self._history.get(_history_key(node), [])
-                users = list(dict.fromkeys([node.user or "", *before]))[:_MAX_LOGINS]
+                users = list(dict.fromkeys([self._resolve_user(node), *before]))[:_MAX_LOGINS]
                 if users != before:
                     changed[_history_key(node)] = users
         self._store(changed)
+
+    def _resolve_user(self, login: Node) -> str:
+        """ssh_config may name another user later. Returns "" if a condition may decide."""
+        if login.user:
+            return login.user
+        with contextlib.suppress(ResolveError):
+            config = build_query(login, self._settings).host_config
+            keywords = {keyword for keyword, _ in config.lines}
+            if "user" not in keywords:
+                return local_user()
+            if "match" not in keywords:
+                return config.own.get("user", "")
+        return ""
 
     def remember_other(self, login: Node) -> None:
         """Store a login that a job has asked for. These have a history of their own."""
@@ -196,12 +212,13 @@ class JobLogins:
             return replace(current, user=self.started[key])
         if node.local:
             return current
-        logins = {current.user: current, node.user: node}
+        logins = {self._resolve_user(login): login for login in (current, node)}
         for user in (
             *self._history.get(_history_key(node), ()),
             *self._history.get(f"{_history_key(node)} --user", ()),
         ):
-            logins.setdefault(user or None, replace(node, user=user or None))
+            if user or (current.user and node.user):  # otherwise one of these is already left to ssh_config
+                logins.setdefault(user, replace(node, user=user or None))
         if len(logins) > 1:
             async with self._locks[node.name]:
                 for login in logins.values():

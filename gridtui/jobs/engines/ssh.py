@@ -78,7 +78,7 @@ class SshEngine:
         self._last_logins: dict[AttemptKey, Node] = {}
         self._replaced: dict[str, set[tuple[object, ...]]] = {}
         """The logins that each node had before reloads."""
-        self._logins = JobLogins(self._open_pool)
+        self._logins = JobLogins(self._open_pool, nodes.settings.ssh)
         if queue:
             self._logins.remember(nodes.nodes.values())
         self._reports: asyncio.Queue[AttemptReport] = asyncio.Queue()
