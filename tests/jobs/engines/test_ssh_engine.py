@@ -27,7 +27,7 @@ class Endless(ssh.SshEngine):
 
 async def test_an_endless_log_is_truncated(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    await Endless(cast(Any, None)).fetch("n1", KEY, (), tmp_path, log, 1_000_000)
+    await Endless(SimpleNamespace(settings=Settings())).fetch("n1", KEY, (), tmp_path, log, 1_000_000)
     assert log.stat().st_size == 1_000_000 + ssh.LOG_MARGIN
 
 
