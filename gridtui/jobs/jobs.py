@@ -223,6 +223,14 @@ class Jobs:
             job, self._queue.spec(id.number), self._queue.attempts(id), self._queue.dependencies(id.number)
         )
 
+    def _describe_repeats(self, jobs: Iterable[Job]) -> str:
+        """Name those of the jobs that have started again after an attempt whose end nobody has seen. Returns "" for none."""
+        earlier = (attempt for job in jobs if job.attempt > 1 for attempt in self._queue.attempts(job.id)[:-1])
+        ids = sorted({attempt.key.id for attempt in earlier if attempt.cause is None and attempt.exit is None})
+        if not ids:
+            return ""
+        return f"lost once, and so may have run twice: {format_ids(ids, 200)}; see gridtui job show {ids[0]}"
+
     def progress(
         self,
         *,

@@ -176,9 +176,11 @@ class NodeVisit:
             elif placed.attempt.node in nodes and key.id.number in handed:
                 requests[placed.attempt.node][key] = "recall"
         current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
+        being_cancelled = {key.id for key in queue.cancel_requests()}
         for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
             if (node, key.id) not in current and (node in nodes or key.id._is_in(ids)):
-                requests[node][key] = "cancel" if queue.job(key.id).state is JobState.CANCELLED else "recall"
+                is_cancelled = key.id in being_cancelled or queue.job(key.id).state is JobState.CANCELLED
+                requests[node][key] = "cancel" if is_cancelled else "recall"
         # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
         engine, errors = SshEngine(self._fleet), {}
 

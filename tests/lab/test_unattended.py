@@ -5,6 +5,8 @@ import json
 import os
 import signal
 import sqlite3
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -260,6 +262,56 @@ def has_stored_nodes(laptop, names):
     with contextlib.closing(sqlite3.connect(Path(laptop.env["XDG_STATE_HOME"], "gridtui/queue.db"))) as queue:
         (body,) = queue.execute("SELECT body FROM inventory").fetchone()
     return json.loads(body)["nodes"].keys() == names
+
+
+@pytest.mark.timeout(200)
+def test_a_cancel_also_stops_an_attempt_that_counts_as_lost(lab, laptop):
+    laptop.settings("[jobs]\nlost_after = 5")
+    laptop.call("job", "submit", "--where", "node2", "--", "echo started >>~/ran; sleep 301")
+    dispatcher = laptop.start("job", "dispatch")
+    until(lambda: [job["state"] for job in laptop.list_jobs()] == ["running"], timeout=30)
+    lab.pause("node2")
+    until(lambda: [job["state"] for job in laptop.list_jobs()] == ["queued"], timeout=90)
+    dispatcher.close()
+    assert "cannot reach node2" in laptop.call("job", "cancel", "1", status=[4]).stderr
+    lab.unpause("node2")
+    laptop.call("job", "cancel", "1")
+    until(lambda: not laptop.ask("pgrep -xf 'sleep 301'"), timeout=30)
+
+
+LOSE_CALLS = """
+import json, os, subprocess, sys, time, gridtui
+
+def list_running():
+    listing = subprocess.check_output([sys.executable, "-m", "gridtui", "job", "list", "--json"])
+    return [job["node"] for job in json.loads(listing)["jobs"] if job["state"] == "running"]
+
+def work():
+    time.sleep(300 if os.environ["GRIDTUI_ATTEMPT"] == "1" else 0)
+
+def start_and_pause(pool):
+    future = pool.submit(work)
+    while not (running := list_running()):
+        time.sleep(0.5)
+    subprocess.run(["docker", "pause", sys.argv[1].replace("node1", running[0])], check=True)
+    return future
+
+with gridtui.Executor() as pool:
+    start_and_pause(pool).result()
+    start_and_pause(pool).cancel()
+"""
+
+
+@pytest.mark.timeout(200)
+def test_an_executor_tells_of_calls_on_a_silent_node(lab, laptop):
+    laptop.settings("[jobs]\nlost_after = 15")
+    (laptop.project / "lose.py").write_text(LOSE_CALLS)
+    words = [sys.executable, "lose.py", lab.node("node1").container]
+    done = subprocess.run(
+        words, cwd=laptop.project, env=laptop.env, capture_output=True, text=True, timeout=120, check=False
+    )
+    assert "may have run twice: 1;" in done.stderr, done
+    assert "cancelled, but may still run on a node: 2;" in done.stderr, done
 
 
 @pytest.mark.timeout(200)

@@ -26,7 +26,6 @@ from .live import LivePrinter, follow_job, report_retries
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
-    from ...jobs.jobs import Jobs
     from ...jobs.queue import SubmissionProgress
 
 _BLOCKED_DELAY = 5.0
@@ -104,7 +103,7 @@ async def wait_for_jobs(
         if is_live and not stop.count:
             await reporting
         leftovers = fleet.jobs.leftovers([job.id for job in jobs])
-        repeated = list_repeated(fleet.jobs, jobs)
+        repeats = fleet.jobs._describe_repeats(jobs)
         recent = () if ids else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
     except asyncio.CancelledError:
         if not stop.count:
@@ -122,7 +121,8 @@ async def wait_for_jobs(
         document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
         output.document(document, ascii_only=True)
     print_summary(jobs)
-    print_repeated(repeated)
+    if repeats:
+        output.note(repeats)
     _print_earlier(recent, {job.id.number for job in jobs})
     print_leftovers(jobs, leftovers)
     if stop.count and any(job.state not in ENDED for job in jobs):
@@ -138,17 +138,6 @@ def print_summary(jobs: Sequence[Job]) -> None:
     total = f"{len(jobs):,} job{'' if len(jobs) == 1 else 's'}"
     output.note(f"{total} in {duration(seconds)}: {format_counts(counts) or 'nothing to wait for'}")
     print_failures(jobs)
-
-
-def list_repeated(queue: Jobs, jobs: Sequence[Job]) -> list[JobId]:
-    """Return the jobs that have started again after an attempt whose end nobody has seen."""
-    earlier = (attempt for job in jobs if job.attempt > 1 for attempt in queue.show(job.id).attempts[:-1])
-    return sorted({attempt.key.id for attempt in earlier if attempt.cause is None and attempt.exit is None})
-
-
-def print_repeated(ids: Sequence[JobId]) -> None:
-    if ids:
-        output.note(f"lost once, and so may have run twice: {format_ids(ids, 200)}; see gridtui job show {ids[0]}")
 
 
 def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int]) -> None:

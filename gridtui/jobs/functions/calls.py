@@ -42,6 +42,7 @@ from ..model import (
 )
 from ..secrets import read_quietly
 from ..spec import Submission
+from ..spec.arrays import format_ids
 from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
 from ..staging.ignore import is_sent
@@ -498,6 +499,8 @@ class FunctionCalls:
             outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, submission)
             self._warn_of_files(ended, submission.spec)
             self._warn_of_delivery(ended, submission.spec)
+            if repeats := self._jobs._describe_repeats(ended):
+                self._warn_sparingly("repeated calls", repeats)
             for job, (job_outcomes, differences) in zip(ended, outcomes, strict=True):
                 self._warn_of_differences(job, submission.spec, differences)
                 for future, outcome in zip(submission.futures.pop(job.id), job_outcomes, strict=True):
@@ -545,12 +548,20 @@ class FunctionCalls:
             raise
 
     async def cancelled(self) -> None:
-        """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end on their nodes."""
+        """Wait up to `CANCEL_TIMEOUT` seconds for cancelled jobs to end on their nodes, and name those that have not."""
         until = time.monotonic() + CANCEL_TIMEOUT
-        while any(future.cancelled() for submission in self._pending for future in submission.list_futures()):
+        while ids := self._list_cancelled():
             if time.monotonic() > until:
+                words = format_ids(ids, 200)
+                warning = f"cancelled, but may still run on a node: {words}; fix: gridtui job cancel {words}"
+                self._warn_once(warning, warning)
                 return
             await asyncio.sleep(POLL_INTERVAL)
+
+    def _list_cancelled(self) -> list[JobId]:
+        """Return the jobs that have not ended, and that have a cancelled call."""
+        bundles = (bundle for submission in self._pending for bundle in submission.futures.items())
+        return sorted(id for id, futures in bundles if any(future.cancelled() for future in futures))
 
     def _schedule_cancel(self, future: JobFuture[Any]) -> None:
         if self._cancelling is None or self._cancelling.done():

@@ -67,10 +67,10 @@ class HandoverRecords:
         return count, not_before, frozenset(node for (node,) in nodes)
 
     def list_abandoned(self, numbers: Iterable[int]) -> dict[AttemptKey, str]:
-        """Return the attempts that were given up with their silent nodes, which may still start them."""
+        """Return the attempts that were given up with their silent nodes, which may still start or run them."""
         sql = (
             "SELECT inventory, element, attempt, node FROM submission JOIN attempt USING (number)"
-            " WHERE number = ? AND handover <> '' AND attempt.lost AND why = replace(?, '{}', node)"
+            " WHERE number = ? AND attempt.lost AND why = replace(?, '{}', node)"
             f" AND {self._scope.condition}"
         )
         return {
