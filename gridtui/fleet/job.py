@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -76,6 +77,8 @@ class AsyncJob:
                 timer.cancel()
         if any(job.state not in ENDED for job in jobs):
             raise TimeoutError(f"job {self._describe()}")
+        if repeats := self._fleet.jobs._describe_repeats(jobs):
+            logging.getLogger("gridtui").warning("%s", repeats)
         return Results({str(job.id): _describe_job(job) for job in jobs})
 
     async def output(self) -> str:

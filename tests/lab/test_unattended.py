@@ -298,6 +298,8 @@ def start_and_pause(pool):
 
 with gridtui.Executor() as pool:
     start_and_pause(pool).result()
+    with gridtui.connect() as grid:
+        grid.job(1).wait()
     start_and_pause(pool).cancel()
 """
 
@@ -310,7 +312,7 @@ def test_an_executor_tells_of_calls_on_a_silent_node(lab, laptop):
     done = subprocess.run(
         words, cwd=laptop.project, env=laptop.env, capture_output=True, text=True, timeout=120, check=False
     )
-    assert "may have run twice: 1;" in done.stderr, done
+    assert done.stderr.count("may have run twice: 1;") == 2, done
     assert "cancelled, but may still run on a node: 2;" in done.stderr, done
 
 
