@@ -805,7 +805,7 @@ class Jobs:
         claims = self._queues.claims
         async with self._open_engines(earlier) as engines:
             is_known = await self._ask_for_attempts(engines, claims.list_doubtful(), "an earlier gridtui")
-        found = set(filter(is_known.get, is_known))
+        found = {key for key in is_known if is_known[key]}
         if claims.choose(named, found) or any(map(claims.is_own, named)):
             self._fleet.require_writable()
             await self._dismiss_stand_in(earlier)

@@ -135,7 +135,7 @@ class Destination:
     heirs: Mapping[str, Inheritance] = field(default_factory=dict)
     """The new files and directories in shared directories."""
     warning: str = ""
-    rsync_path: str | None = ""
+    escaped_path: str | None = ""
     """The destination in a form in which rsync cannot take it for a pattern of other paths. None if there is no such form."""
 
     def may_change(self, uid: int | None) -> bool:
@@ -213,14 +213,14 @@ class RsyncPass(NamedTuple):
 
 async def plan_passes(sources: PushSources, destination: Destination) -> list[RsyncPass]:
     """Return the runs of rsync that push the sources to one node. Usually, there is one. Raises InputError."""
-    if destination.rsync_path is None:
+    if destination.escaped_path is None:
         raise InputError(
             f"nothing was copied, because rsync would read {clean(sources.plan.destination)} as a pattern for other paths; "
             "fix: name one path in full, and create it first if its name has *, ? or ["
         )
     plan = replace(
         sources.plan,
-        destination=destination.rsync_path or sources.plan.destination,
+        destination=destination.escaped_path or sources.plan.destination,
         options=destination.adapt_options(sources.plan.options),
     )
     groups = await asyncio.to_thread(destination.group_files, plan.options)

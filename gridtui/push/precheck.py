@@ -381,7 +381,7 @@ class _Precheck:
         if exists and contents and (is_altered or _describe(contents[0].path) != attributes):
             kept.add("")
         destination = await asyncio.to_thread(self._build_destination, local, kept)
-        return replace(destination, rsync_path=await self._choose_rsync_path(places[written]))
+        return replace(destination, escaped_path=await self._escape_destination(places[written]))
 
     async def _find_owner_ids(self) -> chown.OwnerIds:
         user, _, group = self._plan.options.chown.partition(":")
@@ -389,8 +389,8 @@ class _Precheck:
         writer_uid = "0" if self._script.is_root else self._script.login.uid
         return chown.OwnerIds(uid, gid, writer_uid, own_gids.split())
 
-    async def _choose_rsync_path(self, place: _Place) -> str | None:
-        """See `Destination.rsync_path`. The node's rsync takes the first match of a pattern, or else the pattern as a name."""
+    async def _escape_destination(self, place: _Place) -> str | None:
+        """See `Destination.escaped_path`. The node's rsync takes the first match of a pattern, or else the pattern as a name."""
         destination = self._plan.destination
         if not WILDCARD.search(destination):
             return destination
@@ -450,8 +450,8 @@ class _Precheck:
         has_new_group = bool(self._plan.options.chown.partition(":")[2])
         if self._script.is_root or has_new_group or not gids:
             return set()
-        own_gids = (await self._find_owner_ids()).writer_gids
-        return {gid for gid in gids if str(gid) not in own_gids}
+        ids = self._owner_ids or await self._find_owner_ids()
+        return {gid for gid in gids if str(gid) not in ids.writer_gids}
 
     def _must_overwrite(
         self, name: str, found: Mapping[str, ExistingFile], marked: set[str], foreign_gids: set[int]
