@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from .._base.fanout import Stop
 from ..errors import UsageError
 from ..exec.lines import sanitise_output
-from ..jobs.model import ENDED, Job, JobId, JobState
+from ..jobs.model import ENDED, Job, JobId, JobState, mentions_survivors
 from ..jobs.summaries import format_counts, overall_state
 from ..model import amounts
 from .core import FleetCore
@@ -93,7 +93,9 @@ class AsyncJob:
         jobs = self._fleet.jobs
         changed = await jobs.when_unlocked(lambda: jobs.cancel([self._id]))
         if wait:
-            await self.wait()
+            for id, result in (await self.wait()).items():
+                if mentions_survivors(result.error):
+                    logging.getLogger("gridtui").warning("job %s: %s", id, result.error)
         return bool(changed)
 
 

@@ -47,6 +47,7 @@ from .model import (
     After,
     Attempt,
     AttemptKey,
+    Cause,
     EngineNode,
     Job,
     JobId,
@@ -54,6 +55,7 @@ from .model import (
     Phase,
     Spec,
     SubmissionStage,
+    mentions_survivors,
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
@@ -224,12 +226,12 @@ class Jobs:
         )
 
     def _describe_repeats(self, jobs: Iterable[Job]) -> str:
-        """Name those of the jobs that have started again after an attempt whose end nobody has seen. Returns "" for none."""
+        """Name those of the jobs that have started again after an interruption. Returns "" for none."""
         earlier = (attempt for job in jobs if job.attempt > 1 for attempt in self._queue.attempts(job.id)[:-1])
-        ids = sorted({attempt.key.id for attempt in earlier if attempt.cause is None and attempt.exit is None})
+        ids = sorted({attempt.key.id for attempt in earlier if _was_interrupted(attempt)})
         if not ids:
             return ""
-        return f"lost once, and so may have run twice: {format_ids(ids, 200)}; see gridtui job show {ids[0]}"
+        return f"interrupted once, and so may have run twice: {format_ids(ids, 200)}; see gridtui job show {ids[0]}"
 
     def progress(
         self,
@@ -1054,3 +1056,10 @@ class Jobs:
             return engine
 
         return EngineSet(create, fleet.settings.jobs.engine, self._warn, borrowed)
+
+
+def _was_interrupted(attempt: Attempt) -> bool:
+    """Whether it was lost, has left processes behind, or was stopped by its node, as at a reboot or when the owner returned."""
+    is_lost = attempt.cause is None and attempt.exit is None
+    was_stopped = attempt.cause in (Cause.EVICTED, Cause.BROKEN) and attempt.started is not None
+    return is_lost or was_stopped or mentions_survivors(attempt.why)

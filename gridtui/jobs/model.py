@@ -508,6 +508,26 @@ class AttemptReport:
     """The attempt has a list of what it has changed in its workspace."""
     _throttled: int = field(default=0, compare=False, repr=False)
     """Seconds for which the CPU limit has held processes back, summed over the cores."""
+    _survivors: str = field(default="", repr=False)
+    """A warning of the processes that the node could not freeze or end; see `describe_survivors`."""
+
+
+_SURVIVORS = "some of its processes still run"
+_MAX_SURVIVORS = 10
+
+
+def describe_survivors(node: str, pids: Sequence[int]) -> str:
+    """Warn of a job's processes that refuse the signals of its login, as those of `sudo` do. Returns "" for none."""
+    if not pids:
+        return ""
+    named = " ".join(map(str, pids[:_MAX_SURVIVORS]))
+    more = f" (the first {_MAX_SURVIVORS})" if len(pids) > _MAX_SURVIVORS else ""
+    return f"{_SURVIVORS} on {node} as another user{more}; fix, there: sudo kill {named}"
+
+
+def mentions_survivors(reason: str) -> bool:
+    """Whether a job's reason has the warning of `describe_survivors`. The queue stores nothing else about them."""
+    return _SURVIVORS in reason
 
 
 @dataclass(frozen=True, slots=True)

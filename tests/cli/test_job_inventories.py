@@ -37,7 +37,7 @@ def test_both_are_usable_at_the_same_time(program, sshds):
         refused = program.run("-i", home, "job", verb, "1")
         assert refused.status == 2
         assert f"gridtui -i {lab} job {verb} 1" in refused.stderr
-    assert "the nodes have confirmed it" in program.run("-i", home, "job", "hold", "1").stderr
+    assert "the nodes have received it" in program.run("-i", home, "job", "hold", "1").stderr
     assert program.run("job", "release", "1").status == 0
     flag.touch()
     assert program.run("job", "wait", "1").status == 0

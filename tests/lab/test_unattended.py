@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import sqlite3
 import subprocess
@@ -11,6 +12,8 @@ from pathlib import Path
 
 import pytest
 import yaml
+
+from gridtui.jobs.spec.arrays import format_ids, parse_ids
 
 from ..cli.terminal import Terminal
 from ..program import Program
@@ -96,6 +99,7 @@ def test_one_command_in_the_morning_brings_all_results(lab, laptop, tmp_path):
     repeated = [job for job in done.json["jobs"] if job["attempt"] > 1]
     assert {job["node"] for job in repeated} == {"node1", "node2"}
     assert {(laptop.project / f"saved{job['id'][2:]}").read_text() for job in repeated} == {"1\n2\n"}
+    assert f"may have run twice: {format_ids(parse_ids([job['id'] for job in repeated]))};" in done.stderr
     assert "handed over" not in done.stderr and not (laptop.project / ".gridtui/replaced").exists()
 
 
@@ -124,6 +128,34 @@ def test_a_dispatcher_moves_the_backlog_of_a_lost_node(lab, laptop):
     assert len(laptop.list_starts(["node2"])) == 2 and len(list(laptop.project.glob("result*"))) == 18
 
 
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize("command", ["sudo sh -c 'sleep 302; :'", "sudo setsid -w sh -c 'sleep 302; :'"])
+def test_a_process_that_refuses_signals_is_named(laptop, command):
+    laptop.ask("loginctl disable-linger lab")
+    laptop.settings("[jobs]\ngrace = 2")
+    laptop.detach(1, command, "--where", "node1")
+    until(lambda: laptop.ask("pgrep -x -f 'sleep 302'"), timeout=60)
+    (pid,) = laptop.ask("pgrep -x -f 'sleep 302'")
+    try:
+        for words in (("hold", "1"), ("cancel", "1"), ("wait", "1")):
+            said = laptop.call("job", *words, status=(1,)).stderr
+            assert pid in re.findall("sudo kill ([0-9 ]+)", said)[0].split(), said
+    finally:
+        laptop.ask(f"kill {pid}", ["node1"])
+
+
+@pytest.mark.timeout(200)
+def test_a_cancel_says_whether_the_job_has_stopped(laptop):
+    laptop.ask("loginctl disable-linger lab")
+    laptop.settings("[jobs]\ngrace = 60")
+    laptop.detach(1, "sudo sleep 303", "--where", "node1")
+    laptop.detach(1, "trap '' TERM; sleep 303", "--where", "node1")
+    until(lambda: len(laptop.ask("pgrep -x -f 'sleep 303'")) == 2, timeout=60)
+    assert laptop.call("job", "cancel", "1").stderr.endswith("the nodes have received it\n")
+    assert len(laptop.ask("pgrep -x -f 'sleep 303'")) == 1
+    assert "not stopped yet: 1 job (2.1)" in laptop.call("job", "cancel", "2").stderr
+
+
 def assign_names(laptop, **machines):
     """Rewrite the inventory, so that each name leads to the given node of the lab."""
     path = Path(laptop.env["GRIDTUI_INVENTORY"])
@@ -139,7 +171,7 @@ def test_a_cancel_reaches_a_renamed_node(laptop):
     laptop.detach(6, "sleep 301")
     until(lambda: len(laptop.list_starts()) == 2, timeout=60)
     assign_names(laptop, b="node1")
-    assert "the nodes have confirmed it" in laptop.call("job", "cancel", "1").stderr
+    assert "the nodes have received it" in laptop.call("job", "cancel", "1").stderr
     until(lambda: not laptop.ask("pgrep -x -f 'sleep 301'"), timeout=30)
     assert {job["state"] for job in laptop.list_jobs()} == {"cancelled"}
     assert len(laptop.list_starts()) == 2
@@ -152,9 +184,9 @@ def test_another_machine_under_the_same_name_confirms_no_cancel(laptop):
     until(lambda: len(laptop.list_starts()) == 2, timeout=60)
     assign_names(laptop, a="node1", b="node3")
     refused = laptop.call("job", "cancel", "1", status=(4,)).stderr
-    assert "b (old address): it has jobs" in refused and "confirmed" not in refused
+    assert "b (old address): it has jobs" in refused and "received" not in refused
     assign_names(laptop, a="node1", b="node2")
-    assert "the nodes have confirmed it" in laptop.call("job", "cancel", "1").stderr
+    assert "the nodes have received it" in laptop.call("job", "cancel", "1").stderr
     until(lambda: not laptop.ask("pgrep -x -f 'sleep 301'"), timeout=30)
     assert len(laptop.list_starts()) == 2
 
@@ -194,9 +226,9 @@ def test_a_cancel_follows_the_machine_behind_an_alias(laptop):
     laptop.detach(4, "sleep 301", "--where", "a")
     until(lambda: len(laptop.list_starts()) == 2, timeout=60)
     assign_aliases(laptop, "lab", a="node3", b="node2")
-    assert "confirmed" not in laptop.call("job", "cancel", "1", status=(4,)).stderr
+    assert "received" not in laptop.call("job", "cancel", "1", status=(4,)).stderr
     assign_aliases(laptop, "lab", a="node2", b="node1")
-    assert "the nodes have confirmed it" in laptop.call("job", "cancel", "1").stderr
+    assert "the nodes have received it" in laptop.call("job", "cancel", "1").stderr
     until(lambda: not laptop.ask("pgrep -x -f 'sleep 301'"), timeout=30)
 
 

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Sequence, Set
 from typing import Any
 
 import click
 
 from ...errors import UsageError
-from ...jobs.model import JobId, JobState
+from ...jobs.model import JobId, JobState, mentions_survivors
 from ...jobs.queue import Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
-from .. import output
+from .. import exits, output
 from ..base import CliContext, as_json, combine_options, subcommand
 from . import formats, open_queue, visits
 
@@ -22,6 +23,8 @@ _Change = Callable[[Queue, Sequence[JobId]], Sequence[JobId]]
 """Changes jobs in the queue, and returns those that changed."""
 _MAX_IDS_LENGTH = 200
 """Characters of job ids to print."""
+_STOP_TIMEOUT, _POLL_INTERVAL = 3.0, 0.1
+"""Seconds that `cancel` and `hold` wait for the dispatcher of another process to stop the jobs, and between two looks."""
 
 _job_options = combine_options(
     click.option("--all", "everything", is_flag=True, help="Select all jobs that have not ended."),
@@ -41,11 +44,14 @@ def _apply_change(
         if everything:
             ids = tuple(sorted(JobId(submission.number) for submission in queue.active_submissions()))
         changed = change(queue, ids) if ids else []
+        selected = set(ids)
         is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
         owners = {queue.inventories.find_owner(number) for number in {id.number for id in changed}}
         no_dispatcher = not all(map(queue.dispatcher_info, owners))
         placements = queue.placed()
         on_nodes = {placed.attempt.key.id for placed in placements}
+        ssh_attempts = (placed.attempt for placed in placements if placed.attempt.engine == "ssh")
+        ssh_jobs = {attempt.key.id for attempt in ssh_attempts if attempt.key.id._is_in(selected)}
         active = {placed.attempt.key.id: notable_engine(placed.attempt.engine) for placed in placements}
         active |= {JobId(id.number): engine for id, engine in active.items() if engine}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
@@ -73,7 +79,33 @@ def _apply_change(
             late = [id for id in sent if queue.job(id).state in (JobState.SUCCEEDED, JobState.FAILED)]
         if late:
             output.note(f"of these, {_format_ids(late)} had already finished; the results are kept")
+    if label in ("cancelled", "held") and status == exits.OK:
+        with open_queue(context) as queue:
+            return _report_stops(queue, ssh_jobs, is_hold=label == "held")
     return status
+
+
+def _report_stops(queue: Queue, ids: Set[JobId], *, is_hold: bool) -> int:
+    """Name the cancelled or held jobs whose processes still run, and return the exit status."""
+
+    def list_running() -> list[JobId]:
+        states = (JobState.RUNNING,) if is_hold else (JobState.RUNNING, JobState.FROZEN)
+        attempts = (placed.attempt for placed in queue.placed() if placed.state in states)
+        return [attempt.key.id for attempt in attempts if attempt.key.id in ids and attempt.ended is None]
+
+    owners = {queue.inventories.find_owner(number) for number in {id.number for id in ids}}
+    if any(map(queue.dispatcher_info, owners)):
+        deadline = time.monotonic() + _STOP_TIMEOUT
+        while list_running() and time.monotonic() < deadline:
+            time.sleep(_POLL_INTERVAL)
+    running = list_running()
+    latest = (attempt for id in sorted(ids) for attempt in queue.attempts(id)[-1:])
+    warnings = {attempt.key.id: attempt.why for attempt in latest if mentions_survivors(attempt.why)}
+    for id, reason in warnings.items():
+        output.warning(clean(f"job {id}: {reason.removeprefix('cancelled; ')}", 1000))
+    if running := [id for id in running if id not in warnings]:
+        output.note(f"not stopped yet: {_format_ids(running)}; see gridtui job list {running[0].number}")
+    return exits.FAILED if warnings else exits.OK
 
 
 def _format_ids(ids: Sequence[JobId]) -> str:

@@ -301,7 +301,7 @@ def _deliver_to_inventory(
             numbers.update(await visit.recall_share(opened) if may_share else ())
         reached = set(closed) - errors.keys()
         if ids and is_on_nodes and not errors:
-            output.note("the nodes have confirmed it")
+            output.note("the nodes have received it")
         elif busy := reached & {placed.attempt.node for placed in fleet.jobs._queues.get(inventory.id).placed()}:
             output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
         if numbers:

@@ -12,7 +12,7 @@ from dataclasses import replace
 from ...errors import GridtuiError
 from ..files.logs import JobLogStore
 from ..model import AttemptReport, Cause, Phase
-from ..queue.transitions import REASONS, is_success
+from ..queue.transitions import REASONS, is_success, join_reasons
 from .context import FINAL_PHASES, QUEUED_PHASES, DispatchContext, RankGroup, RankState, TrackedAttempt, loop_time
 
 MPI_TIMEOUT = 10.0
@@ -44,7 +44,8 @@ class RankStep:
             self._advance(group)
         elif group.state is not RankState.ENDED and all(other.started for other in group.ranks):
             phase = Phase.FROZEN if any(other.frozen for other in group.ranks) else Phase.RUNNING
-            return AttemptReport(report.key.of_rank(0), phase, group.ranks[0].node, elapsed=report.elapsed)
+            key, node = report.key.of_rank(0), group.ranks[0].node
+            return AttemptReport(key, phase, node, elapsed=report.elapsed, _survivors=_combine_survivors(group.ranks))
         return None
 
     def lose(self, group: RankGroup, rank: TrackedAttempt, reason: str) -> None:
@@ -142,4 +143,9 @@ def _combine_results(ranks: Sequence[TrackedAttempt]) -> AttemptReport:
         elapsed=max((report.elapsed for report in reports if report.elapsed is not None), default=None),
         cpu=sum(cpu) if len(cpu) == len(reports) else None,
         memory=max((report.memory for report in reports if report.memory is not None), default=None),
+        _survivors=_combine_survivors(ranks),
     )
+
+
+def _combine_survivors(ranks: Sequence[TrackedAttempt]) -> str:
+    return join_reasons(*(rank.report._survivors for rank in ranks))

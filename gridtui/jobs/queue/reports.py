@@ -23,8 +23,10 @@ from .transitions import (
     SENDING,
     JobRow,
     close_attempt,
+    describe_exit,
     finish_job,
     is_success,
+    join_reasons,
     load_row,
     record_loss,
     record_rejection,
@@ -190,7 +192,7 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, move
     """Record a waiting, held, running or frozen attempt. Writes only on change."""
     state = _ALIVE[report.phase]
     pending = isinstance(state, PendingState)
-    reason = clean(report.why, 300) if row.self_placed else ""
+    reason = clean(report.why, 300) if row.self_placed else report._survivors
     if state is row.state is PendingState.QUEUED and not row.self_placed:
         sql = "UPDATE job SET why = ? WHERE number = ? AND element = ? AND why IN (?, '')"
         tx.cursor.execute(sql, (HANDED_OVER, row.number, row.element, SENDING))
@@ -239,6 +241,10 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
 def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
     key = tx.key(row.number, row.element, row.attempt)
     reason = clean(report.why, 500) or (REASONS.get(report.cause, "") if report.cause else "")
+    if report._survivors:
+        if not (reason or is_success(report.exit, report.cause)):
+            reason = describe_exit(report.exit)
+        reason = join_reasons(reason, report._survivors)
     has_run = report.cause is Cause.EVICTED and not row.self_placed  # it is queued again once its files have arrived
     if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
         actions.remove.append(key)

@@ -19,6 +19,7 @@ from ..model import (
     Spec,
     StartRequest,
     UnfetchedFiles,
+    mentions_survivors,
 )
 from . import nodes
 from .schema import attempt_column, decode_peers, decode_spec, encode_peers, to_utf8
@@ -360,8 +361,10 @@ def publish(
             continue
         succeeded = is_success(row.exit, row.cause)
         reason = "" if succeeded else row.why or _failure_reason(row)
+        if mentions_survivors(row.why):
+            reason = row.why
         note = clean(message, 500) or ("" if ok else "cannot fetch the outputs")
-        reason = "; ".join(part for part in (reason, note) if part)
+        reason = join_reasons(reason, note)
         failed = not (succeeded and ok)
         tx.cursor.execute(
             "UPDATE attempt SET fetched = ?, why = ?, bad = ?, kept = ? WHERE number = ? AND element = ? AND attempt = ?",
@@ -381,8 +384,8 @@ def publish(
         if (verification := verifications.get(key)) and not failed:
             states[key] = _apply_verification(tx, row, key, verification)
             continue
-        if row.cause is Cause.CANCELLED:
-            reason = f"cancelled; {note}" if note else "cancelled"
+        if row.cause is Cause.CANCELLED and not mentions_survivors(reason):
+            reason = join_reasons("cancelled", note)
         rule = spec(row.number).verify
         retries = (0 if key in final else row.retries) + (
             rule.quorum - 1 if rule else 0
@@ -425,9 +428,17 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed:
 def _failure_reason(row: JobRow) -> str:
     if row.cause in REASONS:
         return REASONS[row.cause]
-    if row.exit is None:
+    return describe_exit(row.exit)
+
+
+def describe_exit(status: int | None) -> str:
+    if status is None:
         return "unknown exit status"
-    return f"signal {row.exit - 128}" if 0 < row.exit - 128 <= _SIGNALS else f"exit status {row.exit}"
+    return f"signal {status - 128}" if 0 < status - 128 <= _SIGNALS else f"exit status {status}"
+
+
+def join_reasons(*reasons: str) -> str:
+    return "; ".join(reason for reason in reasons if reason)
 
 
 def encode_files(kept: UnfetchedFiles | None) -> str:

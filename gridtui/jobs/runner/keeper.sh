@@ -1,6 +1,7 @@
 # The keeper: a process that supervises one attempt, in its directory. It reads events from the FIFO `ctl` on descriptor 8.
 # `launch`, `signal`, `freeze`, `thaw`, `weight`, `usage`, `oom`, `began` and `sweep` come from the launcher (sandbox/script.py).
 CHECK_INTERVAL=450 DRAIN_TIMEOUT=500 KILL_TIMEOUT=6000
+MAX_SURVIVORS=11 # one more than the controller names
 state='' # only handle_event changes it
 # shellcheck disable=SC2034 # the launcher reads these
 job='' work='' unit='' pid=''
@@ -11,6 +12,7 @@ signalled_at=0
 is_held='' owner_returned_at='' yielded_at=''   # why it is frozen
 time_limit='' owner_limit=0 frozen_at=0         # see extend_time_limit
 is_forgotten='' got_sigterm=''
+survivors='' announced_survivors=''             # see find_survivors
 cause='' reason='' exit_status='' cpu_time='' throttled_time='' peak_memory='' output_bytes='' has_begun='' is_oom='' is_disk_full='' # for the report
 
 # The table of transitions; docs/DEVELOPMENT.md explains it. The first matching line counts.
@@ -24,8 +26,8 @@ handle_event() { # name, arguments
 
         starting:begin) start_processes ;;
         starting:pid) state=running pid=$2; apply_hold ;;
-        running:suspend) state=frozen; freeze; read_clock; frozen_at=$now; announce_state ;;
-        frozen:resume) state=running; thaw; extend_time_limit; announce_state ;;
+        running:suspend) state=frozen; freeze; read_clock; frozen_at=$now; find_survivors freeze; announce_state ;;
+        frozen:resume) state=running; thaw; extend_time_limit; survivors=''; announce_state ;;
         starting:tick | running:tick | frozen:tick) enforce_rules ;;
         starting:end | running:end | frozen:end) stop_job "$2"; state=stopping ;;
         running:exit | frozen:exit) state=draining; record_exit "$2" ;;
@@ -80,7 +82,9 @@ supervise_attempt() { # the one that parse_request has described
     read_clock
     checked_at=$now
     while [ "$state" != ended ]; do
-        ! IFS=' ' read -r event arguments <&8 || handle_event "$event" "$arguments" # a signal interrupts `read`
+        IFS=' ' read -r event arguments <&8 || continue # a signal interrupts `read`
+        [ "$event" != tick ] || follow_survivors
+        handle_event "$event" "$arguments"
     done
     determine_cause
     finish_attempt
@@ -234,8 +238,40 @@ yield_to_owner() { # throttles an idle job, freezes it, then refuses it; resumes
 apply_hold() { if [ "$is_held$yielded_at" ]; then handle_event suspend; else handle_event resume; fi; }
 
 announce_state() { # running or frozen
-    write_state "${state#running}"
-    (send_report "$state") &
+    local text=running
+    [ "$state" != frozen ] || text=frozen
+    text="$text${survivors:+ survivors=$survivors}"
+    announced_survivors=$survivors
+    write_state "$text"
+    (send_report "$text") &
+}
+
+# --- survivors
+
+# Without a cgroup that freezes or kills them, a job's processes need signals. Those that `sudo` has started refuse ours.
+find_survivors() { # freeze or kill: sets survivors to their PIDs, with commas
+    local id count=0 members earlier="$survivors" IFS="$IFS,"
+    [ "$level" = plain ] || return 0
+    # shellcheck disable=SC2154 # the launcher sets it
+    members=$(box_reset && [ ! -e "$box_v2/cgroup.$1" ] && box_members)
+    survivors=''
+    # One that has lost its parent may no longer count as a member.
+    for id in $earlier $members; do
+        case ,$survivors, in *,"$id",*) continue ;; esac
+        if kill -s 0 "$id" 2>/dev/null || ! read_process "$id"; then continue; fi
+        survivors=${survivors:+$survivors,}$id
+        count=$((count + 1))
+        [ "$count" -lt "$MAX_SURVIVORS" ] || break
+    done
+}
+
+follow_survivors() { # they may end by themselves, because `sudo` passes SIGTERM on to its command
+    [ "$survivors" ] || return 0
+    find_survivors kill
+    [ "$survivors" != "$announced_survivors" ] || return 0
+    # A job that stops has just lost its last process, and this report must not overtake its final one.
+    [ "$survivors" ] || [ "$state" = frozen ] || return 0
+    announce_state
 }
 
 # --- stopping
@@ -250,6 +286,7 @@ stop_job() { # "SECONDS CAUSE REASON". A repeated request can only shorten the g
     [ "$seconds" != 0 ] || name=KILL
     request_fast_ticks
     record_cause "${1#* }"
+    [ "$last_signal" ] || find_survivors kill
     read_clock
     case $last_signal:$name in
         :* | INT:TERM | *:KILL) send_signal "$name" "$seconds" ;;
@@ -299,7 +336,7 @@ record_exit() { # status
     read_clock
     exit_status=$1 deadline=$((now + DRAIN_TIMEOUT))
     request_fast_ticks
-    sweep
+    sweep || find_survivors kill
 }
 
 close_output() {
@@ -325,7 +362,7 @@ determine_cause() {
     [ "$cause" ] || ! was_ended_by_shutdown || record_cause 'evicted the node went down'
     trap '' TERM
     if [ -z "$exit_status" ]; then
-        sweep
+        sweep || find_survivors kill
         ! began || has_begun=1
         record_cause 'broken the parent process of the job was killed'
     fi
@@ -376,6 +413,8 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     case $files in *"$nl"*) names=${files#*"$nl"}$nl ;; esac
     line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at)) cpu=${cpu_time:--} memory=${peak_memory:--}"
     [ ! -e workspace.changes ] || line="$line changes=1"
+    [ -z "$survivors" ] || find_survivors kill
+    [ -z "$survivors" ] || line="$line survivors=$survivors"
     line="$line${throttled_time:+ throttled=$throttled_time} wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
     ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
     printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"

@@ -25,7 +25,17 @@ from typing import NamedTuple
 from ...errors import ShellError
 from ...model import clean
 from ..engines.protocol import OwnerPolicy, Reservation
-from ..model import AttemptKey, AttemptReport, Cause, Hours, Phase, SandboxLevel, StartRequest, UnfetchedFiles
+from ..model import (
+    AttemptKey,
+    AttemptReport,
+    Cause,
+    Hours,
+    Phase,
+    SandboxLevel,
+    StartRequest,
+    UnfetchedFiles,
+    describe_survivors,
+)
 
 MAX_LINE_BYTES = 8192
 CHUNK_BYTES = 2000
@@ -159,6 +169,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         _is_continued="continued" in values,
         _has_changes="changes" in values,
         _throttled=_parse_number(values.get("throttled")) or 0,
+        _survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
     )
 
 
@@ -175,6 +186,12 @@ def parse_files(lines: Sequence[bytes]) -> UnfetchedFiles:
 
 def _parse_number(text: str | None) -> int | None:
     return int(text) if text and _NUMBER.fullmatch(text) else None
+
+
+def _parse_pids(text: str) -> list[int]:
+    """Drop 0 and 1, which no job has: the user is advised to kill them."""
+    numbers = map(_parse_number, text.split(","))
+    return [number for number in numbers if number is not None and number > 1]
 
 
 def _parse_cpu(text: str) -> float | None:

@@ -302,6 +302,7 @@ sweep() (
     box_reset
     box_sweep
 ) 2>/dev/null
+# box_sweep: fails if processes remain.
 box_sweep() {
     if [ -n "$box_v2$box_v1" ]; then
         # Fast path: the cgroups are empty.
@@ -320,14 +321,15 @@ box_sweep() {
                 box_nap
             done
         done
+        [ $box_round -lt 250 ]
     elif box_some; then
         box_round=0
         until box_kill || [ $box_round -ge 20 ]; do
             box_round=$((box_round + 1))
             box_nap
         done
+        [ $box_round -lt 20 ]
     fi
-    :
 }
 # box_some: whether any process of the job may remain. Such a process has a PID between the job's and the latest one, and a session
 # that is no older. Usually there is none, which this detects without forking.

@@ -16,8 +16,9 @@ launch() {
 sweep() (
     box_reset
     box_sweep
+    box_status=$?
     if box_find tmp "$job/box.tmp" && [ "$box_rest" != "$job/tmp" ]; then
         rm -rf "$box_rest" || { chmod -R u+rwx "$box_rest" && rm -rf "$box_rest"; }
     fi
-    :
+    exit $box_status
 ) 2>/dev/null

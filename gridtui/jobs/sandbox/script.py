@@ -9,7 +9,8 @@ The keeper sets `job`, `work`, `unit`, `uid`, `levels` (the file with the probe'
     weight low|normal   fail if `low` cannot help other users; without a cgroup, only root can return to normal
     usage               print `cpu SECONDS`, `throttled SECONDS` and `memory BYTES` if known; call it in the shell that waited for `launch`
     oom                 succeed after an OOM kill; call it after `usage`
-    sweep               remove all processes, cgroups, units and containers; idempotent, and callable from any process
+    sweep               remove all processes, cgroups, units and containers; idempotent, and callable from any process.
+                        Fails if processes remain
 
 All other names start with `box_`. It creates `began`, `refused`, `times`, `box`, `box.*` and `tmp/` in the attempt directory, and works in dash,
 bash, busybox and mksh with any IFS and glob setting.

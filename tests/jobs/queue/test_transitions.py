@@ -21,6 +21,7 @@ from gridtui.jobs.model import (
     UnfetchedFiles,
 )
 from gridtui.jobs.queue import Queue
+from gridtui.jobs.runner.wire import parse_report
 from tests.jobs.queue.steps import NOW, TRUE, finish, ready, run, start, states
 
 
@@ -332,3 +333,25 @@ def test_an_attempt_that_was_lost_at_night_ends_when_its_node_starts_the_next(qu
         [AttemptReport(queue.attempts(id)[1].key, Phase.RUNNING, "a", elapsed=39900.0)], NOW + 40000, "ssh"
     )
     assert [(attempt.placed, attempt.ended) for attempt in queue.attempts(id)] == [(NOW, NOW + 100), (NOW + 100, None)]
+
+
+@pytest.mark.parametrize(
+    ("line", "state", "prefix"),
+    [
+        ("running survivors=1,77,x,78", JobState.RUNNING, ""),
+        ("frozen survivors=77,78 took=5", JobState.FROZEN, ""),
+        ("ended exit=0 cause=exit survivors=77,78 why=", JobState.SUCCEEDED, ""),
+        ("ended exit=3 cause=exit survivors=77,78 why=", JobState.FAILED, "exit status 3; "),
+        ("ended exit=143 cause=cancelled survivors=77,78 why=", JobState.CANCELLED, "cancelled; "),
+        ("ended exit=143 cause=wall survivors=77,78 why=", JobState.FAILED, "time limit exceeded; "),
+        ("ended exit=143 cause=evicted survivors=77,78 why=it is in use", JobState.QUEUED, "it is in use; "),
+    ],
+)
+def test_survivors_are_named_in_every_state(queue: Queue, line: str, state: JobState, prefix: str) -> None:
+    id = JobId(queue.submit(TRUE))
+    (request,) = queue.place([Placement(id, "n1", SandboxLevel.PLAIN)], NOW)
+    queue.apply_reports([parse_report(f"{request.key} {line}".encode(), "n1")], NOW + 5)
+    queue.publish([(request.key, "", True, "")], NOW + 6)
+    warning = "some of its processes still run on n1 as another user; fix, there: sudo kill 77 78"
+    assert queue.job(id).state is state
+    assert queue.attempts(id)[-1].why == prefix + warning
