@@ -55,7 +55,6 @@ from .model import (
     Phase,
     Spec,
     SubmissionStage,
-    mentions_survivors,
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
@@ -1059,7 +1058,7 @@ class Jobs:
 
 
 def _was_interrupted(attempt: Attempt) -> bool:
-    """Whether it was lost, has left processes behind, or was stopped by its node, as at a reboot or when the owner returned."""
+    """Whether it was lost, or stopped by its node after its start, as at a reboot or when the owner returned."""
     is_lost = attempt.cause is None and attempt.exit is None
     was_stopped = attempt.cause in (Cause.EVICTED, Cause.BROKEN) and attempt.started is not None
-    return is_lost or was_stopped or mentions_survivors(attempt.why)
+    return is_lost or was_stopped

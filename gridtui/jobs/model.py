@@ -512,17 +512,20 @@ class AttemptReport:
     """A warning of the processes that the node could not freeze or end; see `describe_survivors`."""
 
 
-_SURVIVORS = "some of its processes still run"
+_SURVIVORS = "could not stop processes"
 _MAX_SURVIVORS = 10
 
 
 def describe_survivors(node: str, pids: Sequence[int]) -> str:
-    """Warn of a job's processes that refuse the signals of its login, as those of `sudo` do. Returns "" for none."""
+    """Warn of a job's processes that refuse the signals of its login, as those of `sudo` do. Returns "" for none.
+
+    The text is stored, and a PID may be reused before somebody reads it. So it offers no command that kills.
+    """
     if not pids:
         return ""
     named = " ".join(map(str, pids[:_MAX_SURVIVORS]))
     more = f" (the first {_MAX_SURVIVORS})" if len(pids) > _MAX_SURVIVORS else ""
-    return f"{_SURVIVORS} on {node} as another user{more}; fix, there: sudo kill {named}"
+    return f"{_SURVIVORS} of another user on {node}{more}; fix: end them with sudo if `ps -f {named}` still shows them"
 
 
 def mentions_survivors(reason: str) -> bool:

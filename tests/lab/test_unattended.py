@@ -139,9 +139,31 @@ def test_a_process_that_refuses_signals_is_named(laptop, command):
     try:
         for words in (("hold", "1"), ("cancel", "1"), ("wait", "1")):
             said = laptop.call("job", *words, status=(1,)).stderr
-            assert pid in re.findall("sudo kill ([0-9 ]+)", said)[0].split(), said
+            assert pid in re.findall("ps -f ([0-9 ]+)", said)[0].split(), said
+        assert f"ps -f {pid}" in laptop.call("job", "retry", "1").stderr
     finally:
-        laptop.ask(f"kill {pid}", ["node1"])
+        laptop.ask("pkill -x -f 'sleep 302'", ["node1"])
+
+
+@pytest.mark.timeout(200)
+def test_a_node_starts_no_retry_beside_such_a_process(laptop):
+    laptop.ask("loginctl disable-linger lab")
+    laptop.detach(1, "sudo sh -c 'sleep 304 &' >/dev/null 2>&1; exit 3", "--retries", "1")
+    try:
+        until(lambda: laptop.ask(f"ls {JOBS}/spool/*/ended"), timeout=60)
+        assert "exit status 3; could not stop processes" in laptop.call("job", "wait", status=(1,)).stderr
+        assert laptop.list_starts() == ["1.1.1"]
+    finally:
+        laptop.ask("pkill -x -f 'sleep 304'")
+
+
+@pytest.mark.timeout(200)
+def test_a_cancel_says_that_the_dispatcher_cannot_reach_the_node(lab, laptop):
+    laptop.start("job", "dispatch")
+    laptop.call("job", "submit", "--where", "node1", "--", "sleep 305")
+    until(lambda: [job["state"] for job in laptop.list_jobs()] == ["running"], timeout=60)
+    lab.stop("node1")
+    assert "cannot reach node1" in laptop.call("job", "cancel", "1", status=(4,)).stderr
 
 
 @pytest.mark.timeout(200)

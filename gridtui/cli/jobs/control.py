@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Any
 
 import click
@@ -23,8 +23,9 @@ _Change = Callable[[Queue, Sequence[JobId]], Sequence[JobId]]
 """Changes jobs in the queue, and returns those that changed."""
 _MAX_IDS_LENGTH = 200
 """Characters of job ids to print."""
-_STOP_TIMEOUT, _POLL_INTERVAL = 3.0, 0.1
-"""Seconds that `cancel` and `hold` wait for the dispatcher of another process to stop the jobs, and between two looks."""
+_STOP_TIMEOUT = 3.0
+"""Seconds that `cancel` and `hold` wait for the dispatcher of another process to stop the jobs."""
+_POLL_INTERVAL = 0.1
 
 _job_options = combine_options(
     click.option("--all", "everything", is_flag=True, help="Select all jobs that have not ended."),
@@ -79,33 +80,53 @@ def _apply_change(
             late = [id for id in sent if queue.job(id).state in (JobState.SUCCEEDED, JobState.FAILED)]
         if late:
             output.note(f"of these, {_format_ids(late)} had already finished; the results are kept")
-    if label in ("cancelled", "held") and status == exits.OK:
-        with open_queue(context) as queue:
-            return _report_stops(queue, ssh_jobs, is_hold=label == "held")
+    if label in ("cancelled", "held") and ssh_jobs:
+        status = max(status, _verify_stops(context, ssh_jobs, is_hold=label == "held"))
     return status
 
 
-def _report_stops(queue: Queue, ids: Set[JobId], *, is_hold: bool) -> int:
-    """Name the cancelled or held jobs whose processes still run, and return the exit status."""
-
-    def list_running() -> list[JobId]:
-        states = (JobState.RUNNING,) if is_hold else (JobState.RUNNING, JobState.FROZEN)
-        attempts = (placed.attempt for placed in queue.placed() if placed.state in states)
-        return [attempt.key.id for attempt in attempts if attempt.key.id in ids and attempt.ended is None]
-
-    owners = {queue.inventories.find_owner(number) for number in {id.number for id in ids}}
-    if any(map(queue.dispatcher_info, owners)):
-        deadline = time.monotonic() + _STOP_TIMEOUT
-        while list_running() and time.monotonic() < deadline:
-            time.sleep(_POLL_INTERVAL)
-    running = list_running()
-    latest = (attempt for id in sorted(ids) for attempt in queue.attempts(id)[-1:])
-    warnings = {attempt.key.id: attempt.why for attempt in latest if mentions_survivors(attempt.why)}
-    for id, reason in warnings.items():
-        output.warning(clean(f"job {id}: {reason.removeprefix('cancelled; ')}", 1000))
-    if running := [id for id in running if id not in warnings]:
+def _verify_stops(context: CliContext, ids: Set[JobId], *, is_hold: bool) -> int:
+    """Name the cancelled or held jobs whose processes may still run, and return the exit status."""
+    status = exits.OK
+    with open_queue(context) as queue:
+        overdue = _await_dispatchers(queue, ids, is_hold=is_hold)
+    if overdue:  # the dispatcher may be stopped, or unable to reach the node
+        status = visits.deliver_change(context, changed=overdue, is_overdue=True)
+    with open_queue(context) as queue:
+        running = _list_unstopped(queue, ids, is_hold=is_hold)
+        warned = _warn_of_survivors(queue, ids)
+    if running := [id for id in running if id not in warned]:
         output.note(f"not stopped yet: {_format_ids(running)}; see gridtui job list {running[0].number}")
-    return exits.FAILED if warnings else exits.OK
+    return max(status, exits.FAILED if warned else exits.OK)
+
+
+def _await_dispatchers(queue: Queue, ids: Set[JobId], *, is_hold: bool) -> list[JobId]:
+    """Give the dispatchers of other processes a moment to stop the jobs. Returns the remaining ones that were left to them."""
+    numbers = {id.number for id in ids}
+    attended = {number for number in numbers if queue.dispatcher_info(queue.inventories.find_owner(number))}
+    awaited = {id for id in ids if id.number in attended}
+    deadline = time.monotonic() + _STOP_TIMEOUT
+    while (running := _list_unstopped(queue, awaited, is_hold=is_hold)) and time.monotonic() < deadline:
+        time.sleep(_POLL_INTERVAL)
+    handed = queue.handovers.read()
+    return [id for id in running if id.number not in handed]
+
+
+def _list_unstopped(queue: Queue, ids: Set[JobId], *, is_hold: bool) -> list[JobId]:
+    states = {JobState.STARTING, JobState.RUNNING}
+    if not is_hold:
+        states.add(JobState.FROZEN)
+    attempts = (placed.attempt for placed in queue.placed() if placed.state in states)
+    return [attempt.key.id for attempt in attempts if attempt.key.id in ids and attempt.ended is None]
+
+
+def _warn_of_survivors(queue: Queue, ids: Iterable[JobId]) -> set[JobId]:
+    """Warn of the jobs whose latest attempt has processes that its node could not stop, and return these jobs."""
+    latest = (attempt for id in sorted(ids) for attempt in queue.attempts(id)[-1:])
+    reasons = {attempt.key.id: attempt.why for attempt in latest if mentions_survivors(attempt.why)}
+    for id, reason in reasons.items():
+        output.warning(clean(f"job {id}: {reason.removeprefix('cancelled; ')}", 1000))
+    return set(reasons)
 
 
 def _format_ids(ids: Sequence[JobId]) -> str:
@@ -135,6 +156,7 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
             )
         retried = queue.retry(ids)
+        _warn_of_survivors(queue, retried)
         if any(queue.spec(number).snapshot for number in {id.number for id in retried}):
             output.note("a retry uses the same files as before; to send your edits, submit the job again")
         foreign = formats.ForeignJobs(context, queue)

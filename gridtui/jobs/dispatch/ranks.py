@@ -44,8 +44,10 @@ class RankStep:
             self._advance(group)
         elif group.state is not RankState.ENDED and all(other.started for other in group.ranks):
             phase = Phase.FROZEN if any(other.frozen for other in group.ranks) else Phase.RUNNING
-            key, node = report.key.of_rank(0), group.ranks[0].node
-            return AttemptReport(key, phase, node, elapsed=report.elapsed, _survivors=_combine_survivors(group.ranks))
+            survivors = _combine_survivors(group.ranks)
+            return AttemptReport(
+                report.key.of_rank(0), phase, group.ranks[0].node, elapsed=report.elapsed, _survivors=survivors
+            )
         return None
 
     def lose(self, group: RankGroup, rank: TrackedAttempt, reason: str) -> None:

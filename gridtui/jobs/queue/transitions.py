@@ -420,7 +420,7 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed:
     failures = row.failures + 1
     if row.continued:
         return _follow_node(tx, row._replace(failures=failures), reason)
-    if failures > row.retries:
+    if failures > row.retries or mentions_survivors(reason):  # a retry would run beside them
         return finish_job(tx, row, JobState.FAILED, reason)
     return _requeue(tx, row, retry_delay(failures), reason, failures=failures)
 

@@ -425,7 +425,7 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
 continue_unfinished() { # fails if the job is done, or if the controller has to decide
     case $cause:$exit_status in
         exit:0) return 1 ;;
-        exit:* | wall:* | memory:* | disk:*) continue_job "$key" failed ;;
+        exit:* | wall:* | memory:* | disk:*) [ -z "$survivors" ] && continue_job "$key" failed ;;
         broken:*) [ "${key##*.}" -lt 3 ] && continue_job "$key" lost ;;
         refused:75) continue_job "$key" displaced ;; # another user was faster
         evicted:*) ! { is_shutting_down && has_dispatcher "$queue"; } && continue_job "$key" displaced ;; # it need not wait for the boot

@@ -189,9 +189,8 @@ def _parse_number(text: str | None) -> int | None:
 
 
 def _parse_pids(text: str) -> list[int]:
-    """Drop 0 and 1, which no job has: the user is advised to kill them."""
     numbers = map(_parse_number, text.split(","))
-    return [number for number in numbers if number is not None and number > 1]
+    return [number for number in numbers if number is not None]
 
 
 def _parse_cpu(text: str) -> float | None:

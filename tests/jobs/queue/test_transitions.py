@@ -338,7 +338,7 @@ def test_an_attempt_that_was_lost_at_night_ends_when_its_node_starts_the_next(qu
 @pytest.mark.parametrize(
     ("line", "state", "prefix"),
     [
-        ("running survivors=1,77,x,78", JobState.RUNNING, ""),
+        ("running survivors=77,x,78", JobState.RUNNING, ""),
         ("frozen survivors=77,78 took=5", JobState.FROZEN, ""),
         ("ended exit=0 cause=exit survivors=77,78 why=", JobState.SUCCEEDED, ""),
         ("ended exit=3 cause=exit survivors=77,78 why=", JobState.FAILED, "exit status 3; "),
@@ -347,11 +347,13 @@ def test_an_attempt_that_was_lost_at_night_ends_when_its_node_starts_the_next(qu
         ("ended exit=143 cause=evicted survivors=77,78 why=it is in use", JobState.QUEUED, "it is in use; "),
     ],
 )
-def test_survivors_are_named_in_every_state(queue: Queue, line: str, state: JobState, prefix: str) -> None:
-    id = JobId(queue.submit(TRUE))
+def test_survivors_are_named_and_prevent_a_retry(queue: Queue, line: str, state: JobState, prefix: str) -> None:
+    id = JobId(queue.submit(Spec("true", retries=1)))
     (request,) = queue.place([Placement(id, "n1", SandboxLevel.PLAIN)], NOW)
     queue.apply_reports([parse_report(f"{request.key} {line}".encode(), "n1")], NOW + 5)
     queue.publish([(request.key, "", True, "")], NOW + 6)
-    warning = "some of its processes still run on n1 as another user; fix, there: sudo kill 77 78"
+    warning = (
+        "could not stop processes of another user on n1; fix: end them with sudo if `ps -f 77 78` still shows them"
+    )
     assert queue.job(id).state is state
     assert queue.attempts(id)[-1].why == prefix + warning
