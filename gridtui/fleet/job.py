@@ -11,6 +11,7 @@ from .._base.fanout import Stop
 from ..errors import UsageError
 from ..exec.lines import sanitise_output
 from ..jobs.model import ENDED, Job, JobId, JobState, mentions_survivors
+from ..jobs.spec.arrays import format_ids
 from ..jobs.summaries import format_counts, overall_state
 from ..model import amounts
 from .core import FleetCore
@@ -93,10 +94,20 @@ class AsyncJob:
         jobs = self._fleet.jobs
         changed = await jobs.when_unlocked(lambda: jobs.cancel([self._id]))
         if wait:
-            for id, result in (await self.wait()).items():
-                if mentions_survivors(result.error):
-                    logging.getLogger("gridtui").warning("job %s: %s", id, result.error)
+            self._warn_of_unstopped(await self.wait())
         return bool(changed)
+
+    def _warn_of_unstopped(self, results: Results) -> None:
+        warn = logging.getLogger("gridtui").warning
+        for id, result in results.items():
+            if mentions_survivors(result.error):
+                warn("job %s: %s", id, result.error)
+        jobs = self._fleet.jobs
+        queue = jobs._queues.get(jobs._queue.inventories.find_owner(self._id.number))
+        abandoned = {key.id for key in queue.handovers.list_abandoned([self._id.number]) if str(key.id) in results}
+        if abandoned:
+            words = format_ids(abandoned, 200)
+            warn("cancelled, but may still run on a node: %s; fix: gridtui job cancel %s", words, words)
 
 
 def _describe_job(job: Job) -> Result:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 GLANCE_TIMEOUT, VISIT_TIMEOUT = 5.0, 15.0
 """Seconds that a query, and a change, wait for nodes. Transfers of a handover have no limit."""
 _POLL_INTERVAL = 0.1
+_STOP_DELAY = 1.0
+"""Seconds after which a node knows which processes of a lost attempt it cannot stop. It is asked only once."""
 
 
 @dataclass(slots=True)
@@ -75,13 +77,14 @@ class NodeVisit:
         is_done: Callable[[], bool],
         starts: Callable[[str], bool] = lambda _: False,
         awaited: Collection[int] | None = None,
+        asked: Collection[str] = (),
     ) -> set[str]:
         """See `Dispatcher.visit`. `is_done` judges the work of another dispatcher."""
         deadline = time.monotonic() + timeout
         while True:
             with contextlib.suppress(LockedError):
                 async with self._open_dispatcher(Stop()) as dispatcher:
-                    silent = await dispatcher.visit(timeout, starts, awaited)
+                    silent = await dispatcher.visit(timeout, starts, awaited, asked)
                     self._holder = self._queue.dispatcher_info()
                     return silent
             holder = self._holder = self._queue.dispatcher_info()
@@ -177,10 +180,19 @@ class NodeVisit:
                 requests[placed.attempt.node][key] = "recall"
         current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
         being_cancelled = {key.id for key in queue.cancel_requests()}
+        being_held = {key.id for key in queue.hold_requests()}
+        with_abandoned = set[str]()
         for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
-            if (node, key.id) not in current and (node in nodes or key.id._is_in(ids)):
-                is_cancelled = key.id in being_cancelled or queue.job(key.id).state is JobState.CANCELLED
-                requests[node][key] = "cancel" if is_cancelled else "recall"
+            if (node, key.id) in current or not (node in nodes or key.id._is_in(ids)):
+                continue
+            with_abandoned.add(node)
+            state = queue.job(key.id).state
+            if key.id in being_cancelled or state is JobState.CANCELLED:
+                requests[node][key] = "cancel"
+            elif key.id in being_held or state is JobState.HELD:
+                requests[node][key] = "hold"
+            else:
+                requests[node][key] = "recall"
         # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
         engine, errors = SshEngine(self._fleet), {}
 
@@ -208,8 +220,12 @@ class NodeVisit:
             )
             return reached.isdisjoint((attempt.node, attempt.key) for attempt in unstarted)
 
+        if asked := with_abandoned - errors.keys():
+            unreached = {key.id for node in errors for key in requests[node]}
+            queue.handovers.confirm_cancels({key.id for _, key in reached} - unreached)
+            await asyncio.sleep(_STOP_DELAY)
         if requests.keys() - errors:
-            await self._visit(GLANCE_TIMEOUT, is_done)
+            await self._visit(GLANCE_TIMEOUT, is_done, asked=asked)
         return errors
 
     async def _follow_edits(self) -> None:

@@ -178,6 +178,57 @@ def test_a_cancel_says_whether_the_job_has_stopped(laptop):
     assert "not stopped yet: 1 job (2.1)" in laptop.call("job", "cancel", "2").stderr
 
 
+def lose_job(lab, laptop, command, request):
+    """Start job 1.1 on node1, and let a dispatcher give it up after a request that cannot arrive. Then the node returns."""
+    laptop.ask("loginctl disable-linger lab")
+    laptop.settings("[jobs]\nlost_after = 5")
+    laptop.detach(1, command, "--where", "node1")
+    until(laptop.list_starts, timeout=60)
+    container = lab.node("node1").container
+    subprocess.run(["docker", "pause", container], check=True)
+    try:
+        laptop.call("job", request, "1", status=(4,))
+        dispatcher = laptop.start("job", "dispatch")
+        until(lambda: laptop.list_jobs()[0]["state"] != "running", timeout=60)
+        dispatcher.close()
+    finally:
+        subprocess.run(["docker", "unpause", container], check=True)
+
+
+@pytest.mark.timeout(200)
+def test_a_repeated_hold_freezes_a_lost_job_which_then_goes_on(lab, laptop):
+    laptop.ask("touch /tmp/slow")
+    lose_job(lab, laptop, "while [ -e /tmp/slow ]; do sleep 0.2; done", "hold")
+    laptop.call("job", "hold", "1")
+    assert laptop.list_jobs()[0]["state"] == "frozen"
+    laptop.ask("rm /tmp/slow")
+    laptop.call("job", "release", "1")
+    laptop.call("job", "wait")
+    assert laptop.list_starts() == ["1.1.1"]
+
+
+@pytest.mark.timeout(200)
+def test_a_repeated_cancel_names_the_survivors_of_a_lost_job(lab, laptop):
+    lose_job(lab, laptop, "sudo sh -c 'sleep 306; :'", "cancel")
+    try:
+        assert (
+            "cancelled, but not confirmed: no contact with node1" in laptop.call("job", "wait", "1", status=(1,)).stderr
+        )
+        (pid,) = laptop.ask("pgrep -x -f 'sleep 306'")
+        assert f"ps -f {pid}" in laptop.call("job", "cancel", "1", status=(1,)).stderr
+        assert f"ps -f {pid}" in laptop.list_jobs()[0]["why"]
+    finally:
+        laptop.ask("pkill -x -f 'sleep 306'")
+
+
+@pytest.mark.timeout(200)
+def test_a_repeated_cancel_stops_a_lost_job(lab, laptop):
+    lose_job(lab, laptop, "sleep 307", "cancel")
+    laptop.call("job", "cancel", "1")
+    assert not laptop.ask("pgrep -x -f 'sleep 307'")
+    assert laptop.list_jobs()[0]["why"] == "cancelled"
+
+
 def assign_names(laptop, **machines):
     """Rewrite the inventory, so that each name leads to the given node of the lab."""
     path = Path(laptop.env["GRIDTUI_INVENTORY"])

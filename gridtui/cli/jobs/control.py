@@ -51,8 +51,9 @@ def _apply_change(
         no_dispatcher = not all(map(queue.dispatcher_info, owners))
         placements = queue.placed()
         on_nodes = {placed.attempt.key.id for placed in placements}
-        ssh_attempts = (placed.attempt for placed in placements if placed.attempt.engine == "ssh")
-        ssh_jobs = {attempt.key.id for attempt in ssh_attempts if attempt.key.id._is_in(selected)}
+        ssh_keys = [placed.attempt.key for placed in placements if placed.attempt.engine == "ssh"]
+        ssh_keys += queue.handovers.list_abandoned({id.number for id in ids})
+        ssh_jobs = {key.id for key in ssh_keys if key.id._is_in(selected)}
         active = {placed.attempt.key.id: notable_engine(placed.attempt.engine) for placed in placements}
         active |= {JobId(id.number): engine for id, engine in active.items() if engine}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))

@@ -165,11 +165,17 @@ class Dispatcher:
                 error = error.exceptions[0]
             raise error from None
 
-    async def visit(self, timeout: float, starts: Callable[[str], bool], awaited: Collection[int] | None) -> set[str]:
+    async def visit(
+        self,
+        timeout: float,
+        starts: Callable[[str], bool],
+        awaited: Collection[int] | None,
+        asked: Collection[str] = (),
+    ) -> set[str]:
         """Dispatch until the queue and the nodes agree, and return the nodes that did not answer. Call it instead of `run`.
 
         The engines that `starts` accepts first start what fits now. With `awaited`, the `timeout` cuts off neither transfers to nodes nor
-        those of the results of these submissions.
+        those of the results of these submissions. The `asked` nodes are polled even if their attempts count as lost.
         """
         deadline, is_starting, rounds = time.monotonic() + timeout, True, 0
         self._is_paused = lambda name: not (is_starting and starts(name))
@@ -184,6 +190,8 @@ class Dispatcher:
             loops, is_late = self._engine_loops.values(), time.monotonic() > deadline
             if (rounds := rounds + 1) == 1:
                 self._background.spawn(hurry())
+                if asked:
+                    self._get_engine_loop("ssh").ask(asked)
                 return False
             if is_late and awaited is None:
                 return True

@@ -14,7 +14,7 @@ from ..engines.ssh import SshEngine
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
 from ..placement.offers import NOT_CONTACTED
-from ..queue.handovers import NO_CONTACT
+from ..queue.transitions import NO_CONTACT
 from . import salvage
 from .backlog import BacklogStep
 from .cluster.poll import ClusterPollStep
@@ -75,6 +75,7 @@ class EngineLoop:
         """The queue may have new cancel, hold or release requests."""
         self.finishing = context.finishing
         self._named_orphans: set[tuple[str, int]] = set()
+        self._asked: Collection[str] = ()
         self.adopt(())
         context.spawn(self._watch_engine())
         context.spawn(self._poll_step.watch())
@@ -124,6 +125,12 @@ class EngineLoop:
             for attempt in attempts
         )
 
+    def ask(self, nodes: Collection[str]) -> None:
+        """Poll these nodes for lost attempts. The loop is not settled until they have answered."""
+        if isinstance(self._poll_step, PollStep):
+            self._asked = nodes
+            self._poll_step.ask(nodes)
+
     def list_stored(self) -> list[ReadyJobs]:
         """Return the submissions of the last plan that have jobs in backlogs."""
         return [submission for submission in self._lots if submission.number in self._tracker.backlogs]
@@ -139,6 +146,8 @@ class EngineLoop:
         if self.is_sending or not self.is_current or (self._backlog_step and self._backlog_step.is_recalling):
             return False
         if self._context.handed_over and self._queue.handovers.has_delayed(time.time(), 3.0):
+            return False
+        if any(self._tracker.node(name).polling for name in self._asked):
             return False
         for name in self.list_silent_nodes() & self._fleet.nodes.keys():
             if self._fleet.status(name).reach.failed is None and not self.engine.last_error(name):
@@ -226,7 +235,8 @@ class EngineLoop:
             ready = self._lots if self.start_step.has_plan else self._backlog_step.add_stored(ready)
         self._lots, self.power_step.is_paused = ready, self.is_paused
         self._fleet.sample_for(submission.spec.where for submission in ready)
-        self._fleet.sample_for([""] if self._tracker else [])
+        has_abandoned = isinstance(self._poll_step, PollStep) and self._poll_step.abandoned
+        self._fleet.sample_for([""] if self._tracker or has_abandoned else [])
         if isinstance(self._poll_step, PollStep):
             demands = {(submission.spec.where, submission.spec.needs) for submission in ready}
             if demands != self._demands or loop_time() >= self._demands_expire:

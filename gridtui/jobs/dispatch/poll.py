@@ -57,6 +57,8 @@ class PollStep:
         """Nodes where a waiting job may go."""
         self._used = context.queue.engines.used_nodes(self._engine.name)
         """Nodes that may have attempts which were lost, or whose removal failed."""
+        self.abandoned = context.queue.handovers.list_abandoned_nodes() & self._used
+        """Those of them that were given up as silent, and may still run their jobs."""
 
     @property
     def needed(self) -> set[str]:
@@ -69,6 +71,11 @@ class PollStep:
         for name in new:
             if self._engine.capabilities(name) is None:
                 self._start_poll(name)
+
+    def ask(self, nodes: Iterable[str]) -> None:
+        """Poll these nodes now, whether or not they have attempts that count."""
+        for name in nodes:
+            self._start_poll(name)
 
     async def watch(self) -> None:
         """Poll each node when it becomes reachable."""
@@ -120,6 +127,7 @@ class PollStep:
                     attempt.cancel_sent_at is not None and since_contact > self._lost_after
                 ):
                     lost.setdefault(node, []).append(key)
+                    self.abandoned.add(node)
                 else:
                     remaining.append(attempt)
             unconfirmed = any(not attempt.started and not attempt.in_flight for attempt in remaining)
@@ -140,8 +148,9 @@ class PollStep:
             elif record.polling or (is_connected and now - (record.idle_since or now) < IDLE_AFTER):
                 pass
             elif node in self._used:
-                # A dashboard that uses the background monitor opens no connections by itself.
-                if is_due and (is_connected or self._tracker or self.wanted or not self._fleet.live.attached):
+                # A dashboard that uses the background monitor opens no connections without a reason.
+                has_reason = is_connected or self._tracker or self.wanted or node in self.abandoned
+                if is_due and (has_reason or not self._fleet.live.attached):
                     record.polling, record.polled_at = True, now
                     self._context.spawn(self._sweep(node))
             elif is_connected:
@@ -200,6 +209,7 @@ class PollStep:
                 )
         if not has_attempts and not record.attempts:
             self._used.discard(node)
+            self.abandoned.discard(node)
             record.polled_at = None  # a job that comes now need not wait
             if node in self.wanted and self._engine.capabilities(node) is None:
                 self._start_poll(node)

@@ -10,12 +10,13 @@ from ...model import clean
 from ..model import AttemptKey, JobId
 from .scope import Scope
 from .transaction import QueueTransaction, element_of, job_id
-from .transitions import SENDING
+from .transitions import NO_CONTACT, SENDING, UNCONFIRMED
 
 HandoverMode = Literal["", "detached", "explicit"]
 """The jobs of a silent node run again elsewhere, except after an explicit `job handover`."""
-NO_CONTACT = "no contact with {} for too long"
 WAITS_FOR_NODE = "after `job handover`, the jobs there run nowhere else unless you cancel and retry them"
+_IS_ABANDONED = "attempt.lost AND instr(why, replace(?, '{}', node)) = 1"
+"""An SQL condition, whose parameter is `NO_CONTACT`."""
 
 
 class HandedSubmission(NamedTuple):
@@ -70,14 +71,27 @@ class HandoverRecords:
         """Return the attempts that were given up with their silent nodes, which may still start or run them."""
         sql = (
             "SELECT inventory, element, attempt, node FROM submission JOIN attempt USING (number)"
-            " WHERE number = ? AND attempt.lost AND why = replace(?, '{}', node)"
-            f" AND {self._scope.condition}"
+            f" WHERE number = ? AND {_IS_ABANDONED} AND {self._scope.condition}"
         )
         return {
             AttemptKey(queue, job_id(number, element), attempt): node
             for number in numbers
             for queue, element, attempt, node in self._database.rows(sql, (number, NO_CONTACT))
         }
+
+    def list_abandoned_nodes(self) -> set[str]:
+        """Return the nodes of all such attempts."""
+        sql = (
+            "SELECT DISTINCT node FROM submission JOIN attempt USING (number)"
+            f" WHERE {_IS_ABANDONED} AND {self._scope.condition}"
+        )
+        return {node for (node,) in self._database.rows(sql, (NO_CONTACT,))}
+
+    def confirm_cancels(self, ids: Iterable[JobId]) -> None:
+        """Record that the nodes of these jobs' abandoned attempts have received the cancel after all."""
+        sql = "UPDATE job SET why = 'cancelled' WHERE number = ? AND element = ? AND instr(why, ?) = 1"
+        with self._database.write() as cursor:
+            cursor.executemany(sql, [(id.number, element_of(id), UNCONFIRMED) for id in ids])
 
     def has_delayed(self, now: float, seconds: float) -> bool:
         """Whether a job that is on no node becomes ready within this time."""

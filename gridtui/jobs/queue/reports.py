@@ -11,7 +11,7 @@ import json
 from collections.abc import Sequence
 
 from ...model import clean
-from ..model import AttemptKey, AttemptReport, Cause, JobState, Phase
+from ..model import AttemptKey, AttemptReport, Cause, JobState, Phase, mentions_survivors
 from . import nodes
 from .model import ReportActions
 from .schema import decode_spec
@@ -65,6 +65,8 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
                 _reinstate(tx, row, key, node, started, actions)
                 row, current = load_row(tx, key.id), True
         if row is None or not current:
+            if row and report._survivors:
+                _record_late_survivors(tx, row, report)
             if report.phase is not Phase.UNKNOWN:
                 # With stored files, RUNNING is outdated: the reply to a start may arrive after the end.
                 has_files = report.phase is not Phase.LOST and not key.rank and _has_files(tx, key)
@@ -125,6 +127,26 @@ def _reinstate(
         ),
     )
     tx.count_change(row.number, row.state, JobState.STARTING)
+
+
+def _record_late_survivors(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> None:
+    """Add the warning to a lost attempt that its node is stopping, and to the job if that was cancelled."""
+    attempt = row.number, row.element, report.key.attempt
+    where = "number = ? AND element = ? AND attempt = ?"
+    stored = tx.cursor.execute(
+        f"SELECT why FROM attempt WHERE {where} AND node = ?", (*attempt, report.node)
+    ).fetchone()
+    if stored is None or mentions_survivors(stored[0]):
+        return
+    tx.cursor.execute(
+        f"UPDATE attempt SET why = ? WHERE {where}", (join_reasons(stored[0], report._survivors), *attempt)
+    )
+    if row.state is JobState.CANCELLED:
+        tx.cursor.execute(
+            "UPDATE job SET why = ? WHERE number = ? AND element = ?",
+            (join_reasons("cancelled", report._survivors), row.number, row.element),
+        )
+        tx.touch(row.number)
 
 
 def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:

@@ -23,7 +23,7 @@ from ..model import (
 )
 from . import nodes
 from .schema import attempt_column, decode_peers, decode_spec, encode_peers, to_utf8
-from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of
+from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of, job_id
 from .verification import VerificationResult, record_verification
 
 MAX_LOSSES = 20
@@ -43,6 +43,10 @@ _SIGNALS = 64
 
 SENDING, HANDED_OVER = "being sent to the node", "handed over to the node"
 """The reasons of a job in a backlog, before and after the node has confirmed it."""
+NO_CONTACT = "no contact with {} for too long"
+"""The reason of an attempt that was given up with its silent node."""
+UNCONFIRMED = "cancelled, but not confirmed"
+"""How the reason of a cancelled job begins if that was its last attempt."""
 
 REJECTED = frozenset({Cause.REFUSED, Cause.BROKEN, Cause.EVICTED})
 _STORED_STATES: dict[str, StoredState] = {state: state for state in STATES}
@@ -319,8 +323,11 @@ def record_loss(tx: QueueTransaction, row: JobRow, reason: str, *, may_return: b
     losses = row.losses + 1
     if row.continued:
         _follow_node(tx, row._replace(losses=losses), reason)
+    elif row.request == "cancel" and reason == NO_CONTACT.format(row.node):
+        advice = f"fix: gridtui job cancel {job_id(row.number, row.element)} when the node is back"
+        finish_job(tx, row, JobState.CANCELLED, f"{UNCONFIRMED}: {reason}; {advice}")
     elif row.request == "cancel":
-        finish_job(tx, row, JobState.CANCELLED, "cancelled")
+        finish_job(tx, row, JobState.CANCELLED, join_reasons("cancelled", reason if row.peers else ""))
     elif losses >= MAX_LOSSES:
         finish_job(tx, row, JobState.LOST, f"given up after {losses} attempts: {reason}")
     else:

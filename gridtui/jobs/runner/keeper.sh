@@ -396,7 +396,9 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     read_clock
     release_claim # before reporting, because the controller sends the next job at once
     [ "$cause" != refused ] || rm -f "$own_claim" # the pulse normally removes claims, but may not be running
+    [ -z "$survivors" ] || find_survivors kill
     if [ "$is_forgotten" ]; then
+        [ -z "$survivors" ] || send_report "ended exit=- cause=cancelled survivors=$survivors"
         cd / && remove_trees "$job"
         return
     fi
@@ -413,7 +415,6 @@ finish_attempt() { # writes the report. Allocates no data blocks, so it works on
     case $files in *"$nl"*) names=${files#*"$nl"}$nl ;; esac
     line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at)) cpu=${cpu_time:--} memory=${peak_memory:--}"
     [ ! -e workspace.changes ] || line="$line changes=1"
-    [ -z "$survivors" ] || find_survivors kill
     [ -z "$survivors" ] || line="$line survivors=$survivors"
     line="$line${throttled_time:+ throttled=$throttled_time} wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
     ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
