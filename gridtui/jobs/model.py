@@ -512,7 +512,7 @@ class AttemptReport:
     """A warning of the processes that the node could not freeze or end; see `describe_survivors`."""
 
 
-_SURVIVORS = "could not stop processes"
+SURVIVORS = "could not stop processes"
 _MAX_SURVIVORS = 10
 
 
@@ -525,12 +525,12 @@ def describe_survivors(node: str, pids: Sequence[int]) -> str:
         return ""
     named = " ".join(map(str, pids[:_MAX_SURVIVORS]))
     more = f" (the first {_MAX_SURVIVORS})" if len(pids) > _MAX_SURVIVORS else ""
-    return f"{_SURVIVORS} of another user on {node}{more}; fix: end them with sudo if `ps -f {named}` still shows them"
+    return f"{SURVIVORS} of another user on {node}{more}; fix: end them with sudo if `ps -f {named}` still shows them"
 
 
 def mentions_survivors(reason: str) -> bool:
     """Whether a job's reason has the warning of `describe_survivors`. The queue stores nothing else about them."""
-    return _SURVIVORS in reason
+    return SURVIVORS in reason
 
 
 @dataclass(frozen=True, slots=True)

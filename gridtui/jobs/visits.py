@@ -181,11 +181,11 @@ class NodeVisit:
         current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
         being_cancelled = {key.id for key in queue.cancel_requests()}
         being_held = {key.id for key in queue.hold_requests()}
-        with_abandoned = set[str]()
+        abandoned: dict[AttemptKey, str] = {}
         for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
             if (node, key.id) in current or not (node in nodes or key.id._is_in(ids)):
                 continue
-            with_abandoned.add(node)
+            abandoned[key] = node
             state = queue.job(key.id).state
             if key.id in being_cancelled or state is JobState.CANCELLED:
                 requests[node][key] = "cancel"
@@ -220,9 +220,10 @@ class NodeVisit:
             )
             return reached.isdisjoint((attempt.node, attempt.key) for attempt in unstarted)
 
-        if asked := with_abandoned - errors.keys():
-            unreached = {key.id for node in errors for key in requests[node]}
-            queue.handovers.confirm_cancels({key.id for _, key in reached} - unreached)
+        asked = set(abandoned.values()) - errors.keys()
+        if asked:
+            cancelled = (key for key, node in abandoned.items() if node in asked and requests[node][key] == "cancel")
+            queue.handovers.confirm_cancels(cancelled)
             await asyncio.sleep(_STOP_DELAY)
         if requests.keys() - errors:
             await self._visit(GLANCE_TIMEOUT, is_done, asked=asked)

@@ -178,21 +178,27 @@ def test_a_cancel_says_whether_the_job_has_stopped(laptop):
     assert "not stopped yet: 1 job (2.1)" in laptop.call("job", "cancel", "2").stderr
 
 
+@contextlib.contextmanager
+def pause(lab, node):
+    container = lab.node(node).container
+    subprocess.run(["docker", "pause", container], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["docker", "unpause", container], check=True)
+
+
 def lose_job(lab, laptop, command, request):
     """Start job 1.1 on node1, and let a dispatcher give it up after a request that cannot arrive. Then the node returns."""
     laptop.ask("loginctl disable-linger lab")
     laptop.settings("[jobs]\nlost_after = 5")
     laptop.detach(1, command, "--where", "node1")
     until(laptop.list_starts, timeout=60)
-    container = lab.node("node1").container
-    subprocess.run(["docker", "pause", container], check=True)
-    try:
+    with pause(lab, "node1"):
         laptop.call("job", request, "1", status=(4,))
         dispatcher = laptop.start("job", "dispatch")
         until(lambda: laptop.list_jobs()[0]["state"] != "running", timeout=60)
         dispatcher.close()
-    finally:
-        subprocess.run(["docker", "unpause", container], check=True)
 
 
 @pytest.mark.timeout(200)
@@ -211,9 +217,7 @@ def test_a_repeated_hold_freezes_a_lost_job_which_then_goes_on(lab, laptop):
 def test_a_repeated_cancel_names_the_survivors_of_a_lost_job(lab, laptop):
     lose_job(lab, laptop, "sudo sh -c 'sleep 306; :'", "cancel")
     try:
-        assert (
-            "cancelled, but not confirmed: no contact with node1" in laptop.call("job", "wait", "1", status=(1,)).stderr
-        )
+        assert "cancelled, but not confirmed" in laptop.call("job", "wait", "1", status=(1,)).stderr
         (pid,) = laptop.ask("pgrep -x -f 'sleep 306'")
         assert f"ps -f {pid}" in laptop.call("job", "cancel", "1", status=(1,)).stderr
         assert f"ps -f {pid}" in laptop.list_jobs()[0]["why"]
@@ -227,6 +231,25 @@ def test_a_repeated_cancel_stops_a_lost_job(lab, laptop):
     laptop.call("job", "cancel", "1")
     assert not laptop.ask("pgrep -x -f 'sleep 307'")
     assert laptop.list_jobs()[0]["why"] == "cancelled"
+
+
+@pytest.mark.timeout(200)
+def test_a_cancel_names_the_survivors_of_an_earlier_attempt(lab, laptop):
+    laptop.ask("loginctl disable-linger lab")
+    laptop.settings("[jobs]\nlost_after = 5")
+    laptop.start("job", "dispatch")
+    command = "if [ $GRIDTUI_ATTEMPT = 1 ]; then sudo sh -c 'sleep 308; :'; else sleep 309; fi"
+    laptop.call("job", "submit", "--sandbox", "plain", "--", command)
+    try:
+        until(lambda: laptop.ask("pgrep -x -f 'sleep 308'"), timeout=60)
+        (pid,) = laptop.ask("pgrep -x -f 'sleep 308'")
+        first = laptop.list_jobs()[0]["node"]
+        with pause(lab, first):
+            until(lambda: laptop.ask("pgrep -x -f 'sleep 309'", set(NODES) - {first}), timeout=60)
+        until(lambda: f"ps -f {pid}" in laptop.call("job", "show", "1", "--json").stdout, timeout=90)
+        assert f"ps -f {pid}" in laptop.call("job", "cancel", "1", status=(1,)).stderr
+    finally:
+        laptop.ask("pkill -x -f 'sleep 308'")
 
 
 def assign_names(laptop, **machines):

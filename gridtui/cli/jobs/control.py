@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Sequence, Set
 from typing import Any
 
 import click
 
 from ...errors import UsageError
-from ...jobs.model import JobId, JobState, mentions_survivors
-from ...jobs.queue import Queue
+from ...jobs.model import JobId, JobState
+from ...jobs.queue import PlacedAttempt, Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
@@ -45,15 +45,11 @@ def _apply_change(
         if everything:
             ids = tuple(sorted(JobId(submission.number) for submission in queue.active_submissions()))
         changed = change(queue, ids) if ids else []
-        selected = set(ids)
         is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
         owners = {queue.inventories.find_owner(number) for number in {id.number for id in changed}}
         no_dispatcher = not all(map(queue.dispatcher_info, owners))
         placements = queue.placed()
         on_nodes = {placed.attempt.key.id for placed in placements}
-        ssh_keys = [placed.attempt.key for placed in placements if placed.attempt.engine == "ssh"]
-        ssh_keys += queue.handovers.list_abandoned({id.number for id in ids})
-        ssh_jobs = {key.id for key in ssh_keys if key.id._is_in(selected)}
         active = {placed.attempt.key.id: notable_engine(placed.attempt.engine) for placed in placements}
         active |= {JobId(id.number): engine for id, engine in active.items() if engine}
         engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
@@ -71,63 +67,68 @@ def _apply_change(
         output.note(f"no dispatcher is running to tell {engines}; run `gridtui job dispatch` or the dashboard")
     elif engines and label != "cancelled":
         output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
+    is_stop = label in ("cancelled", "held")
     status = visits.deliver_change(
         context,
+        overdue=_await_dispatchers(context, set(ids)) if is_stop else (),
         changed=ids if label in ("cancelled", "held", "released") else (),
         resumed={id.number for id in ids} if label in ("queued", "released") else (),
     )
-    if label in ("cancelled", "held") and (sent := set(changed) & on_nodes):
+    if is_stop and (sent := set(changed) & on_nodes):
         with open_queue(context) as queue:
             late = [id for id in sent if queue.job(id).state in (JobState.SUCCEEDED, JobState.FAILED)]
         if late:
             output.note(f"of these, {_format_ids(late)} had already finished; the results are kept")
-    if label in ("cancelled", "held") and ssh_jobs:
-        status = max(status, _verify_stops(context, ssh_jobs, is_hold=label == "held"))
+    if is_stop:
+        status = max(status, _report_stops(context, set(ids)))
     return status
 
 
-def _verify_stops(context: CliContext, ids: Set[JobId], *, is_hold: bool) -> int:
+def _await_dispatchers(context: CliContext, ids: Set[JobId]) -> set[JobId]:
+    """Give the dispatchers of other processes a moment to cancel or freeze jobs, and return those that still run."""
+    with open_queue(context) as queue:
+        numbers = {id.number for id in _list_unstopped(queue, ids)}
+        attended = {number for number in numbers if queue.dispatcher_info(queue.inventories.find_owner(number))}
+        awaited = {id for id in ids if id.number in attended}
+        deadline = time.monotonic() + _STOP_TIMEOUT
+        while _list_unstopped(queue, awaited) and time.monotonic() < deadline:
+            time.sleep(_POLL_INTERVAL)
+        return _list_unstopped(queue, awaited)
+
+
+def _report_stops(context: CliContext, ids: Set[JobId]) -> int:
     """Name the cancelled or held jobs whose processes may still run, and return the exit status."""
-    status = exits.OK
     with open_queue(context) as queue:
-        overdue = _await_dispatchers(queue, ids, is_hold=is_hold)
-    if overdue:  # the dispatcher may be stopped, or unable to reach the node
-        status = visits.deliver_change(context, changed=overdue, is_overdue=True)
-    with open_queue(context) as queue:
-        running = _list_unstopped(queue, ids, is_hold=is_hold)
         warned = _warn_of_survivors(queue, ids)
-    if running := [id for id in running if id not in warned]:
+        running = sorted(_list_unstopped(queue, ids) - warned)
+    if running:
         output.note(f"not stopped yet: {_format_ids(running)}; see gridtui job list {running[0].number}")
-    return max(status, exits.FAILED if warned else exits.OK)
+    return exits.FAILED if warned else exits.OK
 
 
-def _await_dispatchers(queue: Queue, ids: Set[JobId], *, is_hold: bool) -> list[JobId]:
-    """Give the dispatchers of other processes a moment to stop the jobs. Returns the remaining ones that were left to them."""
-    numbers = {id.number for id in ids}
-    attended = {number for number in numbers if queue.dispatcher_info(queue.inventories.find_owner(number))}
-    awaited = {id for id in ids if id.number in attended}
-    deadline = time.monotonic() + _STOP_TIMEOUT
-    while (running := _list_unstopped(queue, awaited, is_hold=is_hold)) and time.monotonic() < deadline:
-        time.sleep(_POLL_INTERVAL)
-    handed = queue.handovers.read()
-    return [id for id in running if id.number not in handed]
+def _list_unstopped(queue: Queue, ids: Set[JobId]) -> set[JobId]:
+    """Return those of the jobs whose nodes have not yet obeyed a cancel or hold. Schedulers are asked only by a dispatcher."""
+
+    def is_unstopped(placed: PlacedAttempt) -> bool:
+        if placed.attempt.engine != "ssh" or placed.attempt.ended is not None:
+            return False
+        if placed.state is JobState.FROZEN:
+            return placed.cancelled
+        return placed.state in (JobState.STARTING, JobState.RUNNING)
+
+    unstopped = (placed.attempt.key.id for placed in queue.placed() if is_unstopped(placed))
+    return {id for id in unstopped if id._is_in(ids)}
 
 
-def _list_unstopped(queue: Queue, ids: Set[JobId], *, is_hold: bool) -> list[JobId]:
-    states = {JobState.STARTING, JobState.RUNNING}
-    if not is_hold:
-        states.add(JobState.FROZEN)
-    attempts = (placed.attempt for placed in queue.placed() if placed.state in states)
-    return [attempt.key.id for attempt in attempts if attempt.key.id in ids and attempt.ended is None]
-
-
-def _warn_of_survivors(queue: Queue, ids: Iterable[JobId]) -> set[JobId]:
-    """Warn of the jobs whose latest attempt has processes that its node could not stop, and return these jobs."""
-    latest = (attempt for id in sorted(ids) for attempt in queue.attempts(id)[-1:])
-    reasons = {attempt.key.id: attempt.why for attempt in latest if mentions_survivors(attempt.why)}
-    for id, reason in reasons.items():
-        output.warning(clean(f"job {id}: {reason.removeprefix('cancelled; ')}", 1000))
-    return set(reasons)
+def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
+    """Warn of the processes of these jobs that a node could not stop, and return the jobs that had some."""
+    warned = set()
+    for number in sorted({id.number for id in ids}):
+        for attempt in queue.list_with_survivors(number):
+            if attempt.key.id._is_in(ids):
+                warned.add(attempt.key.id)
+                output.warning(clean(f"job {attempt.key.id}: {attempt.why.removeprefix('cancelled; ')}", 1000))
+    return warned
 
 
 def _format_ids(ids: Sequence[JobId]) -> str:
@@ -157,7 +158,7 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
             )
         retried = queue.retry(ids)
-        _warn_of_survivors(queue, retried)
+        _warn_of_survivors(queue, set(retried))
         if any(queue.spec(number).snapshot for number in {id.number for id in retried}):
             output.note("a retry uses the same files as before; to send your edits, submit the job again")
         foreign = formats.ForeignJobs(context, queue)

@@ -230,13 +230,13 @@ def deliver_change(
     opened: Collection[str] = (),
     resumed: Collection[int] = (),
     advice: str = "",
-    is_overdue: bool = False,
+    overdue: Collection[JobId] = (),
 ) -> int:
     """Bring a change of the queue to the nodes and the replicas, and return the exit status.
 
     `changed` are cancelled, held or released jobs, and `resumed` submissions that may go on. `closed` nodes accept no more jobs, and
     `opened` ones do again. `advice` is printed for an unreachable node; by default, it says to repeat the command.
-    A running dispatcher is left to tell the nodes of jobs that are not handed over, unless the change `is_overdue`.
+    A running dispatcher is left to tell the nodes of jobs that are not handed over, except the `overdue` ones.
     The nodes are those of the current inventory, and the change also reaches the jobs that other inventories have on their machines.
     """
     current = None
@@ -263,7 +263,7 @@ def deliver_change(
             translate(opened, stored),
             resumed,
             advice,
-            is_overdue,
+            overdue,
         )
         for stored in inventories
     ]
@@ -278,7 +278,7 @@ def _deliver_to_inventory(
     opened: Collection[str],
     resumed: Collection[int],
     advice: str,
-    is_overdue: bool,
+    overdue: Collection[JobId],
 ) -> int:
     with open_queue(context, inventory=inventory.id) as queue:
         handed = queue.handovers.read()
@@ -286,7 +286,7 @@ def _deliver_to_inventory(
         is_attended = queue.dispatcher_info() is not None and not is_mixed  # it may serve another fleet
 
         def is_left_to_dispatcher(attempt: Attempt) -> bool:
-            if is_overdue:
+            if attempt.key.id in overdue:
                 return False
             has_lost_node = inventory.nodes is not None and attempt.node not in inventory.nodes
             return is_attended and attempt.key.id.number not in handed and not has_lost_node

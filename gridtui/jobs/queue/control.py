@@ -13,6 +13,7 @@ from . import submissions
 from .model import unknown_job_error
 from .schema import attempt_column
 from .transaction import ACTIVE, QueueTransaction, element_of, job_id
+from .transitions import flag_unconfirmed
 
 PRIORITIES = range(-1000, 1001)
 _WAITING = (JobState.QUEUED, JobState.HELD)
@@ -26,6 +27,7 @@ def cancel(tx: QueueTransaction, ids: Sequence[JobId], request: str = "cancel") 
             tx, id, _WAITING, JobState.CANCELLED, "why = 'cancelled', ended = ?, wish = ''", (tx.now,)
         )
         if ended:
+            flag_unconfirmed(tx, *_where(id))
             tx.record_end(id.number, tx.now)
         changed += ended + _store_request(tx, id, request, "wish <> 'cancel'")
     return changed

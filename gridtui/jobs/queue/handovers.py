@@ -10,13 +10,11 @@ from ...model import clean
 from ..model import AttemptKey, JobId
 from .scope import Scope
 from .transaction import QueueTransaction, element_of, job_id
-from .transitions import NO_CONTACT, SENDING, UNCONFIRMED
+from .transitions import IS_ABANDONED, SENDING, UNCONFIRMED
 
 HandoverMode = Literal["", "detached", "explicit"]
 """The jobs of a silent node run again elsewhere, except after an explicit `job handover`."""
 WAITS_FOR_NODE = "after `job handover`, the jobs there run nowhere else unless you cancel and retry them"
-_IS_ABANDONED = "attempt.lost AND instr(why, replace(?, '{}', node)) = 1"
-"""An SQL condition, whose parameter is `NO_CONTACT`."""
 
 
 class HandedSubmission(NamedTuple):
@@ -71,27 +69,34 @@ class HandoverRecords:
         """Return the attempts that were given up with their silent nodes, which may still start or run them."""
         sql = (
             "SELECT inventory, element, attempt, node FROM submission JOIN attempt USING (number)"
-            f" WHERE number = ? AND {_IS_ABANDONED} AND {self._scope.condition}"
+            f" WHERE number = ? AND {IS_ABANDONED} AND {self._scope.condition}"
         )
         return {
             AttemptKey(queue, job_id(number, element), attempt): node
             for number in numbers
-            for queue, element, attempt, node in self._database.rows(sql, (number, NO_CONTACT))
+            for queue, element, attempt, node in self._database.rows(sql, (number,))
         }
 
     def list_abandoned_nodes(self) -> set[str]:
         """Return the nodes of all such attempts."""
         sql = (
             "SELECT DISTINCT node FROM submission JOIN attempt USING (number)"
-            f" WHERE {_IS_ABANDONED} AND {self._scope.condition}"
+            f" WHERE {IS_ABANDONED} AND {self._scope.condition}"
         )
-        return {node for (node,) in self._database.rows(sql, (NO_CONTACT,))}
+        return {node for (node,) in self._database.rows(sql)}
 
-    def confirm_cancels(self, ids: Iterable[JobId]) -> None:
-        """Record that the nodes of these jobs' abandoned attempts have received the cancel after all."""
-        sql = "UPDATE job SET why = 'cancelled' WHERE number = ? AND element = ? AND instr(why, ?) = 1"
+    def confirm_cancels(self, keys: Iterable[AttemptKey]) -> None:
+        """Record that the nodes of these abandoned attempts have received a cancel after all."""
+        job = "number = ?1 AND element = ?2"
         with self._database.write() as cursor:
-            cursor.executemany(sql, [(id.number, element_of(id), UNCONFIRMED) for id in ids])
+            for key in keys:
+                ids = key.id.number, element_of(key.id)
+                cursor.execute(f"UPDATE attempt SET lost = 0 WHERE {job} AND attempt = ?3", (*ids, key.attempt))
+                cursor.execute(
+                    f"UPDATE job SET why = replace(why, ?3, 'cancelled') WHERE {job}"
+                    f" AND NOT EXISTS (SELECT 1 FROM attempt WHERE {job} AND {IS_ABANDONED})",
+                    (*ids, UNCONFIRMED),
+                )
 
     def has_delayed(self, now: float, seconds: float) -> bool:
         """Whether a job that is on no node becomes ready within this time."""

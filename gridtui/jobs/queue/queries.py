@@ -15,6 +15,7 @@ from ...errors import UsageError
 from ...model import NOTHING, name_gpu
 from ..model import (
     PLACED,
+    SURVIVORS,
     After,
     AfterCondition,
     Attempt,
@@ -238,6 +239,14 @@ def select_leftovers(cursor: sqlite3.Cursor, number: int) -> list[Attempt]:
         f"SELECT {_ATTEMPT} FROM attempt a WHERE number = ? AND (kept <> '' OR (why <> '' AND exit = 0 AND bad = 0))"
         " ORDER BY element, attempt DESC",
         (number,),
+    )
+    return [_build_attempt(row) for row in rows]
+
+
+def select_with_survivors(cursor: sqlite3.Cursor, number: int) -> list[Attempt]:
+    rows = cursor.execute(
+        f"SELECT {_ATTEMPT} FROM attempt a WHERE number = ? AND instr(why, ?) ORDER BY element, attempt",
+        (number, SURVIVORS),
     )
     return [_build_attempt(row) for row in rows]
 

@@ -587,6 +587,11 @@ class Queue:
         with self._database.read() as cursor:
             return queries.select_leftovers(cursor, number)
 
+    def list_with_survivors(self, number: int) -> list[Attempt]:
+        """Return a submission's attempts that had processes which their nodes could not stop."""
+        with self._database.read() as cursor:
+            return queries.select_with_survivors(cursor, number)
+
     def attempts(self, id: JobId) -> list[Attempt]:
         """Return a job's attempts, oldest first."""
         with self._database.read() as cursor:

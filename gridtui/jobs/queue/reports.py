@@ -143,8 +143,8 @@ def _record_late_survivors(tx: QueueTransaction, row: JobRow, report: AttemptRep
     )
     if row.state is JobState.CANCELLED:
         tx.cursor.execute(
-            "UPDATE job SET why = ? WHERE number = ? AND element = ?",
-            (join_reasons("cancelled", report._survivors), row.number, row.element),
+            "UPDATE job SET why = why || '; ' || ? WHERE number = ? AND element = ?",
+            (report._survivors, row.number, row.element),
         )
         tx.touch(row.number)
 

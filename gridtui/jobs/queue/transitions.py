@@ -23,7 +23,7 @@ from ..model import (
 )
 from . import nodes
 from .schema import attempt_column, decode_peers, decode_spec, encode_peers, to_utf8
-from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of, job_id
+from .transaction import ACTIVE, STATES, PendingState, QueueTransaction, StoredState, element_of
 from .verification import VerificationResult, record_verification
 
 MAX_LOSSES = 20
@@ -45,8 +45,10 @@ SENDING, HANDED_OVER = "being sent to the node", "handed over to the node"
 """The reasons of a job in a backlog, before and after the node has confirmed it."""
 NO_CONTACT = "no contact with {} for too long"
 """The reason of an attempt that was given up with its silent node."""
-UNCONFIRMED = "cancelled, but not confirmed"
-"""How the reason of a cancelled job begins if that was its last attempt."""
+IS_ABANDONED = f"attempt.lost AND instr(attempt.why, replace('{NO_CONTACT}', '{{}}', attempt.node)) = 1"
+"""The SQL condition for such an attempt, which may still run."""
+UNCONFIRMED = "cancelled, but not confirmed by a silent node, where it may still run; fix: cancel it again later"
+"""The reason of a cancelled job that has such an attempt."""
 
 REJECTED = frozenset({Cause.REFUSED, Cause.BROKEN, Cause.EVICTED})
 _STORED_STATES: dict[str, StoredState] = {state: state for state in STATES}
@@ -323,9 +325,6 @@ def record_loss(tx: QueueTransaction, row: JobRow, reason: str, *, may_return: b
     losses = row.losses + 1
     if row.continued:
         _follow_node(tx, row._replace(losses=losses), reason)
-    elif row.request == "cancel" and reason == NO_CONTACT.format(row.node):
-        advice = f"fix: gridtui job cancel {job_id(row.number, row.element)} when the node is back"
-        finish_job(tx, row, JobState.CANCELLED, f"{UNCONFIRMED}: {reason}; {advice}")
     elif row.request == "cancel":
         finish_job(tx, row, JobState.CANCELLED, join_reasons("cancelled", reason if row.peers else ""))
     elif losses >= MAX_LOSSES:
@@ -482,9 +481,21 @@ def finish_job(tx: QueueTransaction, row: JobRow, state: JobState, reason: str) 
         "UPDATE job SET state = ?, node = ?, exit = ?, why = ?, ended = ?, wish = '' WHERE number = ? AND element = ?",
         (state, row.node, row.exit, reason, ended, row.number, row.element),
     )
+    if state is JobState.CANCELLED:
+        flag_unconfirmed(tx, "number = ? AND element = ?", (row.number, row.element))
     tx.count_change(row.number, row.state, state)
     tx.record_end(row.number, ended)
     return state
+
+
+def flag_unconfirmed(tx: QueueTransaction, where: str, values: Sequence[int]) -> None:
+    """Say in the reason of the cancelled jobs that `where` selects that an abandoned attempt may still run."""
+    tx.cursor.execute(
+        f"UPDATE job SET why = ? || substr(why, length('cancelled') + 1) WHERE {where} AND state = 'cancelled'"
+        " AND (why = 'cancelled' OR why LIKE 'cancelled;%')"
+        f" AND element IN (SELECT element FROM attempt WHERE {where} AND {IS_ABANDONED})",
+        (UNCONFIRMED, *values, *values),
+    )
 
 
 def _requeue(

@@ -88,6 +88,8 @@ class RunnerClient:
         """Unread events. Only the latest per attempt is stored, to bound memory."""
         self._wake = asyncio.Event()
         self._running: set[AttemptKey] = set()
+        self._killed: set[AttemptKey] = set()
+        """Attempts that were removed while they ran. Only their survivors are of interest."""
         self._tails: set[asyncio.Task[None]] = set()
         self._absent = self._probing = False
         self._on_probe: Callable[[], object] | None = None
@@ -286,6 +288,7 @@ class RunnerClient:
 
     async def remove(self, keys: Sequence[AttemptKey]) -> None:
         """Remove attempts, killing those that run. Raises SshError."""
+        self._killed |= self._running.intersection(keys)
         self._running -= set(keys)
         await self._ask_in_batches("forget", keys)
 
@@ -415,7 +418,10 @@ class RunnerClient:
 
     def _on_event(self, rest: bytes) -> None:
         report = wire.parse_report(rest, self.node)
-        if report is None or report.key not in self._running:
+        if report is None:
+            return
+        has_survived = report.key in self._killed and report._survivors
+        if report.key not in self._running and not has_survived:
             return
         if report.phase is Phase.ENDED and (0 < report.output <= MAX_INLINE_OUTPUT or _is_turned_away(report)):
             task = asyncio.create_task(self._emit(report))

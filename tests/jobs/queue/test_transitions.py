@@ -21,6 +21,7 @@ from gridtui.jobs.model import (
     UnfetchedFiles,
 )
 from gridtui.jobs.queue import Queue
+from gridtui.jobs.queue.transitions import NO_CONTACT, UNCONFIRMED
 from gridtui.jobs.runner.wire import parse_report
 from tests.jobs.queue.steps import NOW, TRUE, finish, ready, run, start, states
 
@@ -357,3 +358,25 @@ def test_survivors_are_named_and_prevent_a_retry(queue: Queue, line: str, state:
     )
     assert queue.job(id).state is state
     assert queue.attempts(id)[-1].why == prefix + warning
+
+
+@pytest.mark.parametrize("steps", ["cancel lose", "lose cancel", "lose place cancel end", "lose place lose cancel"])
+def test_a_cancel_is_unconfirmed_until_every_silent_node_has_it(queue: Queue, steps: str) -> None:
+    id = JobId(queue.submit(TRUE))
+    keys = []
+    for index, step in enumerate(["place", *steps.split()]):
+        now, node = NOW + 10 * index, f"n{len(keys)}"
+        if step == "place":
+            (request,) = queue.place([Placement(id, f"n{len(keys) + 1}", SandboxLevel.PLAIN)], now)
+            keys.append(request.key)
+        elif step == "lose":
+            queue.mark_lost(keys[-1:], NO_CONTACT.format(node), now)
+        elif step == "cancel":
+            queue.cancel([id], now)
+        else:
+            queue.apply_reports([AttemptReport(keys[-1], Phase.ENDED, node, exit=143, cause=Cause.CANCELLED)], now)
+            queue.publish([(keys[-1], "", True, "")], now)
+    for key in keys[: steps.count("lose")]:
+        assert (queue.job(id).state, queue.job(id).why) == (JobState.CANCELLED, UNCONFIRMED)
+        queue.handovers.confirm_cancels([key])
+    assert queue.job(id).why == "cancelled"
