@@ -245,6 +245,10 @@ class InventoryQueues:
         known = self._list_shared(queue) or set(self.find_former(queue))
         return bool(known) and known.issuperset(names)
 
+    def covers(self, queue: Queue) -> bool:
+        """Whether a queue is the fleet's own, or the fleet has all the machines of its inventory."""
+        return self.can_reach(queue, self.describe(queue).nodes or ())
+
     def can_dispatch(self, queue: Queue) -> bool:
         """A dispatcher has to reach all nodes that have attempts. Otherwise it would take them for lost."""
         if not self.can_reach(queue, queue.list_busy_nodes()):
@@ -265,7 +269,7 @@ class InventoryQueues:
             names = find_candidates(self.build_view(queue), spec.where)
         except SelectionError:  # it names a node or a group that only its own inventory has
             return False
-        return len(names) >= spec.nodes or self.can_reach(queue, self.describe(queue).nodes or ())
+        return len(names) >= spec.nodes or self.covers(queue)
 
     def build_error(self, number: int, verb: str) -> UsageError:
         """Return the refusal of `gridtui job VERB NUMBER`, for a job that the fleet cannot serve."""

@@ -28,7 +28,12 @@ _STOP_TIMEOUT = 3.0
 _POLL_INTERVAL = 0.1
 
 _job_options = combine_options(
-    click.option("--all", "everything", is_flag=True, help="Select all jobs that have not ended."),
+    click.option(
+        "--all",
+        "everything",
+        is_flag=True,
+        help="Select all jobs that have not ended; with -i, those of that inventory.",
+    ),
     as_json,
     click.argument("words", nargs=-1, metavar="ID..."),
 )
@@ -43,7 +48,7 @@ def _apply_change(
     ids = parse_ids(words)
     with open_queue(context, changes=True) as queue:
         if everything:
-            ids = tuple(sorted(JobId(submission.number) for submission in queue.active_submissions()))
+            ids = _select_all(context, queue)
         changed = change(queue, ids) if ids else []
         is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
         owners = {queue.inventories.find_owner(number) for number in {id.number for id in changed}}
@@ -82,6 +87,19 @@ def _apply_change(
     if is_stop:
         status = max(status, _report_stops(context, set(ids)))
     return status
+
+
+def _select_all(context: CliContext, queue: Queue) -> tuple[JobId, ...]:
+    """Return the submissions that have not ended. With `-i`, leave out those of inventories that have other machines."""
+    ids = sorted(JobId(submission.number) for submission in queue.active_submissions())
+    if not (ids and context.sources):
+        return tuple(ids)
+    owners = {id: queue.inventories.find_owner(id.number) for id in ids}
+    with contextlib.closing(context.fleet(warn=False, explain=False).jobs) as jobs:
+        covered = {owner for owner in set(owners.values()) if jobs._queues.covers(jobs._queues.get(owner))}
+    if foreign := [id for id in ids if owners[id] not in covered]:
+        output.warning(f"leaving out {_format_ids(foreign)} of another inventory; fix: give the job ids, or omit -i")
+    return tuple(id for id in ids if owners[id] in covered)
 
 
 def _await_dispatchers(context: CliContext, ids: Set[JobId]) -> set[JobId]:
