@@ -158,12 +158,15 @@ def test_a_node_starts_no_retry_beside_such_a_process(laptop):
 
 
 @pytest.mark.timeout(200)
-def test_a_cancel_says_that_the_dispatcher_cannot_reach_the_node(lab, laptop):
+@pytest.mark.parametrize("verb", ["cancel", "release"])
+def test_a_request_says_that_the_dispatcher_cannot_reach_the_node(lab, laptop, verb):
     laptop.start("job", "dispatch")
     laptop.call("job", "submit", "--where", "node1", "--", "sleep 305")
     until(lambda: [job["state"] for job in laptop.list_jobs()] == ["running"], timeout=60)
+    laptop.call("job", "hold", "1")
+    until(lambda: [job["state"] for job in laptop.list_jobs()] == ["frozen"], timeout=60)
     lab.stop("node1")
-    assert "cannot reach node1" in laptop.call("job", "cancel", "1", status=(4,)).stderr
+    assert "cannot reach node1" in laptop.call("job", verb, "1", status=(4,)).stderr
 
 
 @pytest.mark.timeout(200)

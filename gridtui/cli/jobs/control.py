@@ -23,8 +23,8 @@ _Change = Callable[[Queue, Sequence[JobId]], Sequence[JobId]]
 """Changes jobs in the queue, and returns those that changed."""
 _MAX_IDS_LENGTH = 200
 """Characters of job ids to print."""
-_STOP_TIMEOUT = 3.0
-"""Seconds that `cancel` and `hold` wait for the dispatcher of another process to stop the jobs."""
+_DISPATCHER_TIMEOUT = 3.0
+"""Seconds that a command waits for the dispatcher of another process to carry its request out."""
 _POLL_INTERVAL = 0.1
 
 _job_options = combine_options(
@@ -73,10 +73,11 @@ def _apply_change(
     elif engines and label != "cancelled":
         output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
     is_stop = label in ("cancelled", "held")
+    requested = ids if is_stop or label == "released" else ()
     status = visits.deliver_change(
         context,
-        overdue=_await_dispatchers(context, set(ids)) if is_stop else (),
-        changed=ids if label in ("cancelled", "held", "released") else (),
+        overdue=_await_dispatchers(context, set(requested)) if requested else (),
+        changed=requested,
         resumed={id.number for id in ids} if label in ("queued", "released") else (),
     )
     if is_stop and (sent := set(changed) & on_nodes):
@@ -103,39 +104,40 @@ def _select_all(context: CliContext, queue: Queue) -> tuple[JobId, ...]:
 
 
 def _await_dispatchers(context: CliContext, ids: Set[JobId]) -> set[JobId]:
-    """Give the dispatchers of other processes a moment to cancel or freeze jobs, and return those that still run."""
+    """Give the dispatchers of other processes a moment to cancel, freeze or resume jobs, and return the remaining ones."""
     with open_queue(context) as queue:
-        numbers = {id.number for id in _list_unstopped(queue, ids)}
+        numbers = {id.number for id in _list_pending(queue, ids)}
         attended = {number for number in numbers if queue.dispatcher_info(queue.inventories.find_owner(number))}
         awaited = {id for id in ids if id.number in attended}
-        deadline = time.monotonic() + _STOP_TIMEOUT
-        while _list_unstopped(queue, awaited) and time.monotonic() < deadline:
+        deadline = time.monotonic() + _DISPATCHER_TIMEOUT
+        while _list_pending(queue, awaited) and time.monotonic() < deadline:
             time.sleep(_POLL_INTERVAL)
-        return _list_unstopped(queue, awaited)
+        return _list_pending(queue, awaited)
 
 
 def _report_stops(context: CliContext, ids: Set[JobId]) -> int:
     """Name the cancelled or held jobs whose processes may still run, and return the exit status."""
     with open_queue(context) as queue:
         warned = _warn_of_survivors(queue, ids)
-        running = sorted(_list_unstopped(queue, ids) - warned)
+        running = sorted(_list_pending(queue, ids) - warned)
     if running:
         output.note(f"not stopped yet: {_format_ids(running)}; see gridtui job list {running[0].number}")
     return exits.FAILED if warned else exits.OK
 
 
-def _list_unstopped(queue: Queue, ids: Set[JobId]) -> set[JobId]:
-    """Return those of the jobs whose nodes have not yet obeyed a cancel or hold. Schedulers are asked only by a dispatcher."""
+def _list_pending(queue: Queue, ids: Set[JobId]) -> set[JobId]:
+    """Return those of the jobs whose nodes have not yet obeyed a cancel, hold or release. Schedulers are asked only by a dispatcher."""
 
-    def is_unstopped(placed: PlacedAttempt) -> bool:
+    def is_pending(placed: PlacedAttempt) -> bool:
         if placed.attempt.engine != "ssh" or placed.attempt.ended is not None:
             return False
         if placed.state is JobState.FROZEN:
-            return placed.cancelled
-        return placed.state in (JobState.STARTING, JobState.RUNNING)
+            return placed.cancelled or not placed.held
+        is_running = placed.state in (JobState.STARTING, JobState.RUNNING)
+        return is_running and (placed.cancelled or placed.held)
 
-    unstopped = (placed.attempt.key.id for placed in queue.placed() if is_unstopped(placed))
-    return {id for id in unstopped if id._is_in(ids)}
+    pending = (placed.attempt.key.id for placed in queue.placed() if is_pending(placed))
+    return {id for id in pending if id._is_in(ids)}
 
 
 def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
