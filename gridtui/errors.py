@@ -2,6 +2,7 @@
 
 An error is one line (problem, location, fix) plus evidence that `-v` shows. Errors end a command or a connection.
 Fleet operations report a failing node in their result instead of raising.
+Errors and results have a `Cause` for programs. Their messages are for people, and no decision reads them.
 
     GridtuiError
     ├── UsageError               invalid option, unknown command, nothing selected
@@ -39,11 +40,53 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Any, ClassVar, Literal
 
 from ._base.compat import install_aliases
 
 LayerName = Literal["icmp", "tcp", "banner", "login", "shell"]
+
+
+class Cause(StrEnum):
+    """Why something failed on a node, or was not done there."""
+
+    UNREACHABLE = "unreachable"
+    """There is no connection, or it was lost."""
+    LOGIN_REJECTED = "login-rejected"
+    HOST_KEY = "host-key"
+    """The node's host key is unknown, or has changed."""
+    NO_SUDO_PASSWORD = "no-sudo-password"  # noqa: S105 - no secret
+    WRONG_SUDO_PASSWORD = "wrong-sudo-password"  # noqa: S105 - no secret
+    """This node has refused the password, or another one did so first."""
+    SUDO_REFUSED = "sudo-refused"
+    """sudo is missing, or does not allow this for the login."""
+    PERMISSION_DENIED = "permission-denied"
+    DISK_FULL = "disk-full"
+    TIMEOUT = "timeout"
+    IN_USE = "in-use"
+    """People, jobs or their results are on the node."""
+    NEW_PROBLEM = "new-problem"
+    """The node is less healthy than before the change."""
+    NOT_APPLICABLE = "not-applicable"
+    """The operation has nothing for this node, such as a playbook whose plays name other hosts."""
+    DECLINED = "declined"
+    """The user did not confirm the plan."""
+    STOPPED = "stopped"
+    """The user stopped the run, as with Ctrl-C."""
+    OTHER_NODE_FAILED = "other-node-failed"
+    FAILED = "failed"
+    """Any other failure, such as a command's exit status."""
+
+    @property
+    def is_sudo(self) -> bool:
+        """Whether the login could not become root, so that nothing ran."""
+        return self in (Cause.NO_SUDO_PASSWORD, Cause.WRONG_SUDO_PASSWORD, Cause.SUDO_REFUSED)
+
+    @property
+    def is_connection(self) -> bool:
+        """Whether gridtui could not log in, or lost the node."""
+        return self in (Cause.UNREACHABLE, Cause.LOGIN_REJECTED, Cause.HOST_KEY)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +102,14 @@ class Evidence:
 class GridtuiError(Exception):
     """Base class of all errors. `str(error)` is one line; `hint` is an optional fix."""
 
-    def __init__(self, message: str, *, hint: str = "", evidence: Evidence | None = None) -> None:
+    cause = Cause.FAILED
+
+    def __init__(
+        self, message: str, *, hint: str = "", evidence: Evidence | None = None, cause: Cause | None = None
+    ) -> None:
         super().__init__(message)
+        if cause:
+            self.cause = cause
         self.message = message
         self.hint = hint
         self.evidence = evidence or Evidence()
@@ -193,6 +242,7 @@ class OutputError(StagingError):
 class SshError(GridtuiError):
     """A node is unreachable. `layer` is the first layer that failed."""
 
+    cause = Cause.UNREACHABLE
     layer: ClassVar[LayerName] = "tcp"
     retry: ClassVar[bool] = True
     """Whether an automatic retry may help. False for rejected logins and host keys."""
@@ -217,6 +267,7 @@ class BannerError(SshError):
 class LoginError(SshError):
     """The login failed."""
 
+    cause = Cause.LOGIN_REJECTED
     layer = "login"
     retry = False
 
@@ -224,11 +275,14 @@ class LoginError(SshError):
 class LoginTimeout(LoginError):
     """The server sent its SSH banner and then stopped responding."""
 
+    cause = Cause.UNREACHABLE
     retry = True
 
 
 class HostKeyError(LoginError):
     """The host key is not trusted. `fingerprint` identifies the key that the node presented (SHA256:...)."""
+
+    cause = Cause.HOST_KEY
 
     def __init__(
         self, message: str, *, fingerprint: str = "", hint: str = "", evidence: Evidence | None = None

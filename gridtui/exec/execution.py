@@ -8,7 +8,8 @@ from collections.abc import Callable, Sequence
 from typing import Literal
 
 from .._base.cancellation import time_limit
-from ..errors import ShellError, SshError
+from ..errors import GridtuiError, ShellError, SshError
+from ..inventory.become import WrongPasswordError
 from ..model import size
 from ..ssh import Channel, Connection, preamble
 from .lines import ChunkPassthrough, LineSplitter
@@ -82,7 +83,7 @@ class Execution:
         self._runner: asyncio.Task[object] | None = None
         self._input_task: asyncio.Task[None] | None = None
         self._verifying, self._answers = False, 0
-        self._sudo_error = ""
+        self._sudo_error: GridtuiError | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     async def finish(self) -> ExecResult:
@@ -276,11 +277,11 @@ class Execution:
             if self._password is None:
                 raise NoPasswordError("sudo needs a password, but none was given")
             if (secret := await (self._password.retry if self._verifying else self._password.get)(self._node)) is None:
-                raise NoPasswordError("sudo: the password was refused")
+                raise WrongPasswordError()
         except NoPasswordError as refused:
             self._report_password(accepted=False)
             await self._opened.wait()
-            self._end_sudo(str(refused))
+            self._end_sudo(refused)
             return
         self._verifying, self._answers = True, self._answers + 1
         self._start_timer()
@@ -288,8 +289,8 @@ class Execution:
         if self._channel:
             self._channel.write(f"{secret}\n".encode())
 
-    def _end_sudo(self, reason: str) -> None:
-        self._sudo_error = reason
+    def _end_sudo(self, error: GridtuiError) -> None:
+        self._sudo_error = error
         if self._channel:
             self._channel.write_eof()
 
@@ -347,9 +348,8 @@ class Execution:
         if self._lost:
             return self._unreachable(self._lost, left=True)
         if self._handshake and self._handshake.stage is not SudoStage.STARTED:
-            return self._make_result(
-                ExecStatus.FAILED, exit_status, self._sudo_error or self._handshake.explain_failure(exit_status)
-            )
+            refusal = self._sudo_error or self._handshake.explain_failure(exit_status)
+            return self._make_result(ExecStatus.FAILED, exit_status, str(refusal), source=refusal)
         if channel and channel.signal:  # sshd has no name for some, such as SIGBUS
             name = "an unknown signal" if exit_status is None else f"SIG{channel.signal}"
             return self._make_result(ExecStatus.FAILED, exit_status, f"terminated by {name}")
@@ -360,7 +360,7 @@ class Execution:
     def _unreachable(self, error: SshError, *, left: bool = False) -> ExecResult:
         if isinstance(error, ShellError):
             left = False
-        return self._make_result(ExecStatus.UNREACHABLE, None, str(error), left=left, cause=error)
+        return self._make_result(ExecStatus.UNREACHABLE, None, str(error), left=left, source=error)
 
     def _make_result(
         self,
@@ -369,7 +369,7 @@ class Execution:
         error: str,
         *,
         left: bool = False,
-        cause: SshError | None = None,
+        source: GridtuiError | None = None,
     ) -> ExecResult:
         return ExecResult(
             self._node,
@@ -378,8 +378,9 @@ class Execution:
             bytes(self._stdout),
             bytes(self._stderr),
             self._loop.time() - self._started,
-            cause.layer if cause else None,
+            source.layer if isinstance(source, SshError) else None,
             error,
             self._truncated,
             left,
+            cause=source.cause if source else None,
         )

@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from .._base.compat import renamed_members
-from ..errors import LayerName, UsageError
+from ..errors import Cause, LayerName, SshError, UsageError
 from ..model.amounts import invalid, parse_share
 
 LIMIT = 1 << 20
@@ -29,6 +29,15 @@ class ExecStatus(StrEnum):
     """The command was running when the run was stopped."""
     SKIPPED = "skipped"
     """Never started: the run was stopped, or too many nodes had failed."""
+
+
+_DEFAULT_CAUSES = {
+    ExecStatus.FAILED: Cause.FAILED,
+    ExecStatus.TIMEOUT: Cause.TIMEOUT,
+    ExecStatus.UNREACHABLE: Cause.UNREACHABLE,
+    ExecStatus.CANCELLED: Cause.STOPPED,
+    ExecStatus.SKIPPED: Cause.STOPPED,
+}
 
 
 class TaskSummary(NamedTuple):
@@ -87,6 +96,17 @@ class ExecResult:
     """The output exceeded the limit."""
     left: bool = False
     """The command may still be running."""
+    cause: Cause | None = field(default=None, kw_only=True, compare=False)
+    """None if the result is ok. The default follows from the status."""
+
+    def __post_init__(self) -> None:
+        if self.cause is None:
+            object.__setattr__(self, "cause", _DEFAULT_CAUSES.get(self.status))
+
+    @classmethod
+    def from_ssh_error(cls, node: str, error: SshError) -> ExecResult:
+        """Return the result of a node on which the command could not start."""
+        return cls(node, ExecStatus.UNREACHABLE, layer=error.layer, error=str(error), cause=error.cause)
 
     @property
     def ok(self) -> bool:

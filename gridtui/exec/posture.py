@@ -12,7 +12,7 @@ from ..model import Node, clean
 from ..monitor import posture
 from ..ssh import Pool, portable, quote
 from .execution import Execution, OutputBudget
-from .model import ExecResult, ExecStatus, Task
+from .model import ExecResult, Task
 from .sudo import SudoPassword
 
 # sshd's Match blocks are evaluated for this user and address, and sudo hides both.
@@ -31,7 +31,7 @@ class SudoPosture:
             connection = await pool.connect(node)
             login = await connection.run(_LOGIN, timeout=posture.TIMEOUT, limit=1024)
         except SshError as error:
-            return None, ExecResult(node.name, ExecStatus.UNREACHABLE, layer=error.layer, error=str(error))
+            return None, ExecResult.from_ssh_error(node.name, error)
         uid, _, rest = clean(login.stdout.strip()).partition(":")
         user, _, address = rest.partition(":")
         nonce = posture.new_nonce()

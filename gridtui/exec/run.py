@@ -69,7 +69,7 @@ class ExecRun:
             finally:
                 self._slots.release()
         except SshError as error:
-            return ExecResult(node.name, ExecStatus.UNREACHABLE, layer=error.layer, error=str(error))
+            return ExecResult.from_ssh_error(node.name, error)
 
     async def _execute(self, node: Node) -> ExecResult:
         async with self._fanout.interruptible():

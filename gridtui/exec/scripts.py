@@ -61,7 +61,7 @@ class ScriptRunner:
             connection = await self.pool.connect(node)
             is_root = os.geteuid() == 0 if node.local else (await self.pool.locate(node)).user == "root"
         except SshError as error:
-            return ExecResult(node.name, ExecStatus.UNREACHABLE, layer=error.layer, error=str(error))
+            return ExecResult.from_ssh_error(node.name, error)
         await self.unlock([node] * (root and not is_root))
         command = "exec " + portable('exec /bin/sh -s -- "$@"', *arguments)
         task = Task(command, os.fsencode(f"{{\n{script}\n}} </dev/null\n"), root and not is_root, timeout, limit)
@@ -79,4 +79,4 @@ class ScriptRunner:
 
 def is_sudo_failure(result: ExecResult) -> bool:
     """Whether a script did not start, because the login could not become root."""
-    return result.status is ExecStatus.FAILED and result.error.startswith("sudo")
+    return result.cause is not None and result.cause.is_sudo

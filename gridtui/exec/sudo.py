@@ -9,7 +9,8 @@ from __future__ import annotations
 import secrets
 from enum import Enum, auto
 
-from ..inventory.become import WRONG_PASSWORD, Ask, NoPasswordError, SudoPassword, explain_refusal
+from ..errors import Cause, GridtuiError
+from ..inventory.become import WRONG_PASSWORD, Ask, NoPasswordError, SudoPassword, WrongPasswordError, explain_refusal
 from ..model import clean
 from ..ssh import portable, quote
 
@@ -74,15 +75,15 @@ class SudoHandshake:
             self.stderr = self.stderr[-_MAX_STDERR:]
         return b""
 
-    def explain_failure(self, exit_status: int | None) -> str:
-        """Explain in one line why the command did not start."""
+    def explain_failure(self, exit_status: int | None) -> GridtuiError:
+        """Return why the command did not start."""
         if self.stage is SudoStage.WRONG:
-            return "sudo: the password was refused"
-        if exit_status == 127:
-            return "sudo is not installed"
+            return WrongPasswordError()
         lines = [line for line in self.stderr.decode("utf-8", "replace").splitlines() if line.strip()]
-        return (
-            f"sudo refused: {explain_refusal(clean(lines[-1], 300))}"
-            if lines
-            else "sudo exited before the command started"
-        )
+        if exit_status == 127:
+            message = "sudo is not installed"
+        elif lines:
+            message = f"sudo refused: {explain_refusal(clean(lines[-1], 300))}"
+        else:
+            message = "sudo exited before the command started"
+        return GridtuiError(message, cause=Cause.SUDO_REFUSED)

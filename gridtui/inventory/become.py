@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from ..errors import Cause, GridtuiError
 from ..model import Node
 from ..ssh.quote import portable
 from . import loader, templates, vault
@@ -38,8 +39,20 @@ def explain_refusal(line: str) -> str:
     return re.sub(r"I'm sorry (\S+)\. I'm afraid I can't do that", r"sudoers does not allow this for \1", line)
 
 
-class NoPasswordError(Exception):
+class NoPasswordError(GridtuiError):
     """No password can be sent. The message gives the reason."""
+
+    cause = Cause.NO_SUDO_PASSWORD
+
+
+class WrongPasswordError(NoPasswordError):
+    """sudo has refused the password on this node, or on `other_node` before any had accepted it."""
+
+    cause = Cause.WRONG_SUDO_PASSWORD
+
+    def __init__(self, other_node: str = "") -> None:
+        where = f" on {other_node}, so it was not tried here" if other_node else ""
+        super().__init__(f"sudo: the password was refused{where}")
 
 
 class SudoPrompt:
@@ -100,15 +113,13 @@ class SudoPassword:
     async def get(self, node: str) -> str:
         """Return the password. The caller must then call one of the `mark_*` methods. Raises NoPasswordError."""
         if node in self._refusing:
-            raise NoPasswordError("sudo: the password was refused")
+            raise WrongPasswordError()
         if self._accepted and self._secret is not None:
             return self._secret
         await self._lock.acquire()
         try:
             if self._rejected_by:
-                raise NoPasswordError(
-                    f"sudo: the password was refused on {self._rejected_by}, so it was not tried here"
-                )
+                raise WrongPasswordError(self._rejected_by)
             if not self._asked:
                 self._secret = await self._ask(QUESTION) if self._ask else None
                 self._asked = True
@@ -186,7 +197,7 @@ class SudoPassword:
             password.mark_accepted()
         elif WRONG_PASSWORD.search(reply):
             password.mark_refused(node.name)
-            raise NoPasswordError("sudo: the password was refused")
+            raise WrongPasswordError()
         else:  # sudoers forbids it, as the command itself will report
             password.mark_unverified()
         return secret

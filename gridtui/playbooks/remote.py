@@ -86,9 +86,10 @@ async def verify_password(
                 secret = taken
         except SshError:
             pass
-        except become.NoPasswordError as error:
-            if "refused" in str(error):
-                refusals[node.name] = str(error)
+        except become.WrongPasswordError as error:
+            refusals[node.name] = str(error)
+        except become.NoPasswordError:
+            pass
 
     await asyncio.gather(*(verify(node) for node in nodes if _uses_sudo(node)))
     return secret, refusals

@@ -77,7 +77,7 @@ def test_a_second_prompt_is_a_refusal() -> None:
     handshake.stage = SudoStage.ANSWERED
     handshake.feed(b"Sorry, try again.\n" + prompt)
     assert handshake.stage is SudoStage.WRONG
-    assert handshake.explain_failure(1) == "sudo: the password was refused"
+    assert str(handshake.explain_failure(1)) == "sudo: the password was refused"
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_a_second_prompt_is_a_refusal() -> None:
 def test_why_it_did_not_start(stderr: bytes, status: int, reason: str) -> None:
     handshake = SudoHandshake()
     handshake.feed(stderr)
-    assert handshake.explain_failure(status) == reason
+    assert str(handshake.explain_failure(status)) == reason
 
 
 class FakePrompt:

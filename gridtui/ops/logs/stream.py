@@ -11,7 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from ...errors import ProbeError, SshError
-from ...inventory.become import NoPasswordError, RunCommand
+from ...inventory.become import NoPasswordError, RunCommand, WrongPasswordError
 from ...model import Node, login_key
 from ...monitor.queries import list_containers
 from . import readers
@@ -177,9 +177,10 @@ class LogStream:
         try:
             if self._verify_password and (password := await self._verify_password(node, run)):
                 return password
-        except NoPasswordError as error:
-            if "refused" in str(error):
-                reader.inform(str(error))
+        except WrongPasswordError as error:
+            reader.inform(str(error))
+        except NoPasswordError:
+            pass
         raise LogAccessError("sudo was refused")
 
     async def _start_matches(self, pattern: ContainerReader, connection: Connection) -> None:
