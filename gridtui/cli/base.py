@@ -175,8 +175,9 @@ SPELLINGS = {"--dry-run": "--check", "--install": "--install-unit", "--remove": 
 class Subcommand(click.Command):
     """A command with the conventions that all share: a selection as its arguments if it has no others, spellings and grouped help."""
 
-    def __init__(self, *args: Any, brief: str = "", **kwargs: Any) -> None:
+    def __init__(self, *args: Any, brief: str = "", changes: bool = False, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.changes = changes
         self.brief = brief.split()
         if brief:  # click then leaves only `--help` to its own option
             self.params.append(
@@ -210,6 +211,13 @@ class Subcommand(click.Command):
             ctx.params["where"] = ",".join(selected)
         return rest
 
+    def invoke(self, ctx: click.Context) -> Any:
+        is_dry_run = ctx.params.get("dry_run") or ctx.params.get("check")  # the latter is Ansible's name
+        if self.changes and not is_dry_run:
+            # The gate would refuse it too, but only after the command has asked its questions.
+            ctx.ensure_object(CliContext).settings().guard.allow_changes()
+        return super().invoke(ctx)
+
     def _print_brief_help(self, ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
         if is_given and not ctx.resilient_parsing:
             from .help import format_brief_help
@@ -230,16 +238,23 @@ class Subcommand(click.Command):
 
 
 def subcommand(
-    name: str, short_help: str | None = None, kind: type[Subcommand] = Subcommand, brief: str = ""
+    name: str,
+    short_help: str | None = None,
+    kind: type[Subcommand] = Subcommand,
+    brief: str = "",
+    *,
+    changes: bool = False,
 ) -> Callable[[Callable[..., int]], click.Command]:
     """Turn a function into a command that receives the `CliContext` and returns the exit status.
 
     Only subcommands need `short_help`; the summaries of top-level commands are in `main.COMMANDS`.
     If `--help` fills more than two screens, `brief="--gpus -w ..."` names the options that `-h` shows.
+    A command that `changes` nodes is refused at once in read-only mode, except with `--dry-run`.
     """
 
     def decorate(function: Callable[..., int]) -> click.Command:
-        return click.command(name, kind, short_help=short_help, brief=brief)(common_options(click.pass_obj(function)))
+        make_command = click.command(name, kind, short_help=short_help, brief=brief, changes=changes)
+        return make_command(common_options(click.pass_obj(function)))
 
     return decorate
 

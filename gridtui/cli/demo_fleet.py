@@ -44,7 +44,7 @@ def open_demo(inventory: Path, settings: Settings, seed: int) -> FleetCore:
     access = fleet.access
     access.inventory = replace(access.inventory, nodes=dict(sorted(access.nodes.items())))
     fleet.live = _DemoState(access, seed)
-    fleet.changes = _DemoChanges(access, fleet.live, fleet.selector, fleet.audit, lambda: fleet.jobs)
+    fleet.changes = _DemoChanges(access, fleet.live, fleet.selector, fleet.gate, lambda: fleet.jobs)
     fleet.updates = _DemoUpdates(access, fleet.live, fleet.audit, fleet.reboots)
     return fleet
 

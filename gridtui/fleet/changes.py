@@ -1,4 +1,4 @@
-"""Operations that change nodes. Each is refused in read-only mode, unless it is a dry run, and is written to the audit log."""
+"""The changes that have engines of their own: commands, transfers, playbooks and provisioning. Each passes the gate."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ..exec.signals import SignalResult
     from ..jobs.jobs import Jobs
     from ..monitor.probes import Process
-    from ..ops.audit import AuditTrail
+    from ..ops.gate import ChangeGate, Permit
     from ..playbooks import BatchWrapper, PlaybookCallback, PlaybookOutcome, PlaybookPlan, PlaybookResult
     from ..playbooks.guard import GuardResult
     from ..playbooks.model import ConfirmLosses
@@ -44,10 +44,14 @@ class Changes:
         access: NodeAccess,
         live: LiveState,
         selector: NodeSelector,
-        audit: AuditTrail,
+        gate: ChangeGate,
         get_jobs: Callable[[], Jobs],
     ) -> None:
-        self._access, self._live, self._selector, self._audit, self._get_jobs = access, live, selector, audit, get_jobs
+        self._access = access
+        self._live = live
+        self._selector = selector
+        self._gate = gate
+        self._get_jobs = get_jobs
 
     async def exec(
         self,
@@ -69,19 +73,24 @@ class Changes:
         from ..exec import ExecPlan, ExecRun, Task
 
         task = Task(task) if isinstance(task, str) else task
-        self._access.require_writable()
+        permit = self._gate.admit(ask=ask)
         on_result = self._with_refresh(on_result)
         nodes = await self._selector.resolve_nodes(names, where, exclude)
-        nodes, ask = (
-            await self._access.unlock_sudo_passwords(nodes) if task.sudo else nodes,
-            ask or self._access.ask_sudo,
-        )
+        if task.sudo:
+            nodes = await permit.unlock(nodes)
         async with self._access.hold_connections() as pool:
             run = ExecRun(
-                task, nodes, pool, plan or ExecPlan(), on_lines=on_lines, on_result=on_result, ask=ask, stop=stop
+                task,
+                nodes,
+                pool,
+                plan or ExecPlan(),
+                on_lines=on_lines,
+                on_result=on_result,
+                ask=permit.ask_sudo,
+                stop=stop,
             )
             kind, text, succeeded = task.summary or ("exec", task.command, lambda _: True)
-            async with self._audit.record(kind, f"sudo {text}" if task.sudo else text, nodes) as statuses:
+            async with permit.record(kind, f"sudo {text}" if task.sudo else text, nodes) as statuses:
                 results = await run.finish()
                 for name, result in results.items():
                     statuses[name] = "failed" if result.ok and not succeeded(result) else result.status
@@ -136,11 +145,13 @@ class Changes:
         from ..push import FANOUT, Direction, SftpMode, TransferRun
         from ..push.run import create_masters
 
-        if changes := plan.direction is Direction.PUSH and not plan.options.dry_run:
-            self._access.require_writable()
+        is_change = plan.direction is Direction.PUSH and not plan.options.dry_run
+        permit = self._gate.admit(is_change=is_change, ask=ask)
+        if is_change:
             on_result = self._with_refresh(on_result)
         nodes = await self._selector.resolve_nodes(names, where, exclude)
-        nodes = await self._access.unlock_sudo_passwords(nodes) if plan.options.sudo else nodes
+        if plan.options.sudo:
+            nodes = await permit.unlock(nodes)
 
         async def send_via_peers() -> dict[str, TransferResult]:
             from ..push.peers import broadcast
@@ -162,7 +173,7 @@ class Changes:
         what = f"{' '.join(plan.sources)} → {plan.destination}{' (--delete)' if plan.options.delete else ''}"
         async with AsyncExitStack() as stack:
             if via_peers:
-                return await self._audited("push", what, nodes if changes else (), send_via_peers)
+                return await _audit(permit, "push", what, nodes, send_via_peers)
             masters = await stack.enter_async_context(create_masters(plan, self._access.settings.ssh, self._access.ask))
             run = TransferRun(
                 plan,
@@ -173,13 +184,13 @@ class Changes:
                 timeout=timeout,
                 rate=rate,
                 sftp=sftp or SftpMode.AUTO,
-                ask_sudo=ask or self._access.ask_sudo,
+                ask_sudo=permit.ask_sudo,
                 on_progress=on_progress,
                 on_result=on_result,
                 stop=stop,
                 _masters=masters,
             )
-            return await self._audited("push", what, nodes if changes else (), run.finish, masters)
+            return await _audit(permit, "push", what, nodes, run.finish, masters)
 
     def shell(self, name: str, command: str = "", *, job_login: bool = False) -> list[str]:
         """Return the arguments for an interactive shell or `command` on a node. Raises KeyError, ResolveError or UsageError.
@@ -188,10 +199,10 @@ class Changes:
         """
         from ..ssh import system
 
-        self._access.require_writable()
+        self._gate.admit()
         node = self._access.nodes[name]
         argv = system.session_argv(node.for_jobs() if job_login else node, self._access.settings.ssh, command)
-        self._audit.add_shell(name, "inside a job" if job_login else command or "login shell")
+        self._gate.get_audit().add_shell(name, "inside a job" if job_login else command or "login shell")
         return argv
 
     async def playbook(
@@ -219,19 +230,19 @@ class Changes:
         if self._access.prometheus and not self._access.inventory.sources:
             fix = f"fix: gridtui --source prometheus={self._access.prometheus.url} inventory import > inventory.yaml"
             raise UsageError("cannot run playbooks without an inventory file", hint=fix)
+        permit = self._gate.admit(is_change=not plan.check, ask=ask)
         if not plan.check:
-            self._access.require_writable()
             on_result = self._with_refresh(on_result)
         nodes = await self._selector.resolve_nodes(names, where, exclude)
         run = PlaybookRun(
             plan,
-            [_apply_login(node, plan) for node in await self._access.unlock_sudo_passwords(nodes)],
+            [_apply_login(node, plan) for node in await permit.unlock(nodes)],
             self._access.inventory.sources,
             self._access.settings,
             self._access.hold_connections,
             on_progress=on_progress,
             on_result=on_result,
-            ask=ask or self._access.ask_sudo,
+            ask=permit.ask_sudo,
             passphrase=self._access.ask,
             stop=stop,
             around=self._get_drain_hook(plan),
@@ -247,7 +258,7 @@ class Changes:
             *["--undo"] * plan.undo,
             *(f"-e {name}" for name in plan.extra),
         ]
-        async with self._audit.record("playbook", " ".join(words), () if plan.check else nodes) as statuses:
+        async with permit.record("playbook", " ".join(words), nodes) as statuses:
             result = await run.finish()
             statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
             return result
@@ -285,7 +296,6 @@ class Changes:
         on_progress: PlaybookCallback | None = None,
     ) -> dict[str, GuardResult]:
         """Roll back a run's guarded changes, even if they were confirmed. Raises like `confirm_playbook`."""
-        self._access.require_writable()
         results = await self._decide("rollback", run, where, exclude, password, on_progress)
         self._live.refresh(results)
         return results
@@ -302,6 +312,7 @@ class Changes:
         from ..playbooks import artefacts, guard
         from ..playbooks.guard import GuardAccess
 
+        permit = self._gate.admit()
         stored = artefacts.find_guarded(run)
         chosen = await self._selector.choose(where, exclude) if where or exclude else list(self._access.nodes)
         nodes = [self._access.nodes[name] for name in chosen if name in stored.nodes]
@@ -309,9 +320,7 @@ class Changes:
             password = await self._access.find_sudo_password(nodes)
         if verb == "rollback":
             _forget_provisioning(nodes, stored.playbooks)
-        async with self._audit.record(
-            "playbook", f"{verb} {', '.join(stored.playbooks)} ({stored.run})", nodes
-        ) as statuses:
+        async with permit.record("playbook", f"{verb} {', '.join(stored.playbooks)} ({stored.run})", nodes) as statuses:
             access = GuardAccess(self._access.settings.ssh, password, self._access.ask)
             results = await guard.confirm_or_roll_back(verb, nodes, stored.changes, access, on_progress)
             statuses.update((name, result.status) for name, result in results.items())
@@ -338,8 +347,7 @@ class Changes:
         """
         from ..provision import ProvisionRun
 
-        if not plan.dry_run:
-            self._access.require_writable()
+        permit = self._gate.admit(is_change=not plan.dry_run)
         nodes = await self._selector.resolve_nodes(names, where, exclude)
         run = ProvisionRun(
             plan,
@@ -354,31 +362,18 @@ class Changes:
             confirm_losses=confirm_losses,
         )
         what = f"profile {plan.profile or 'default'}"
-        return await self._audited("provision", what, () if plan.dry_run else nodes, run.finish)
+        return await _audit(permit, "provision", what, nodes, run.finish)
 
     async def run_as_job_user(self, task: Task, where: str) -> Mapping[str, ExecResult]:
         """Run a command as the job login on all candidates of a selection."""
         from ..exec import ExecPlan, ExecRun
 
-        self._access.require_writable()
+        permit = self._gate.admit()
         names = self._selector.candidates(inventories.combine_selections(where, "", self._access.inventory))
         nodes = [self._access.nodes[name].for_jobs() for name in names]
         async with self._access.hold_connections() as pool:
             run = ExecRun(task, nodes, pool, ExecPlan())
-            return await self._audited("job", "prepare a Python environment", nodes, run.finish)
-
-    async def _audited(
-        self,
-        kind: str,
-        what: str,
-        nodes: Sequence[Node],
-        change: Callable[[], Awaitable[dict[str, _Outcome]]],
-        masters: ControlMasters | None = None,
-    ) -> dict[str, _Outcome]:
-        async with self._audit.record(kind, what, nodes, _masters=masters) as statuses:
-            results = await change()
-            statuses.update((name, result.status) for name, result in results.items())
-            return results
+            return await _audit(permit, "job", "prepare a Python environment", nodes, run.finish)
 
     def _with_refresh(self, on_result: Callable[[_Result], None] | None) -> Callable[[_Result], None]:
         def refresh(result: _Result) -> None:
@@ -387,6 +382,20 @@ class Changes:
                 on_result(result)
 
         return refresh
+
+
+async def _audit(
+    permit: Permit,
+    kind: str,
+    what: str,
+    nodes: Sequence[Node],
+    change: Callable[[], Awaitable[dict[str, _Outcome]]],
+    masters: ControlMasters | None = None,
+) -> dict[str, _Outcome]:
+    async with permit.record(kind, what, nodes, masters=masters) as statuses:
+        results = await change()
+        statuses.update((name, result.status) for name, result in results.items())
+        return results
 
 
 def _apply_login(node: Node, plan: PlaybookPlan) -> Node:

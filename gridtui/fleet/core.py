@@ -14,6 +14,7 @@ from ..model import Node, list_names
 from ..nodes.access import NodeAccess, SecretPrompt
 from ..nodes.live import LiveState, list_paths
 from ..nodes.selector import NodeSelector
+from ..ops.gate import ChangeGate
 from ..settings import Settings, load
 
 if TYPE_CHECKING:
@@ -138,10 +139,14 @@ class FleetCore:
         return Queries(self.access, self.live, self.selector)
 
     @cached_property
+    def gate(self) -> ChangeGate:
+        return ChangeGate(self.access, lambda: self.audit)
+
+    @cached_property
     def changes(self) -> Changes:
         from .changes import Changes
 
-        return Changes(self.access, self.live, self.selector, self.audit, lambda: self.jobs)
+        return Changes(self.access, self.live, self.selector, self.gate, lambda: self.jobs)
 
     @cached_property
     def reboots(self) -> Reboots:
@@ -195,7 +200,7 @@ class FleetCore:
     def job_view(self) -> JobView:
         from ..jobs.view import JobView
 
-        return JobView(self.access, self.live, self.selector, lambda: self.audit)
+        return JobView(self.access, self.live, self.selector, self.gate)
 
     @property
     def jobs(self) -> Jobs:

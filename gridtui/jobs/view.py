@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ..nodes.live import LiveState
     from ..nodes.selector import NodeSelector
     from ..ops.audit import AuditTrail
+    from ..ops.gate import ChangeGate
     from ..settings import Settings
 
 IDLE_AFTER = 300.0
@@ -49,11 +50,13 @@ def _tests_health(where: str) -> bool:
 class JobView:
     """What `Jobs`, the dispatcher and the engines know about the nodes. It is the engines' `NodeSource`."""
 
-    def __init__(
-        self, access: NodeAccess, live: LiveState, selector: NodeSelector, get_audit: Callable[[], AuditTrail]
-    ) -> None:
-        self.access, self.live, self._selector, self._get_audit = access, live, selector, get_audit
-        self.hold_connections, self.require_writable = access.hold_connections, access.require_writable
+    def __init__(self, access: NodeAccess, live: LiveState, selector: NodeSelector, gate: ChangeGate) -> None:
+        self.access = access
+        self.live = live
+        self.gate = gate
+        self._selector = selector
+        self.hold_connections = access.hold_connections
+        self.require_writable = access.require_writable
         self.candidates = selector.candidates
         self.judges_health = False
         """Whether `monitoring` also starts the fleet's own monitor if placement does not need it."""
@@ -79,7 +82,7 @@ class JobView:
 
     @property
     def audit(self) -> AuditTrail:
-        return self._get_audit()
+        return self.gate.get_audit()
 
     @property
     def _has_logins(self) -> bool:

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import paramiko
 
-from ..errors import GridtuiError, ShellError
+from ..errors import Cause, GridtuiError, ShellError
 from ..exec.sudo import SudoHandshake, SudoStage
 from ..model import clean
 from ..ssh import portable, quote
@@ -56,13 +56,14 @@ class SuHandshake(SudoHandshake):
         self.stderr = self.stderr[-_MAX_PROMPT_BYTES:]
         return b""
 
-    def explain_failure(self, exit_status: int | None) -> str:
+    def explain_failure(self, exit_status: int | None) -> GridtuiError:
         if self.stage is SudoStage.WRONG:
-            return "su: the password was refused"
+            return GridtuiError("su: the password was refused", cause=Cause.WRONG_SUDO_PASSWORD)
         if exit_status == 127:
-            return "su is not installed"
+            return GridtuiError("su is not installed", cause=Cause.SUDO_REFUSED)
         lines = [line for line in self.stderr.decode("utf-8", "replace").splitlines() if line.strip()]
-        return f"su refused: {clean(lines[-1], 300)}" if lines else "su exited before the command started"
+        message = f"su refused: {clean(lines[-1], 300)}" if lines else "su exited before the command started"
+        return GridtuiError(message, cause=Cause.SUDO_REFUSED)
 
 
 class RootShell:

@@ -135,7 +135,7 @@ _mute_options = combine_options(
 )
 
 
-@subcommand("ack")
+@subcommand("ack", changes=True)
 @_mute_options
 def ack_command(context: CliContext, **options: Any) -> int:
     """Check nodes and acknowledge their current alerts. A new or worse problem raises an alert again.
@@ -145,7 +145,7 @@ def ack_command(context: CliContext, **options: Any) -> int:
     return _change_mutes(context, MuteKind.ACKNOWLEDGED, **options)
 
 
-@subcommand("silence")
+@subcommand("silence", changes=True)
 @click.option(
     "--for",
     "seconds",
@@ -164,7 +164,7 @@ def silence_command(context: CliContext, **options: Any) -> int:
     return _change_mutes(context, MuteKind.SILENCED, **options)
 
 
-@subcommand("maintenance")
+@subcommand("maintenance", changes=True)
 @click.option("--for", "seconds", type=_MuteDuration(), metavar="TIME", help="End after TIME.  [default: until --end]")
 @_mute_options
 def maintenance_command(context: CliContext, **options: Any) -> int:
@@ -195,7 +195,6 @@ def _change_mutes(
     if not where.strip():  # muting the whole fleet must be explicit
         raise UsageError("the selection is empty", hint="give SEL or -w SEL; `@*` selects all nodes")
     fleet = context.fleet()
-    fleet.access.require_writable()
     if kind is MuteKind.ACKNOWLEDGED and not end:
         report = run(fleet.queries.check(where, exclude, keep=False))
         if report.controller and report.controller.verdict.state is State.UNKNOWN:

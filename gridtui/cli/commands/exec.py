@@ -61,6 +61,7 @@ class _ExecOptions:
     "exec",
     short_help="Run a command on many nodes.",
     brief="-i -w -x -b --diff --sudo -t --batch --retry-failed --json",
+    changes=True,
 )
 @selection_options
 @click.option("-b", "--gather", is_flag=True, help="Group identical output and print it at the end.")
@@ -124,7 +125,6 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
         timeout = timeout or last.timeout
     limit = 0 if options.streamed else LIMIT
     fleet = context.prompting_fleet()
-    fleet.access.require_writable()
     if last:
         _compare_inventories(last, fleet.inventory, fleet.settings.ssh)
     reject_misplaced(context, fleet, words)

@@ -110,6 +110,7 @@ def _document(playbook: Playbook) -> dict[str, object]:
     "run",
     short_help="Run playbooks on many nodes.",
     brief="-i -w -x --dry-run --diff --undo -e --tags -K --batch --yes",
+    changes=True,
 )
 @selection_options
 @click.option("-C", "--check", is_flag=True, help="Report what would change, without changing it.")
@@ -188,8 +189,6 @@ def run_playbooks(context: CliContext, names: Sequence[str], **values: Any) -> i
             hint="handle `gridtui_undo` in the playbook and add `# gridtui: can be undone`",
         )
     fleet = context.prompting_fleet()
-    if not plan.check:
-        fleet.access.require_writable()
     limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
     plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
@@ -276,7 +275,7 @@ _guard_options = combine_options(
 )
 
 
-@subcommand("confirm", short_help="Confirm a run's guarded changes.")
+@subcommand("confirm", short_help="Confirm a run's guarded changes.", changes=True)
 @_guard_options
 def confirm(context: CliContext, ask_become_pass: bool, become_password_fd: int | None, **values: Any) -> int:
     """Confirm the guarded changes of RUN (default: the latest) over a new login, before they roll back.
@@ -287,7 +286,7 @@ def confirm(context: CliContext, ask_become_pass: bool, become_password_fd: int 
     return run(_confirm_or_roll_back(context, "confirm", password=password, **values))
 
 
-@subcommand("rollback", short_help="Roll back a run's guarded changes.")
+@subcommand("rollback", short_help="Roll back a run's guarded changes.", changes=True)
 @_guard_options
 def rollback(context: CliContext, ask_become_pass: bool, become_password_fd: int | None, **values: Any) -> int:
     """Roll back the guarded changes of RUN (default: the latest), even if they were confirmed.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ...provision import PresentedHostKey, ProvisionPlan
 
 
-@subcommand("provision", brief="-i -w -u -k -K --key --profile --dry-run --yes")
+@subcommand("provision", brief="-i -w -u -k -K --key --profile --dry-run --yes", changes=True)
 @selection_options
 @click.option("-k", "--ask-password", is_flag=True, help="Ask for the password of the first login, once for all nodes.")
 @click.option(
@@ -76,8 +76,6 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, yes: b
     if values["host_keys"]:
         ssh = replace(fleet.settings.ssh, host_keys=values["host_keys"])
         fleet.access.settings = replace(fleet.settings, ssh=ssh)
-    if not values["dry_run"]:
-        fleet.access.require_writable()
     return run(_provision(fleet, _build_plan(values), where, exclude, as_json, yes, context.verbosity))
 
 

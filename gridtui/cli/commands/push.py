@@ -104,6 +104,7 @@ def parse_options(values: dict[str, Any]) -> TransferOptions:
     "push",
     short_help="Copy files to many nodes.",
     brief="-i -w -x --dry-run --exclude --delete --sudo --chmod --chown --bwlimit",
+    changes=True,
 )
 @selection_options
 @click.option("--delete", is_flag=True, help="Delete remote files that are not in the sources.")
@@ -137,8 +138,6 @@ def command(
         raise UsageError("cannot combine --via peers with --fanout, --bwlimit-all or --sftp only")
     plan = TransferPlan(tuple(sources), destination, options=options)
     fleet = context.prompting_fleet()
-    if not options.dry_run:
-        fleet.access.require_writable()
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(values["where"]))
     guard.check_sources(plan)
     if yes_delete or _confirm_delete(plan):

@@ -39,6 +39,7 @@ _COMMAND = submit.COMMAND_MARKER
     "run",
     kind=submit.SubmitCommand,
     brief="-w --cpus --memory --gpus --wall --data --env --array --grid -d --attach -t",
+    changes=True,
 )
 @click.option("--port", "ports", metavar="[LOCAL:]PORT", multiple=True, help="Forward a port while the job runs.")
 @click.option("-d", "--detach", is_flag=True, help="Hand the job over to the nodes; print its number.")
@@ -93,7 +94,6 @@ def command(
     if tty and not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise UsageError("--tty needs a terminal", hint="for a pipe, use --stdin")
     fleet = context.prompting_fleet()
-    fleet.access.require_writable()
     import_asyncssh()
     if submission is None:
         with contextlib.closing(fleet.jobs):
