@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, Self
 
-from ..errors import ResultsError
+from ..errors import Cause, ResultsError
 from ..exec.lines import sanitise_output
 from ..inventory import fold
 
@@ -29,6 +29,8 @@ class Result:
     seconds: float = 0.0
     details: Any = field(default=None, compare=False)
     """The operation's own record, such as the metrics of a check or the files of a push."""
+    cause: Cause | None = field(default=None, kw_only=True, compare=False)
+    """Why it is not ok, for programs. `error` is for people, and may be reworded."""
 
     @property
     def text(self) -> str:
