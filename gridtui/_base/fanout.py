@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from enum import StrEnum
 from typing import Generic, Literal, NamedTuple, Protocol, TypeVar
 
+from ..errors import Cause
 from ..model import Node, duration
 from .cancellation import time_limit
 
@@ -79,6 +80,16 @@ class Halt(NamedTuple):
     status: Literal["cancelled", "timeout", "skipped"]
     reason: str
 
+    @property
+    def cause(self) -> Cause:
+        match self.status:
+            case "cancelled":
+                return Cause.STOPPED
+            case "timeout":
+                return Cause.TIMEOUT
+            case "skipped":
+                return Cause.OTHER_NODE_FAILED
+
 
 _CANCELLED = Halt("cancelled", "stopped")
 
@@ -89,6 +100,7 @@ class HaltedError(Exception):
     def __init__(self, halt: Halt) -> None:
         super().__init__(halt.reason)
         self.status, self.reason = halt
+        self.cause = halt.cause
 
 
 class Interruptible(Protocol):
@@ -105,7 +117,7 @@ class FanOut(Generic[R]):
     """Runs work on nodes and collects one result for each.
 
     No node starts after a stop request, the deadline, or more than `max_failures` failures. The first two also interrupt running nodes.
-    `skipped(name, reason)` builds the result of a node that has none.
+    `skipped(name, reason, cause)` builds the result of a node that has none.
 
     The work takes its own concurrency slot after logging in, so that unreachable nodes never hold one.
     """
@@ -113,7 +125,7 @@ class FanOut(Generic[R]):
     def __init__(
         self,
         nodes: Sequence[Node],
-        skipped: Callable[[str, str], R],
+        skipped: Callable[[str, str, Cause], R],
         *,
         max_failures: int | None = None,
         on_result: Callable[[R], None] | None = None,
@@ -217,8 +229,9 @@ class FanOut(Generic[R]):
             self._running.discard(operation)
 
     def _skip(self, node: Node) -> None:
-        reason = self.halted.reason if self.halted and self.halted.status != "cancelled" else STOPPED
-        self.record(self._skipped(node.name, reason))
+        halt = self.halted or _CANCELLED
+        reason = STOPPED if halt.cause is Cause.STOPPED else halt.reason
+        self.record(self._skipped(node.name, reason, halt.cause))
 
     def _on_stop(self) -> None:
         self._halt(_CANCELLED)

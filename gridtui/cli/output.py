@@ -19,6 +19,8 @@ from typing import Any
 from ..errors import GridtuiError, SelectionError
 from ..model import clean
 
+DRY_RUN_NOTE = "dry run: nothing was changed"
+
 
 def display_width(text: str) -> int:
     """Count terminal cells: two for wide characters, none for combining ones."""
@@ -110,6 +112,12 @@ def document(value: Any, *, ascii_only: bool = False) -> None:
 def note(text: str) -> None:
     """Print a message on standard error."""
     sys.stderr.write(text + "\n")
+
+
+def note_dry_run() -> None:
+    """Print the last line of a dry run."""
+    flush()  # where both streams go to one file, buffered data would follow it
+    note(DRY_RUN_NOTE)
 
 
 def warning(text: str) -> None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
+from .._base.causes import get_default_cause
 from .._base.compat import renamed_members
 from ..errors import Cause, LayerName, SshError, UsageError
 from ..model.amounts import invalid, parse_share
@@ -29,15 +30,6 @@ class ExecStatus(StrEnum):
     """The command was running when the run was stopped."""
     SKIPPED = "skipped"
     """Never started: the run was stopped, or too many nodes had failed."""
-
-
-_DEFAULT_CAUSES = {
-    ExecStatus.FAILED: Cause.FAILED,
-    ExecStatus.TIMEOUT: Cause.TIMEOUT,
-    ExecStatus.UNREACHABLE: Cause.UNREACHABLE,
-    ExecStatus.CANCELLED: Cause.STOPPED,
-    ExecStatus.SKIPPED: Cause.STOPPED,
-}
 
 
 class TaskSummary(NamedTuple):
@@ -101,7 +93,7 @@ class ExecResult:
 
     def __post_init__(self) -> None:
         if self.cause is None:
-            object.__setattr__(self, "cause", _DEFAULT_CAUSES.get(self.status))
+            object.__setattr__(self, "cause", get_default_cause(self.status))
 
     @classmethod
     def from_ssh_error(cls, node: str, error: SshError) -> ExecResult:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, Stop
-from ..errors import SshError
+from ..errors import Cause, SshError
 from ..model import Node
 from .execution import GRACE, GRACE_ROOT, Execution, OnLines, OutputBudget
 from .model import ExecPlan, ExecResult, ExecStatus, Task
@@ -88,5 +88,5 @@ class ExecRun:
             return await execution.finish()
 
 
-def _skipped(node: str, reason: str) -> ExecResult:
-    return ExecResult(node, ExecStatus.SKIPPED, error=reason)
+def _skipped(node: str, reason: str, cause: Cause) -> ExecResult:
+    return ExecResult(node, ExecStatus.SKIPPED, error=reason, cause=cause)

@@ -158,7 +158,7 @@ class RunWriter:
             "run": self.run,
             "time": time.time(),
             "error": error or None,
-            "outcomes": [asdict(outcome) for outcome in outcomes],
+            "outcomes": [_encode_outcome(outcome) for outcome in outcomes],
         }
         files.write_json(self.folder / "outcomes.json", document)
 
@@ -169,6 +169,12 @@ class RunWriter:
             # A full disk must not abort a run that is changing nodes.
             with contextlib.suppress(OSError):
                 os.write(handle, data)
+
+
+def _encode_outcome(outcome: PlaybookOutcome) -> dict[str, Any]:
+    entry = asdict(outcome)
+    del entry["cause"]  # not part of the format, which `playbook runs --json` prints as it is
+    return entry
 
 
 def _open(path: Path) -> int:

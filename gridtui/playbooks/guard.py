@@ -13,8 +13,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
+from .._base.causes import get_default_cause, parse_cause
 from .._base.compat import renamed_members
-from ..errors import LoginError, SshError
+from ..errors import Cause, LoginError, SshError
 from ..model import Node, clean
 from ..settings import SshSettings
 from ..ssh import Completed, Pool, quote
@@ -79,6 +80,12 @@ class GuardResult:
     """One sanitised line."""
     layer: str | None = None
     """The layer that failed, if the node is unreachable."""
+    cause: Cause | None = field(default=None, kw_only=True, compare=False)
+    """None if the node is in the wanted state. `ROLLED_BACK` has a cause only where the change was to be confirmed."""
+
+    def __post_init__(self) -> None:
+        if self.cause is None and self.status is not GuardVerdict.ROLLED_BACK:
+            object.__setattr__(self, "cause", get_default_cause(self.status))
 
 
 class ChangeState(StrEnum):
@@ -110,6 +117,7 @@ class GuardStatus:
     changes: tuple[GuardedChange, ...] = ()
     error: str = ""
     layer: str | None = None
+    cause: Cause | None = field(default=None, kw_only=True, compare=False)
 
 
 async def settle(
@@ -213,7 +221,8 @@ async def _run_with_retries(
         if left <= 0:
             if error is None:
                 return _report(GuardResult(node.name, GuardVerdict.FAILED, busy), verb, on_progress)
-            return _report(GuardResult(node.name, GuardVerdict.LOCKED_OUT, str(error), error.layer), verb, on_progress)
+            locked_out = GuardResult(node.name, GuardVerdict.LOCKED_OUT, str(error), error.layer, cause=error.cause)
+            return _report(locked_out, verb, on_progress)
         if tries == 0 and on_progress and error:
             on_progress(PlaybookNotice(f"cannot open a new login: {error}", node.name, alarm=True))
         pause = _RETRY_DELAYS[min(tries, len(_RETRY_DELAYS) - 1)]
@@ -261,10 +270,15 @@ def _parse_reply(node: str, reply: Completed, on_success: GuardVerdict) -> Guard
     if reply.exit_status == 0:
         return GuardResult(node, on_success)
     if reply.exit_status == _ALREADY_DECIDED:
-        return GuardResult(node, GuardVerdict.ROLLED_BACK, _last_error(reply))
+        cause = None if on_success is GuardVerdict.ROLLED_BACK else Cause.FAILED
+        return GuardResult(node, GuardVerdict.ROLLED_BACK, _last_error(reply), cause=cause)
     if reply.exit_status == _UNKNOWN or _is_guard_missing(reply):
         return GuardResult(node, GuardVerdict.UNCHANGED)
-    return GuardResult(node, GuardVerdict.FAILED, _last_error(reply))
+    return GuardResult(node, GuardVerdict.FAILED, _last_error(reply), cause=_parse_cause(reply))
+
+
+def _parse_cause(reply: Completed) -> Cause:
+    return parse_cause(reply.stderr.decode("utf-8", "replace")) or Cause.FAILED
 
 
 def _last_error(reply: Completed) -> str:
@@ -295,15 +309,15 @@ async def _read_status(node: Node, pool: Pool, access: GuardAccess) -> GuardStat
     try:
         reply = await _run_guard(node, ("status",), pool, access)
     except SshError as error:
-        return GuardStatus(node.name, error=str(error), layer=error.layer)
+        return GuardStatus(node.name, error=str(error), layer=error.layer, cause=error.cause)
     if _is_guard_missing(reply):
         return GuardStatus(node.name)
     if reply.exit_status != 0:
-        return GuardStatus(node.name, error=_last_error(reply))
+        return GuardStatus(node.name, error=_last_error(reply), cause=_parse_cause(reply))
     try:
         return GuardStatus(node.name, parse(reply.stdout.decode("utf-8", "replace")))
     except ValueError as error:
-        return GuardStatus(node.name, error=str(error))
+        return GuardStatus(node.name, error=str(error), cause=Cause.FAILED)
 
 
 _LINE = re.compile(
@@ -387,7 +401,7 @@ async def wait_for_confirmation(
             overdue = clock() > end
             if history.error and overdue:
                 outcomes[name] = _unconfirmed_outcome(
-                    GuardResult(name, GuardVerdict.LOCKED_OUT, history.error, history.layer)
+                    GuardResult(name, GuardVerdict.LOCKED_OUT, history.error, history.layer, cause=history.cause)
                 )
             elif state in (ChangeState.ROLLED_BACK, ChangeState.ROLLING_BACK):
                 outcomes[name] = _unconfirmed_outcome(
@@ -427,13 +441,16 @@ def _unconfirmed_outcome(result: GuardResult) -> PlaybookOutcome:
                 result.node,
                 PlaybookStatus.ROLLED_BACK,
                 error=f"not confirmed in time, so the change was rolled back{reason}",
+                cause=result.cause,
             )
         case GuardVerdict.LOCKED_OUT:
             text = f"unreachable since the change{reason}"
-            return PlaybookOutcome(result.node, PlaybookStatus.LOCKED_OUT, error=text, layer=result.layer)
+            return PlaybookOutcome(
+                result.node, PlaybookStatus.LOCKED_OUT, error=text, layer=result.layer, cause=result.cause
+            )
         case _:
             text = f"cannot confirm{reason}; the node will roll back automatically"
-            return PlaybookOutcome(result.node, PlaybookStatus.FAILED, error=text)
+            return PlaybookOutcome(result.node, PlaybookStatus.FAILED, error=text, cause=result.cause)
 
 
 def _add_rollback_result(failed: PlaybookOutcome, result: GuardResult) -> PlaybookOutcome:
@@ -449,6 +466,7 @@ def _add_rollback_result(failed: PlaybookOutcome, result: GuardResult) -> Playbo
                 status=PlaybookStatus.LOCKED_OUT,
                 error=f"unreachable since the change: {result.error}",
                 layer=result.layer,
+                cause=result.cause,
             )
         case GuardVerdict.FAILED:
             return replace(failed, error=f"{failed.error}; cannot roll back: {result.error}")

@@ -8,7 +8,9 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
+from .._base.causes import get_default_cause
 from .._base.fanout import Stop
+from ..errors import Cause
 from ..model import NOTHING
 
 WINDOW = 60.0
@@ -18,7 +20,7 @@ BATCHES = ("1", "10%", "100%")
 
 
 NO_PLAY = "no play targets this node"
-"""The reason of a skipped node that does not count as a failure."""
+"""The message for `Cause.NOT_APPLICABLE`, which does not count as a failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +205,12 @@ class PlaybookOutcome:
     """The sanitised output that `-v` shows."""
     layer: str | None = None
     """The layer that failed, if the node is unreachable."""
+    cause: Cause | None = field(default=None, kw_only=True, compare=False)
+    """None after a success. It is not stored. The default follows from the status."""
+
+    def __post_init__(self) -> None:
+        if self.cause is None:
+            object.__setattr__(self, "cause", get_default_cause(self.status))
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,3 +240,5 @@ class PlaybookResult:
     error: str = ""
     """Why the run ended early: a syntax error, a missing playbook, a rejected password, a failed play for localhost."""
     losses: tuple[PlaybookLoss, ...] = ()
+    declined: bool = field(default=False, kw_only=True)
+    """Whether the user did not accept the losses, so that nothing ran."""

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Container, Itera
 from pathlib import Path
 from typing import Any
 
-from ..errors import UsageError
+from ..errors import Cause, GridtuiError, UsageError
 from ..model import clean
 from .analysis import read_start
 from .model import Playbook
@@ -69,18 +69,19 @@ def _find_pauses(parent: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
 
 @contextlib.asynccontextmanager
 async def answer_questions(
-    folder: Path, confirm: ConfirmPause | None, on_refusal: Callable[[str], None]
+    folder: Path, confirm: ConfirmPause | None, on_refusal: Callable[[GridtuiError], None]
 ) -> AsyncIterator[None]:
-    """Answer the callback plugin during the block. `on_refusal` gets the reason when a question ends the play."""
+    """Answer the callback plugin during the block. `on_refusal` gets an error when a question ends the play."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(ValueError, OSError):
             question = json.loads(await reader.readline())
-            reason = explain_refusal(question, confirm is not None)
-            if not reason and confirm and not await confirm(prompt := clean(question["prompt"], 1000)):
-                reason = f"stopped at `{prompt}`"
-            if reason:
-                on_refusal(reason)
+            if reason := explain_refusal(question, confirm is not None):
+                on_refusal(GridtuiError(reason))
+                return
+            prompt = clean(question["prompt"], 1000)
+            if confirm and not await confirm(prompt):
+                on_refusal(GridtuiError(f"stopped at `{prompt}`", cause=Cause.DECLINED))
             else:
                 writer.write(b"y")
 

@@ -13,9 +13,10 @@ import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from ..errors import SshError
+from .._base.causes import parse_cause
+from ..errors import Cause, SshError
 from ..inventory import become
 from ..model import Node, clean
 from ..ssh.connection import Completed, Connection
@@ -23,6 +24,7 @@ from ..ssh.quote import portable
 from .analysis import SSH_CONNECTIONS
 from .invocation import RUN_MARKER
 from .model import PlaybookOutcome, PlaybookStatus
+from .summary import find_hint
 
 if TYPE_CHECKING:
     from ..ssh import Pool
@@ -128,7 +130,9 @@ async def find_unreachable(nodes: Sequence[Node], pool: Pool) -> list[PlaybookOu
             await pool.connect(node)
         except SshError as error:
             if error.retry:
-                return PlaybookOutcome(node.name, PlaybookStatus.UNREACHABLE, error=error.message, layer=error.layer)
+                return PlaybookOutcome(
+                    node.name, PlaybookStatus.UNREACHABLE, error=error.message, layer=error.layer, cause=error.cause
+                )
         return None
 
     return [outcome for outcome in await asyncio.gather(*map(probe, nodes)) if outcome]
@@ -143,22 +147,36 @@ case ,$(findmnt -no OPTIONS -T "$HOME" | tail -n 1), in *,noexec,*) [ "$said" ] 
 """
 
 
-async def diagnose(node: Node, pool: Pool, secret: str | None, evidence: str) -> str:
-    """If a failure mentions the temporary directory or sudo, test that. Return the cause in English, or ""."""
-    fix = ""
+class Diagnosis(NamedTuple):
+    """What a test on the node adds to a failure. The default adds nothing."""
+
+    hint: str = ""
+    cause: Cause | None = None
+
+
+async def diagnose(node: Node, pool: Pool, secret: str | None, evidence: str) -> Diagnosis:
+    """If Ansible's output mentions the temporary directory or sudo, test that, with messages in English."""
+
+    async def run_test(script: str) -> str:
+        try:
+            done = await (await pool.connect(node)).run(portable(script), timeout=_SUDO_TIMEOUT)
+        except SshError:
+            return ""
+        return clean(done.stdout.strip(), 200)
+
     if re.search(r"\.ansible/tmp|\.ansible_async", evidence):
-        script, fix = _CHECK_HOME, "; fix that, or set ansible_remote_tmp and ansible_async_dir"
+        if output := await run_test(_CHECK_HOME):
+            return Diagnosis(
+                f"{output}; fix that, or set ansible_remote_tmp and ansible_async_dir", parse_cause(output)
+            )
     elif re.search(r"^sudo(-rs)?\b", evidence, re.M):
         script = "LC_ALL=C sudo -n true 2>&1"
         if choose_password(node, secret):  # then it is not the missing password
             script += " | grep -v -e password -e authentication"
-    else:
-        return ""
-    try:
-        done = await (await pool.connect(node)).run(portable(script), timeout=_SUDO_TIMEOUT)
-    except SshError:
-        return ""
-    return f"{cause}{fix}" if (cause := clean(done.stdout.strip(), 200)) else ""
+        output = await run_test(script)
+        hint = find_hint(output) if output.startswith("sudo") else output
+        return Diagnosis(hint, parse_cause(output))
+    return Diagnosis()
 
 
 _TERMINATE_TIMEOUT = 15.0

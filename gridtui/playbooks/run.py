@@ -24,7 +24,7 @@ from .._base import platform
 from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, Stop, until_stopped
 from .._base.store import lock
-from ..errors import LockedError, SshError, StateError, UsageError
+from ..errors import Cause, GridtuiError, LockedError, SshError, StateError, UsageError
 from ..inventory import become, fold
 from ..model import MuteKind, Node, clean
 from ..monitor.mutes import REBOOT_TIMEOUT, MuteStore
@@ -96,7 +96,7 @@ class PlaybookRun:
         self._confirm_losses, self._confirm_pause = confirm_losses, confirm_pause
         self._finds_losses = find_losses
         self._losses: list[PlaybookLoss] = []
-        self._refusal = ""
+        self._refusal: GridtuiError | None = None
         """Why a question ended the current Ansible process."""
         self._plan, self._settings, self._hold = plan, settings, hold
         self._ask, self._passphrase = ask, passphrase
@@ -114,7 +114,8 @@ class PlaybookRun:
         self._fanout = FanOut(nodes, self._skipped_outcome, on_result=on_result, stop=stop)
         self._outcomes = self._fanout.results
         self._changes: list[str] = []
-        self._error = ""
+        self._error: GridtuiError | None = None
+        """Why the whole run has ended early."""
         self._is_batched = False
         self._secret: str | None = None
         self._warm = contextlib.AsyncExitStack()
@@ -159,8 +160,12 @@ class PlaybookRun:
                 self._outcomes = self._fanout.finish()
                 if not self._artefacts.has_plan:
                     self._artefacts.write_plan(self._plan, list(self._nodes), self._sources, (), (), {})
-                self._artefacts.write_outcomes(self._outcomes.values(), self._error)
-        return PlaybookResult(self.run, self._artefacts.folder, self._outcomes, self._error, tuple(self._losses))
+                error = str(self._error or "")
+                self._artefacts.write_outcomes(self._outcomes.values(), error)
+        declined = self._error is not None and self._error.cause is Cause.DECLINED
+        return PlaybookResult(
+            self.run, self._artefacts.folder, self._outcomes, error, tuple(self._losses), declined=declined
+        )
 
     @property
     def _cuts(self) -> bool:
@@ -202,7 +207,7 @@ class PlaybookRun:
             for line in losses.format_losses(self._losses, fold):
                 self._emit(PlaybookNotice(line, alarm=True), show=not self._confirm_losses)
             if self._losses and self._confirm_losses and not await self._confirm_losses(self._losses):
-                self._error = DECLINED
+                self._error = GridtuiError(DECLINED, cause=Cause.DECLINED)
 
     async def _find_losses(self, node: Node, pool: Pool) -> list[PlaybookLoss]:
         """Fail the node if one of the playbooks would refuse it after the others have changed it."""
@@ -305,11 +310,7 @@ class PlaybookRun:
             reader.begin(part)
             status = await self._run_ansible(names, playbooks, change, ansible, folder, f"{number}.{part}")
             if status and not reader.started and not self._stop.count:
-                self._error = (
-                    self._refusal
-                    or find_startup_error(reader.output)
-                    or f"ansible-playbook exited with status {status} and no output"
-                )
+                self._error = self._explain_exit(f"ansible-playbook exited with status {status} and no output")
                 return
             failures = self._find_failures(names, status)
             if change in self._changes:
@@ -317,7 +318,7 @@ class PlaybookRun:
             remaining = [name for name in remaining if name not in failures]
             await self._record_failures(failures.values())
             if error := reader.find_other_failure():
-                self._error = error
+                self._error = GridtuiError(error)
                 break
             # Only trailing shipped playbooks: a later user playbook may have changed what the others manage.
             shipped = list(takewhile(lambda playbook: playbook.shipped, reversed(playbooks)))
@@ -361,7 +362,7 @@ class PlaybookRun:
         limit.write_text("".join(f"{pattern}\n" for pattern in self._build_limit(names, playbooks)))
         sources = [self._build_variables(playbooks, change), *(plan.extra_sources or [plan.extra])]
         variables = [_to_file(source, work_directory / f"variables-{at}.json") for at, source in enumerate(sources)]
-        self._refusal = ""
+        self._refusal = None
         async with (
             self._build_environment(names, folder, work_directory) as env,
             remote.password_pipe(work_directory, self._secret) as secret,
@@ -456,14 +457,13 @@ class PlaybookRun:
     def _find_failures(self, names: Sequence[str], status: int) -> dict[str, PlaybookOutcome]:
         """Return the outcomes of the nodes that did not complete the last Ansible process."""
         reader, failures = self._reader, {}
-        crash = (
-            ""
-            if status in (0, 2, 4) or self._stop.count
-            else self._refusal or find_startup_error(reader.output) or f"Ansible exited with status {status}"
-        )
+        crash = None
+        if status not in (0, 2, 4) and not self._stop.count:
+            crash = self._explain_exit(f"Ansible exited with status {status}")
         for name in names:
             count, stats = reader.counts[name], reader.stats
             node_status, error = None, ""
+            cause = None
             if count.unreachable if stats is None else stats.dark.get(name):
                 node_status = PlaybookStatus.UNREACHABLE
             elif bool(count.failed) if stats is None else stats.failures.get(name):
@@ -472,40 +472,55 @@ class PlaybookRun:
                 node_status, error = PlaybookStatus.CANCELLED, "stopped in the middle of the playbook"
             elif name in reader.abandoned:
                 node_status, error = PlaybookStatus.CANCELLED, "stopped in the middle, because another node failed"
-            elif stats is None or crash:
-                node_status, error = PlaybookStatus.FAILED, crash or "Ansible exited in the middle of the playbook"
+                cause = Cause.OTHER_NODE_FAILED
+            elif crash:
+                node_status, error = PlaybookStatus.FAILED, str(crash)
+                cause = crash.cause
+            elif stats is None:
+                node_status, error = PlaybookStatus.FAILED, "Ansible exited in the middle of the playbook"
             if node_status:
-                failures[name] = summary.explain_outcome(self._nodes[name], count, node_status, error=error)
+                failures[name] = summary.explain_outcome(
+                    self._nodes[name], count, node_status, error=error, cause=cause
+                )
         return failures
+
+    def _explain_exit(self, default: str) -> GridtuiError:
+        """Return why the last Ansible process has exited by itself, before the end of its plays."""
+        return self._refusal or GridtuiError(find_startup_error(self._reader.output) or default)
 
     async def _record_failures(self, outcomes: Collection[PlaybookOutcome]) -> None:
         """Add the causes that Ansible's messages hide, or give in the node's language."""
-        causes = [""] * len(outcomes)
+        diagnoses = [remote.Diagnosis()] * len(outcomes)
         if outcomes and not self._stop.count:
             async with self._hold() as pool:
-                causes = await asyncio.gather(
+                diagnoses = await asyncio.gather(
                     *(
                         remote.diagnose(self._nodes[outcome.node], pool, self._secret, outcome.evidence)
                         for outcome in outcomes
                     )
                 )
-        for outcome, cause in zip(outcomes, causes, strict=True):
-            self._fanout.record(summary.add_cause(outcome, cause))
+        for outcome, diagnosis in zip(outcomes, diagnoses, strict=True):
+            explained = summary.add_hint(outcome, diagnosis.hint)
+            self._fanout.record(replace(explained, cause=diagnosis.cause or outcome.cause))
 
     def _success_outcome(self, name: str) -> PlaybookOutcome:
         count = self._reader.counts[name]
+        if not count.touched and self._error:
+            return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error="nothing was run", cause=self._error.cause)
         if not count.touched:
-            return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error="nothing was run" if self._error else NO_PLAY)
+            return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=NO_PLAY, cause=Cause.NOT_APPLICABLE)
         return summary.explain_outcome(
             self._nodes[name], count, PlaybookStatus.CHANGED if count.changed else PlaybookStatus.OK
         )
 
-    def _skipped_outcome(self, name: str, reason: str) -> PlaybookOutcome:
+    def _skipped_outcome(self, name: str, reason: str, cause: Cause) -> PlaybookOutcome:
         if self._error:
             reason = "nothing was run"
+            cause = Cause.STOPPED if self._stop.count else self._error.cause
         elif not self._stop.count:
             reason = "an earlier batch failed"
-        return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=reason)
+            cause = Cause.OTHER_NODE_FAILED
+        return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=reason, cause=cause)
 
     def _emit(self, progress: PlaybookEvent, *, store: bool = True, show: bool = True) -> None:
         if self._artefacts and store:
@@ -552,7 +567,7 @@ class PlaybookRun:
             self._secret = await ask(become.QUESTION) if ask else None
             if self._secret is None:
                 reason = "none was given" if ask else "prompting is not possible"
-                raise UsageError(f"a sudo password is required, but {reason}")
+                raise UsageError(f"a sudo password is required, but {reason}", cause=Cause.NO_SUDO_PASSWORD)
             ask = become.answer_with(self._secret)
         elif not (ask or any(map(become.find_password, nodes))):
             return
@@ -565,10 +580,13 @@ class PlaybookRun:
         self._secret = secret or self._secret
         if secret is None and any(not become.find_password(self._nodes[name]) for name in refusals):
             self._secret = None
-            self._error = f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes"
+            message = f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes"
+            self._error = GridtuiError(message, cause=Cause.WRONG_SUDO_PASSWORD)
             return
         for name, error in refusals.items():
-            self._fanout.record(PlaybookOutcome(name, PlaybookStatus.FAILED, error=error))
+            self._fanout.record(
+                PlaybookOutcome(name, PlaybookStatus.FAILED, error=error, cause=Cause.WRONG_SUDO_PASSWORD)
+            )
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:

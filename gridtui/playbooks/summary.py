@@ -10,7 +10,9 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from .._base.causes import parse_cause
 from .._base.fanout import Fold, format_failures, format_headline
+from ..errors import Cause
 from ..model import Node, clean
 from ..ssh.system_errors import translate_ssh_error
 from .events import TaskCounts
@@ -57,6 +59,8 @@ def group_identical(results: Iterable[TaskResult], part: Callable[[TaskResult], 
     return sorted(groups, key=lambda group: (group.number, -len(group.nodes), group.nodes))
 
 
+_SSH_OUTPUT = "via ssh: "
+"""Ansible's words before the messages of ssh."""
 _PREFIXES = ("Task failed: ", "Module failed: ", "Action failed: ", "Finalization of task args for ")
 _GENERIC_ERRORS = ("non-zero return code", "MODULE FAILURE", "Module result deserialization failed")
 """First lines of a failure that give no reason."""
@@ -91,36 +95,38 @@ _HINTS = (
 )
 
 
-def explain_outcome(node: Node, count: TaskCounts, status: PlaybookStatus, *, error: str = "") -> PlaybookOutcome:
-    """Build a node's outcome, with a one-line reason and fix taken from its first failure."""
+def explain_outcome(
+    node: Node, count: TaskCounts, status: PlaybookStatus, *, error: str = "", cause: Cause | None = None
+) -> PlaybookOutcome:
+    """Build a node's outcome, with a cause, and a one-line reason and fix, taken from its first failure."""
     base = PlaybookOutcome(
-        node.name, status, count.ok, count.changed, count.failed, count.skipped, count.seconds, error
+        node.name, status, count.ok, count.changed, count.failed, count.skipped, count.seconds, error, cause=cause
     )
     failure = count.first_failure
     if status is PlaybookStatus.UNREACHABLE and failure:
         lines = deque((line for line in failure.text.splitlines() if line), maxlen=20)
+        if _SSH_OUTPUT in failure.text:
+            details = deque((line.partition(_SSH_OUTPUT)[2] or line for line in lines), maxlen=20)
+            ssh_error = translate_ssh_error(node, details)
+            text = str(ssh_error).removeprefix(f"{node.name}: ")
+            return replace(base, error=text, evidence=failure.text, layer=ssh_error.layer, cause=ssh_error.cause)
         last = _strip_prefixes(lines[-1] if lines else "no response")
-        if "via ssh: " in failure.text:
-            details = deque((line.partition("via ssh: ")[2] or line for line in lines), maxlen=20)
-            cause = translate_ssh_error(node, details)
-            text = str(cause).removeprefix(f"{node.name}: ")
-            return replace(base, error=text, evidence=failure.text, layer=cause.layer)
-        return add_cause(replace(base, error=last, evidence=failure.text), _find_hint(failure.text))
+        outcome = replace(base, error=last, evidence=failure.text, cause=parse_cause(failure.text))
+        return add_hint(outcome, find_hint(failure.text))
     if status is PlaybookStatus.FAILED and failure and not error:
         first = _pick_reason([line for line in failure.text.splitlines() if line])
         task = f"{failure.role}: {failure.task}" if failure.role else failure.task
         text = f"{task}: {_strip_prefixes(first)}"
-        if hint := _find_hint(failure.text):
+        if hint := find_hint(failure.text):
             text = f"{text}; {hint}"
         evidence = f"{count.origin}\n{failure.text}" if count.origin else failure.text
-        return replace(base, error=text, evidence=evidence)
+        return replace(base, error=text, evidence=evidence, cause=parse_cause(failure.text))
     return base
 
 
-def add_cause(outcome: PlaybookOutcome, cause: str) -> PlaybookOutcome:
-    """Append a hint, or the one for an English message of sudo."""
-    cause = _find_hint(cause) if cause.startswith("sudo") else cause
-    return outcome if cause in outcome.error else replace(outcome, error=f"{outcome.error}; {cause}")
+def add_hint(outcome: PlaybookOutcome, hint: str) -> PlaybookOutcome:
+    """Append a hint to the error, unless that would repeat it."""
+    return outcome if hint in outcome.error else replace(outcome, error=f"{outcome.error}; {hint}")
 
 
 def add_counts(outcome: PlaybookOutcome, count: TaskCounts) -> PlaybookOutcome:
@@ -139,7 +145,8 @@ def _pick_reason(lines: list[str]) -> str:
     return next(filter(_ERROR.match, details), details[0] if details else lines[0])
 
 
-def _find_hint(text: str) -> str:
+def find_hint(text: str) -> str:
+    """Return the fix for an error of Ansible or sudo, or ""."""
     return next((hint for pattern, hint in _HINTS if re.search(pattern, text)), "")
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Self
 
 import paramiko
 
-from ..errors import ConnectionLost, Evidence, ShellError
+from ..errors import Cause, ConnectionLost, Evidence, ShellError
 from ..model import clean
 from ..ssh import preamble
 from ..ssh.connection import FLOOD, Completed
@@ -157,6 +157,7 @@ class _RunningCommand:
         return ShellError(
             f"{self._contact.where}: command timed out after {timeout:g} s",
             evidence=Evidence(command=clean(command, 200), stderr=clean(bytes(self._parts["err"][-1000:]))),
+            cause=Cause.TIMEOUT,
         )
 
 

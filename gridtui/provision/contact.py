@@ -15,7 +15,8 @@ from pathlib import Path
 
 import asyncssh
 
-from ..errors import Evidence, HostKeyUnknown, ShellError, UsageError
+from .._base.causes import parse_cause
+from ..errors import Cause, Evidence, HostKeyUnknown, ShellError, UsageError
 from ..model import Node, clean
 from ..settings import Settings, SshSettings, apply_read_only_variable
 from ..ssh import hostkeys, portable
@@ -117,5 +118,6 @@ def authorize(contact: LoginConnection, key: ControllerKey | None = None) -> boo
         raise ShellError(
             f"{contact.where}: cannot add the key to ~/.ssh/authorized_keys: {reason}",
             evidence=Evidence(exit_status=done.exit_status, stderr=clean(done.stderr[-2000:])),
+            cause=parse_cause(clean(done.stderr[-2000:])) or Cause.FAILED,
         )
     return done.stdout.strip().endswith(b"added")

@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 
+from .._base.causes import get_default_cause
+from ..errors import Cause
 from ..playbooks import PlaybookLoss
 from .password import Password
 
@@ -141,6 +143,12 @@ class ProvisionOutcome:
     become_prompt: str = ""
     """`sudo` or `su`, where that login needed a password to become root."""
     losses: tuple[PlaybookLoss, ...] = ()
+    cause: Cause | None = field(default=None, kw_only=True, compare=False)
+    """None if the outcome is ok. The default follows from the status."""
+
+    def __post_init__(self) -> None:
+        if self.cause is None:
+            object.__setattr__(self, "cause", get_default_cause(self.status))
 
     @property
     def ok(self) -> bool:

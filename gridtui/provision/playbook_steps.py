@@ -208,7 +208,7 @@ class PlaybookSteps:
                 node_run.finish_step(name, StepState.OK, "nothing to change", seconds)
             return
         if outcome and outcome.status is playbooks.PlaybookStatus.CANCELLED:
-            node_run.cancel()
+            node_run.cancel(outcome.cause)
             return
         playbook_status = outcome.status if outcome else playbooks.PlaybookStatus.FAILED
         reason = result.error or (outcome.error if outcome else "") or f"playbook status: {playbook_status}"
@@ -218,8 +218,10 @@ class PlaybookSteps:
         elif playbook_status is playbooks.PlaybookStatus.SKIPPED and not result.error:
             status, step_state = ProvisionStatus.SKIPPED, StepState.SKIPPED
         node_run.finish_step(name, step_state, reason, seconds)
-        evidence, layer = (outcome.evidence, outcome.layer) if outcome else ("", None)
-        node_run.finish(status, f"{name}: {reason}", evidence, layer)
+        if outcome:
+            node_run.finish(status, f"{name}: {reason}", outcome.evidence, outcome.layer, outcome.cause)
+        else:
+            node_run.finish(status, f"{name}: {reason}")
 
     def _build_variables(self, node_run: NodeProvisioning) -> dict[str, Any]:
         """Return the variables that override the inventory: the login and the profile's."""

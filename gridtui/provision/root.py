@@ -11,6 +11,7 @@ from contextlib import suppress
 
 import paramiko
 
+from .._base.causes import parse_cause
 from ..errors import Cause, GridtuiError, ShellError
 from ..exec.sudo import SudoHandshake, SudoStage
 from ..model import clean
@@ -134,6 +135,7 @@ class RootShell:
             raise RootError(
                 f"{where}: {self.method} requires a password: {self._refused}",
                 hint="use --ask-password, --ask-become-pass for a different password, or --user root",
+                cause=Cause.WRONG_SUDO_PASSWORD if self.secret.offered() else Cause.NO_SUDO_PASSWORD,
             )
         if handshake.stage is SudoStage.WRONG:
             self.secret.refused(node)
@@ -141,9 +143,11 @@ class RootShell:
             # sudo accepts the correct password of a user who has no sudo rights.
             allowed = not any(text in handshake.stderr for text in (b"sudoers", b"not allowed", b"I'm afraid I can't"))
             (self.secret.refused if allowed else self.secret.accepted)(node)
+        failure = handshake.explain_failure(exit_status)
         raise RootError(
-            f"{where}: {handshake.explain_failure(exit_status)}",
+            f"{where}: {failure}",
             hint="use --ask-become-pass, or log in as root with --user root",
+            cause=failure.cause,
         )
 
     def lock(self, text: str) -> None:
@@ -167,4 +171,5 @@ class RootShell:
             held.close()
         if handshake:
             self._check_started(handshake, status)
-        raise RootError(f"{contact.where}: {clean(error.strip() or b'cannot acquire the lock', 300)}")
+        reason = clean(error.strip(), 300)
+        raise RootError(f"{contact.where}: {reason or 'cannot acquire the lock'}", cause=parse_cause(reason))

@@ -17,7 +17,7 @@ from .. import playbooks
 from .._base.compat import renamed_keywords
 from .._base.fanout import STOPPED, Stop
 from .._base.store import lock
-from ..errors import GridtuiError, SshError, UsageError
+from ..errors import Cause, GridtuiError, SshError, UsageError
 from ..inventory import override_login
 from ..model import Node, clean
 from ..playbooks.model import DECLINED, ConfirmLosses
@@ -199,8 +199,9 @@ class ProvisionRun:
     async def _confirm(self) -> None:
         losses = [loss for node_run in self._unfinished() for loss in node_run.losses]
         if losses and self._confirm_losses and not self._stop.count and not await self._confirm_losses(losses):
+            cause = Cause.STOPPED if self._stop.count else Cause.DECLINED
             for node_run in self._unfinished():
-                node_run.finish(ProvisionStatus.SKIPPED, DECLINED)
+                node_run.finish(ProvisionStatus.SKIPPED, DECLINED, cause=cause)
 
     def _bootstrap(self, node_run: NodeProvisioning) -> None:
         """Run the steps before the playbooks. Blocks."""

@@ -19,7 +19,7 @@ from typing import Any
 
 from .._base.fanout import STOPPED
 from .._base.store import ensure_state_dir, read_json, write_json
-from ..errors import GridtuiError, NewerFormatError, SshError, StateError
+from ..errors import Cause, GridtuiError, NewerFormatError, SshError, StateError
 from ..model import Node, clean
 from ..playbooks import PlaybookLoss
 from . import keys
@@ -209,23 +209,32 @@ class NodeProvisioning:
         """Finish the step and the node with an error."""
         if isinstance(error, SshError) and not isinstance(error, StepError):
             self.finish_step(step, StepState.UNREACHABLE, str(error), seconds)
-            self.finish(ProvisionStatus.UNREACHABLE, f"{step}: {error}", error.evidence.stderr, error.layer)
+            self.finish(
+                ProvisionStatus.UNREACHABLE, f"{step}: {error}", error.evidence.stderr, error.layer, error.cause
+            )
         else:
             self.finish_step(step, StepState.FAILED, str(error), seconds)
-            self.finish(ProvisionStatus.FAILED, f"{step}: {error}", error.evidence.stderr)
+            self.finish(ProvisionStatus.FAILED, f"{step}: {error}", error.evidence.stderr, cause=error.cause)
 
-    def cancel(self) -> None:
+    def cancel(self, cause: Cause | None = Cause.STOPPED) -> None:
         if self.steps:
-            self.finish(ProvisionStatus.CANCELLED, "stopped; the next run resumes here")
+            self.finish(ProvisionStatus.CANCELLED, "stopped; the next run resumes here", cause=cause)
         else:
-            self.finish(ProvisionStatus.SKIPPED, STOPPED)
+            self.finish(ProvisionStatus.SKIPPED, STOPPED, cause=cause)
 
     def succeed(self) -> None:
         changed = any(step.state is StepState.CHANGED for step in self.steps)
         status = ProvisionStatus.CHANGED if changed else ProvisionStatus.OK
         self.finish(ProvisionStatus.PLANNED if self.dry_run else status)
 
-    def finish(self, status: ProvisionStatus, error: str = "", evidence: str = "", layer: str | None = None) -> None:
+    def finish(
+        self,
+        status: ProvisionStatus,
+        error: str = "",
+        evidence: str = "",
+        layer: str | None = None,
+        cause: Cause | None = None,
+    ) -> None:
         """Set and report the outcome, unless the node already has one."""
         if self.outcome is not None:
             return
@@ -243,6 +252,7 @@ class NodeProvisioning:
             admin,
             root.method if root and root.asked else "",
             tuple(self.losses),
+            cause=cause,
         )
         if self.callbacks.on_result:
             self.callbacks.on_result(self.outcome)

@@ -11,7 +11,8 @@ import platform
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ..errors import Evidence, GridtuiError, LoginError, ShellError, UsageError
+from .._base.causes import parse_cause
+from ..errors import Cause, Evidence, GridtuiError, LoginError, ShellError, UsageError
 from ..model import Node, clean
 from ..settings import SshSettings
 from ..ssh import quote, refusals
@@ -33,6 +34,8 @@ INSTALL_TIMEOUT = 900.0
 
 class StepError(ShellError):
     """A step failed on a reachable node."""
+
+    cause = Cause.FAILED
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +105,8 @@ def log_in(session: BootstrapSession) -> StepResult:
                 evidence=_evidence(done),
             )
         refusal = refusals.explain_session(done.stdout, done.stderr, done.exit_status)
-        raise StepError(f"{contact.where}: {refusal.text}", hint=refusal.hint, evidence=_evidence(done))
+        text = f"{contact.where}: {refusal.text}"
+        raise StepError(text, hint=refusal.hint, evidence=_evidence(done), cause=ShellError.cause)
     how = f"as {session.info.user or contact.user} with the {contact.auth_method}"
     if contact.auth_method == "none":
         how = "without authentication"
@@ -124,7 +128,7 @@ def install_key(session: BootstrapSession) -> StepResult:
     try:
         added = authorize(session.contact, session.key)
     except ShellError as error:
-        raise StepError(error.message, hint=error.hint, evidence=error.evidence) from None
+        raise StepError(error.message, hint=error.hint, evidence=error.evidence, cause=error.cause) from None
     try:
         session.connect().close()
     except LoginError as error:
@@ -159,6 +163,7 @@ def _become_root(session: BootstrapSession) -> StepResult:
             raise RootError(
                 f"{session.contact.where}: {method} is not installed, so {session.info.user} cannot become root",
                 hint="use --user root, or --become-method su with root's password",
+                cause=Cause.SUDO_REFUSED,
             )
     secret = session.plan.become or session.plan.password
     if method == "su" and session.plan.become is None:
@@ -218,7 +223,8 @@ def _raise_on_failure(done: Completed, session: BootstrapSession, what: str) -> 
         return
     assert session.contact
     reason = scripts.last_line(done.stderr) or scripts.last_line(done.stdout) or f"exit status {done.exit_status}"
-    raise StepError(f"{session.contact.where}: {what}: {reason}", evidence=_evidence(done))
+    evidence = _evidence(done)
+    raise StepError(f"{session.contact.where}: {what}: {reason}", evidence=evidence, cause=parse_cause(evidence.stderr))
 
 
 def _evidence(done: Completed) -> Evidence:

@@ -12,7 +12,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import cast
 
-from ..errors import LayerName, UsageError
+from .._base.causes import get_default_cause
+from ..errors import Cause, LayerName, SshError, UsageError
 
 FANOUT = 16
 """Default number of concurrent transfers. They share one uplink, and each needs two local processes."""
@@ -216,6 +217,18 @@ class TransferResult:
     """rsync's itemised changes (`%i %n%L`), sanitised."""
     warning: str = ""
     """One sanitised line about a result that the user may not expect, such as a link that was copied as a link."""
+    cause: Cause | None = field(default=None, kw_only=True, compare=False)
+    """None if the result is ok. The default follows from the status."""
+
+    def __post_init__(self) -> None:
+        if self.cause is None:
+            object.__setattr__(self, "cause", get_default_cause(self.status))
+
+    @classmethod
+    def from_ssh_error(cls, node: str, error: SshError) -> TransferResult:
+        """Return the result of a node on which the transfer could not start."""
+        reason = str(error).removeprefix(f"{node}: ")
+        return cls(node, TransferStatus.UNREACHABLE, layer=error.layer, error=reason, cause=error.cause)
 
     @property
     def ok(self) -> bool:

@@ -9,8 +9,12 @@ import re
 from collections import deque
 from dataclasses import dataclass, field
 
+from .._base.causes import parse_cause
+from ..errors import Cause, GridtuiError
+from ..inventory.become import explain_refusal
 from ..model import clean
 from ..ssh import preamble
+from .command import NO_SUDO, SUDO_FAILED
 
 MAX_CHANGES = 50_000
 """Itemised lines stored per node."""
@@ -171,6 +175,29 @@ class RsyncStderr:
             if line == word or line.startswith(f"{word} "):
                 return line.removeprefix(word).strip()
         return None
+
+
+def parse_sudo_failure(stderr: RsyncStderr) -> GridtuiError | None:
+    """Return sudo's own message with a fix, or None if sudo did not fail."""
+    if NO_SUDO in stderr.lines:
+        message = "sudo is not installed; fix: install it, or push as root (doas is not supported)"
+        return GridtuiError(message, cause=Cause.SUDO_REFUSED)
+    if SUDO_FAILED not in stderr.lines[1:]:
+        return None
+    line = stderr.lines[stderr.lines.index(SUDO_FAILED, 1) - 1]
+    if line.startswith("rsync"):  # sudo has started rsync, which then exited with the same status
+        return None
+    fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" if " tty" in line else ""
+    cause = parse_cause(line)
+    if not (cause and cause.is_sudo):
+        cause = Cause.SUDO_REFUSED
+    return GridtuiError(f"sudo refused ({explain_refusal(line.removeprefix('sudo: '))}){fix}", cause=cause)
+
+
+def parse_file_cause(stderr: RsyncStderr) -> Cause | None:
+    """Return the cause in rsync's errors about files, such as a full disk. The names of the files do not count."""
+    matches = filter(None, map(_FAILED.fullmatch, stderr.lines))
+    return parse_cause("\n".join(match["why"] for match in matches))
 
 
 def explain_failure(code: int, stderr: RsyncStderr) -> str:

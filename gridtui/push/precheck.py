@@ -19,7 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from ..errors import InputError
+from ..errors import Cause, GridtuiError, InputError
 from ..inventory.become import RunCommand, build_password_input, build_root_shell
 from ..model import clean
 from ..ssh import portable, quote
@@ -61,7 +61,7 @@ _LISTED_TYPES = {"d": stat.S_IFDIR, "l": stat.S_IFLNK, "f": stat.S_IFREG}
 _Item = TypeVar("_Item")
 
 
-class RefusedError(Exception):
+class RefusedError(GridtuiError):
     """The transfer must not start on this node. The message is one sanitised line."""
 
 
@@ -102,7 +102,7 @@ async def inspect_destination(
         await _refuse_same_names(sources)
         return await _Precheck(sources, _NodeScript(sources.plan, run, password)).finish(on_no_aes)
     except InputError as error:
-        raise RefusedError(str(error)) from None
+        raise RefusedError(str(error), cause=error.cause) from None
 
 
 async def _refuse_same_names(sources: PushSources) -> None:
@@ -517,7 +517,8 @@ class _Precheck:
             if file and self._is_foreign(file) and entry.name not in kept:
                 raise RefusedError(
                     f"nothing was copied, because only root can take {clean(self._get_target(entry))} from its owner; "
-                    "fix: add --sudo, or leave out --chown"
+                    "fix: add --sudo, or leave out --chown",
+                    cause=Cause.PERMISSION_DENIED,
                 )
 
     def _refuse_linked_file(self, entry: SourceEntry, file: ExistingFile) -> None:

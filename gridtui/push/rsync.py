@@ -10,15 +10,15 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from typing import NamedTuple
 
 from .._base.cancellation import time_limit
-from ..errors import LayerName, ShellError
-from ..inventory.become import explain_refusal
+from ..errors import Cause, LayerName, ShellError
 from ..ssh import children
 from ..ssh.masters import MasterConnection
 from . import command
 from .model import TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
-from .output import RsyncProgress, RsyncStderr, RsyncStdout, explain_failure
+from .output import RsyncProgress, RsyncStderr, RsyncStdout, explain_failure, parse_file_cause, parse_sudo_failure
 
 LOCK_RETRY = 0.5
 """Seconds between attempts while the destination is locked."""
@@ -45,6 +45,15 @@ class RsyncMissingError(Exception):
     def __init__(self, distribution: str) -> None:
         super().__init__(distribution)
         self.distribution = distribution
+
+
+class _Ending(NamedTuple):
+    """The fields of a `TransferResult` that say how rsync has ended."""
+
+    status: TransferStatus
+    error: str = ""
+    layer: LayerName | None = None
+    cause: Cause | None = None
 
 
 class Rsync:
@@ -118,7 +127,9 @@ class Rsync:
             raise RsyncMissingError(distribution)
         if result.exit in _EXITS_NO_SHELL and not self._stopped and (refusal := await self._check_shell()):
             message = str(refusal).removeprefix(f"{self._node}: ")
-            return replace(result, status=TransferStatus.UNREACHABLE, error=message, layer=refusal.layer)
+            return replace(
+                result, status=TransferStatus.UNREACHABLE, error=message, layer=refusal.layer, cause=refusal.cause
+            )
         return result
 
     async def _check_shell(self) -> ShellError | None:
@@ -209,7 +220,7 @@ class Rsync:
     def _build_result(
         self, code: int | None, report: RsyncStdout, stderr: RsyncStderr, started: float
     ) -> TransferResult:
-        status, error, layer = self._classify(code, stderr)
+        status, error, layer, cause = self._classify(code, stderr)
         stats = report.stats
         changes = tuple(report.changes)
         if report.omitted:
@@ -228,39 +239,29 @@ class Rsync:
             stderr=stderr.lines if status is not TransferStatus.OK else (),
             layer=layer,
             changes=changes,
+            cause=cause,
         )
 
-    def _classify(self, code: int | None, stderr: RsyncStderr) -> tuple[TransferStatus, str, LayerName | None]:
+    def _classify(self, code: int | None, stderr: RsyncStderr) -> _Ending:
+        timeout = _Ending(TransferStatus.TIMEOUT, f"no data received for {self._plan.options.timeout} s")
         if code == 0:
-            return TransferStatus.OK, "", None
+            return _Ending(TransferStatus.OK)
         if self._stopped:
-            return *self._stopped, None
+            return _Ending(*self._stopped)
         if self._timed_out:
-            return TransferStatus.TIMEOUT, f"no data received for {self._plan.options.timeout} s", None
+            return timeout
         if code is None:
-            return TransferStatus.FAILED, stderr.lines[-1], None
+            return _Ending(TransferStatus.FAILED, stderr.lines[-1])
         if lost := self._link.lost():
-            return TransferStatus.UNREACHABLE, lost.message.removeprefix(f"{self._node}: "), lost.layer
+            reason = lost.message.removeprefix(f"{self._node}: ")
+            return _Ending(TransferStatus.UNREACHABLE, reason, lost.layer, lost.cause)
         if code in (30, 35):
-            return TransferStatus.TIMEOUT, f"no data received for {self._plan.options.timeout} s", None
-        if self._plan.options.sudo and (reason := _explain_sudo_failure(stderr)):
-            return TransferStatus.FAILED, reason, None
+            return timeout
+        if self._plan.options.sudo and (refusal := parse_sudo_failure(stderr)):
+            return _Ending(TransferStatus.FAILED, str(refusal), cause=refusal.cause)
         if code == 255 and not self._link.node.local:
-            return TransferStatus.UNREACHABLE, explain_failure(code, stderr), "shell"
-        return TransferStatus.FAILED, explain_failure(code, stderr), None
-
-
-def _explain_sudo_failure(stderr: RsyncStderr) -> str:
-    """Return sudo's own message with a fix, or "" if sudo did not fail."""
-    if command.NO_SUDO in stderr.lines:
-        return "sudo is not installed; fix: install it, or push as root (doas is not supported)"
-    if command.SUDO_FAILED not in stderr.lines[1:]:
-        return ""
-    reason = stderr.lines[stderr.lines.index(command.SUDO_FAILED, 1) - 1]
-    if reason.startswith("rsync"):
-        return ""
-    fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" if " tty" in reason else ""
-    return f"sudo refused ({explain_refusal(reason.removeprefix('sudo: '))}){fix}"
+            return _Ending(TransferStatus.UNREACHABLE, explain_failure(code, stderr), "shell")
+        return _Ending(TransferStatus.FAILED, explain_failure(code, stderr), cause=parse_file_cause(stderr))
 
 
 @contextlib.contextmanager

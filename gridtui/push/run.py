@@ -14,9 +14,10 @@ from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING
 
+from .._base.causes import find_cause
 from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, HaltedError, Stop
-from ..errors import InputError, SshError
+from ..errors import Cause, InputError, SshError
 from ..inventory.become import Ask, NoPasswordError, SudoPassword
 from ..model import Node, clean
 from ..settings import SshSettings
@@ -124,7 +125,7 @@ class TransferRun:
             os.makedirs(directory, mode=0o755, exist_ok=True)
             handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         except OSError as error:
-            return _failed(node, f"{clean(directory)}: {(error.strerror or '').lower()}")
+            return _failed(node, f"{clean(directory)}: {(error.strerror or '').lower()}", cause=find_cause(error))
         try:
             async with self._fanout.interruptible():
                 if not await _lock_directory(handle, self._plan.options.wait):
@@ -153,8 +154,7 @@ class TransferRun:
                 # Reconnects if the connection was lost while waiting for a slot.
                 return await self._run_rsync(node, await self._login(node))
         except SshError as error:
-            reason = str(error).removeprefix(f"{node.name}: ")
-            return TransferResult(node.name, TransferStatus.UNREACHABLE, layer=error.layer, error=reason)
+            return TransferResult.from_ssh_error(node.name, error)
 
     async def _login(self, node: Node) -> MasterConnection:
         async with self._fanout.interruptible():
@@ -185,7 +185,7 @@ class TransferRun:
                 node.name, TransferStatus.TIMEOUT, error=f"no data received for {self._plan.options.timeout} s"
             )
         except (precheck.RefusedError, NoPasswordError, InputError, OSError) as error:
-            return _failed(node, str(error))
+            return _failed(node, str(error), cause=find_cause(error))
         try:
             return replace(await self._run_passes(passes, link), warning=warning)
         except RsyncMissingError as missing:
@@ -205,7 +205,7 @@ class TransferRun:
             try:
                 total = _add_results(total, await self._run_pass(rsync_pass, link))
             except HaltedError as halt:
-                return replace(total, status=TransferStatus(halt.status), error=halt.reason)
+                return replace(total, status=TransferStatus(halt.status), error=halt.reason, cause=halt.cause)
         return total
 
     async def _run_pass(self, rsync_pass: RsyncPass, link: MasterConnection) -> TransferResult:
@@ -217,7 +217,7 @@ class TransferRun:
                 file.flush()
                 return await self._supervise(rsync_pass.plan, link, file.name)
         except OSError as error:
-            return _failed(link.node, f"cannot write the file list: {error.strerror}")
+            return _failed(link.node, f"cannot write the file list: {error.strerror}", cause=find_cause(error))
 
     async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
         password = self._passwords.get(link.node.name)
@@ -257,7 +257,9 @@ class TransferRun:
             async with self._fanout.interruptible():
                 return await transfer_files(self._sources, node, pool, self._report)
         except HaltedError as halt:
-            return TransferResult(node.name, TransferStatus(halt.status), error=halt.reason, via="sftp")
+            return TransferResult(
+                node.name, TransferStatus(halt.status), error=halt.reason, via="sftp", cause=halt.cause
+            )
 
     def _report(self, progress: TransferProgress) -> None:
         if self._on_progress:
@@ -276,12 +278,12 @@ def _add_results(earlier: TransferResult, last: TransferResult) -> TransferResul
     )
 
 
-def _failed(node: Node, reason: str, exit: int | None = None) -> TransferResult:
-    return TransferResult(node.name, TransferStatus.FAILED, exit, error=reason)
+def _failed(node: Node, reason: str, exit: int | None = None, cause: Cause = Cause.FAILED) -> TransferResult:
+    return TransferResult(node.name, TransferStatus.FAILED, exit, error=reason, cause=cause)
 
 
-def _skipped(node: str, reason: str) -> TransferResult:
-    return TransferResult(node, TransferStatus.SKIPPED, error=reason)
+def _skipped(node: str, reason: str, cause: Cause) -> TransferResult:
+    return TransferResult(node, TransferStatus.SKIPPED, error=reason, cause=cause)
 
 
 def _stores_nanoseconds(directory: str) -> bool:

@@ -22,7 +22,8 @@ from typing import Any
 import asyncssh
 
 from .._base.cancellation import time_limit
-from ..errors import ShellError, SshError
+from .._base.causes import find_cause
+from ..errors import Cause, GridtuiError, ShellError, SshError
 from ..model import Node, clean
 from ..ssh import Pool, portable, preamble
 from . import command, conflicts, precheck
@@ -54,7 +55,7 @@ class _SftpTotals:
     bytes: int = 0
 
 
-class _SftpTransferError(Exception):
+class _SftpTransferError(GridtuiError):
     """Fails the transfer with one sanitised line."""
 
 
@@ -108,21 +109,30 @@ async def transfer_files(
             copier = _SftpCopier(client, node.name, count, on_progress)
             await (copier.push(plan, found) if is_push else copier.pull(plan))
     except SshError as error:
-        return result(TransferStatus.UNREACHABLE, error.message, layer=error.layer)
+        return result(TransferStatus.UNREACHABLE, error.message, layer=error.layer, cause=error.cause)
     except (_SftpTransferError, precheck.RefusedError) as error:
-        return result(TransferStatus.FAILED, str(error))
+        return result(TransferStatus.FAILED, str(error), cause=error.cause)
     except asyncssh.SFTPConnectionLost as error:
         return result(TransferStatus.UNREACHABLE, f"connection lost: {clean(error.reason, 200)}", layer="tcp")
     except (asyncssh.SFTPError, asyncssh.ChannelOpenError) as error:
-        return result(TransferStatus.FAILED, f"SFTP: {clean(error.reason, 300)}")
+        return result(TransferStatus.FAILED, f"SFTP: {clean(error.reason, 300)}", cause=_find_sftp_cause(error))
     except asyncssh.Error as error:
         return result(TransferStatus.UNREACHABLE, f"connection lost: {clean(error.reason, 200)}", layer="tcp")
     except ValueError as error:  # includes asyncssh's PacketDecodeError
         return result(TransferStatus.FAILED, f"SFTP: unexpected reply from the node: {clean(str(error), 200)}")
     except OSError as error:
         name = f": {clean(os.fsencode(error.filename), 300)}" if isinstance(error.filename, str | bytes) else ""
-        return result(TransferStatus.FAILED, f"{(error.strerror or str(error)).lower()}{name}")
+        return result(TransferStatus.FAILED, f"{(error.strerror or str(error)).lower()}{name}", cause=find_cause(error))
     return result(TransferStatus.OK, warning=warning)
+
+
+def _find_sftp_cause(error: asyncssh.Error) -> Cause:
+    """OpenSSH speaks version 3 of the protocol, which has no code for a full disk: that is just `FAILED`."""
+    if isinstance(error, asyncssh.SFTPPermissionDenied):
+        return Cause.PERMISSION_DENIED
+    if isinstance(error, asyncssh.SFTPNoSpaceOnFilesystem | asyncssh.SFTPQuotaExceeded):
+        return Cause.DISK_FULL
+    return Cause.FAILED
 
 
 async def _start_client(ssh: asyncssh.SSHClientConnection) -> asyncssh.SFTPClient:

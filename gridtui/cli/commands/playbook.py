@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..._base import inputs
-from ...errors import UsageError
+from ...errors import Cause, UsageError
 from .. import ansible_options, exits, output, passwords
 from ..base import CliContext, Duration, as_json, combine_options, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
@@ -198,7 +198,6 @@ def run_playbooks(context: CliContext, names: Sequence[str], **values: Any) -> i
 async def _run(
     fleet: FleetCore, plan: PlaybookPlan, limit: set[str] | None, values: dict[str, Any], verbosity: int
 ) -> int:
-    from ...playbooks.model import DECLINED
     from .. import playbook_output, prompts
 
     where, exclude = values["where"], values["exclude"]
@@ -239,8 +238,8 @@ async def _run(
         playbook_output.print_json(plan, result, board.results, began, seconds)
     elif plan.diff:
         playbook_output.print_diffs(board.results, fleet.fold)
-    if result.error == DECLINED:
-        output.note(DECLINED)
+    if result.declined:
+        output.note(result.error)
         return interrupts.status
     if result.error:
         output.note(f"{output.styled('error', 'red', sys.stderr)}: {result.error}")
@@ -252,18 +251,14 @@ async def _run(
 
 
 def _exit_status(result: PlaybookResult) -> int:
-    from ...playbooks.model import NO_PLAY, PlaybookStatus
-    from ...playbooks.summary import SUCCESS_STATUSES
+    from ...playbooks.model import PlaybookStatus
 
     statuses = [outcome.status for outcome in result.outcomes.values()]
     if any(status in (PlaybookStatus.UNREACHABLE, PlaybookStatus.LOCKED_OUT) for status in statuses):
         return exits.UNREACHABLE
     if result.error:
         return exits.FAILED
-    succeeded = all(
-        outcome.status in SUCCESS_STATUSES or (outcome.status is PlaybookStatus.SKIPPED and outcome.error == NO_PLAY)
-        for outcome in result.outcomes.values()
-    )
+    succeeded = all(outcome.cause in (None, Cause.NOT_APPLICABLE) for outcome in result.outcomes.values())
     return exits.OK if succeeded else exits.FAILED
 
 

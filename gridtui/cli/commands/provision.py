@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ...errors import Cause
 from .. import exits, output, passwords
 from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..interrupts import InterruptHandler
@@ -83,7 +84,6 @@ async def _provision(
     fleet: FleetCore, plan: ProvisionPlan, where: str, exclude: str, as_json: bool, yes: bool, verbosity: int
 ) -> int:
     from ... import provision
-    from ...playbooks.model import DECLINED
     from .. import prompts, provision_output
 
     names = await choose_nodes(fleet, where, exclude)
@@ -122,7 +122,7 @@ async def _provision(
     elif dry:
         provision_output.print_dry_run(outcomes)
     provision_output.print_summary(outcomes, fleet.nodes, plan.identity, seconds, fleet.fold, verbosity)
-    if stop.count or any(outcome.error == DECLINED for outcome in outcomes.values()):
+    if stop.count or any(outcome.cause is Cause.DECLINED for outcome in outcomes.values()):
         return interrupts.status
     results = outcomes.values()
     if any(outcome.status is provision.ProvisionStatus.UNREACHABLE for outcome in results):

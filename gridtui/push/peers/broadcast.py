@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from ..._base.fanout import FanOut, HaltedError, Stop
+from ...errors import Cause
 from ...model import Node
 from ...settings import SshSettings
 from ...ssh import Pool
@@ -38,7 +39,7 @@ async def broadcast(
     """
     guard.check_sources(plan)
 
-    def unfinished(node: str, _: str) -> TransferResult:
+    def unfinished(node: str, _reason: str, _cause: Cause) -> TransferResult:
         status, reason = fanout.halted or ("failed", "stopped")
         return TransferResult(node, TransferStatus(status), bytes=received.get(node, 0), error=reason, via="peers")
 

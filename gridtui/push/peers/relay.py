@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from ..._base.cancellation import time_limit
+from ..._base.causes import parse_cause
 from ..._base.fanout import FanOut
 from ...errors import SshError
 from ...model import Node, clean
@@ -178,14 +179,11 @@ class Relay:
             await self._fall_back(node.name, str(error))
         except precheck.RefusedError as error:
             await self._fall_back(node.name, None)
-            self._fanout.record(TransferResult(node.name, TransferStatus.FAILED, error=str(error), via="peers"))
+            refused = TransferResult(node.name, TransferStatus.FAILED, error=str(error), via="peers", cause=error.cause)
+            self._fanout.record(refused)
         except SshError as error:
             await self._fall_back(node.name, None)
-            reason = str(error).removeprefix(f"{node.name}: ")
-            elapsed = self.elapsed
-            self._fanout.record(
-                TransferResult(node.name, TransferStatus.UNREACHABLE, layer=error.layer, error=reason, seconds=elapsed)
-            )
+            self._fanout.record(replace(TransferResult.from_ssh_error(node.name, error), seconds=self.elapsed))
 
     async def _check_destination(self, found: Destination) -> None:
         """Raise RelayError unless the relayed files can take the place of the existing ones as they are."""
@@ -326,7 +324,14 @@ class Relay:
             exit_ = int(code) if _is_number(code) else None
             error = reason or f"the node's rsync exited with status {clean(code, 20)}"
             done = TransferResult(
-                name, TransferStatus.FAILED, exit_, error=error, seconds=elapsed, via="peers", feeder=feeder
+                name,
+                TransferStatus.FAILED,
+                exit_,
+                error=error,
+                seconds=elapsed,
+                via="peers",
+                feeder=feeder,
+                cause=parse_cause(reason),
             )
         self._fanout.record(replace(done, warning=self._warnings.get(name, "")))
 
