@@ -6,7 +6,7 @@ import asyncio
 import math
 import random
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import cached_property
@@ -17,7 +17,7 @@ from ..errors import UsageError
 from ..events import NodeRebooted, VerdictChanged
 from ..fleet.changes import Changes
 from ..fleet.core import FleetCore
-from ..fleet.upgrades import Updates
+from ..fleet.uninstall import Uninstall
 from ..model import Layer, Reach, Reason, State, Status, Verdict
 from ..monitor.history import PingBuffer
 from ..monitor.recorder import codec
@@ -25,6 +25,11 @@ from ..monitor.recorder.schema import COARSE, DAY, FINE, StorageTier
 from ..monitor.recorder.writer import ADD_PIECE, RecordingWriter, WriteBatch
 from ..nodes.access import NodeAccess
 from ..nodes.live import LiveState
+from ..ops.executor import OperationExecutor
+from ..ops.operation import Operation
+from ..ops.outcome import Outcome, Value
+from ..ops.updates import RefreshUpdates
+from ..ops.upgrades import InstallUpdates
 from ..playbooks.model import PlaybookOutcome, PlaybookPlan, PlaybookResult, PlaybookStatus
 from ..settings import Settings
 from ..sim import proc
@@ -44,8 +49,10 @@ def open_demo(inventory: Path, settings: Settings, seed: int) -> FleetCore:
     access = fleet.access
     access.inventory = replace(access.inventory, nodes=dict(sorted(access.nodes.items())))
     fleet.live = _DemoState(access, seed)
-    fleet.changes = _DemoChanges(access, fleet.live, fleet.selector, fleet.gate, lambda: fleet.jobs)
-    fleet.updates = _DemoUpdates(access, fleet.live, fleet.audit, fleet.reboots)
+    fleet.changes = _DemoChanges(
+        access, fleet.live, fleet.selector, fleet.gate, lambda: fleet.jobs, lambda: fleet.operations
+    )
+    fleet.operations = _DemoExecutor(access, fleet.live, fleet.gate, fleet.operations.upkeep)
     return fleet
 
 
@@ -62,12 +69,13 @@ class _DemoChanges(Changes):
         return PlaybookResult("", Path(), {name: PlaybookOutcome(name, PlaybookStatus.CHANGED) for name in simulated})
 
 
-class _DemoUpdates(Updates):
-    async def list(self, names: Sequence[str], **options: Any) -> Any:
-        return await super().list(_list_simulated(self.access, names), **options)
-
-    async def apply(self, names: Sequence[str], options: Any, **hooks: Any) -> Any:
-        return await super().apply(_list_simulated(self.access, names), options, **hooks)
+class _DemoExecutor(OperationExecutor):
+    async def run(self, operation: Operation[Value], names: Iterable[str], **options: Any) -> dict[str, Outcome[Value]]:
+        if isinstance(operation, Uninstall):
+            raise UsageError("simulated nodes have nothing to uninstall")
+        if isinstance(operation, RefreshUpdates | InstallUpdates):
+            names = _list_simulated(self.access, list(names))
+        return await super().run(operation, names, **options)
 
 
 def _list_simulated(access: NodeAccess, names: Sequence[str]) -> list[str]:

@@ -36,6 +36,7 @@ _EXAMPLES = {
     "silence": ("silence @db --for 2h --why 'new disks'",),
     "sleep": ("sleep @render", "sleep --off gpu1"),
     "ssh": ("ssh web1",),
+    "uninstall": ("uninstall --dry-run", "uninstall gpu3"),
     "updates": ("updates", "updates --apply --security", "updates @gpu --apply --reboot"),
     "wake": ("wake @render", "wake state=asleep"),
 }

@@ -19,11 +19,16 @@ class InterruptHandler:
     """Installs signal handlers that request its `stop` and `clear` the progress display. The first signal prints `stopping: <message>`."""
 
     def __init__(
-        self, message: str, clear: Callable[[], None] = lambda: output.progress(""), *, hangup: bool = False
+        self,
+        message: str,
+        clear: Callable[[], None] = lambda: output.progress(""),
+        *,
+        hangup: bool = False,
+        stop: Stop | None = None,
     ) -> None:
         """With `hangup`, SIGHUP counts like SIGINT and SIGTERM."""
         self._message, self._clear = message, clear
-        self.stop = Stop()
+        self.stop = stop or Stop()
         self.status = exits.INTERRUPTED
         """The exit status of a stopped run: 128 plus the signal number."""
         loop = asyncio.get_running_loop()

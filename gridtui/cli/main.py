@@ -66,6 +66,7 @@ COMMANDS = {
     "silence": "Silence alerts for a limited time.",
     "sleep": "Suspend nodes or power them off.",
     "ssh": "Open a shell on a node.",
+    "uninstall": "Take gridtui's changes off the nodes.",
     "updates": "List or install package updates.",
     "users": "Show who can log in where, with which keys and rights.",
     "wake": "Wake nodes and wait for their login.",
@@ -78,7 +79,7 @@ _TASKS = {
     "Maintain": "updates reboot du users",
     "Compute": "run job",
     "Secure": "posture audit attest",
-    "Set up": "demo inventory provision doctor cron watch clean",
+    "Set up": "demo inventory provision doctor cron watch clean uninstall",
     "Integrate": "notify export serve mcp generate schema",
 }
 _GUESSES = {"status": "check", "ls": "inventory list", "list": "inventory list", "jobs": "job list", "shell": "ssh"}

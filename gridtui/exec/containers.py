@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from ..model import Node
 from ..monitor import probes
 from ..monitor.probes.containers import Container, Containers
 from ..monitor.probes.services import CONTAINER, Service
-from .scripts import ScriptRunner
+from .model import ExecResult
 
 VERBS = ("start", "stop", "restart")
 _STOPPED = (0, 130, 137, 143)
@@ -17,16 +17,16 @@ _STOPPED = (0, 130, 137, 143)
 _ACCESS = re.compile("tailscale|wireguard|wg-easy|openvpn|cloudflared|zerotier|netbird|sshd|openssh")
 
 
-async def add_root_containers(own: Containers, node: Node, runner: ScriptRunner) -> Containers:
-    """Complete a partial list, through a sudo that needs a password."""
+async def add_root_containers(own: Containers, run_script: Callable[..., Awaitable[ExecResult]]) -> Containers:
+    """Complete a partial list, through a sudo that needs a password. `run_script` is `ScriptRunner.run` for one node."""
     nonce = probes.new_nonce()[:16]
-    done = await runner.run(node, probes.containers_command(nonce), root=True, timeout=50)
+    done = await run_script(probes.containers_command(nonce), root=True, timeout=50)
     if not done.ok:
         return replace(own, errors=(*own.errors, done.error))
     roots, known = probes.parse_containers(nonce, done.stdout), {container.id for container in own.found}
     added = (replace(container, needs_root=True) for container in roots.found if container.id not in known)
     merged = sorted((*own.found, *added), key=lambda container: not container.running)
-    errors = (*(error for error in own.errors if "permission denied" not in error), *roots.errors)
+    errors = (*own.faults, *roots.errors)
     return Containers(tuple(merged), tuple(dict.fromkeys((*own.engines, *roots.engines))), tuple(dict.fromkeys(errors)))
 
 

@@ -10,8 +10,8 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..errors import SshError
-from ..inventory.become import Ask, SudoPassword, unlock_passwords
+from ..errors import Cause, SshError
+from ..inventory.become import Ask, SudoPassword, find_password, unlock_passwords
 from ..model import Node, clean
 from ..ssh import portable
 from .execution import Execution, OnLines, OutputBudget
@@ -26,22 +26,44 @@ def read_script(*paths: Path) -> str:
     return "\n".join(path.read_text("utf-8") for path in paths)
 
 
-class ScriptRunner:
-    """One for each operation, so that all its nodes and steps share one sudo password. `sources` are the inventory's files."""
+class SudoSession:
+    """The sudo passwords of one run or screen. The user is asked once, and a wrong password is tried on one node only."""
 
-    def __init__(self, pool: Pool, ask: Ask | None, sources: Sequence[Path] = ()) -> None:
-        self.pool, self._password, self._sources = pool, SudoPassword(ask), sources
+    def __init__(self, ask: Ask | None) -> None:
+        self._ask = ask
+        self._password = SudoPassword(ask)
         self._unlocked: dict[str, Node] = {}
 
+    def reset(self) -> None:
+        """Forget a refused password, so that the user is asked again."""
+        self._password = SudoPassword(self._ask)
+
+    async def unlock(self, nodes: Sequence[Node], sources: Sequence[Path]) -> None:
+        """Read the passwords that the inventory's files have for these nodes. This may ask for the vault's password."""
+        locked = [node for node in nodes if node.name not in self._unlocked]
+        if locked:
+            unlocked = await asyncio.to_thread(unlock_passwords, locked, sources)
+            self._unlocked |= {node.name: node for node in unlocked}
+
+    def get_password(self, node: Node) -> SudoPassword:
+        return self._password.for_node(self._unlocked.get(node.name, node))
+
+    def can_answer(self, node: Node) -> bool:
+        """Return whether the inventory has a password for the node, or the user can be asked."""
+        return bool(self._ask or find_password(self._unlocked.get(node.name, node)))
+
     async def ask(self, question: str) -> str | None:
-        """A prompt for other operations of this run, which repeats the accepted password."""
+        """A prompt for playbooks, which repeats the accepted password."""
         return await self._password.repeat(question)
 
-    async def unlock(self, nodes: Sequence[Node]) -> None:
-        """Read the sudo passwords that the inventory has for these nodes, which may take the vault."""
-        if nodes := [node for node in nodes if node.name not in self._unlocked]:
-            unlocked = await asyncio.to_thread(unlock_passwords, nodes, self._sources)
-            self._unlocked |= {node.name: node for node in unlocked}
+
+class ScriptRunner:
+    """Runs commands over the pool's connections. `sources` are the inventory's files."""
+
+    def __init__(self, pool: Pool, sudo: SudoSession, sources: Sequence[Path] = ()) -> None:
+        self.pool = pool
+        self.sudo = sudo
+        self._sources = sources
 
     async def run(
         self,
@@ -57,26 +79,42 @@ class ScriptRunner:
 
         The script is sent as input, because sudo logs its command line.
         """
+        command = "exec " + portable('exec /bin/sh -s -- "$@"', *arguments)
+        task = Task(command, os.fsencode(f"{{\n{script}\n}} </dev/null\n"), root, timeout, limit)
+        result = await self.execute(node, task, on_lines)
+        if result.ok and result.truncated and not on_lines:
+            return replace(result, status=ExecStatus.FAILED, error="the node's reply is too long", cause=Cause.FAILED)
+        if result.ok:
+            return result
+        return replace(result, error=explain_failure(result))
+
+    async def execute(self, node: Node, task: Task, on_lines: OnLines | None = None) -> ExecResult:
+        """Run a command. A root login needs no sudo, which its node may not have."""
         try:
             connection = await self.pool.connect(node)
-            is_root = os.geteuid() == 0 if node.local else (await self.pool.locate(node)).user == "root"
+            if task.sudo and await self._is_root(node):
+                task = replace(task, sudo=False)
         except SshError as error:
             return ExecResult.from_ssh_error(node.name, error)
-        await self.unlock([node] * (root and not is_root))
-        command = "exec " + portable('exec /bin/sh -s -- "$@"', *arguments)
-        task = Task(command, os.fsencode(f"{{\n{script}\n}} </dev/null\n"), root and not is_root, timeout, limit)
-        password = self._password.for_node(self._unlocked.get(node.name, node))
-        result = await Execution(
-            node.name, task, connection, OutputBudget(2 * limit), on_lines=on_lines, password=password
-        ).finish()
-        if result.ok and result.truncated and not on_lines:
-            return replace(result, status=ExecStatus.FAILED, error="the node's reply is too long")
-        if result.ok or result.error:
-            return result
-        reason = clean(result.stderr.strip().rpartition(b"\n")[2], 300)
-        return replace(result, error=reason or f"exit status {result.exit}")
+        password = None
+        if task.sudo:
+            await self.sudo.unlock([node], self._sources)
+            password = self.sudo.get_password(node)
+        budget = OutputBudget(2 * task.limit)
+        return await Execution(node.name, task, connection, budget, on_lines=on_lines, password=password).finish()
+
+    async def _is_root(self, node: Node) -> bool:
+        if node.local:
+            return os.geteuid() == 0
+        return (await self.pool.locate(node)).user == "root"
+
+
+def explain_failure(result: ExecResult) -> str:
+    """Return one line about a command that has failed: gridtui's reason, or else the command's last message."""
+    last_line = clean(result.stderr.strip().rpartition(b"\n")[2], 300)
+    return result.error or last_line or f"exit status {result.exit}"
 
 
 def is_sudo_failure(result: ExecResult) -> bool:
-    """Whether a script did not start, because the login could not become root."""
+    """Return whether a command did not start, because the login could not become root."""
     return result.cause is not None and result.cause.is_sudo

@@ -1,8 +1,9 @@
 """The Python API (docs/reference/python.md), and the interface of the front ends.
 
 core                          `FleetCore` creates the objects below and those of `nodes`, `ops` and `jobs`; the front ends use them
-queries, changes              the operations; `check` and `gpus` are the two large queries
-upgrades, reboots             the two changes that go from node to node; `failed_reboots` is their memory of broken nodes
+queries, changes              what has an engine of its own; `check` and `gpus` are the two large queries
+upkeep                        health checks, drains and playbooks, for the operations of `ops`
+uninstall                     the one operation that needs both the job queue and the playbooks
 grid, job, results            `connect_async`; `blocking` makes `connect` of it, with the thread of `loop`
 interface, sync               `Fleet` and `SyncFleet`, the adapters for programs of the first releases
 executor, joblib              Python functions as jobs

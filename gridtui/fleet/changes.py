@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ..exec.signals import SignalResult
     from ..jobs.jobs import Jobs
     from ..monitor.probes import Process
+    from ..ops.executor import OperationExecutor
     from ..ops.gate import ChangeGate, Permit
     from ..playbooks import BatchWrapper, PlaybookCallback, PlaybookOutcome, PlaybookPlan, PlaybookResult
     from ..playbooks.guard import GuardResult
@@ -46,12 +47,14 @@ class Changes:
         selector: NodeSelector,
         gate: ChangeGate,
         get_jobs: Callable[[], Jobs],
+        get_executor: Callable[[], OperationExecutor],
     ) -> None:
         self._access = access
         self._live = live
         self._selector = selector
         self._gate = gate
         self._get_jobs = get_jobs
+        self._get_executor = get_executor
 
     async def exec(
         self,
@@ -89,12 +92,8 @@ class Changes:
                 ask=permit.ask_sudo,
                 stop=stop,
             )
-            kind, text, succeeded = task.summary or ("exec", task.command, lambda _: True)
-            async with permit.record(kind, f"sudo {text}" if task.sudo else text, nodes) as statuses:
-                results = await run.finish()
-                for name, result in results.items():
-                    statuses[name] = "failed" if result.ok and not succeeded(result) else result.status
-                return results
+            what = f"sudo {task.command}" if task.sudo else task.command
+            return await _audit(permit, "exec", what, nodes, run.finish)
 
     async def signal(
         self, name: str, process: Process, signal: str, *, sudo: bool = False, ask: SecretPrompt | None = None
@@ -103,16 +102,10 @@ class Changes:
 
         A process that has reused the pid is never signalled. `ask` prompts for the sudo password.
         """
-        from ..exec import Task, signals
-        from ..exec.model import TaskSummary
+        from ..ops.processes import SignalProcess
 
-        self._access.require_writable()
-        command = signals.build_command(process.pid, process.started, process.boot, signal)
-        task = Task(command, sudo=sudo, timeout=signals.TIMEOUT_SUDO if sudo else signals.TIMEOUT, limit=4096)
-        text = f"kill -{signal} {process.pid} ({process.name} of {process.user})"
-        summary = TaskSummary("signal", text, lambda result: signals.parse_result(result).ok)
-        outcomes = await self.exec(replace(task, summary=summary), names=[name], ask=ask)
-        done = signals.parse_result(outcomes[name])
+        outcomes = await self._get_executor().run(SignalProcess(process, signal, sudo=sudo), [name], ask=ask)
+        done = outcomes[name].require_value()
         through = " through sudo" if sudo else ""
         if self._live.monitor:
             text = f"SIG{signal} to {process.pid} {process.name} of {process.user}{through}: {done.text}"

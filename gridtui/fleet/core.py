@@ -26,13 +26,12 @@ if TYPE_CHECKING:
     from ..monitor.mutes import FleetAlerts
     from ..monitor.prometheus.reader import PrometheusReader
     from ..ops.audit import AuditTrail
+    from ..ops.executor import OperationExecutor
     from ..ops.files.access import NodeFiles
     from ..ops.forwards import Forwards
     from ..ops.services import Services
     from .changes import Changes
     from .queries import Queries
-    from .reboots import Reboots
-    from .upgrades import Updates
 
 
 class FleetCore:
@@ -146,19 +145,16 @@ class FleetCore:
     def changes(self) -> Changes:
         from .changes import Changes
 
-        return Changes(self.access, self.live, self.selector, self.gate, lambda: self.jobs)
+        return Changes(self.access, self.live, self.selector, self.gate, lambda: self.jobs, lambda: self.operations)
 
     @cached_property
-    def reboots(self) -> Reboots:
-        from .reboots import Reboots
+    def operations(self) -> OperationExecutor:
+        """Runs an operation, such as a reboot, on many nodes."""
+        from ..ops.executor import OperationExecutor
+        from .upkeep import FleetUpkeep
 
-        return Reboots(self.access, self.audit, self.queries, self.changes, lambda: self.jobs)
-
-    @cached_property
-    def updates(self) -> Updates:
-        from .upgrades import Updates
-
-        return Updates(self.access, self.live, self.audit, self.reboots)
+        upkeep = FleetUpkeep(self.access, self.selector, lambda: self.queries, lambda: self.changes, lambda: self.jobs)
+        return OperationExecutor(self.access, self.live, self.gate, upkeep)
 
     @property
     def alerts(self) -> FleetAlerts:
@@ -178,14 +174,14 @@ class FleetCore:
         """The systemd units of the nodes, while the fleet is started."""
         from ..ops.services import Services
 
-        return Services(self.access, self.live.connect_admin, self.changes.exec)
+        return Services(self.access, self.live.connect_admin, self.operations)
 
     @cached_property
     def files(self) -> NodeFiles:
         """The dashboard's access to files on nodes."""
         from ..ops.files.access import NodeFiles
 
-        return NodeFiles(self.access, self.live, self.audit)
+        return NodeFiles(self.access, self.live, self.operations)
 
     @property
     def forwards(self) -> Forwards:
@@ -200,7 +196,7 @@ class FleetCore:
     def job_view(self) -> JobView:
         from ..jobs.view import JobView
 
-        return JobView(self.access, self.live, self.selector, self.gate)
+        return JobView(self.access, self.live, self.selector, self.gate, lambda: self.operations)
 
     @property
     def jobs(self) -> Jobs:

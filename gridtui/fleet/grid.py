@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import posixpath
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from .._base.cancellation import time_limit
 from .._base.fanout import Stop
-from ..errors import SelectionError, UsageError
+from ..errors import Cause, SelectionError, UsageError
 from ..exec import LIMIT, ExecPlan, ExecResult, Stream, Task, parse_batches, sanitise_line
 from ..exec.summary import describe_failure
 from ..inventory import combine_selections
@@ -31,12 +32,17 @@ from .results import OnEvent, Progress, Result, Results
 
 if TYPE_CHECKING:
     from ..monitor.health import NodeReport
+    from ..ops.accounts import NodeAccounts
+    from ..ops.operation import Operation
+    from ..ops.outcome import Outcome
+    from ..ops.reboots import RebootOutcome
+    from ..ops.space import SpaceReport
     from ..ops.updates import NodeUpdates
+    from ..ops.upgrade_results import UpgradeOutcome
     from ..playbooks import PlaybookEvent, PlaybookLoss, PlaybookOutcome
     from ..provision import ProvisionOutcome, ProvisionStep
     from ..push import TransferResult
-    from .reboots import RebootResult
-    from .upgrades import UpgradeResult
+    from .uninstall import Removal
 
 PathLike = str | os.PathLike[str]
 Nodes = str | Iterable[str]
@@ -263,23 +269,19 @@ class AsyncNodeGroup:
         on_event: OnEvent | None = None,
     ) -> Results:
         """List pending updates, or with `apply` install them without asking, like `gridtui updates`. The text of a result has one package per line."""
+        from ..ops.updates import ListUpdates, RefreshUpdates
+        from ..ops.upgrades import BATCHES, InstallUpdates
         from ..playbooks import batches
-        from .upgrades import BATCHES, UpgradeOptions
 
         if not apply and (reboot or batch or dry_run):
             raise UsageError("reboot, batch and dry_run need apply=True")
-        options = UpgradeOptions(
-            security, reboot, batches.parse(str(batch)) if batch != "" else BATCHES, dry_run, refresh
-        )
-        names, ask = await self._list_logins(), _answer(sudo_password)
-        if apply:
-            report = _Reporter(on_event, _describe_upgrade)
-            return await report.run_in_turn(partial(self._fleet.updates.apply, names, options, ask=ask))
-        report = _Reporter(on_event, partial(_describe_updates, security=security))
-        reports = await self._fleet.updates.list(names, refresh=refresh, ask=ask)
-        for updates in reports.values():
-            report.on_result(updates)
-        return report.collect(reports)
+        if not apply:
+            listing = RefreshUpdates() if refresh else ListUpdates()
+            describe = partial(_describe_updates, security=security)
+            return await self._run_operation(listing, describe, sudo_password, on_event, announces_plan=False)
+        sizes = BATCHES if batch == "" else batches.parse(str(batch))
+        operation = InstallUpdates(security=security, reboot=reboot, batches=sizes, refresh=refresh)
+        return await self._run_operation(operation, _describe_upgrade, sudo_password, on_event, dry_run=dry_run)
 
     async def reboot(
         self,
@@ -291,10 +293,68 @@ class AsyncNodeGroup:
         on_event: OnEvent | None = None,
     ) -> Results:
         """Reboot the nodes in turn without asking, like `gridtui reboot`. A node that is in use has the status `in-use`."""
-        reboot = partial(
-            self._fleet.reboots.run, when_free=when_free, force=force, dry_run=dry_run, ask=_answer(sudo_password)
+        from ..ops.reboots import Reboot
+
+        operation = Reboot(when_free=when_free, force=force)
+        return await self._run_operation(operation, _describe_reboot, sudo_password, on_event, dry_run=dry_run)
+
+    async def users(self, *, sudo_password: str | None = None, on_event: OnEvent | None = None) -> Results:
+        """List the accounts, like `gridtui users`. The text of a result has one name per line. Without root, the status is `partial`."""
+        from ..ops.accounts import ListAccounts
+
+        return await self._run_operation(ListAccounts(), _describe_accounts, sudo_password, on_event)
+
+    async def du(
+        self,
+        path: PathLike | None = None,
+        *,
+        sudo: bool = False,
+        sudo_password: str | None = None,
+        on_event: OnEvent | None = None,
+    ) -> Results:
+        """Measure a directory, by default each node's fullest file system, like `gridtui du`.
+
+        The text of a result has one line for each of the largest entries: bytes, a tab and the path.
+        """
+        from ..ops.space import MeasureSpace
+
+        operation = MeasureSpace(None if path is None else os.fspath(path), sudo=sudo)
+        return await self._run_operation(operation, _describe_space, sudo_password, on_event)
+
+    async def uninstall(
+        self, *, dry_run: bool = False, sudo_password: str | None = None, on_event: OnEvent | None = None
+    ) -> Results:
+        """Take gridtui's changes off the nodes without asking, like `gridtui uninstall`. The text of a result names what is left."""
+        from .uninstall import Uninstall
+
+        operation = Uninstall(lambda: self._fleet.jobs)
+        return await self._run_operation(operation, _describe_removal, sudo_password, on_event, dry_run=dry_run)
+
+    async def _run_operation(
+        self,
+        operation: Operation[Any],
+        describe: Callable[[Any], Result],
+        sudo_password: str | None,
+        on_event: OnEvent | None,
+        *,
+        dry_run: bool = False,
+        announces_plan: bool = True,
+    ) -> Results:
+        """Nothing asks for confirmation, so the plan goes to `on_event`."""
+        names = await self._list_logins()
+        report = _Reporter(on_event, describe)
+        return await report.run(
+            lambda stop: self._fleet.operations.run(
+                operation,
+                names,
+                dry_run=dry_run,
+                confirm=partial(report.announce_plans, operation) if announces_plan else None,
+                on_step=lambda node, text: report.emit(Progress(node, "step", text)),
+                on_result=report.on_result,
+                stop=stop,
+                ask=_answer(sudo_password),
+            )
         )
-        return await _Reporter(on_event, _describe_reboot).run_in_turn(partial(reboot, await self._list_logins()))
 
     async def provision(
         self,
@@ -504,21 +564,15 @@ class _Reporter:
             await asyncio.gather(task, return_exceptions=True)
             raise
 
-    async def run_in_turn(self, operation: Callable[..., Awaitable[Any]]) -> Results:
-        """Run an upgrade or reboots. Their plan goes to `on_event`."""
+    async def announce_plans(self, operation: Operation[Any], plans: Sequence[Outcome[Any]]) -> bool:
+        from ..ops.operation import LineKind
 
-        async def announce(plans: Sequence[Any]) -> bool:
-            for plan in plans:
-                self.emit(Progress(plan.node, "notice", plan.describe(), plan))
-            return not self._error
-
-        async def run(stop: Stop) -> Mapping[str, Any]:
-            return await operation(confirm=announce, on_step=on_step, on_result=self.on_result, stop=stop) or {}
-
-        def on_step(node: str, text: str) -> None:
-            self.emit(Progress(node, "step", text))
-
-        return await self.run(run)
+        for plan in plans:
+            details = self._describe(plan).details
+            warnings = [line.text for line in operation.list_details(plan) if line.kind is LineKind.WARNING]
+            for text in (operation.describe(plan), *warnings):
+                self.emit(Progress(plan.node, "notice", text, details))
+        return not self._error
 
     def collect(self, outcomes: Mapping[str, Any]) -> Results:
         if self._error:
@@ -578,6 +632,7 @@ def _describe_command(result: ExecResult) -> Result:
         result.stderr,
         result.seconds,
         result,
+        cause=result.cause,
     )
 
 
@@ -592,6 +647,7 @@ def _describe_transfer(result: TransferResult) -> Result:
         listing,
         seconds=result.seconds,
         details=result,
+        cause=result.cause,
     )
 
 
@@ -602,10 +658,11 @@ def _describe_health(node: NodeReport) -> Result:
 
 
 def _describe_playbook(outcome: PlaybookOutcome) -> Result:
-    from ..playbooks.model import NO_PLAY
-
-    ok = outcome.status in ("ok", "changed", "matching") or (outcome.status == "skipped" and outcome.error == NO_PLAY)
-    return Result(outcome.node, outcome.status.value, ok, outcome.error, seconds=outcome.seconds, details=outcome)
+    ok = outcome.cause in (None, Cause.NOT_APPLICABLE)
+    cause = None if ok else outcome.cause
+    return Result(
+        outcome.node, outcome.status.value, ok, outcome.error, seconds=outcome.seconds, details=outcome, cause=cause
+    )
 
 
 def _add_run_error(outcome: PlaybookOutcome, error: str) -> PlaybookOutcome:
@@ -613,36 +670,88 @@ def _add_run_error(outcome: PlaybookOutcome, error: str) -> PlaybookOutcome:
     from ..playbooks import PlaybookStatus
 
     if error and _describe_playbook(outcome).ok:
-        return replace(outcome, status=PlaybookStatus.FAILED, error=error)
+        return replace(outcome, status=PlaybookStatus.FAILED, error=error, cause=Cause.FAILED)
     return replace(outcome, error=outcome.error or error)
 
 
-def _describe_updates(updates: NodeUpdates, security: bool) -> Result:
-    names = "\n".join(package.name for package in updates.packages if package.security or not security)
+def _describe_updates(outcome: Outcome[NodeUpdates], security: bool) -> Result:
+    from ..ops.updates import NodeUpdates
+
+    updates = NodeUpdates.from_outcome(outcome)
+    names = [package.name for package in updates.packages if package.security or not security]
     has_old_lists = updates.pending is not None and updates.pending.system.has_old_lists
-    status = "failed" if updates.broken else "unknown" if has_old_lists and not updates.error else updates.status
+    if updates.broken:
+        status = "failed"
+    elif has_old_lists and not updates.error:
+        status = "unknown"
+    else:
+        status = updates.status.value
     error = "" if status == "ok" else updates.describe()
-    return Result(updates.node, status, status == "ok", error, stdout=names.encode(), details=updates)
+    return _build_result(outcome, status, status == "ok", error, names, updates)
 
 
-def _describe_upgrade(result: UpgradeResult) -> Result:
+def _describe_upgrade(outcome: UpgradeOutcome) -> Result:
+    from ..ops.upgrade_results import UpgradeResult
+
+    result = UpgradeResult.from_outcome(outcome)
     packages = result.plan.install if result.plan and result.status == "planned" else result.outcome.changes
-    names, error = (
-        "\n".join(package.name for package in packages),
-        "" if result.ok else result.error or result.describe(),
-    )
-    return Result(result.node, result.status, result.ok, error, stdout=names.encode(), details=result)
+    error = "" if result.ok else result.error or result.describe()
+    return _build_result(outcome, result.status, result.ok, error, [package.name for package in packages], result)
 
 
-def _describe_reboot(result: RebootResult) -> Result:
-    return Result(
-        result.node, result.status, result.ok, result.error or "; ".join(result.uses) * (not result.ok), details=result
-    )
+def _describe_reboot(outcome: RebootOutcome) -> Result:
+    from ..ops.reboots import RebootResult
+
+    result = RebootResult.from_outcome(outcome)
+    if result.ok:
+        return _build_result(outcome, result.status, True, "", (), result)
+    if outcome.ok:  # its plan is to wait
+        outcome = replace(outcome, cause=Cause.IN_USE)
+    return _build_result(outcome, result.status, False, result.error or "; ".join(result.uses), (), result)
+
+
+def _describe_accounts(outcome: Outcome[NodeAccounts]) -> Result:
+    from ..ops.accounts import NodeAccounts
+
+    report = NodeAccounts.from_outcome(outcome)
+    names = [account.name for account in report.accounts]
+    return _build_result(outcome, outcome.status.value, outcome.ok, report.error, names, report)
+
+
+def _describe_space(outcome: Outcome[SpaceReport]) -> Result:
+    report = outcome.value
+    lines = []
+    if report:
+        entries = report.top.list_entries()
+        lines = [f"{entry.bytes}\t{clean(posixpath.join(report.path, entry.name))}" for entry in entries]
+    return _build_result(outcome, outcome.status.value, outcome.ok, outcome.message, lines, report)
+
+
+def _describe_removal(outcome: Outcome[Removal]) -> Result:
+    from .uninstall import name_status
+
+    error = "" if outcome.ok else outcome.message
+    left = outcome.value.left if outcome.value else ()
+    return _build_result(outcome, name_status(outcome), outcome.ok, error, left, outcome.value)
+
+
+def _build_result(
+    outcome: Outcome[Any], status: str, ok: bool, error: str, lines: Iterable[str], details: object
+) -> Result:
+    cause = None if ok else outcome.cause or Cause.FAILED
+    stdout = "\n".join(lines).encode(errors="replace")
+    return Result(outcome.node, status, ok, error, stdout=stdout, details=details, cause=cause)
 
 
 def _describe_provisioning(outcome: ProvisionOutcome) -> Result:
     return Result(
-        outcome.node, outcome.status.value, outcome.ok, outcome.error, seconds=outcome.seconds, details=outcome
+        outcome.node,
+        outcome.status.value,
+        outcome.ok,
+        outcome.error,
+        seconds=outcome.seconds,
+        details=outcome,
+        cause=outcome.cause,
     )
 
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from ..errors import SshError, StateError
@@ -228,7 +228,7 @@ class Queries:
         )
         if containers.is_partial and self._access.ask_sudo and self._access.settings.posture.sudo:
             async with self._access.run_scripts([node := self._access.nodes[name]]) as runner:
-                return await add_root_containers(containers, node, runner)
+                return await add_root_containers(containers, partial(runner.run, node))
         return containers
 
     def playbooks(self) -> Catalogue:

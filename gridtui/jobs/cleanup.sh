@@ -2,7 +2,8 @@
 # Remove what jobs and the audit log have left for this login, and print each path.
 # Arguments: `dry` or nothing, `force` or nothing, the controller's queue and its epoch, and three lists of keys:
 # its active attempts, those that may have unfetched results, and those of the latter whose nodes are not selected;
-# then `unfinished` or nothing.
+# then `unfinished` or nothing. The controller also sets two variables: `force_option` is how the user asks for `force`,
+# and `refusal_status` is the exit status of a refusal.
 dry=$1 force=$2 queue=$3 epoch=${4:-0} active=" $5 " unfetched=" $6 " unselected=" $7 " unfinished=$8
 shared=$HOME/.local/state/gridtui
 own=${XDG_STATE_HOME:-$HOME/.local/state}/gridtui
@@ -10,7 +11,7 @@ jobs=$own/jobs
 
 refuse() {
     echo "nothing was removed: $1" >&2
-    exit 1
+    exit "$refusal_status"
 }
 
 refuse_shared() { # reason, host. Its processes cannot be seen from here
@@ -52,7 +53,7 @@ fi
 [ "$dry" ] || for path in "$jobs/run/$host"@*; do [ "$path" = "$run" ] || rm -rf "$path"; done
 
 if [ -z "$force" ] && read -r node_epoch adopter 2>/dev/null <"$jobs/controllers/${queue:--}" && [ "$node_epoch" -gt "$epoch" ]; then
-    refuse "$adopter has adopted this queue; fix: clean from there, or --force to delete its files"
+    refuse "$adopter has adopted this queue; fix: clean from there, or $force_option to delete its files"
 fi
 
 for attempt in "$jobs"/spool/*.*.*.* "$jobs"/kept/*.*.*.* "$shared"/slurm/*.*.*.* "$shared"/slurm/*/*.*.*.* "$shared"/htcondor/*/*.*.*.* "$shared"/htcondor/*/kept/*.*.*.*; do
@@ -70,9 +71,9 @@ for attempt in "$jobs"/spool/*.*.*.* "$jobs"/kept/*.*.*.* "$shared"/slurm/*.*.*.
         *) [ -s "$attempt/report" ] || [ -s "$attempt/result" ] || refuse "$job has not ended; if its scheduler no longer has it: rm -r $attempt" ;;
     esac
     [ -z "$force" ] || continue
-    [ "${key%%.*}" = "$queue" ] || refuse "another controller has not collected its job $number; --force deletes its results, also those of nodes that share this home"
-    case $attempt$unfetched in */kept/* | *" $key "*) refuse "job $number has left files; fix: gridtui job fetch $number, or --force to delete them" ;; esac
-    [ "$epoch" = 0 ] || refuse "job $number may be missing in the adopted queue; --force deletes its results in $attempt"
+    [ "${key%%.*}" = "$queue" ] || refuse "another controller has not collected its job $number; $force_option deletes its results, also those of nodes that share this home"
+    case $attempt$unfetched in */kept/* | *" $key "*) refuse "job $number has left files; fix: gridtui job fetch $number, or $force_option to delete them" ;; esac
+    [ "$epoch" = 0 ] || refuse "job $number may be missing in the adopted queue; $force_option deletes its results in $attempt"
 done
 
 for backlog in "$jobs"/backlog/*@*; do
@@ -81,14 +82,14 @@ for backlog in "$jobs"/backlog/*@*; do
         [ -e "$entry" ] || continue
         ! find_process "$backlog/feeder" || refuse 'jobs were handed over to it; fix: gridtui job wait'
         check_key "${entry##*,}"
-        [ "$force" ] || refuse "job $number waits in the stopped backlog of $other_host; --force deletes it"
+        [ "$force" ] || refuse "job $number waits in the stopped backlog of $other_host; $force_option deletes it"
     done
 done
 for file in "$jobs"/replicas/*/*/queue.db; do
     [ "$force" ] || [ ! -e "$file" ] || case $file in
-        "$jobs/replicas/$queue/$epoch"/*) [ -z "$unfinished" ] || refuse 'it has a copy of the queue, which has unfinished jobs; --force deletes it' ;;
-        "$jobs/replicas/$queue"/*) refuse "it has a superseded copy of the queue in ${file%/*}; --force deletes it" ;;
-        *) refuse "it has a copy of another controller's queue; --force deletes it" ;;
+        "$jobs/replicas/$queue/$epoch"/*) [ -z "$unfinished" ] || refuse "it has a copy of the queue, which has unfinished jobs; $force_option deletes it" ;;
+        "$jobs/replicas/$queue"/*) refuse "it has a superseded copy of the queue in ${file%/*}; $force_option deletes it" ;;
+        *) refuse "it has a copy of another controller's queue; $force_option deletes it" ;;
     esac
 done
 

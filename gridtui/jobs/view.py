@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ..nodes.live import LiveState
     from ..nodes.selector import NodeSelector
     from ..ops.audit import AuditTrail
+    from ..ops.executor import OperationExecutor
     from ..ops.gate import ChangeGate
     from ..settings import Settings
 
@@ -50,11 +51,19 @@ def _tests_health(where: str) -> bool:
 class JobView:
     """What `Jobs`, the dispatcher and the engines know about the nodes. It is the engines' `NodeSource`."""
 
-    def __init__(self, access: NodeAccess, live: LiveState, selector: NodeSelector, gate: ChangeGate) -> None:
+    def __init__(
+        self,
+        access: NodeAccess,
+        live: LiveState,
+        selector: NodeSelector,
+        gate: ChangeGate,
+        get_executor: Callable[[], OperationExecutor],
+    ) -> None:
         self.access = access
         self.live = live
         self.gate = gate
         self._selector = selector
+        self._get_executor = get_executor
         self.hold_connections = access.hold_connections
         self.require_writable = access.require_writable
         self.candidates = selector.candidates
@@ -83,6 +92,10 @@ class JobView:
     @property
     def audit(self) -> AuditTrail:
         return self.gate.get_audit()
+
+    @property
+    def operations(self) -> OperationExecutor:
+        return self._get_executor()
 
     @property
     def _has_logins(self) -> bool:

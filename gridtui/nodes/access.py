@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .._base.cancellation import ShieldedSteps
-from ..errors import GridtuiError, ShellError
+from ..errors import Cause, GridtuiError, ShellError
 from ..inventory.identity import find_origin
 from ..model import Node
 from ..settings import Settings, apply_read_only_variable, scale_intervals
 
 if TYPE_CHECKING:
-    from ..exec.scripts import ScriptRunner
+    from ..exec.scripts import ScriptRunner, SudoSession
     from ..inventory import Inventory
     from ..inventory.become import SudoPrompt
     from ..monitor.prometheus.reader import PrometheusReader
@@ -85,21 +85,20 @@ class NodeAccess:
             pool, self.pool = self.pool, None
             await pool.close()
 
-    def create_runner(self, ask: SecretPrompt | None = None) -> ScriptRunner:
+    def create_runner(self, sudo: SudoSession | None = None) -> ScriptRunner:
         """Needs a running monitor, or `hold_connections`."""
-        from ..exec.scripts import ScriptRunner
+        from ..exec.scripts import ScriptRunner, SudoSession
 
         if self.pool is None:
             raise ShellError("not connected")
-        return ScriptRunner(self.pool, ask or self.ask_sudo, self.inventory.sources)
+        return ScriptRunner(self.pool, sudo or SudoSession(self.ask_sudo), self.inventory.sources)
 
     @asynccontextmanager
-    async def run_scripts(
-        self, nodes: Sequence[Node] = (), ask: SecretPrompt | None = None
-    ) -> AsyncIterator[ScriptRunner]:
-        """Hold connections for an operation. `nodes` are those on which it needs root."""
+    async def run_scripts(self, nodes: Sequence[Node], sudo: SudoSession | None = None) -> AsyncIterator[ScriptRunner]:
+        """Hold connections for some scripts. `nodes` are those on which they need root."""
         async with self.hold_connections():
-            await (runner := self.create_runner(ask)).unlock(nodes)
+            runner = self.create_runner(sudo)
+            await runner.sudo.unlock(nodes, self.inventory.sources)
             yield runner
 
     async def unlock_sudo_passwords(self, nodes: Sequence[Node]) -> list[Node]:
@@ -114,7 +113,8 @@ class NodeAccess:
         async with self.hold_connections() as pool:
             secret, refusals = await verify_password(await self.unlock_sudo_passwords(nodes), pool, self.ask_sudo)
         if refusals and secret is None:
-            raise GridtuiError(f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes")
+            message = f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes"
+            raise GridtuiError(message, cause=Cause.WRONG_SUDO_PASSWORD)
         return secret
 
     def alarm(self, node: str | None, text: str) -> None:

@@ -11,10 +11,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from ..exec import ExecStatus
-from ..exec.scripts import ScriptRunner, is_sudo_failure, read_script
-from ..model import Node, clean
+from ..errors import GridtuiError
+from ..exec.scripts import read_script
+from ..model import clean
 from ..playbooks.losses import NO_SHELLS, explain_denial
+from .handles import NodeHandle
+from .operation import Operation
+from .outcome import Outcome, ScriptError, Status
 
 _KEY = re.compile(r"(\d{1,6}) (\S{1,100}) (.*) \((\S{1,30})\)")
 
@@ -56,13 +59,20 @@ class Account:
 
 @dataclass(frozen=True, slots=True)
 class NodeAccounts:
+    """The accounts of one node, as `users --json` prints them."""
+
     node: str
-    status: str
-    """`ok`, `partial` (without root), `failed` or `unreachable`."""
+    status: Status
+    """PARTIAL if the login could not become root."""
     error: str = ""
     accounts: tuple[Account, ...] = ()
     directory: str = ""
     """A service such as `sss`, whose accounts are listed only if they have a home in /home."""
+
+    @classmethod
+    def from_outcome(cls, outcome: Outcome[NodeAccounts]) -> NodeAccounts:
+        found = outcome.value or cls(outcome.node, outcome.status)
+        return replace(found, status=outcome.status, error=outcome.message)
 
     @property
     def note(self) -> str:
@@ -71,28 +81,42 @@ class NodeAccounts:
         return f"accounts from {self.directory} are listed only if they have a home"
 
 
-async def read_accounts(node: Node, runner: ScriptRunner) -> NodeAccounts:
-    """Without root, return what the login can see."""
+class ListAccounts(Operation[NodeAccounts]):
+    """`gridtui users`. Without root, it returns what the login can see."""
+
+    name = "users"
+    changes = False
+    needs_root = True
+
+    async def inspect(self, node: NodeHandle) -> Outcome[NodeAccounts]:
+        try:
+            return Outcome(node.name, Status.OK, value=await _read_accounts(node, root=True))
+        except ScriptError as refusal:
+            if not refusal.cause.is_sudo:
+                raise
+            visible = await _read_accounts(node, root=False)
+            return Outcome(node.name, Status.PARTIAL, refusal.cause, refusal.message, visible)
+
+
+async def _read_accounts(node: NodeHandle, *, root: bool) -> NodeAccounts:
     script = read_script(Path(__file__).with_suffix(".sh"))
-    done, refusal = await runner.run(node, script, "gridtui-users", root=True, timeout=300), ""
-    if is_sudo_failure(done):
-        done, refusal = await runner.run(node, script, "gridtui-users", timeout=300), done.error
-    if not done.ok:
-        return NodeAccounts(node.name, "unreachable" if done.status is ExecStatus.UNREACHABLE else "failed", done.error)
+    done = await node.run(script, "gridtui-users", root=root, timeout=300)
     accounts = parse_accounts(node.name, done.stdout)
-    return replace(accounts, status="partial", error=refusal) if refusal and not accounts.error else accounts
+    if accounts.error:
+        raise GridtuiError(accounts.error)
+    return accounts
 
 
 def parse_accounts(node: str, output: bytes) -> NodeAccounts:
     text = output.decode("utf-8", "replace")
     if not (text.endswith("\nend\n") and (head := re.search(r"^node ([01]) (\d{1,11}) ?(\w{0,10})$", text, re.M))):
-        return NodeAccounts(node, "failed", "incomplete reply from the node")
+        return NodeAccounts(node, Status.FAILED, "incomplete reply from the node")
     before, *entries = re.split(r"^account ", text, flags=re.M)
     logins: dict[str, list[str]] = defaultdict(list)
     for name, when in re.findall(r"^login (\S+) (\S+)$", before, re.M):
         logins[name].append(when)
     accounts = (_read_account(entry, logins, head[1] == "1", int(head[2])) for entry in entries)
-    return NodeAccounts(node, "ok", "", tuple(filter(None, accounts)), head[3])
+    return NodeAccounts(node, Status.OK, "", tuple(filter(None, accounts)), head[3])
 
 
 def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool, now: int) -> Account | None:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
+from functools import partial
 
-from ..errors import GridtuiError, ProbeError, UsageError
+from ..errors import Cause, GridtuiError, ProbeError, UsageError
 from ..exec import containers
-from ..exec.model import ExecResult, ExecStatus, Task, TaskSummary
-from ..exec.scripts import ScriptRunner
+from ..exec.model import ExecResult, Task
+from ..exec.scripts import SudoSession, explain_failure, is_sudo_failure
 from ..exec.sudo import Ask
 from ..model import clean
 from ..monitor import queries
@@ -19,6 +18,10 @@ from ..monitor.probes import Containers, services
 from ..monitor.probes.services import CONTAINER, MISSING, VERBS, Service, unit_name
 from ..nodes.access import NodeAccess
 from ..ssh import Connection, portable, quote
+from .executor import OperationExecutor
+from .handles import NodeHandle
+from .operation import Operation
+from .outcome import Outcome, Status, choose_status
 
 READ_TIMEOUT = 30.0
 CHANGE_TIMEOUT = 200.0
@@ -33,6 +36,10 @@ class ServiceResult:
     before: Service | None = None
     after: Service | None = None
     error: str = ""
+
+    @classmethod
+    def from_outcome(cls, outcome: Outcome[ServiceResult]) -> ServiceResult:
+        return replace(outcome.value or cls(), error=outcome.message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,16 +75,17 @@ class Services:
     """The units of a started fleet. Reading needs no privileges and raises SshError or ProbeError."""
 
     def __init__(
-        self, access: NodeAccess, connect: Callable[[str], Awaitable[Connection]], run: Callable[..., Awaitable[object]]
+        self, access: NodeAccess, connect: Callable[[str], Awaitable[Connection]], executor: OperationExecutor
     ) -> None:
-        """`run` is `Changes.exec`."""
-        self._access, self._connect, self._run = access, connect, run
+        self._access = access
+        self._connect = connect
+        self._executor = executor
         self._changes: dict[str, list[ServiceChange]] = {}
         self.hidden: set[str] = set()
         """The nodes whose last list lacked root's containers."""
         self._needs_password: set[str] = set()
         """Nodes log each refused `sudo -n`, so it is not repeated."""
-        self._runner: ScriptRunner | None = None
+        self._sudo: SudoSession | None = None
 
     async def units(self, node: str) -> tuple[Service, ...]:
         """List a node's services, sockets, timers and paths, and its failed units of any type."""
@@ -87,7 +95,7 @@ class Services:
         """Return a node's units and containers, and why some of them cannot be listed."""
         listed = await self._list_containers(node)
         services = tuple(containers.describe_containers(listed).values())
-        errors = [error for error in listed.errors if not (listed.is_partial and "permission denied" in error)]
+        errors = list(listed.faults if listed.is_partial else listed.errors)
         try:
             services += await self.units(node)
         except ProbeError as error:
@@ -112,11 +120,12 @@ class Services:
         access, may_sudo = self._access, self._access.settings.posture.sudo
         listed = await queries.list_containers(await self._connect(node), may_sudo and node not in self._needs_password)
         if not (may_sudo and access.ask_sudo and access.ask_sudo.is_known):
-            self._runner = None
+            self._sudo = None
         elif listed.is_partial:
-            self._runner = self._runner or access.create_runner()  # it remembers which nodes refuse the password
+            self._sudo = self._sudo or SudoSession(access.ask_sudo)  # it remembers which nodes refuse the password
             self._needs_password.add(node)
-            listed = await containers.add_root_containers(listed, access.nodes[node], self._runner)
+            run_script = partial(access.create_runner(self._sudo).run, access.nodes[node])
+            listed = await containers.add_root_containers(listed, run_script)
         (self.hidden.add if listed.is_partial else self.hidden.discard)(node)
         self._needs_password |= self.hidden
         return listed
@@ -142,70 +151,117 @@ class Services:
 
         `targets` maps nodes to their result of `show`, which resolves aliases: `sshd` is `ssh.service` on Debian.
         """
-        self._access.require_writable()
-        is_container = unit_name(unit).startswith(CONTAINER)
-        if verb not in (verbs := containers.VERBS if is_container else VERBS):
-            raise UsageError(f"unknown service action `{clean(verb, 40)}`", hint=f"use one of {', '.join(verbs)}")
-        groups: dict[Task, list[str]] = {}
-        for node, service in targets.items():
-            groups.setdefault(_build_task(verb, service.name, service.engine, service.needs_sudo), []).append(node)
+        operation: Operation[ServiceResult]
+        if unit_name(unit).startswith(CONTAINER):
+            operation = ChangeContainer(verb, targets, lambda node: self.show(node, unit))
+        else:
+            operation = ChangeUnit(verb, targets)
         change = ServiceChange(verb, frozenset(targets))
-        self._changes.setdefault(unit_name(unit), []).append(change)
-
-        readers: list[asyncio.Task[None]] = []
-
-        async def read_back(outcome: ExecResult) -> None:
-            error = "" if outcome.ok else outcome.error or clean(outcome.stderr.strip().rpartition(b"\n")[2], 300)
-            error, after = error or f"exit status {outcome.exit}" * (not outcome.ok), None
-            if outcome.exit is not None and not error.startswith("sudo"):
-                with suppress(GridtuiError):
-                    after = await self.show(outcome.node, unit)
-                error = error or (_explain_surprise(verb, after) if after else "result unknown: cannot list it")
-            report(outcome.node, ServiceResult(targets[outcome.node], after, error))
-
-        def record(outcome: ExecResult) -> None:
-            if is_container:
-                readers.append(asyncio.create_task(read_back(outcome)))
-                return
-            result, known = _parse_result(verb, outcome), targets[outcome.node]
-            if result.after:  # read as root, so it does not describe the login
-                after = replace(result.after, needs_sudo=known.needs_sudo, affects_access=known.affects_access)
-                result = replace(result, after=after)
-            report(outcome.node, result)
 
         def report(node: str, result: ServiceResult) -> None:
             change.results[node] = result
             on_result(node, result)
 
-        async def run(task: Task, nodes: Sequence[str]) -> None:
-            known = [node for node in nodes if node in self._access.nodes]
-            for node in {*nodes} - {*known}:
-                record(ExecResult(node, ExecStatus.SKIPPED, error="no longer in the inventory"))
-            await self._run(task, names=known, on_result=record, ask=ask)
+        async def begin(plans: object) -> bool:
+            self._changes.setdefault(unit_name(unit), []).append(change)
+            for node in targets.keys() - set(names):
+                report(node, ServiceResult(error="no longer in the inventory"))
+            return True
 
-        await asyncio.gather(*(run(task, nodes) for task, nodes in groups.items()))
-        await asyncio.gather(*readers)
+        names = [node for node in targets if node in self._access.nodes]
+        await self._executor.run(
+            operation,
+            names,
+            confirm=begin,
+            on_result=lambda outcome: report(outcome.node, ServiceResult.from_outcome(outcome)),
+            ask=ask,
+        )
         return change
 
 
-@lru_cache(16)
-def _build_task(verb: str, name: str, engine: str, sudo: bool) -> Task:
-    if engine:
-        text = quote(engine, verb, "--", name.removeprefix(CONTAINER))
+class ChangeUnit(Operation[ServiceResult]):
+    """Runs `systemctl VERB`. `targets` has the unit as each node has just shown it. Raises UsageError for an unknown verb."""
+
+    name = "service"
+    changes = True
+
+    def __init__(self, verb: str, targets: Mapping[str, Service]) -> None:
+        _require_verb(verb, VERBS)
+        self.needs_root = any(service.needs_sudo for service in targets.values())
+        self._verb = verb
+        self._targets = targets
+
+    def describe_change(self, plan: Outcome[ServiceResult]) -> str:
+        unit = self._targets[plan.node]
+        return _add_sudo(f"systemctl {self._verb} {unit.name}", unit)
+
+    async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
+        known = self._targets[node.name]
+        command = _command(self._verb, unit_name(known.name))
+        done = await node.execute(Task(command, sudo=known.needs_sudo, timeout=CHANGE_TIMEOUT))
+        try:
+            before, after, error = services.parse_change(done.stdout)
+        except ProbeError as problem:
+            error = done.error or str(problem)
+            has_started = done.left or b"\n@\n" in done.stdout
+            return _build_outcome(done, ServiceResult(), f"result unknown: {error}" if has_started else error)
+        error = error or _explain_surprise(self._verb, after)
+        # It was read as root, so it does not describe the login.
+        after = replace(after, needs_sudo=known.needs_sudo, affects_access=known.affects_access)
+        return _build_outcome(done, ServiceResult(before, after), error)
+
+
+class ChangeContainer(Operation[ServiceResult]):
+    """Runs `docker VERB` or `podman VERB`, like `ChangeUnit`. `read_back` shows the container on a node."""
+
+    name = "service"
+    changes = True
+
+    def __init__(
+        self, verb: str, targets: Mapping[str, Service], read_back: Callable[[str], Awaitable[Service]]
+    ) -> None:
+        _require_verb(verb, containers.VERBS)
+        self.needs_root = any(service.needs_sudo for service in targets.values())
+        self._verb = verb
+        self._targets = targets
+        self._read_back = read_back
+
+    def describe_change(self, plan: Outcome[ServiceResult]) -> str:
+        container = self._targets[plan.node]
+        return _add_sudo(self._format_command(container), container)
+
+    def _format_command(self, container: Service) -> str:
+        return quote(container.engine, self._verb, "--", container.name.removeprefix(CONTAINER))
+
+    async def apply(self, node: NodeHandle, plan: Outcome[ServiceResult]) -> Outcome[ServiceResult]:
+        before = self._targets[node.name]
         # The pause lets a container that cannot run exit before it is read back.
-        command = "exec " + portable(f"PATH=$PATH:/snap/bin; cd /; {text} && sleep 1")
-        return Task(command, sudo=sudo, timeout=CHANGE_TIMEOUT, summary=TaskSummary("service", text, lambda _: True))
-    summary = TaskSummary("service", f"systemctl {verb} {name}", lambda done: not _parse_result(verb, done).error)
-    return Task(_command(verb, unit_name(name)), sudo=sudo, timeout=CHANGE_TIMEOUT, summary=summary)
+        script = f"PATH=$PATH:/snap/bin; cd /; {self._format_command(before)} && sleep 1"
+        done = await node.execute(Task(f"exec {portable(script)}", sudo=before.needs_sudo, timeout=CHANGE_TIMEOUT))
+        error = "" if done.ok else explain_failure(done)
+        if done.exit is None or is_sudo_failure(done):
+            return _build_outcome(done, ServiceResult(before), error)
+        try:
+            after = await self._read_back(node.name)
+        except GridtuiError:
+            return _build_outcome(done, ServiceResult(before), error or "result unknown: cannot list it")
+        return _build_outcome(done, ServiceResult(before, after), error or _explain_surprise(self._verb, after))
 
 
-def _parse_result(verb: str, outcome: ExecResult) -> ServiceResult:
-    try:
-        before, after, error = services.parse_change(outcome.stdout)
-    except ProbeError as problem:
-        unknown = "result unknown: " if outcome.left or b"\n@\n" in outcome.stdout else ""
-        return ServiceResult(error=unknown + (outcome.error or str(problem)))
-    return ServiceResult(before, after, error or _explain_surprise(verb, after))
+def _require_verb(verb: str, verbs: Sequence[str]) -> None:
+    if verb not in verbs:
+        raise UsageError(f"unknown service action `{clean(verb, 40)}`", hint=f"use one of {', '.join(verbs)}")
+
+
+def _add_sudo(command: str, service: Service) -> str:
+    return f"sudo {command}" if service.needs_sudo else command
+
+
+def _build_outcome(done: ExecResult, states: ServiceResult, error: str) -> Outcome[ServiceResult]:
+    if not error:
+        return Outcome(done.node, Status.CHANGED, value=states)
+    cause = done.cause or Cause.FAILED
+    return Outcome(done.node, choose_status(cause), cause, error, states)
 
 
 def _explain_surprise(verb: str, after: Service) -> str:

@@ -8,12 +8,19 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from ..exec import ExecStatus
-from ..exec.scripts import ScriptRunner, read_script
-from ..model import Node, Sample, clean, size
+from .._base.causes import parse_cause
+from ..errors import Cause, UsageError
+from ..exec.scripts import read_script
+from ..model import Layer, Sample, clean, size
 from ..ssh import quote
+from .handles import NodeBatch, NodeHandle
+from .operation import Operation
+from .outcome import Outcome, Status, choose_status
+
+if TYPE_CHECKING:
+    from ..monitor import Examination
 
 BLOCK = 512
 MAX_LINES = 500_000
@@ -99,9 +106,9 @@ class SpaceReport:
 
     node: str
     path: str
-    status: str = "running"
-    """Later `ok`, `failed` or `unreachable`."""
+    status: Status = Status.RUNNING
     error: str = ""
+    cause: Cause | None = None
     mount: str = ""
     type: str = ""
     used: int = 0
@@ -126,9 +133,23 @@ class SpaceReport:
         return self.directories.get(self.path) or Directory(0, 0, {})
 
     @property
+    def is_running(self) -> bool:
+        return self.status is Status.RUNNING
+
+    @property
+    def root_sees_more(self) -> bool:
+        """Whether the login could not read everything."""
+        is_denied = bool(self.unreadable) or self.cause is Cause.PERMISSION_DENIED
+        return is_denied and not self.is_root
+
+    def fail(self, cause: Cause, error: str) -> None:
+        self.cause = cause
+        self.error = error
+
+    @property
     def unexplained(self) -> int | None:
         """The bytes that df counts beyond the files that were found. Known only for a whole file system."""
-        if self.status != "ok" or self.path != self.mount:
+        if self.status is not Status.OK or self.path != self.mount:
             return None
         return self.used - self.top.bytes - sum(file.bytes for file in self.deleted)
 
@@ -221,9 +242,10 @@ class SpaceReader:
             (report.unreadable if word == "unreadable" else report.other_systems).append(self._locate(rest))
             report.unreadable_count = len(report.unreadable)
         elif word == "growing":
-            report.error = f"the result is partial: {clean(self._locate(rest), 200)} grows as fast as it is counted"
-        elif word == "error":
-            report.error = report.error or clean(rest, 300)
+            directory = clean(self._locate(rest), 200)
+            report.fail(Cause.FAILED, f"the result is partial: {directory} grows as fast as it is counted")
+        elif word == "error" and not report.error:
+            report.fail(parse_cause(rest) or Cause.FAILED, clean(rest, 300))
 
     def _read_amount(self, word: str, number: int, rest: str) -> None:
         report = self._report
@@ -261,26 +283,77 @@ def identify_cache(node: str, path: str, used: int) -> Cache | None:
     return None
 
 
-async def measure_space(
-    report: SpaceReport, node: Node, runner: ScriptRunner, *, root: bool, on_change: Callable[[], object]
-) -> None:
-    """Fill `report`, which names the directory. A relative one starts at the login's home."""
-    reader, path = SpaceReader(report, on_change), re.sub(r"^~(/+|$)", "./", report.path)
-    names = "/".join(pattern.rpartition("/")[2] for pattern in CACHES)
-    script = read_script(Path(__file__).with_suffix(".sh"))
-    done = await runner.run(
-        node, script, "gridtui-du", path, names, root=root, timeout=TIME_LIMIT, limit=1 << 14, on_lines=reader.feed
-    )
-    if done.status is ExecStatus.TIMEOUT:
-        report.error = (
-            f"the result is partial: stopped after {TIME_LIMIT // 60} minutes; fix: measure a smaller directory"
+class MeasureSpace(Operation[SpaceReport]):
+    """`gridtui du`. A relative `path` starts at the login's home; without one, each node's fullest file system is measured."""
+
+    name = "du"
+    changes = False
+
+    def __init__(
+        self, path: str | None = None, *, sudo: bool = False, on_change: Callable[[SpaceReport], object] | None = None
+    ) -> None:
+        """`on_change` gets a node's report each time that it has grown. Raises UsageError."""
+        if path is not None and not path.strip():
+            raise UsageError("the path is empty")
+        self.needs_root = sudo
+        self.reports: dict[str, SpaceReport] = {}
+        """They remain after a stop request, with what was counted until then."""
+        self._path = path
+        self._on_change = on_change
+
+    async def inspect_all(self, batch: NodeBatch[SpaceReport]) -> Sequence[Outcome[SpaceReport]]:
+        exams = {} if self._path else await batch.examine()
+        for node in batch.nodes:
+            self.reports.setdefault(node.name, self._create_report(node.name, exams.get(node.name)))
+        return await batch.inspect(self.inspect)
+
+    def _create_report(self, name: str, exam: Examination | None) -> SpaceReport:
+        sample = exam.sample if exam else None
+        report = SpaceReport(name, self._path or find_fullest(sample))
+        if exam and not exam.reach.up:
+            report.fail(_find_reach_cause(exam), exam.reach.error)
+        return report
+
+    async def inspect(self, node: NodeHandle) -> Outcome[SpaceReport]:
+        report = self.reports[node.name]
+        if report.cause is None:  # a login that was just rejected is not repeated
+            await self._measure(node, report)
+        report.status = choose_status(report.cause) if report.cause else Status.OK
+        self._announce(report)
+        return Outcome(node.name, report.status, report.cause, report.error, report)
+
+    async def _measure(self, node: NodeHandle, report: SpaceReport) -> None:
+        reader = SpaceReader(report, lambda: self._announce(report))
+        path = re.sub(r"^~(/+|$)", "./", report.path)
+        cache_names = "/".join(pattern.rpartition("/")[2] for pattern in CACHES)
+        done = await node.run(
+            read_script(Path(__file__).with_suffix(".sh")),
+            *("gridtui-du", path, cache_names),
+            root=self.needs_root,
+            check=False,
+            timeout=TIME_LIMIT,
+            limit=1 << 14,
+            on_lines=reader.feed,
         )
-    elif done.error:
-        report.error = done.error
-    elif not report.error and not reader.has_ended:
-        report.error = "incomplete reply from the node"
-    report.status = "unreachable" if done.status is ExecStatus.UNREACHABLE else "failed" if report.error else "ok"
-    if cache := identify_cache(node.name, report.path, report.top.bytes):
-        report.caches.append(cache)
-    report.caches.sort(key=lambda cache: -cache.bytes)
-    on_change()
+        if done.cause is Cause.TIMEOUT:
+            fix = "fix: measure a smaller directory"
+            report.fail(done.cause, f"the result is partial: stopped after {TIME_LIMIT // 60} minutes; {fix}")
+        elif done.cause is Cause.FAILED:
+            report.fail(parse_cause(done.stderr.decode(errors="replace")) or Cause.FAILED, done.error)
+        elif done.cause:
+            report.fail(done.cause, done.error)
+        elif not report.error and not reader.has_ended:
+            report.fail(Cause.FAILED, "incomplete reply from the node")
+        if cache := identify_cache(node.name, report.path, report.top.bytes):
+            report.caches.append(cache)
+        report.caches.sort(key=lambda cache: -cache.bytes)
+
+    def _announce(self, report: SpaceReport) -> None:
+        if self._on_change:
+            self._on_change(report)
+
+
+def _find_reach_cause(exam: Examination) -> Cause:
+    if exam.setup_error:
+        return exam.setup_error.cause
+    return Cause.LOGIN_REJECTED if exam.reach.failed is Layer.LOGIN else Cause.UNREACHABLE

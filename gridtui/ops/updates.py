@@ -1,43 +1,39 @@
-"""The updates of one node: list them, plan an upgrade, start it, and read its outcome. `fleet/upgrades.py` takes the nodes in turn."""
+"""The updates of one node: list them, plan an upgrade, start it, and read its outcome. `upgrades.py` takes the nodes in turn."""
 
 from __future__ import annotations
 
 import asyncio
 import fnmatch
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import Literal
 
-from ..errors import GridtuiError, ProbeError
-from ..exec import ExecResult, ExecStatus
-from ..exec.scripts import ScriptRunner
-from ..model import Node, clean, duration
+from ..errors import Cause, GridtuiError, ProbeError
+from ..exec import ExecStatus
+from ..model import clean, duration
 from ..monitor.probes import updates as probe
 from ..monitor.probes.updates import NAME, PackageUpdate, PendingUpdates, find_error, split_sections
 from ..playbooks.catalogue import shipped
 from ..ssh import quote
+from .handles import NodeHandle
 from .kernels import Kernels, has_module_driver, is_module_metapackage, list_held_metapackages, parse_kernels
+from .operation import Operation
+from .outcome import Outcome, ScriptError, Status, choose_status
 
 LOG = "/var/lib/gridtui-upgrade/log"
 RECONNECT = 600.0
 """Seconds for which a node may stay away during its upgrade."""
+MAX_REFRESHES = 16
+"""Nodes that download their lists at once."""
 _UNKNOWN_KERNEL = "unknown"
 """What hold.sh of the role `updates` records instead of a release if its simulation fails."""
 _INST = re.compile(rf"^Inst ({NAME}) (?:\[(\S+)\] )?\((\S+)", re.M | re.A)
 _REMV = re.compile(rf"^Remv ({NAME}) \[(\S+)\]", re.M | re.A)
 _KMOD = re.compile(r"kmod-nvidia|nvidia.*-kmod$")
 _DNF_ROW = re.compile(rf"^ ({NAME})\s+\S+\s+(?:0:)?(\S+)\s+\S+\s+[\d.]+ +\w* *$", re.M | re.A)
-
-
-class ScriptError(GridtuiError):
-    """A step failed on the node."""
-
-    def __init__(self, result: ExecResult) -> None:
-        super().__init__(result.error)
-        self.status = "unreachable" if result.status is ExecStatus.UNREACHABLE else "failed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,10 +72,10 @@ class Upgrade:
 
 @dataclass(frozen=True, slots=True)
 class NodeUpdates:
-    """What a node reports. Without `pending`, the status is `failed` or `unreachable`."""
+    """What a node reports. Without `pending`, it could not be asked."""
 
     node: str
-    status: str
+    status: Status
     error: str = ""
     pending: PendingUpdates | None = None
     reboot: str = ""
@@ -92,6 +88,20 @@ class NodeUpdates:
     """The kernel that boots next, if it lacks a GPU's module that the running one has."""
     needs_kmod: bool = False
     """Whether NVIDIA's module comes prebuilt in an rpm package, so that kernels count as GPU drivers."""
+    cause: Cause | None = None
+
+    @classmethod
+    def from_outcome(cls, outcome: Outcome[NodeUpdates]) -> NodeUpdates:
+        return outcome.value or cls(outcome.node, outcome.status, outcome.message, cause=outcome.cause)
+
+    @classmethod
+    def from_error(cls, node: str, error: GridtuiError) -> NodeUpdates:
+        return cls(node, choose_status(error.cause), error.message, cause=error.cause)
+
+    @property
+    def is_up_to_date(self) -> bool:
+        """Whether there is nothing to install, and no reason to doubt that."""
+        return not self._describe_obstacle() and self.pending is not None and self.pending.count().get("updates") == 0
 
     @property
     def packages(self) -> tuple[PackageUpdate, ...]:
@@ -125,6 +135,9 @@ class NodeUpdates:
 
     def describe(self) -> str:
         """Return what matters most about the node."""
+        return "up to date" if self.is_up_to_date else self._describe_obstacle()
+
+    def _describe_obstacle(self) -> str:
         if self.pending is None or self.error:
             return self.error
         if self.last and self.last.state == "running":
@@ -141,7 +154,7 @@ class NodeUpdates:
             return self.pending.warning
         if not self.pending.knows_security:
             return "no package source marks its security updates"
-        return "up to date" if self.pending.count().get("updates") == 0 else ""
+        return ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,39 +245,70 @@ def _read_held_kernels(sections: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(clean(release, 100) for release in sections.get("held_kernels", "").split()))
 
 
+class ListUpdates(Operation[NodeUpdates]):
+    """`gridtui updates`: what the package lists show, however old they are."""
+
+    name = "updates"
+    changes = False
+
+    async def inspect(self, node: NodeHandle) -> Outcome[NodeUpdates]:
+        report = await Updater(node).list()
+        return Outcome(node.name, report.status, report.cause, report.error, report)
+
+
+class RefreshUpdates(Operation[NodeUpdates]):
+    """`gridtui updates --refresh`: downloads the package lists, then lists the updates."""
+
+    name = "updates"
+    changes = True
+    needs_root = True
+    is_interruptible = True
+
+    def __init__(self) -> None:
+        self._slots = asyncio.Semaphore(MAX_REFRESHES)
+
+    def describe_change(self, plan: Outcome[NodeUpdates]) -> str:
+        return "refresh the package lists"
+
+    async def apply(self, node: NodeHandle, plan: Outcome[NodeUpdates]) -> Outcome[NodeUpdates]:
+        async with self._slots:
+            report = await Updater(node).list(refresh=True)
+        status = report.status if report.cause else Status.CHANGED
+        return Outcome(node.name, status, report.cause, report.error, report)
+
+
 class Updater:
-    """Only `list` turns a failure into a result. The other methods raise GridtuiError."""
+    """The package manager of one node. Only `list` turns a failure into a result. The other methods raise GridtuiError."""
 
-    def __init__(self, runner: ScriptRunner) -> None:
-        self._runner = runner
+    def __init__(self, node: NodeHandle) -> None:
+        self._node = node
 
-    async def _run(self, node: Node, verb: str, *lists: Iterable[str], timeout: float = 400) -> bytes:
-        script = f"program={quote(_read_script())}\n" * (verb == "start") + _read_script()
+    async def _run(self, verb: str, *lists: Iterable[str], timeout: float = 400) -> bytes:
+        script = f'{_read_script()}\nshift; main "$@"'
+        if verb == "start":
+            script = f"program={quote(_read_script())}\n{script}"
         arguments = "gridtui-updates", verb, *map(" ".join, lists)
-        done = await self._runner.run(
-            node, f'{script}\nshift; main "$@"', *arguments, root=verb != "list", timeout=timeout
-        )
-        if not done.ok:
-            raise ScriptError(done)
+        done = await self._node.run(script, *arguments, root=verb != "list", timeout=timeout)
         return done.stdout
 
-    async def list(self, node: Node, *, refresh: bool = False) -> NodeUpdates:
-        """If the refresh fails, the old lists are read, and the status is `failed`."""
-        error = ""
+    async def _refresh(self) -> GridtuiError | None:
+        """Download the package lists, and return why that has failed. Raises ScriptError if the node is unreachable."""
         try:
-            if refresh:
-                try:
-                    output = (await self._run(node, "refresh", timeout=900)).decode("utf-8", "replace")
-                    error = find_error(output) if re.search("^(E|Error): ", output, re.M) else ""
-                except ScriptError as failure:
-                    if failure.status == "unreachable":
-                        raise
-                    error = failure.message
-            sections = split_sections(await self._run(node, "list"))
+            output = (await self._run("refresh", timeout=900)).decode("utf-8", "replace")
+        except ScriptError as failure:
+            if failure.cause.is_connection:
+                raise
+            return failure
+        return GridtuiError(find_error(output)) if re.search("^(E|Error): ", output, re.M) else None
+
+    async def list(self, *, refresh: bool = False) -> NodeUpdates:
+        """If the refresh fails, the old lists are read, and the status is FAILED."""
+        try:
+            refusal = await self._refresh() if refresh else None
+            sections = split_sections(await self._run("list"))
             pending = await asyncio.to_thread(probe.parse_updates, sections)
         except (ScriptError, ProbeError) as failure:
-            return NodeUpdates(node.name, getattr(failure, "status", "failed"), failure.message)
-        error = error and f"cannot refresh the package lists: {error}"
+            return NodeUpdates.from_error(self._node.name, failure)
         reboot = clean(sections.get("reboot", "").strip(), 200)
         last, units = parse_upgrade(sections), tuple(sections.get("failing", "").split())
         needs_kmod = "kmod" in sections
@@ -272,9 +316,9 @@ class Updater:
         if needs_kmod:
             held_kernels = _list_kernel_versions(_select_packages(pending.packages, "updates_dnf_kernels"))
         return NodeUpdates(
-            node.name,
-            "failed" if error else "ok",
-            error,
+            self._node.name,
+            Status.FAILED if refusal else Status.OK,
+            f"cannot refresh the package lists: {refusal.message}" if refusal else "",
             pending,
             reboot,
             last,
@@ -282,13 +326,15 @@ class Updater:
             held_kernels=held_kernels,
             kernel_without_gpu=clean(sections.get("no_gpu", "").strip(), 100),
             needs_kmod=needs_kmod,
+            cause=refusal.cause if refusal else None,
         )
 
-    async def plan(self, node: Node, before: NodeUpdates, *, security: bool, drivers: bool) -> UpgradePlan:
+    async def plan(self, before: NodeUpdates, *, security: bool, drivers: bool) -> UpgradePlan:
         assert before.pending
         if security and not before.pending.knows_security:
             raise GridtuiError(
-                before.error or "no package source marks its security updates; fix: leave out --security"
+                before.error or "no package source marks its security updates; fix: leave out --security",
+                cause=before.cause,
             )
         manager = before.pending.system.manager
         kernels = _select_packages(before.packages, "updates_dnf_kernels") if before.needs_kmod else ()
@@ -297,10 +343,10 @@ class Updater:
         wanted = [package for package in before.packages if package.security or not security]
         waits_for_reboot = bool(gpu_names) and not drivers
         keep = gpu_names if waits_for_reboot else ()
-        simulation = await self._simulate(node, before, wanted, keep)
+        simulation = await self._simulate(before, wanted, keep)
         if drivers and kernels and _leaves_out_kmod(before.packages, simulation.install):
             keep = tuple(package.name for package in kernels)
-            simulation = await self._simulate(node, before, wanted, keep)
+            simulation = await self._simulate(before, wanted, keep)
 
         is_driver_held = False
         if drivers and gpu_names:
@@ -310,7 +356,7 @@ class Updater:
             is_driver_held = is_unsafe or (is_kept_back and bool(simulation.kernels.packages))
             if is_driver_held or simulation.held_kernels:
                 # Given the choice, apt prefers the new driver, and then drops the modules for the installed one.
-                with_old_driver = await self._simulate(node, before, wanted, gpu_names)
+                with_old_driver = await self._simulate(before, wanted, gpu_names)
                 if is_unsafe or set(with_old_driver.install) - set(simulation.install):
                     keep = gpu_names
                     simulation = with_old_driver
@@ -334,29 +380,27 @@ class Updater:
             before, install, gpu_names, left, held_kernels, waits_for_reboot, driver_hold, simulation.kernels
         )
 
-    async def _simulate(
-        self, node: Node, before: NodeUpdates, wanted: Iterable[PackageUpdate], keep: Sequence[str]
-    ) -> _Simulation:
+    async def _simulate(self, before: NodeUpdates, wanted: Iterable[PackageUpdate], keep: Sequence[str]) -> _Simulation:
         """Return what the package manager would install, and the kernels that the node leaves out."""
         assert before.pending
         possible = [package.name for package in wanted if package.state != "held" and package.name not in keep]
         if list_held_metapackages(before.packages):  # the new module would pull in the kernel that is held
             possible = [name for name in possible if not is_module_metapackage(name)]
-        sections = split_sections(await self._run(node, "plan", keep, possible))
+        sections = split_sections(await self._run("plan", keep, possible))
         kernels = parse_kernels(sections, before.pending.system.manager)
         return _Simulation(parse_plan(sections, before.packages), _read_held_kernels(sections), kernels)
 
-    async def start(self, node: Node, plan: UpgradePlan, *, drivers: bool, continues: bool) -> None:
+    async def start(self, plan: UpgradePlan, *, drivers: bool, continues: bool) -> None:
         keep = () if drivers else plan.drivers
         wanted = [package.name for package in plan.install if package.old and package.name not in keep]
-        await self._run(node, "start", keep, wanted, plan.drivers, ["1"] * continues)
+        await self._run("start", keep, wanted, plan.drivers, ["1"] * continues)
 
-    async def blame(self, node: Node, before: NodeUpdates) -> None:
+    async def blame(self, before: NodeUpdates) -> None:
         """Record the units that have failed since `before` as part of the last upgrade, so that the next run stops too."""
-        await self._run(node, "blame", before.failed_units)
+        await self._run("blame", before.failed_units)
 
-    async def wait(self, node: Node, on_step: Callable[[str], None]) -> NodeUpdates:
-        """Return once no upgrade runs on the node. Reconnects; raises ScriptError if the node stays away."""
+    async def wait(self) -> NodeUpdates:
+        """Return once no upgrade runs on the node. Reconnects; raises GridtuiError if the node stays away."""
         script, attempts, deadline = f'{_read_script()}\nshift; main "$@"', 0, 0.0
 
         def on_lines(_: str, stream: str, lines: Sequence[bytes]) -> None:
@@ -364,23 +408,27 @@ class Updater:
             attempts = 0
             for line in lines:
                 if line.startswith(b"step "):
-                    on_step(clean(line[5:], 200))
+                    self._node.report(clean(line[5:], 200))
 
         while True:
-            done = await self._runner.run(
-                node, script, "gridtui-updates", "wait", timeout=None, limit=4096, on_lines=on_lines
+            done = await self._node.run(
+                script, "gridtui-updates", "wait", check=False, timeout=None, limit=4096, on_lines=on_lines
             )
-            updates = await self.list(node) if done.status is not ExecStatus.UNREACHABLE else None
-            if updates and updates.status != "unreachable" and not (updates.last and updates.last.state == "running"):
+            updates = await self.list() if done.status is not ExecStatus.UNREACHABLE else None
+            if (
+                updates
+                and updates.status is not Status.UNREACHABLE
+                and not (updates.last and updates.last.state == "running")
+            ):
                 return updates
             if not attempts:
-                on_step("lost the connection; the upgrade goes on")
+                self._node.report("lost the connection; the upgrade goes on")
                 deadline = asyncio.get_running_loop().time() + RECONNECT
             if done.layer == "login" or asyncio.get_running_loop().time() > deadline:
-                raise ScriptError(replace(done, status=ExecStatus.UNREACHABLE, error=f"outcome unknown: {done.error}"))
+                raise GridtuiError(f"outcome unknown: {done.error}", cause=Cause.UNREACHABLE)
             attempts += 1
             await asyncio.sleep(min(attempts, 10))
-            self._runner.pool.wake(node)
+            self._node.reconnect()
 
 
 def _leaves_out_kmod(pending: Iterable[PackageUpdate], install: Iterable[PackageUpdate]) -> bool:

@@ -239,7 +239,7 @@ class Replay:
     def jobs(self) -> Any:
         return self.require_writable()
 
-    audit = services = files = forwards = changes = updates = reboots = jobs
+    audit = services = files = forwards = changes = operations = jobs
 
     def _refuse(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
@@ -247,7 +247,7 @@ class Replay:
     async def _refuse_later(self, *_: Any, **__: Any) -> Any:
         self.require_writable()
 
-    retry = playbooks = playbook_runs = logs = create_runner = _refuse
+    retry = playbooks = playbook_runs = logs = _refuse
     top = list_uses = journal = containers = posture = reload = mute = unmute = find_sudo_password = _refuse_later
 
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-import time
 from collections.abc import Iterator, Sequence
-from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
@@ -13,14 +11,13 @@ import click
 
 from ...errors import UsageError
 from ...model import clean, size
-from .. import exits, output, passwords
-from ..base import CliContext, as_json, run, selection_options, subcommand
+from .. import output, passwords
+from ..base import CliContext, as_json, selection_options, subcommand
 from ..fixes import format_command
-from ..targets import choose_nodes
+from ..operations import open_fleet, print_document, run_operation
 
 if TYPE_CHECKING:
-    from ...fleet.core import FleetCore
-    from ...ops.space import SpaceReport
+    from ...ops.space import MeasureSpace, SpaceReport
 
 MAX_ROWS = 10
 """Of the top directory, of the owners and of the caches."""
@@ -34,9 +31,7 @@ SHARE = 0.05
 @passwords.sudo_options
 @as_json
 @click.argument("path", required=False, type=click.UNPROCESSED)
-def command(
-    context: CliContext, where: str, exclude: str, sudo: bool, path: str | None, as_json: bool, **values: Any
-) -> int:
+def command(context: CliContext, sudo: bool, path: str | None, as_json: bool, **options: Any) -> int:
     """Show the space below PATH by directory and by owner. The default is each node's fullest file system.
 
     It stays on one file system and runs at idle priority. It explains the difference from df, and names known caches with the command that
@@ -45,66 +40,37 @@ def command(
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
     from ...exec.misplaced import names_nodes
+    from ...ops.space import MeasureSpace
 
-    passwords.require_sudo(sudo, values["ask_become_pass"], values["become_password_fd"])
-    fleet = context.prompting_fleet()
-    if path is not None and not path.strip():
-        raise UsageError("the path is empty")
-    if path and not where and "/" not in (nodes := path.partition(":")[0]) and names_nodes(nodes, fleet.inventory):
-        fix = format_command(context, "du", "-w", nodes, *filter(None, path.partition(":")[2:]))
+    passwords.require_sudo(sudo, options["ask_become_pass"], options["become_password_fd"])
+    operation: MeasureSpace = MeasureSpace(path, sudo=sudo, on_change=lambda report: _show_progress(report, operation))
+    fleet = open_fleet(context, options)
+    nodes, _, directory = (path or "").partition(":")
+    if path and not options["where"] and "/" not in nodes and names_nodes(nodes, fleet.inventory):
+        fix = format_command(context, "du", "-w", nodes, *filter(None, [directory]))
         raise UsageError(f"`{clean(path)}` would be a path and select no nodes", hint=f"fix: {fix}")
-    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-    reports: list[SpaceReport] = []
-    try:
-        run(_measure(fleet, where, exclude, path, sudo, reports))
-        is_stopped = False
-    except KeyboardInterrupt:
-        is_stopped = True
-    output.progress("")
+    ending = run_operation(fleet, operation, options)
+    reports = list(operation.reports.values())
     if as_json:
-        output.document({"schema": 1, "time": time.time(), "nodes": [*map(_encode, reports)]}, ascii_only=True)
+        print_document([_encode(report) for report in reports], ascii_only=True)
     elif sections := ["\n".join(_format_report(report)) for report in reports if report.directories]:
         output.data("\n\n".join(sections))
     output.flush()
     for report in reports:
         if report.error:
             output.warning(f"{report.node}: {report.error}")
-    if denied := [
-        report.node
-        for report in reports
-        if not (sudo or report.is_root) and (report.unreadable or "ion denied" in report.error)
-    ]:
+    denied = [report.node for report in reports if report.root_sees_more]
+    if denied and not sudo:
         fix = format_command(context, "du", "--sudo", "-w", fleet.fold(denied), *filter(None, [path]))
         output.note(clean(f"to see everything: {fix}"))
-    if is_stopped:
-        return exits.INTERRUPTED
-    return exits.choose_status({report.status for report in reports})
+    return ending.choose_status()
 
 
-async def _measure(
-    fleet: FleetCore, where: str, exclude: str, path: str | None, sudo: bool, reports: list[SpaceReport]
-) -> None:
-    import asyncio
-
-    from ...ops.space import SpaceReport, find_fullest, measure_space
-
-    def show(report: SpaceReport) -> None:
-        largest = ", ".join(f"{entry.name} {size(entry.bytes)}" for entry in report.top.list_entries()[:4])
-        running = sum(other.status == "running" for other in reports)
-        text = f"{report.node}:{report.path}: {size(report.top.bytes)} so far: {largest}"
-        output.progress(clean(f"{running} nodes at work; " * (running > 1) + text))
-
-    nodes = [fleet.nodes[name] for name in await choose_nodes(fleet, where, exclude)]
-    exams = {} if path else await fleet.selector.examine(names=[node.name for node in nodes])
-    for node in nodes:
-        exam = exams.get(node.name)
-        reports.append(report := SpaceReport(node.name, path or find_fullest(exam.sample if exam else None)))
-        if exam and not exam.reach.up:
-            report.status, report.error = "unreachable", exam.reach.error
-    async with fleet.access.run_scripts(nodes if sudo else ()) as runner, asyncio.TaskGroup() as group:
-        for node, report in zip(nodes, reports, strict=True):
-            if not report.error:
-                group.create_task(measure_space(report, node, runner, root=sudo, on_change=partial(show, report)))
+def _show_progress(report: SpaceReport, operation: MeasureSpace) -> None:
+    largest = ", ".join(f"{entry.name} {size(entry.bytes)}" for entry in report.top.list_entries()[:4])
+    text = f"{report.node}:{report.path}: {size(report.top.bytes)} so far: {largest}"
+    running = sum(other.is_running for other in operation.reports.values())
+    output.progress(clean(f"{running} nodes at work; {text}" if running > 1 else text))
 
 
 def _format_row(used: int | None, text: str) -> str:

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ...errors import UsageError
-from ...model import Node
 from .. import exits, output, passwords
-from ..base import CliContext, Duration, as_json, combine_options, run, selection_options, subcommand
-from ..targets import choose_nodes, confirm_nodes
+from ..base import CliContext, Duration, as_json, combine_options, selection_options, subcommand
+from ..operations import open_fleet, print_document, run_operation
+from ..targets import confirm_nodes
 
 if TYPE_CHECKING:
-    from ...ops.network.power import PowerResult, PowerSwitch
+    from ...ops.operation import Operation
+    from ...ops.outcome import Outcome
 
 
 _power_options = combine_options(
@@ -34,81 +34,76 @@ _power_options = combine_options(
 )
 
 
-@subcommand("wake")
+@subcommand("wake", changes=True)
 @_power_options
-def wake_command(context: CliContext, **options: Any) -> int:
+def wake_command(context: CliContext, timeout: float, **options: Any) -> int:
     """Wake nodes and wait until they accept a login.
 
     Wake-on-LAN is sent from this machine or from a running node on the same network, unless the node has a gridtui_wake_command.
 
     Exits with 0 if all nodes are awake, 1 if some are not, 3 if nothing is selected.
     """
-    return _switch(context, lambda switch, node, _: switch.wake(node), **options)
+    from ...ops.network.power import Wake
+
+    return _switch(context, Wake(timeout), options)
 
 
-@subcommand("sleep")
+@subcommand("sleep", changes=True)
 @_power_options
 @click.option("--off", is_flag=True, help="Power off instead of suspending.")
 @click.option("--force", is_flag=True, help="Also if a node is in use, or could not be woken again.")
 @passwords.sudo_options
 @click.option("--yes", is_flag=True, help="Skip the confirmation for large selections.")
-def sleep_command(context: CliContext, off: bool, force: bool, yes: bool, **options: Any) -> int:
+def sleep_command(context: CliContext, timeout: float, off: bool, force: bool, yes: bool, **options: Any) -> int:
     """Suspend nodes, or run their gridtui_sleep_command. They are then asleep, which raises no alert.
 
     A node stays up if it has a user, a job or load, or if gridtui could not wake it again.
 
     Exits with 0 if all nodes are asleep, 1 if some are not, 3 if nothing is selected.
     """
+    from ...ops.network.power import Sleep
+
     if not options["where"]:
         raise UsageError("select the nodes that are to sleep", hint="gridtui sleep '@*' selects all")
-
-    def sleep(switch: PowerSwitch, node: Node, names: Sequence[str]) -> Awaitable[PowerResult]:
-        return switch.sleep(node, off=off, force=force, others=names)
-
-    return _switch(context, sleep, question="" if yes else "Put to sleep", **options)
+    return _switch(context, Sleep(timeout, off=off, force=force), options, question="" if yes else "Put to sleep")
 
 
-def _switch(
-    context: CliContext,
-    act: Callable[[PowerSwitch, Node, Sequence[str]], Awaitable[PowerResult]],
-    where: str,
-    exclude: str,
-    timeout: float,
-    dry_run: bool,
-    as_json: bool,
-    question: str = "",
-    ask_become_pass: bool = False,
-    become_password_fd: int | None = None,
-) -> int:
-    import asyncio
+def _switch(context: CliContext, operation: Operation[Any], options: dict[str, Any], question: str = "") -> int:
+    """Print one line for each node, as soon as its outcome is known."""
+    from ...ops.network.power import PowerResult
+    from ...ops.outcome import Status
 
-    from ...ops.network.power import PowerSwitch
+    fleet = open_fleet(context, options)
+    is_dry_run = options["dry_run"]
+    waiting: list[str] = []
 
-    fleet = context.prompting_fleet()
-    if not dry_run:
-        fleet.access.require_writable()
-    passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
+    def begin(names: Sequence[str]) -> None:
+        if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=is_dry_run):
+            raise click.exceptions.Exit(exits.INTERRUPTED)
+        waiting.extend(names)
+        output.progress(f"waiting for {fleet.fold(waiting)}")
 
-    async def switch_all() -> int:
-        names = await choose_nodes(fleet, where, exclude)
-        if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=dry_run):
-            return exits.INTERRUPTED
-        await asyncio.to_thread(fleet.alerts.store.refresh)
-        async with fleet.access.run_scripts() as runner:
-            switch, results = PowerSwitch(fleet.access, fleet.alerts, fleet.audit, runner.pool, timeout, dry_run), {}
-            switch.runner = runner if fleet.access.ask_sudo else None
-            output.progress(f"waiting for {fleet.fold(names)}")
-            for done in asyncio.as_completed([act(switch, fleet.nodes[name], names) for name in names]):
-                result = await done
-                results[result.node] = result
-                output.progress("")
-                if not as_json:
-                    output.data(f"{result.node}: {result.text}")
-                    output.flush()
-                if waiting := [name for name in names if name not in results]:
-                    output.progress(f"waiting for {fleet.fold(waiting)}")
-        if as_json:
-            output.document({"schema": 1, "time": time.time(), "nodes": [asdict(results[name]) for name in names]})
-        return exits.OK if all(result.ok for result in results.values()) else exits.FAILED
+    def show(outcome: Outcome[Any]) -> None:
+        waiting.remove(outcome.node)
+        output.progress("")
+        if not options["as_json"]:
+            output.data(f"{outcome.node}: {operation.describe(outcome)}")
+            output.flush()
+        if waiting:
+            output.progress(f"waiting for {fleet.fold(waiting)}")
 
-    return run(switch_all())
+    async def show_plans(plans: Sequence[Outcome[Any]]) -> bool:
+        for plan in plans:
+            if is_dry_run or plan.status is not Status.PLANNED:
+                show(plan)
+        return True
+
+    ending = run_operation(fleet, operation, options, on_selected=begin, confirm=show_plans, on_result=show)
+    outcomes = ending.outcomes.values()
+    if options["as_json"]:
+        print_document([asdict(PowerResult.from_outcome(outcome, operation)) for outcome in outcomes])
+    if is_dry_run:
+        output.note_dry_run()
+    if ending.signal_status:
+        return ending.signal_status
+    return exits.OK if all(outcome.ok for outcome in outcomes) else exits.FAILED

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -12,17 +11,15 @@ import click
 
 from ...errors import UsageError
 from ...model import clean, duration
-from .. import exits, output, passwords, prompts
-from ..base import CliContext, as_json, run, selection_options, subcommand
+from .. import output
+from ..base import CliContext, selection_options, subcommand
 from ..fixes import format_command
-from ..interrupts import InterruptHandler
-from ..targets import choose_nodes
+from ..operations import open_fleet, plan_options, print_document, run_operation, run_with_plan
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
-    from ...fleet.reboots import RebootResult
-    from ...fleet.upgrades import UpgradeOptions, UpgradeResult
     from ...ops.updates import NodeUpdates
+    from ...ops.upgrade_results import UpgradeOutcome
 
 RECENT = 86400.0
 """Seconds for which the details of a successful upgrade are listed."""
@@ -35,11 +32,8 @@ RECENT = 86400.0
 @click.option("--apply", is_flag=True, help="Refresh the lists, show the plan, ask, and install the updates.")
 @click.option("--reboot", is_flag=True, help="Also upgrade GPU drivers, and reboot free nodes that need it.")
 @click.option("--batch", metavar="SIZES", help="Upgrade in these batches; the last size repeats.  [default: 1,25%]")
-@click.option("--dry-run", "-n", is_flag=True, help="Only show the plan.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@passwords.sudo_options
-@as_json
-def updates_command(context: CliContext, where: str, exclude: str, as_json: bool, **values: Any) -> int:
+@plan_options
+def updates_command(context: CliContext, **options: Any) -> int:
     """List pending updates by node and by package, or install them. Supports apt and dnf.
 
     --apply upgrades one node first, then the others in batches, and stops if a node gains a problem. It keeps edited configuration files,
@@ -47,167 +41,62 @@ def updates_command(context: CliContext, where: str, exclude: str, as_json: bool
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
-    from ...fleet import upgrades
+    if options["apply"]:
+        return _install_updates(context, options)
+    if given := [name for name in ("reboot", "batch", "dry_run", "yes") if options[name]]:
+        raise UsageError(f"--{given[0].replace('_', '-')} needs --apply")
+    return _list_updates(context, options)
+
+
+def _list_updates(context: CliContext, options: Mapping[str, Any]) -> int:
+    from ...ops.updates import ListUpdates, NodeUpdates, RefreshUpdates
+
+    fleet = open_fleet(context, options)
+    operation = RefreshUpdates() if options["refresh"] else ListUpdates()
+    ending = run_operation(
+        fleet, operation, options, on_selected=lambda names: output.progress(f"asking {fleet.fold(names)}")
+    )
+    reports = {name: NodeUpdates.from_outcome(outcome) for name, outcome in ending.outcomes.items()}
+    if options["as_json"]:
+        print_document([_encode_updates(report, options["security"]) for report in reports.values()])
+    else:
+        _print_updates(context, fleet, reports, options["security"])
+    return ending.choose_status(is_ok=not any(report.cause or report.broken for report in reports.values()))
+
+
+def _install_updates(context: CliContext, options: Mapping[str, Any]) -> int:
+    from ...ops.upgrades import BATCHES, InstallUpdates
     from ...playbooks import batches
 
-    if not values["apply"] and (given := [name for name in ("reboot", "batch", "dry_run", "yes") if values[name]]):
-        raise UsageError(f"--{given[0].replace('_', '-')} needs --apply")
-    sizes = batches.parse(values["batch"]) if values["batch"] is not None else upgrades.BATCHES
-    options = upgrades.UpgradeOptions(values["security"], values["reboot"], sizes, values["dry_run"], values["refresh"])
-    fleet = context.prompting_fleet()
-    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-
-    async def work() -> int:
-        nodes = await choose_nodes(fleet, where, exclude)
-        output.progress(f"asking {fleet.fold(nodes)}")
-        if values["apply"]:
-            return await _apply(fleet, nodes, options, _Dialogue(options.dry_run, values["yes"], as_json))
-        reports = await fleet.updates.list(nodes, refresh=options.refresh)
-        output.progress("")
-        if as_json:
-            _print_document([_encode_updates(report, options.security) for report in reports.values()])
-        else:
-            _print_updates(context, fleet, reports, options.security)
-        is_ok = all(report.status == "ok" and not report.broken for report in reports.values())
-        return exits.choose_status({report.status for report in reports.values()}, is_ok=is_ok)
-
-    return run(work())
+    sizes = BATCHES if options["batch"] is None else batches.parse(options["batch"])
+    operation = InstallUpdates(
+        security=options["security"], reboot=options["reboot"], batches=sizes, refresh=options["refresh"]
+    )
+    note = "dry run: only the package lists were refreshed" if options["refresh"] else output.DRY_RUN_NOTE
+    return run_with_plan(open_fleet(context, options), operation, options, _encode_upgrade, dry_run_note=note)
 
 
-@subcommand("reboot")
+@subcommand("reboot", changes=True)
 @selection_options
 @click.option("--when-free", is_flag=True, help="Wait for nodes that are in use, instead of skipping them.")
 @click.option("--force", is_flag=True, help="Also reboot nodes that are in use.")
-@click.option("--dry-run", "-n", is_flag=True, help="Only show the plan.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@passwords.sudo_options
-@as_json
-def reboot_command(
-    context: CliContext, where: str, exclude: str, when_free: bool, force: bool, as_json: bool, **values: Any
-) -> int:
+@plan_options
+def reboot_command(context: CliContext, when_free: bool, force: bool, **options: Any) -> int:
     """Reboot nodes one at a time: drain, mute, reboot and check each. `gridtui reboot reboot=1` takes those that need it.
 
     Nodes that are in use are skipped and named. Gateways go last. The first node that fails, or gains a problem, stops the rest.
 
     Exit status: 0 all rebooted, 1 a node was skipped or failed, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
-    if not where:
+    from ...ops.reboots import Reboot, RebootResult
+
+    if not options["where"]:
         raise UsageError("select the nodes to reboot", hint="`reboot=1` selects those that need it, and `@*` all")
     if when_free and force:
         raise UsageError("cannot combine --when-free and --force")
-    fleet = context.prompting_fleet()
-    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-
-    async def work() -> int:
-        nodes = await choose_nodes(fleet, where, exclude)
-        dialogue = _Dialogue(values["dry_run"], values["yes"], as_json)
-
-        async def confirm(plans: Sequence[RebootResult]) -> bool:
-            due = [plan.node for plan in plans if plan.is_due(when_free)]
-            lines = [f"{plan.node}: {plan.describe_plan(when_free)}" for plan in plans]
-            return await dialogue.confirm(lines, f"Reboot {fleet.fold(due)}" if due else "")
-
-        results = await fleet.reboots.run(
-            nodes,
-            when_free=when_free,
-            force=force,
-            dry_run=values["dry_run"],
-            confirm=confirm,
-            on_step=dialogue.on_step,
-            on_result=dialogue.on_result,
-            stop=dialogue.stop,
-        )
-        if results is not None and as_json:
-            _print_document([*map(asdict, results.values())], dry_run=values["dry_run"])
-        return dialogue.finish(results, lambda result: result.is_due(when_free and values["dry_run"]))
-
-    return run(work())
-
-
-class _Dialogue:
-    """Shows a plan, asks, and reports the progress."""
-
-    def __init__(self, dry_run: bool, yes: bool, as_json: bool) -> None:
-        self._dry_run, self._yes, self.as_json = dry_run, yes, as_json
-        self._interrupts = InterruptHandler("no further node is started", hangup=True)  # a node must not stay drained
-        self.stop = self._interrupts.stop
-        self._steps: dict[str, str] = {}
-        self._started = 0.0
-
-    def _print(self, line: str) -> None:
-        output.progress("")
-        (output.note if self.as_json else output.data)(clean(line))
-        output.flush()
-
-    async def confirm(self, lines: Iterable[str], question: str) -> bool:
-        """Without a question, there is nothing to do."""
-        for line in () if self.as_json and self._dry_run else lines:
-            self._print(line)
-        if question and not (self._dry_run or self._yes):
-            if not prompts.has_terminal():
-                raise UsageError("there is no terminal to confirm this; nothing was started", hint="add --yes")
-            if not await prompts.confirm_in_run(f"{question}?", self.stop):
-                return False
-        self._started = time.monotonic() if question and not self._dry_run else 0.0
-        return True
-
-    def on_step(self, node: str, text: str) -> None:
-        if self._steps.get(node) != text:
-            self._steps[node] = text
-            output.progress("")
-            output.note(clean(f"{node}: {text}"))
-
-    def on_result(self, result: RebootResult | UpgradeResult) -> None:
-        self._print(f"{result.node}: {result.describe()}")
-
-    def finish(
-        self,
-        results: Mapping[str, Any] | None,
-        is_ok: Callable[[Any], bool] = lambda result: result.ok,
-        summarize: Callable[[Any], str] = lambda result: result.status,
-    ) -> int:
-        output.progress("")
-        if results is None:
-            output.note("nothing was started")
-            return self._interrupts.status
-        if self._started:
-            counts = Counter(map(summarize, results.values()))
-            parts = ", ".join(f"{count} {status}" for status, count in counts.items())
-            output.note(
-                f"{len(results)} node{'s' * (len(results) > 1)} in {duration(time.monotonic() - self._started)}: {parts}"
-            )
-        if self.stop.count:
-            return self._interrupts.status
-        statuses = {result.status for result in results.values()}
-        return exits.choose_status(statuses, is_ok=all(map(is_ok, results.values())))
-
-
-async def _apply(fleet: FleetCore, nodes: Sequence[str], options: UpgradeOptions, dialogue: _Dialogue) -> int:
-    from ...fleet.upgrades import describe_plans
-
-    async def confirm(plans: Sequence[UpgradeResult]) -> bool:
-        lines = [f"{'  ' * (kind != 'nodes')}{text}" for kind, text in describe_plans(plans, fleet.fold)]
-        due = [plan.node for plan in plans if plan.is_due]
-        first = f", starting with {due[0]}" if due[1:] else ""
-        action = "Upgrade and reboot" if any(plan.may_reboot for plan in plans) else "Upgrade"
-        return await dialogue.confirm(lines, f"{action} {fleet.fold(due)}{first}" if due else "")
-
-    results = await fleet.updates.apply(
-        nodes,
-        options,
-        confirm=confirm,
-        on_step=dialogue.on_step,
-        on_result=dialogue.on_result,
-        stop=dialogue.stop,
-    )
-    if results is not None and dialogue.as_json:
-        documents = [_encode_result(result) for result in results.values()]
-        _print_document(documents, dry_run=options.dry_run)
-    return dialogue.finish(results, summarize=lambda result: result.summarize())
-
-
-def _print_document(nodes: Sequence[object], **fields: object) -> None:
-    output.document({"schema": 1, "time": time.time(), **fields, "nodes": nodes})
+    operation = Reboot(when_free=when_free, force=force)
+    fleet = open_fleet(context, options)
+    return run_with_plan(fleet, operation, options, lambda outcome: asdict(RebootResult.from_outcome(outcome)))
 
 
 def _encode_updates(report: NodeUpdates, security: bool = False) -> dict[str, object]:
@@ -229,11 +118,14 @@ def _encode_updates(report: NodeUpdates, security: bool = False) -> dict[str, ob
     }
 
 
-def _encode_result(result: UpgradeResult) -> dict[str, object]:
+def _encode_upgrade(outcome: UpgradeOutcome) -> dict[str, object]:
     from ...ops.updates import NodeUpdates
+    from ...ops.upgrade_results import UpgradeResult
 
+    result = UpgradeResult.from_outcome(outcome)
     plan = result.plan
-    return _encode_updates(result.after or (plan.before if plan else NodeUpdates(result.node, "failed"))) | {
+    before = plan.before if plan else NodeUpdates(result.node, outcome.status)
+    return _encode_updates(result.after or before) | {
         "status": result.status,
         "error": result.error,
         "needs_reboot": plan and result.needs_reboot,
@@ -246,7 +138,7 @@ def _encode_result(result: UpgradeResult) -> dict[str, object]:
 
 
 def _print_updates(context: CliContext, fleet: FleetCore, reports: Mapping[str, NodeUpdates], security: bool) -> None:
-    from ...fleet.upgrades import group_packages
+    from ...ops.upgrade_results import group_packages
 
     packages = [
         (package.name, package.old, package.new, "security" * package.security, package.state, fleet.fold(nodes))

@@ -2,45 +2,33 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from .. import exits, output, passwords
-from ..base import CliContext, as_json, run, selection_options, subcommand
-from ..targets import choose_nodes
-
-if TYPE_CHECKING:
-    from ...ops.accounts import NodeAccounts
+from .. import output, passwords
+from ..base import CliContext, as_json, selection_options, subcommand
+from ..operations import open_fleet, print_document, run_operation
 
 
 @subcommand("users")
 @selection_options
 @passwords.sudo_options
 @as_json
-def command(context: CliContext, where: str, exclude: str, as_json: bool, **values: Any) -> int:
+def command(context: CliContext, as_json: bool, **options: Any) -> int:
     """Show who can log in to which nodes, with which keys, who has sudo, and when they were last there. Needs root.
 
     The playbook `users` manages them.
 
     Exit status: 0 ok, 1 failed or incomplete on a node, 2 usage error, 3 nothing selected, 4 node unreachable.
     """
-    import asyncio
+    from ...ops.accounts import ListAccounts, NodeAccounts, find_differing_uids, group_accounts
 
-    from ...ops.accounts import find_differing_uids, group_accounts, read_accounts
-
-    fleet = context.prompting_fleet()
-    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-
-    async def read() -> list[NodeAccounts]:
-        nodes = [fleet.nodes[name] for name in await choose_nodes(fleet, where, exclude)]
-        async with fleet.access.run_scripts(nodes) as runner:
-            return list(await asyncio.gather(*(read_accounts(node, runner) for node in nodes)))
-
-    reports = run(read())
+    fleet = open_fleet(context, options)
+    ending = run_operation(fleet, ListAccounts(), options)
+    reports = [NodeAccounts.from_outcome(outcome) for outcome in ending.outcomes.values()]
     groups = group_accounts(reports)
     if as_json:
-        output.document({"schema": 1, "time": time.time(), "nodes": [*map(asdict, reports)]})
+        print_document([asdict(report) for report in reports])
     elif groups:
         rows = [
             (
@@ -69,4 +57,4 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, **valu
         output.warning(f"the uid differs between nodes: {', '.join(names)}")
     for note in dict.fromkeys(report.note for report in reports if report.note):
         output.warning(f"{fleet.fold(report.node for report in reports if report.note == note)}: {note}")
-    return exits.choose_status({report.status for report in reports})
+    return ending.choose_status()

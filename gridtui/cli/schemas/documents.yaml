@@ -361,6 +361,16 @@ commands:
     time: time
     dry_run: boolean
     nodes: node_reboot[]
+  uninstall:
+    schema: version
+    time: time
+    dry_run: boolean
+    nodes:
+      - node, error: string
+        status: (ok planned uninstalled partial running skipped failed unreachable); `ok` has nothing to remove.
+        playbooks, packages, accounts: string[]; What the plan undoes and removes.
+        loses, keeps: string[]; The protections that the node loses, and what stays on purpose, in words.
+        left: string[]; What remains of gridtui at the end, mostly paths.
   updates:
     schema: version
     time: time
@@ -384,7 +394,7 @@ commands:
     time: time
     nodes:
       - node, error: string
-        status: (ok partial failed unreachable); `partial` is without root.
+        status: (ok partial skipped failed unreachable); `partial` is without root, and `skipped` after Ctrl-C.
         directory: string; A service such as sss, whose accounts are listed only if they have a home.
         accounts:
           - name, expires: string

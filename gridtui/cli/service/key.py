@@ -7,7 +7,6 @@ import os
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import asyncssh
@@ -17,6 +16,7 @@ from ...errors import GridtuiError, SshError
 from ...fleet.core import FleetCore
 from ...inventory import fold, localhost
 from ...model import Node, clean
+from ...ops import service_key
 from ...settings import SERVICE_VARIABLE, get_service_key
 from ...ssh import portable
 from .. import output, prompts
@@ -39,7 +39,7 @@ def offer_key(fleet: FleetCore, logins: Mapping[str, Node], interactive: bool) -
         return {}
     path, sources = get_service_key(), [os.path.realpath(source) for source in fleet.inventory.sources]
     with store.lock(path.name):
-        record = _read_record()
+        record = service_key.read_record()
         if sources not in record["inventories"] or any(name.startswith(JUMP_HOST) for name in logins):
             if not interactive:
                 return {}
@@ -68,7 +68,7 @@ def remove_key(context: CliContext) -> None:
     settings.guard.allow_changes()
     os.environ[SERVICE_VARIABLE] = "remove"  # the key can remove itself where the user's agent is not at hand
     with store.lock(path.name):
-        record, known = _read_record(), dict[str, Node]()
+        record, known = service_key.read_record(), dict[str, Node]()
         for sources in [*record["inventories"], context.sources]:
             with suppress(GridtuiError):
                 logins = list_logins(FleetCore.open(sources, settings), jobs=True)
@@ -86,12 +86,6 @@ def remove_key(context: CliContext) -> None:
         path.with_suffix(".json").unlink(missing_ok=True)
 
 
-def _read_record() -> Any:
-    path = get_service_key()
-    record = store.read_json(path.with_suffix(".json")) if path.exists() else None
-    return record or {"schema": 1, "inventories": [], "logins": []}
-
-
 def _describe_login(node: Node) -> dict[str, Any]:
     options = {} if node.is_login_encrypted else node.ssh_options
     return {name: node.public(name) for name in ("name", "address", "port", "user", "identity")} | {
@@ -106,11 +100,8 @@ async def _change_logins(
     on_connected: Callable[[Sequence[Node]], None] = lambda nodes: None,
 ) -> list[str]:
     """Add or remove the key, print the result, and return each login's error, or ''."""
-    try:
-        public = asyncssh.read_private_key(get_service_key()).export_public_key().decode().split()[:2]
-    except (OSError, ValueError) as error:
-        raise GridtuiError(f"cannot read {get_service_key()}: {error}", hint="delete it") from None
-    script = Path(__file__).with_suffix(".sh").read_text()
+    public_key = service_key.read_public_key()
+    script = service_key.SCRIPT.read_text()
 
     async def connect(node: Node) -> str:
         if "<vault>" in (node.address, str(node.port), node.user):
@@ -128,14 +119,14 @@ async def _change_logins(
         options = "restrict" if node.name in fleet.nodes else "restrict,port-forwarding"
         try:
             connection = await pool.connect(node)
-            done = await connection.run(portable(script, " ".join(public), options * add), timeout=TIMEOUT)
+            done = await connection.run(portable(script, public_key, options * add), timeout=TIMEOUT)
         except SshError as error:
             return error.message
         return "" if done.exit_status == 0 else clean(done.stderr.strip(), 200) or "cannot edit authorized_keys"
 
     verb, place = ("add", "to") if add else ("remove", "from")
     fleet.access.ask = prompts.passphrase_prompt()
-    recording = fleet.audit.record("exec", f"{verb} the dedicated key", nodes, witness=False)
+    recording = fleet.gate.admit().record("exec", f"{verb} the dedicated key", nodes, witness=False)
     async with fleet.access.hold_connections() as pool, recording as statuses:
         # All logins come first, because nodes that share a home lose the key together.
         errors = await asyncio.gather(*map(connect, nodes))

@@ -12,11 +12,11 @@ import time
 from collections.abc import Sequence
 
 from ..._base.ticks import wait_for_tick
-from ...errors import GridtuiError, SshError
+from ...errors import Cause, GridtuiError, SshError, UnknownNodeError
 from ...model import Layer, Node, duration
 from ...monitor.network import Machine
-from ...ops.network.power import PowerSwitch
-from ...ssh import Pool
+from ...ops.network.power import Sleep, Wake, read_period
+from ...ops.outcome import Status
 from ..model import Needs, ReadyJobs
 from ..placement import PENDING_REASONS, limit_obstacle
 from ..placement.offers import configured_slots
@@ -48,7 +48,8 @@ class PowerStep:
         """By node: the tracker's version, and since when that has not changed."""
         self._useless: dict[str, set[int]] = {}
         """By node: the submissions that kept waiting while it was awake."""
-        self._reported: dict[str, str] = {}
+        self._reported: dict[str, Cause | None] = {}
+        """By node: why it last could not sleep."""
 
     async def run(self) -> None:
         while True:
@@ -147,24 +148,24 @@ class PowerStep:
         is_due = loop_time() >= self._not_before.get(node.name, 0) and node.name not in self._place_step.falling_asleep
         return is_due and status.reach.failed in (Layer.ICMP, Layer.TCP) and not status.verdict.maintenance
 
-    def _create_switch(self, pool: Pool) -> PowerSwitch:
-        return PowerSwitch(self._fleet.access, self._fleet.live.alerts, self._fleet.audit, pool)
-
     async def _wake(self, node: Node) -> None:
         try:
             async with self._fleet.hold_connections() as pool:
-                switch = self._create_switch(pool)
-                result = await switch.wake(node)
-                self._not_before[node.name] = loop_time() + (30 if result.ok else RETRY_AFTER)
-                if not result.ok:
-                    self._context.on_warning(node.name, result.text)
+                wake = Wake()
+                outcome = (await self._fleet.operations.run(wake, [node.name]))[node.name]
+                self._not_before[node.name] = loop_time() + (30 if outcome.ok else RETRY_AFTER)
+                if not outcome.ok:
+                    self._context.on_warning(node.name, wake.describe(outcome))
                     return
-                if result.changed and node.auto_power:
-                    await asyncio.to_thread(self._machines.update, [(node, {"woken": await switch.read_period(node)})])
+                if outcome.status is Status.CHANGED and node.auto_power:
+                    period = await read_period(await pool.connect(node))
+                    await asyncio.to_thread(self._machines.update, [(node, {"woken": period})])
                     self._woken.add(node.name)
                 self._used.pop(node.name, None)
                 self._fleet.live.retry(node.name)
                 await asyncio.sleep(3 * INTERVAL)  # until the monitor has it
+        except UnknownNodeError:  # it has left the inventory
+            pass
         finally:
             self._waking.discard(node.name)
 
@@ -182,21 +183,22 @@ class PowerStep:
     async def _sleep(self, node: Node) -> None:
         try:
             async with self._fleet.hold_connections() as pool:
-                switch, woken = self._create_switch(pool), self._machines.get(node).woken
-                if await switch.read_period(node) == woken:  # otherwise someone else has woken it since
+                woken = self._machines.get(node).woken
+                if await read_period(await pool.connect(node)) == woken:  # otherwise someone else has woken it since
                     others = [other.name for other in self._fleet.nodes.values() if self._machines.get(other).woken]
                     # A node that has never been suspended was off.
-                    result = await switch.sleep(node, off=woken.endswith(":0"), others=others)
-                    if not result.ok:
-                        if self._reported.get(node.name) != (kind := result.text[:30]):
-                            self._reported[node.name] = kind
-                            self._context.on_warning(node.name, result.text)
+                    sleep = Sleep(off=woken.endswith(":0"), others=others, unattended=True)
+                    outcome = (await self._fleet.operations.run(sleep, [node.name]))[node.name]
+                    if not outcome.ok:
+                        if self._reported.get(node.name) is not outcome.cause:
+                            self._reported[node.name] = outcome.cause
+                            self._context.on_warning(node.name, sleep.describe(outcome))
                         return
                     self._useless[node.name] = {other.number for other in self.ready if not other.spec.idle}
                 self._woken.discard(node.name)
                 await asyncio.to_thread(self._machines.update, [(node, {"woken": ""})])
                 await asyncio.sleep(3 * INTERVAL)  # until the monitor has noticed
-        except SshError:
+        except (SshError, UnknownNodeError):  # it is down already, or has left the inventory
             pass
         finally:
             self._used.pop(node.name, None)

@@ -6,7 +6,7 @@ Not part of a sample: a hung daemon would block the probe loop.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from ...model import clean
 
@@ -60,6 +60,13 @@ class Containers:
     """One line per installed engine that failed."""
     is_partial: bool = False
     """Root may see more."""
+    denials: tuple[str, ...] = field(default=(), compare=False)
+    """Those of `errors` that only say that the login may not ask."""
+
+    @property
+    def faults(self) -> tuple[str, ...]:
+        """The errors that root would get too."""
+        return tuple(error for error in self.errors if error not in self.denials)
 
 
 def containers_command(nonce: str, *, sudo: bool = False) -> str:
@@ -95,15 +102,21 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
     engine = ""
     failed = complete = needs_root = False
     hidden: set[str] = set()
+    denied: set[str] = set()
     output: list[bytes] = []
 
     def close() -> None:
-        if failed and needs_root and _DENIED.search(b"\n".join(output)):
+        is_denied = failed and bool(_DENIED.search(b"\n".join(output)))
+        if is_denied and needs_root:
             hidden.add(engine)
-        if engine and failed and engine not in engines:
-            reason = _explain_failure(engine, output)
-            if reason != _permission_error(engine) or engine not in errors:  # prefer the engine's error to sudo's
-                errors[engine] = reason
+        if not engine or not failed or engine in engines:
+            return
+        if not is_denied:
+            errors[engine] = _explain_failure(engine, output)
+            denied.discard(engine)
+        elif engine not in errors:  # prefer the engine's error to sudo's
+            errors[engine] = f"{engine}: permission denied"
+            denied.add(engine)
 
     for line in stdout[:CONTAINERS_LIMIT].split(b"\n"):
         marker = _MARKER.fullmatch(line)
@@ -119,6 +132,7 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
             elif not failed:
                 engines += [engine] if engine not in engines else []
                 errors.pop(engine, None)
+                denied.discard(engine)
         elif engine and not failed:
             if container := _container(engine, line, needs_root):
                 containers.setdefault((container.id, container.name), container)  # `docker` may be an alias of podman
@@ -132,27 +146,22 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
     for container in sorted(containers.values(), key=lambda other: not other.running):
         policy, is_temporary = settings.get(container.id, ("", False))
         ordered.append(replace(container, restart_policy=policy, is_temporary=is_temporary))
-    is_partial = "podman" in hidden or ("docker" in hidden and errors.get("docker") == _permission_error("docker"))
-    return Containers(tuple(ordered), tuple(engines), tuple(errors.values()), is_partial)
+    is_partial = "podman" in hidden or ("docker" in hidden and "docker" in denied)
+    denials = tuple(errors[engine] for engine in denied)
+    return Containers(tuple(ordered), tuple(engines), tuple(errors.values()), is_partial, denials)
 
 
 def _container(engine: str, line: bytes, needs_root: bool) -> Container | None:
     fields = line.split(b"\t")
     if len(fields) < 4 or not re.fullmatch(rb"[0-9a-f]{6,64}", fields[0]):
         return None
-    id, name, image, status, ports = (clean(field, 200) for field in (*fields, b"")[:5])
+    id, name, image, status, ports = (clean(text, 200) for text in (*fields, b"")[:5])
     return Container(engine, id[:12], name, image, status, ports, needs_root)
 
 
 def _explain_failure(engine: str, output: list[bytes]) -> str:
     complete = b"\n".join(output)
-    if _DENIED.search(complete):
-        return _permission_error(engine)
     if _ABSENT.search(complete):
         return f"{engine}: the daemon is not running"
     message = next((clean(line, 200) for line in output if line.strip() and b"level=warning" not in line), "")
     return f"{engine}: {message}" if message else f"{engine}: timed out after 10 s"
-
-
-def _permission_error(engine: str) -> str:
-    return f"{engine}: permission denied"

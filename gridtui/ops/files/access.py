@@ -9,24 +9,25 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from ...errors import SshError
-from ...exec import ExecResult, ExecStatus, Task
-from ...exec.execution import Execution, OutputBudget
-from ...exec.sudo import Ask, SudoPassword
-from ...model import Layer, Node, clean, size
+from ...errors import Cause
+from ...exec import ExecResult, Task
+from ...exec.scripts import SudoSession, is_sudo_failure
+from ...model import Layer, clean, size
 from ...nodes.access import NodeAccess
 from ...nodes.live import LiveState
 from ...ssh import portable
+from ..executor import OperationExecutor
+from ..handles import NodeHandle
+from ..operation import Operation
+from ..outcome import Outcome, Status, Value, choose_status
 from . import model
 from .model import DirectoryListing, FileContent, FileError, FileVersion, hash_content
 
-if TYPE_CHECKING:
-    from ..audit import AuditTrail
-
 TIMEOUT = 90.0
 MAX_REPLY = 64 << 20
+SHORT_REPLY = 1 << 16
 MAX_PATH = 4096
 MAX_UNDO = 50
 
@@ -38,40 +39,120 @@ class SavedEdit(NamedTuple):
     base: str
 
 
-class SudoSession:
-    """Runs operations as root. An accepted password stays in memory for as long as this object."""
-
-    def __init__(self, ask: Ask | None) -> None:
-        self._ask = ask
-        self.reset()
-
-    def reset(self) -> None:
-        self.password = SudoPassword(self._ask)
-
-
 @cache
 def load_script(name: str) -> str:
     lines = Path(__file__).with_name(f"{name}.sh").read_text(encoding="utf-8").splitlines()
     return "\n".join(line for line in map(str.strip, lines) if line and not line.startswith("#"))
 
 
-class NodeFiles:
-    """The files of a fleet's nodes. Operations on one node raise FileError. Relative paths start at the home directory."""
+class ReadFile(Operation[DirectoryListing | FileContent | FileError]):
+    """Lists a directory, or reads a part of a file. The verb `stat` omits the data, and `hash` replaces it with its SHA-256."""
 
-    def __init__(self, access: NodeAccess, live: LiveState, audit: AuditTrail) -> None:
-        self._access, self._live, self._audit = access, live, audit
+    name = "file"
+    changes = False
+
+    def __init__(self, path: str, *, sudo: bool = False, part: int = 0, verb: str = "open") -> None:
+        _require_valid(path)
+        self.needs_root = sudo
+        self._path = path
+        self._part = part
+        self._verb = verb
+
+    async def inspect(self, node: NodeHandle) -> Outcome[DirectoryListing | FileContent | FileError]:
+        separator = secrets.token_hex(6)
+        length = model.MAX_HASHED if self._verb == "hash" else model.PART_SIZE
+        numbers = map(str, (self._part * length, length, model.MAX_ENTRIES + 1))
+        command = _build_command("read", self._verb, self._path, *numbers, separator)
+        limit = MAX_REPLY if self._verb == "open" else SHORT_REPLY
+        done = await node.execute(Task(command, b"", self.needs_root, TIMEOUT, limit))
+        try:
+            model.raise_reported_error(done.stdout)
+            if done.truncated or not done.ok:
+                raise _explain_failure(done)
+            found = await asyncio.to_thread(model.parse_reply, node.name, done.stdout, self._part, separator)
+        except FileError as error:
+            return Outcome(node.name, choose_status(error.cause), error.cause, error.message, error)
+        return Outcome(node.name, Status.OK, value=found)
+
+
+class WriteFile(Operation[bool | FileError]):
+    """Replaces a file's content, unless it has changed since `before`. The value is true if that was atomic."""
+
+    name = "file"
+    changes = True
+
+    def __init__(self, before: FileContent, data: bytes, *, sudo: bool = False) -> None:
+        """Raises FileError if the file cannot be edited."""
+        before.require_editable()
+        _require_valid(before.path)
+        if len(data) > model.PART_SIZE:
+            raise FileError("large", f"larger than {size(model.PART_SIZE)}")
+        self.needs_root = sudo
+        self._before = before
+        self._data = data
+
+    def describe_change(self, plan: Outcome[bool | FileError]) -> str:
+        text = f"write {self._before.path}"
+        return f"sudo {text}" if self.needs_root else text
+
+    async def apply(self, node: NodeHandle, plan: Outcome[bool | FileError]) -> Outcome[bool | FileError]:
+        before = self._before
+        entry = before.entry
+        attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
+        arguments = "write", before.path, hash_content(before.data), attributes, hash_content(self._data)
+        task = Task(_build_command("write", *arguments), self._data, self.needs_root, TIMEOUT, SHORT_REPLY)
+        done = await node.execute(task)
+        if done.stdout.startswith(b"saved\0"):
+            return Outcome(node.name, Status.CHANGED, value=done.stdout == b"saved\0atomic\0")
+        try:
+            model.raise_reported_error(done.stdout)
+        except FileError as refusal:
+            return Outcome(node.name, Status.FAILED, refusal.cause, refusal.message, refusal)
+        error = _explain_failure(done)
+        has_not_started = is_sudo_failure(done) or (error.cause.is_connection and not done.left)
+        if has_not_started:
+            return Outcome(node.name, choose_status(error.cause), error.cause, error.message, error)
+        doubt = FileError("unconfirmed", f"no confirmation, so the file may or may not be saved: {error.message}")
+        return Outcome(node.name, Status.RUNNING, error.cause, doubt.message, doubt)
+
+
+def _require_valid(path: str) -> None:
+    if "\0" in path or len(path) > MAX_PATH:
+        raise FileError("failed", f"invalid path: more than {MAX_PATH} characters, or a NUL character")
+
+
+def _build_command(script: str, *arguments: str) -> str:
+    return "exec " + portable(load_script(script), "gridtui-files", *arguments)
+
+
+def _explain_failure(done: ExecResult) -> FileError:
+    last_line = clean(done.stderr.strip().rpartition(b"\n")[2])
+    reason = done.error or last_line or "unexpected reply from the node"
+    cause = done.cause or Cause.FAILED
+    if cause.is_sudo:
+        return FileError("sudo", reason, cause)
+    return FileError("unreachable" if cause.is_connection else "failed", reason, cause)
+
+
+class NodeFiles:
+    """The dashboard's access to files. Methods for one node raise FileError. Relative paths start at the home directory."""
+
+    def __init__(self, access: NodeAccess, live: LiveState, executor: OperationExecutor) -> None:
+        self._access = access
+        self._live = live
+        self._executor = executor
         self.edits: deque[SavedEdit] = deque(maxlen=MAX_UNDO)
         """Oldest first. In memory only, because files may contain secrets."""
 
     async def open(
         self, node: str, path: str, sudo: SudoSession | None = None, part: int = 0, verb: str = "open"
     ) -> DirectoryListing | FileContent:
-        """List a directory, or read a part of a file. The verb `stat` omits the data, and `hash` replaces it with its SHA-256."""
-        separator = secrets.token_hex(6)
-        limit = model.MAX_HASHED if verb == "hash" else model.PART_SIZE
-        numbers = map(str, (part * limit, limit, model.MAX_ENTRIES + 1))
-        reply = await self._request(node, [verb, path, *numbers, separator], b"", sudo)
-        return await asyncio.to_thread(model.parse_reply, node, reply, part, separator)
+        """List a directory, or read a part of a file, as `ReadFile` does."""
+        operation = ReadFile(path, sudo=sudo is not None, part=part, verb=verb)
+        found = await self._run_on_node(operation, node, sudo)
+        if isinstance(found, FileError):
+            raise found
+        return found
 
     async def read(
         self, node: str, path: str, sudo: SudoSession | None = None, part: int = 0, verb: str = "open"
@@ -87,26 +168,14 @@ class NodeFiles:
 
         Raises UsageError in read-only mode.
         """
-        self._access.require_writable()
-        before.require_editable()
-        if len(data) > model.PART_SIZE:
-            raise FileError("large", f"larger than {size(model.PART_SIZE)}")
-        entry, edit = before.entry, SavedEdit(before, model.short_hash(data))
-        attributes = f"{entry.mode:x}/{entry.links}/{entry.owner}/{entry.group}"
-        arguments = ["write", before.path, hash_content(before.data), attributes, hash_content(data)]
-        nodes = [self._access.nodes[before.node]] if before.node in self._access.nodes else []
-        async with self._audit.record("file", f"{'sudo ' if sudo else ''}write {before.path}", nodes) as statuses:
-            try:
-                reply = await self._request(before.node, arguments, data, sudo)
-            except FileError as error:
-                if error.code == "unconfirmed":
-                    self.edits.append(edit)
-                else:
-                    statuses[before.node] = "failed"
-                raise
-            statuses[before.node] = "ok"
-            self.edits.append(edit)
-        return reply == b"saved\0atomic\0"
+        operation = WriteFile(before, data, sudo=sudo is not None)
+        result = await self._run_on_node(operation, before.node, sudo)
+        may_be_saved = not isinstance(result, FileError) or result.code == "unconfirmed"
+        if may_be_saved:
+            self.edits.append(SavedEdit(before, model.short_hash(data)))
+        if isinstance(result, FileError):
+            raise result
+        return result
 
     async def compare(
         self,
@@ -116,48 +185,54 @@ class NodeFiles:
         sudo: SudoSession | None = None,
     ) -> None:
         """Hash a file on all nodes, and report each as it answers."""
+        reachable = []
+        for node in nodes:
+            if obstacle := self._find_obstacle(node):
+                on_version(_build_version(node, obstacle))
+            else:
+                reachable.append(node)
+        outcomes = await self._executor.run(
+            ReadFile(path, sudo=sudo is not None, verb="hash"),
+            reachable,
+            on_result=lambda outcome: on_version(_build_version(outcome.node, _get_value(outcome))),
+            sudo=sudo,
+        )
+        _forget_refused_password(outcomes.values(), sudo)
 
-        async def examine(node: str) -> None:
-            try:
-                content = await self.read(node, path, sudo, verb="hash")
-                if not re.fullmatch(rb"[0-9a-f]{64}  -\n", content.data):
-                    raise FileError("failed", "unexpected reply from the node")
-                on_version(FileVersion(node, content.data[:64].decode(), content.entry))
-            except FileError as error:
-                state = error.code if error.code in ("missing", "unreachable") else "unreadable"
-                on_version(FileVersion(node, state=state, reason=error.message))
-
-        await asyncio.gather(*map(examine, nodes))
-
-    async def _request(self, node: str, arguments: list[str], data: bytes, sudo: SudoSession | None) -> bytes:
-        verb, path = arguments[:2]
-        if "\0" in path or len(path) > MAX_PATH:
-            raise FileError("failed", f"invalid path: more than {MAX_PATH} characters, or a NUL character")
+    def _find_obstacle(self, node: str) -> FileError | None:
+        """The monitor already knows a node that is down, so that nobody has to wait for it."""
         if node not in self._access.nodes:
-            raise FileError("unreachable", f"{node} is no longer in the inventory")
-        if (reach := self._live.status(node).reach).failed not in (None, Layer.EXPORTER):
-            raise FileError("unreachable", reach.error or f"{node} is down")
-        command = portable(load_script("write" if verb == "write" else "read"), "gridtui-files", *arguments)
-        task = Task(f"exec {command}", data, sudo is not None, TIMEOUT, MAX_REPLY if verb == "open" else 1 << 16)
-        # Taken before the first wait: concurrent requests share one password, so that a wrong one is tried only once.
-        result = await self._execute(self._access.nodes[node], task, sudo.password if sudo else None)
-        model.raise_reported_error(result.stdout)
-        if result.stdout.startswith(b"saved\0") if verb == "write" else result.ok and not result.truncated:
-            return result.stdout
-        if sudo and result.error.startswith("sudo"):
-            sudo.reset()
-            raise FileError("sudo", result.error)
-        last_line = clean(result.stderr.strip().rpartition(b"\n")[2])
-        reason = result.error or last_line or "unexpected reply from the node"
-        if verb == "write":
-            raise FileError("unconfirmed", f"no confirmation, so the file may or may not be saved: {reason}")
-        raise FileError("unreachable" if result.status is ExecStatus.UNREACHABLE else "failed", reason)
+            return FileError("unreachable", f"{node} is no longer in the inventory")
+        reach = self._live.status(node).reach
+        if reach.failed not in (None, Layer.EXPORTER):
+            return FileError("unreachable", reach.error or f"{node} is down")
+        return None
 
-    async def _execute(self, node: Node, task: Task, password: SudoPassword | None) -> ExecResult:
-        async with self._access.hold_connections() as pool:
-            try:
-                connection = await pool.connect(node)
-            except SshError as error:
-                raise FileError("unreachable", str(error)) from error
-            password = password and password.for_node(node)
-            return await Execution(node.name, task, connection, OutputBudget(task.limit), password=password).finish()
+    async def _run_on_node(self, operation: Operation[Value], node: str, sudo: SudoSession | None) -> Value | FileError:
+        if obstacle := self._find_obstacle(node):
+            return obstacle
+        outcomes = await self._executor.run(operation, [node], sudo=sudo)
+        _forget_refused_password(outcomes.values(), sudo)
+        return _get_value(outcomes[node])
+
+
+def _get_value(outcome: Outcome[Value]) -> Value | FileError:
+    if outcome.value is None:
+        return FileError("failed", outcome.message, outcome.cause)
+    return outcome.value
+
+
+def _forget_refused_password(outcomes: Iterable[Outcome[Value]], sudo: SudoSession | None) -> None:
+    if sudo and any(outcome.cause and outcome.cause.is_sudo for outcome in outcomes):
+        sudo.reset()
+
+
+def _build_version(node: str, found: DirectoryListing | FileContent | FileError) -> FileVersion:
+    if isinstance(found, FileError):
+        state = found.code if found.code in ("missing", "unreachable") else "unreadable"
+        return FileVersion(node, state=state, reason=found.message)
+    if isinstance(found, DirectoryListing):
+        return _build_version(node, FileError("directory"))
+    if not re.fullmatch(rb"[0-9a-f]{64}  -\n", found.data):
+        return _build_version(node, FileError("failed", "unexpected reply from the node"))
+    return FileVersion(node, found.data[:64].decode(), found.entry)

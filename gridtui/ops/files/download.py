@@ -15,9 +15,10 @@ from pathlib import Path
 
 from ... import push
 from ...errors import GridtuiError
+from ...exec.scripts import SudoSession
 from ...push.command import pull_directory
 from ...push.model import escape_wildcards
-from .access import NodeFiles, SudoSession
+from .access import NodeFiles
 from .model import DirectoryListing, FileContent, FileError
 
 Pull = Callable[..., Awaitable[Mapping[str, push.TransferResult]]]

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ...errors import GridtuiError
+from ...errors import Cause, GridtuiError
 from ...model import NOTHING, clean, size
 
 PART_SIZE = 2 << 20
@@ -25,13 +25,15 @@ _REASONS = {
     "large": f"larger than {size(MAX_HASHED)}",
     "changed": "the file has changed on the node",
 }
+_CAUSES = {"denied": Cause.PERMISSION_DENIED, "hung": Cause.TIMEOUT, "unreachable": Cause.UNREACHABLE}
 
 
 class FileError(GridtuiError):
     """A file operation failed. `code` is a key of `_REASONS`, `unreachable`, `sudo`, `unconfirmed` or `failed`."""
 
-    def __init__(self, code: str, reason: str = "") -> None:
-        super().__init__(clean(reason, 400) or _REASONS.get(code, "unknown error on the node"))
+    def __init__(self, code: str, reason: str = "", cause: Cause | None = None) -> None:
+        message = clean(reason, 400) or _REASONS.get(code, "unknown error on the node")
+        super().__init__(message, cause=cause or _CAUSES.get(code))
         self.code = code
 
 

@@ -10,7 +10,7 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...ops.files.access import SudoSession
+from ...exec.scripts import SudoSession
 from ...ops.files.content import escape_text
 from ...ops.files.model import FileError
 from ..actions import bindings

@@ -1,20 +1,28 @@
-"""Runs an upgrade or reboots for the dashboard. It goes on while other screens are shown."""
+"""Runs an operation that has a plan, such as an upgrade, for the dashboard. It goes on while other screens are shown."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from itertools import groupby
 from typing import Any
 
-from ..._base.fanout import Stop
+from ..._base.fanout import Fold, Stop
 from ...errors import GridtuiError
-from ...fleet.reboots import RebootResult
-from ...fleet.upgrades import UpgradeOptions, UpgradeResult, describe_plans
+from ...ops.operation import LineKind, Operation, PlanLine
+from ...ops.outcome import Outcome, Status
+from ...ops.reboots import Reboot, RebootOutcome
+from ...ops.upgrade_results import UpgradeOutcome
+from ...ops.upgrades import InstallUpdates
 from ..context import DashboardContext
 from ..kit.text import Span, plural
 from ..node.survey import group_nodes
 
 MAX_LINES = 10
 MAX_NAMES = 8
+
+Preview = Callable[[Sequence[Outcome[Any]]], list[Span]]
+"""Returns the lines of the confirmation for some plans. Warnings come first, because a long plan is cut."""
 
 
 class Rollout:
@@ -30,101 +38,146 @@ class Rollout:
         self.stop = Stop()
         self.on_change: Callable[[str, bool], object] = lambda node, has_ended: None
 
-    def upgrade(self, names: Sequence[str], options: UpgradeOptions) -> None:
-        async def confirm(plans: Sequence[UpgradeResult]) -> bool:
-            lines: list[Span] = []
-            packages: list[str] = []
-            for kind, content in (*describe_plans(plans, self._context.fleet.fold), ("", "")):
-                if kind == "package":
-                    packages.append(content.split()[0])
-                    continue
-                more = f" and {len(packages) - MAX_NAMES} more" * (len(packages) > MAX_NAMES)
-                lines += [(", ".join(packages[:MAX_NAMES]) + more, "text")] * bool(packages)
-                lines += [(content, "strong" if kind == "nodes" else "dim")] * bool(kind)
-                packages = []
-            verb = (
-                "Install security updates"
-                if options.security
-                else "Upgrade and reboot"
-                if options.reboot
-                else "Upgrade"
-            )
-            reboots = [plan.reboot for plan in plans if plan.reboot]
-            if free := [reboot.node for reboot in reboots if reboot.ok]:
-                lines.insert(0, (f"reboots if needed: {self._context.fleet.fold(free)}", "warning"))
-            return await self._confirm(verb, [plan.node for plan in plans if plan.is_due], lines, reboots)
-
-        fleet = self._context.feed.fleet
-        self._start("upgrade", names, lambda **hooks: fleet.updates.apply(names, options, confirm=confirm, **hooks))
+    def upgrade(self, names: Sequence[str], *, security: bool = False, reboot: bool = False) -> None:
+        operation = InstallUpdates(security=security, reboot=reboot)
+        title = "Upgrade and reboot" if reboot else "Upgrade"
+        if security:
+            title = "Install security updates"
+        preview = partial(_preview_upgrade, operation, self._context.fleet.fold)
+        self.start(operation, names, name="upgrade", title=title, preview=preview)
 
     def reboot(self, names: Sequence[str], *, when_free: bool = False) -> None:
-        async def confirm(plans: Sequence[RebootResult]) -> bool:
-            reasons = {plan.node: plan.describe_plan(when_free) for plan in plans}
-            lines = [(line, "text") for line in group_nodes(reasons, self._context.fleet.fold, MAX_LINES)]
-            return await self._confirm("Reboot", [plan.node for plan in plans if plan.is_due(when_free)], lines, plans)
+        operation = Reboot(when_free=when_free)
+        self.start(operation, names, preview=partial(_preview_reboot, operation, self._context.fleet.fold))
 
-        fleet = self._context.feed.fleet
-        self._start(
-            "reboot", names, lambda **hooks: fleet.reboots.run(names, when_free=when_free, confirm=confirm, **hooks)
-        )
-
-    async def _confirm(
-        self, verb: str, due: Sequence[str], lines: Sequence[Span], reboots: Sequence[RebootResult]
-    ) -> bool:
-        """Warnings come first, because a long plan is cut."""
-        context = self._context
-        warnings = {reboot.node: reboot.warning for reboot in reboots if reboot.warning and reboot.node in due}
-        self.waiting, self.steps = set(due), dict.fromkeys(due, ("waiting for its turn", "dim"))
-        lines = [*((f"▲ {line}", "critical") for line in group_nodes(warnings, context.fleet.fold, 2)), *lines]
-        if len(lines) > MAX_LINES:
-            lines = [
-                *lines[: MAX_LINES - 1],
-                (f"… and {len(lines) - MAX_LINES + 1} more lines, which --dry-run prints", "dim"),
-            ]
-        if not due:
-            context.app.notify("; ".join(content for content, _ in lines[:4]), severity="warning")
-        return bool(due) and await context.prompter.confirm(f"{verb}: {context.marks.describe(due)}?", lines)
-
-    def _start(self, name: str, nodes: Sequence[str], run: Callable[..., Awaitable[Mapping[str, Any] | None]]) -> None:
+    def start(
+        self,
+        operation: Operation[Any],
+        nodes: Sequence[str],
+        *,
+        name: str = "",
+        title: str = "",
+        preview: Preview | None = None,
+    ) -> None:
+        """Plan an operation, ask, and run it. The defaults show what the operation itself says."""
         if self.name:
             self._context.app.warn(f"the {self.name} is still running: stop it or wait")
         elif nodes:
-            self.name, self.stop, self.waiting = name, Stop(), set(nodes)
+            self.name = name or operation.name
+            self.stop = Stop()
+            self.waiting = set(nodes)
             self.steps = dict.fromkeys(nodes, ("planning", "dim"))
-            self._context.app.run_worker(self._run(nodes, run), group="rollout")
+            preview = preview or partial(_preview_plans, operation, self._context.fleet.fold)
+            self._context.app.run_worker(self._run(operation, nodes, title, preview), group="rollout")
 
-    async def _run(self, nodes: Sequence[str], run: Callable[..., Awaitable[Mapping[str, Any] | None]]) -> None:
-        def on_step(node: str, step: str) -> None:
-            self.steps[node] = step, "accent"
-            self.on_change(node, False)
+    async def _run(self, operation: Operation[Any], nodes: Sequence[str], title: str, preview: Preview) -> None:
+        is_confirmed = False
 
-        def on_result(result: UpgradeResult | RebootResult) -> None:
-            self.waiting.discard(result.node)
-            self.steps[result.node] = (
-                result.describe(),
-                "ok" if result.ok else "critical" if result.status == "failed" else "warning",
-            )
-            self.on_change(result.node, True)
+        async def confirm(plans: Sequence[Outcome[Any]]) -> bool:
+            nonlocal is_confirmed
+            due = [plan.node for plan in operation.list_due(plans)]
+            is_confirmed = await self._confirm(title or operation.describe_action(plans), due, preview(plans))
+            return is_confirmed
 
-        context, results = self._context, None
+        name = self.name
+        outcomes: Mapping[str, Outcome[Any]] = {}
         self.on_change(nodes[0], False)
         try:
-            results = await run(on_step=on_step, on_result=on_result, stop=self.stop)
+            outcomes = await self._context.feed.fleet.operations.run(
+                operation,
+                nodes,
+                confirm=confirm,
+                on_step=self._show_step,
+                on_result=partial(self._show_result, operation),
+                stop=self.stop,
+            )
         except GridtuiError as error:
-            context.app.warn(error)
+            self._context.app.warn(error)
         finally:
-            name, self.name, self.waiting = self.name, "", set()
-        if results is None:
-            self.steps = {}
-            for node in nodes:
-                self.on_change(node, name == "upgrade")  # the plan has refreshed the lists
+            self.name = ""
+            self.waiting = set()
+        if is_confirmed and outcomes:
+            self._report(operation, name, outcomes)
             return
-        for result in results.values():
-            on_result(result)
-        errors = {node: result.describe() for node, result in results.items() if not result.ok}
-        context.activity.record_change(name, results, errors, audited=True)
-        context.posture.invalidate(results)
-        count = sum(result.status != "ok" or not result.ok for result in results.values()) or len(results)
-        head = f"{name}: {f'not done on {len(errors)} of' if errors else 'done on'} {plural(count, 'node')}"
+        self.steps = {}
+        for node in nodes:
+            self.on_change(node, isinstance(operation, InstallUpdates))  # its plan has refreshed the lists
+
+    async def _confirm(self, title: str, due: Sequence[str], lines: list[Span]) -> bool:
+        context = self._context
+        self.waiting = set(due)
+        self.steps = dict.fromkeys(due, ("waiting for its turn", "dim"))
+        if len(lines) > MAX_LINES:
+            hidden = len(lines) - MAX_LINES + 1
+            lines = [*lines[: MAX_LINES - 1], (f"… and {hidden} more lines, which --dry-run prints", "dim")]
+        if not due:
+            context.app.notify("; ".join(content for content, _ in lines[:4]), severity="warning")
+            return False
+        return await context.prompter.confirm(f"{title}: {context.marks.describe(due)}?", lines)
+
+    def _show_step(self, node: str, step: str) -> None:
+        self.steps[node] = step, "accent"
+        self.on_change(node, False)
+
+    def _show_result(self, operation: Operation[Any], outcome: Outcome[Any]) -> None:
+        if outcome.ok:
+            role = "ok"
+        elif outcome.status is Status.FAILED:
+            role = "critical"
+        else:
+            role = "warning"
+        self.waiting.discard(outcome.node)
+        self.steps[outcome.node] = operation.describe(outcome), role
+        self.on_change(outcome.node, True)
+
+    def _report(self, operation: Operation[Any], name: str, outcomes: Mapping[str, Outcome[Any]]) -> None:
+        context = self._context
+        for outcome in outcomes.values():
+            self._show_result(operation, outcome)
+        errors = {node: operation.describe(outcome) for node, outcome in outcomes.items() if not outcome.ok}
+        context.activity.record_change(name, outcomes, errors, audited=True)
+        context.posture.invalidate(outcomes)
+        concerned = [outcome for outcome in outcomes.values() if outcome.status is not Status.OK or not outcome.ok]
+        nodes = plural(len(concerned) or len(outcomes), "node")
+        head = f"{name}: not done on {len(errors)} of {nodes}" if errors else f"{name}: done on {nodes}"
         lines = [head, *group_nodes(errors, context.fleet.fold, 2)]
         context.app.notify("; ".join(lines), severity="error" if errors else "information")
+
+
+def _preview_plans(operation: Operation[Any], fold: Fold, plans: Sequence[Outcome[Any]]) -> list[Span]:
+    lines = operation.describe_plans(plans, fold)
+    warnings = dict.fromkeys(line.text for line in lines if line.kind is LineKind.WARNING)
+    spans: list[Span] = [(f"▲ {text}", "critical") for text in warnings]
+    for kind, group in groupby(lines, key=lambda line: line.kind):
+        if kind is LineKind.ITEM:
+            spans.append((_join_names(list(group)), "text"))
+        elif kind is not LineKind.WARNING:
+            role = "strong" if kind is LineKind.NODES else "dim"
+            spans += [(line.text, role) for line in group]
+    return spans
+
+
+def _join_names(items: Sequence[PlanLine]) -> str:
+    """An item begins with its name."""
+    names = ", ".join(item.text.split()[0] for item in items[:MAX_NAMES])
+    return f"{names} and {len(items) - MAX_NAMES} more" if len(items) > MAX_NAMES else names
+
+
+def _preview_reboot(operation: Reboot, fold: Fold, plans: Sequence[RebootOutcome]) -> list[Span]:
+    reasons = {plan.node: operation.describe_plan(plan) for plan in plans}
+    lines: list[Span] = [(line, "text") for line in group_nodes(reasons, fold, MAX_LINES)]
+    return _list_warnings(operation.list_due(plans), fold) + lines
+
+
+def _preview_upgrade(operation: InstallUpdates, fold: Fold, plans: Sequence[UpgradeOutcome]) -> list[Span]:
+    states = [plan.require_value() for plan in operation.list_due(plans)]
+    reboots = [state.reboot for state in states if state.reboot]
+    lines = _list_warnings(reboots, fold)
+    if free := [reboot.node for reboot in reboots if reboot.ok]:
+        lines.append((f"reboots if needed: {fold(free)}", "warning"))
+    return lines + _preview_plans(operation, fold, plans)
+
+
+def _list_warnings(reboots: Sequence[RebootOutcome], fold: Fold) -> list[Span]:
+    warnings = {reboot.node: reboot.value.warning for reboot in reboots if reboot.value and reboot.value.warning}
+    return [(f"▲ {line}", "critical") for line in group_nodes(warnings, fold, 2)]

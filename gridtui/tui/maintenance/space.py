@@ -8,8 +8,9 @@ from typing import ClassVar, NamedTuple
 
 from textual.binding import BindingType
 
-from ...errors import GridtuiError
-from ...ops.space import Directory, SpaceReport, find_fullest, measure_space
+from ...errors import Cause, GridtuiError
+from ...ops.outcome import Status
+from ...ops.space import Directory, MeasureSpace, SpaceReport, find_fullest
 from ..actions import bindings
 from ..files.pages import format_location, format_name
 from ..kit import text
@@ -75,12 +76,13 @@ class SpaceScreen(TablePage[SpaceRow]):
         )
 
     def _scan(self) -> None:
-        report, asked = SpaceReport(self.node, self._path), self._path
+        asked = self._path
+        report = SpaceReport(self.node, asked)
         self._reports.append(report)
 
-        def on_change() -> None:
+        def on_change(_: SpaceReport) -> None:
             self._path = report.path if self._path == asked else self._path  # the node resolves links
-            self._by_files |= report.lacks_inodes and report.status != "running" and len(self._reports) == 1
+            self._by_files |= report.lacks_inodes and not report.is_running and len(self._reports) == 1
             self._fill()
 
         async def scan() -> None:
@@ -88,15 +90,17 @@ class SpaceScreen(TablePage[SpaceRow]):
                 fleet = self.context.fleet
                 if self.node not in fleet.nodes:
                     raise GridtuiError("no longer in the inventory")
-                await measure_space(
-                    report, fleet.nodes[self.node], fleet.access.create_runner(), root=self._sudo, on_change=on_change
-                )
+                operation = MeasureSpace(asked, sudo=self._sudo, on_change=on_change)
+                operation.reports[self.node] = report  # the screen shows it before the node answers
+                await fleet.operations.run(operation, [self.node])
             except GridtuiError as error:
-                report.status, report.error = "failed", str(error)
+                report.status = Status.FAILED
+                report.fail(error.cause, str(error))
                 self._fill()
             finally:
-                if report.status == "running":
-                    report.status, report.error = "failed", "stopped before its end"
+                if report.is_running:
+                    report.status = Status.FAILED
+                    report.fail(Cause.STOPPED, "stopped before its end")
 
         self.run_worker(scan, group="scan")  # type: ignore[arg-type]
         self._fill(0)
@@ -107,7 +111,7 @@ class SpaceScreen(TablePage[SpaceRow]):
             rows = list(self._build_rows(report, directory)) if directory else []
             empty = "no known cache" if self._view == "caches" else "empty"
             self.set_rows(
-                rows, "counting …" if report.status == "running" else text.strip_address(report.error) or empty, cursor
+                rows, "counting …" if report.is_running else text.strip_address(report.error) or empty, cursor
             )
 
     def _build_rows(self, report: SpaceReport, directory: Directory) -> Iterator[SpaceRow]:
@@ -182,12 +186,12 @@ class SpaceScreen(TablePage[SpaceRow]):
         owners = (
             ", ".join(f"{user} {text.amount(used)}" for user, used, _ in report.list_owners(inner)[:5]) if inner else ""
         )
-        is_denied = not (self._sudo or report.is_root) and (report.unreadable or "denied" in report.error)
+        is_denied = report.root_sees_more and not self._sudo
         spans = (
             (report.error * bool(self.rows), "critical"),
             (row.note if row else "", "text"),
             (owners, "dim"),
-            (f"{self.context.key('sudo')} reads as root" * bool(is_denied), "warning"),
+            (f"{self.context.key('sudo')} reads as root" * is_denied, "warning"),
         )
         return [((text.plain(content), role),) for content, role in spans if content]
 

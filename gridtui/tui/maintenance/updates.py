@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple
 
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...fleet.upgrades import UpgradeOptions, group_packages
 from ...monitor.probes.updates import PackageUpdate
-from ...ops.updates import NodeUpdates, Updater
+from ...ops.outcome import Status
+from ...ops.updates import ListUpdates, NodeUpdates, RefreshUpdates
+from ...ops.upgrade_results import group_packages
 from ..actions import bindings
 from ..kit import text
 from ..kit.table import TableColumn
@@ -23,7 +24,7 @@ class UpdateRow(NamedTuple):
     """A node with its report, or a package with its nodes."""
 
     nodes: tuple[str, ...]
-    report: NodeUpdates = NodeUpdates("", "")
+    report: NodeUpdates = NodeUpdates("", Status.OK)
     package: PackageUpdate = PackageUpdate("", "", "")
 
 
@@ -69,7 +70,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     def _describe(self, row: UpdateRow) -> Span:
         report = row.report
         note = report.describe()
-        role = "critical" if report.broken else "dim" if note == "up to date" else "warning"
+        role = "critical" if report.broken else "dim" if report.is_up_to_date else "warning"
         return self._rollout.steps.get(row.nodes[0], (note, role))
 
     @property
@@ -98,23 +99,25 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         self._rollout.on_change = on_change
 
     async def fetch(self, node: str) -> NodeUpdates:
-        fleet = self.context.fleet
-        report = await Updater(fleet.access.create_runner()).list(fleet.nodes[node])
+        outcomes = await self.context.fleet.operations.run(ListUpdates(), [node])
+        report = NodeUpdates.from_outcome(outcomes[node])
         if report.pending is None:
             raise GridtuiError(report.error)
         return report
 
     def build_rows(self, replies: Mapping[str, NodeUpdates], problems: Mapping[str, str]) -> list[UpdateRow]:
-        reports = [replies.get(node) or NodeUpdates(node, "failed", problems.get(node, "")) for node in self.nodes]
+        reports = [replies.get(node) or NodeUpdates(node, Status.FAILED, problems.get(node, "")) for node in self.nodes]
         if self._by_package:
             return [UpdateRow(tuple(nodes), package=package) for package, nodes in group_packages(reports)]
         return [UpdateRow((report.node,), report) for report in reports]
 
     def list_notes(self) -> Mapping[str, str]:
         """The list of packages has no row for these."""
-        notes = {node: report.describe() for node, report in self.replies.items() if self._by_package}
-        steps = {node: step for node, (step, _) in self._rollout.steps.items() if node in notes}
-        return {node: note for node, note in (notes | steps).items() if note not in ("", "up to date")}
+        if not self._by_package:
+            return {}
+        notes = {node: report.describe() for node, report in self.replies.items() if not report.is_up_to_date}
+        steps = {node: step for node, (step, _) in self._rollout.steps.items() if node in self.replies}
+        return {node: note for node, note in (notes | steps).items() if note}
 
     def summary(self) -> list[StyledText]:
         reports = self.replies.values()
@@ -165,11 +168,11 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     def action_download_lists(self) -> None:
         async def download() -> None:
             try:
-                reports = await self.context.feed.fleet.updates.list(nodes, refresh=True)
+                outcomes = await self.context.feed.fleet.operations.run(RefreshUpdates(), nodes)
             except GridtuiError as error:
                 self.show_message(str(error))
                 return
-            errors = {node: report.error for node, report in reports.items() if report.error}
+            errors = {node: outcome.message for node, outcome in outcomes.items() if not outcome.ok}
             self.show_message("; ".join(group_nodes(errors, self.context.fleet.fold, 2)))
             self.action_refresh_list()
 
@@ -177,9 +180,9 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         self.show_message("downloading the package lists…", "dim")
         self.run_worker(download, group="download", exclusive=True)  # type: ignore[arg-type]
 
-    def action_apply_updates(self, **options: Any) -> None:
+    def action_apply_updates(self, **options: bool) -> None:
         self.show_message("")
-        self._rollout.upgrade(self._known_nodes, UpgradeOptions(**options))
+        self._rollout.upgrade(self._known_nodes, **options)
 
     def action_apply_security(self) -> None:
         self.action_apply_updates(security=True)

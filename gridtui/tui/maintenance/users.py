@@ -8,8 +8,8 @@ from typing import ClassVar, NamedTuple
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...exec.scripts import ScriptRunner
-from ...ops.accounts import Account, NodeAccounts, find_differing_uids, group_accounts, read_accounts
+from ...exec.scripts import SudoSession
+from ...ops.accounts import Account, ListAccounts, NodeAccounts, find_differing_uids, group_accounts
 from ...playbooks import PlaybookPlan
 from ..actions import bindings
 from ..kit import text
@@ -54,7 +54,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
 
     def __init__(self, nodes: Sequence[str]) -> None:
         super().__init__(nodes, COLUMNS, lambda row: (row.account.name, row.nodes[0]))
-        self._runner: ScriptRunner | None = None
+        self._sudo: SudoSession | None = None
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -64,8 +64,9 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         self.reload(self.replies)  # a playbook may have run
 
     async def fetch(self, node: str) -> NodeAccounts:
-        self._runner = self._runner or self.context.fleet.access.create_runner()  # one question for all nodes
-        report = await read_accounts(self.context.fleet.nodes[node], self._runner)
+        self._sudo = self._sudo or SudoSession(self.context.ask_sudo)  # one question for all nodes
+        outcomes = await self.context.fleet.operations.run(ListAccounts(), [node], sudo=self._sudo)
+        report = NodeAccounts.from_outcome(outcomes[node])
         if not report.accounts:
             raise GridtuiError(report.error)
         return report
@@ -103,7 +104,7 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         return [((text.plain(content), role),) for content, role in spans if content]
 
     def action_refresh_list(self) -> None:
-        self._runner = None
+        self._sudo = None
         super().action_refresh_list()
 
     def action_apply_users(self) -> None:
@@ -115,5 +116,5 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
             context.app.warn(error)
         else:
             context.navigator.open_playbook(plan, self.nodes, dry=True)
-            self._runner = None
+            self._sudo = None
             self.reload(self.nodes)

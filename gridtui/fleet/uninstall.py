@@ -1,0 +1,457 @@
+"""`gridtui uninstall`: take gridtui's changes off the nodes. uninstall.sh is the node's part.
+
+The order matters. The files of jobs go first, while their account exists. Then the shipped playbooks are undone, the
+protections last. gridtui's own files and keys follow, because the undo needs the former and the login may need the latter.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from ..errors import Cause, GridtuiError
+from ..exec.scripts import read_script
+from ..jobs.cleaning import build_cleanup, find_awaited_nodes
+from ..jobs.jobs import Jobs
+from ..model import clean
+from ..ops import service_key
+from ..ops.handles import NodeBatch, NodeHandle
+from ..ops.operation import LineKind, Operation, PlanLine
+from ..ops.outcome import Outcome, ScriptError, SkipError, Status, choose_status
+from ..playbooks import PlaybookPlan, catalogue, invocation, uses
+from ..settings import get_service_key
+from ..ssh import quote
+
+UNDO_ORDER = {
+    "slurm": "",
+    "htcondor": "",
+    "gossip": "",
+    "visibility": "",
+    "policy": "the owner's limits on guests",
+    "sandbox": "the isolation and the limits of jobs",
+    "updates": "the automatic security updates that gridtui has set up",
+    "ids": "intrusion detection: bans after failed logins, audit rules and checks of files",
+    "firewall": "its firewall: the ports that gridtui has closed are open again",
+    "mesh": "the encrypted network between the nodes",
+    "ssh": "SSH hardening: passwords, old algorithms and all users may be allowed again",
+    "base": "the stricter kernel settings",
+}
+"""The shipped playbooks, each with the protection that a node loses with it. `users` is missing, because people stay."""
+CLEANUP_TIMEOUT = 3600.0
+"""Seconds. A workspace may have millions of files."""
+_SCRIPT = Path(__file__).with_suffix(".sh")
+_ACCOUNT = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
+"""Names from a node become variables of Ansible, which would evaluate a template in them."""
+_JOB_USES = ("job", "backlog", "result")
+_MAX_REASONS = 3
+_REFUSED = 75
+"""The exit status with which the cleanup says that jobs need its files."""
+
+_Reply = Mapping[str, list[str]]
+"""The values that uninstall.sh has printed, by the first word of their lines."""
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """An account in which gridtui may have left the files of jobs, or its dedicated key."""
+
+    name: str
+    is_created: bool = False
+    """Whether the playbook `base` has created it. Root then acts for it, because we may have no key there."""
+    is_job_login: bool = False
+    has_files: bool = False
+    has_key: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """What an uninstall does on one node."""
+
+    accounts: tuple[Account, ...]
+    """The login comes last."""
+    needs_root: bool
+    has_own_files: bool = False
+    playbooks: tuple[str, ...] = ()
+    """In the order of their undo."""
+    packages: tuple[str, ...] = ()
+    grid_user: str = ""
+    """The account that `base` has set up for jobs."""
+    shared_homes: tuple[str, ...] = ()
+    keeps: tuple[str, ...] = ()
+    """What stays on purpose, in words."""
+    left: tuple[str, ...] = ()
+    """What remains of gridtui, as the node has listed it. Empty until the end."""
+
+    @property
+    def has_work(self) -> bool:
+        in_homes = any(account.has_files or account.has_key for account in self.accounts)
+        return in_homes or self.has_own_files or bool(self.playbooks)
+
+    @property
+    def removed_accounts(self) -> list[str]:
+        if "base" not in self.playbooks:
+            return []
+        return [account.name for account in self.accounts if account.is_created]
+
+    @property
+    def losses(self) -> list[str]:
+        return [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
+
+    def keep_playbook(self, name: str, reason: str) -> Removal:
+        if name not in self.playbooks:
+            return self
+        others = tuple(playbook for playbook in self.playbooks if playbook != name)
+        return replace(self, playbooks=others, keeps=(*self.keeps, f"the playbook {name}, because {reason}"))
+
+
+class Uninstall(Operation[Removal]):
+    """It changes no node while one of them has jobs, or results that nobody has fetched."""
+
+    name = "uninstall"
+    changes = True
+    needs_root = True
+    is_witnessed = False  # it removes what the witnesses have stored
+
+    def __init__(self, get_jobs: Callable[[], Jobs]) -> None:
+        self._get_jobs = get_jobs
+        self._key = ""
+        """The public part of the dedicated key, if there is one."""
+        self._awaited: Mapping[str, int] = {}
+        self._cleanup = ""
+
+    # The plan
+
+    async def inspect_all(self, batch: NodeBatch[Removal]) -> Sequence[Outcome[Removal]]:
+        if get_service_key().exists():
+            self._key = await asyncio.to_thread(service_key.read_public_key)
+        self._awaited = find_awaited_nodes(self._get_jobs)
+        self._cleanup = self._build_cleanup(batch, dry_run=True)
+        plans = await batch.inspect(self.inspect)
+        if any(plan.value and plan.value.playbooks for plan in plans):
+            invocation.find_ansible()
+        busy = [plan.node for plan in plans if plan.cause is Cause.IN_USE]
+        if not busy:
+            return plans
+        # Nodes may share a home, an account's keys or a scheduler with the busy one.
+        message = f"{busy[0]} is in use; fix: wait for it, or leave it out with -x"
+
+        def hold_back(plan: Outcome[Removal]) -> Outcome[Removal]:
+            if plan.status is not Status.PLANNED:
+                return plan
+            return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
+
+        return [hold_back(plan) for plan in plans]
+
+    def _build_cleanup(self, batch: NodeBatch[Removal], *, dry_run: bool) -> str:
+        return build_cleanup(
+            self._get_jobs,
+            batch.unselected,
+            dry_run=dry_run,
+            force_option="gridtui clean --force",
+            refusal_status=_REFUSED,
+        )
+
+    async def inspect(self, node: NodeHandle) -> Outcome[Removal]:
+        if number := self._awaited.get(node.name):
+            fix = f"gridtui job wait {number}, or gridtui job drain {node.name}"
+            raise SkipError(f"job {number} waits, and may start on it; fix: {fix}", cause=Cause.IN_USE)
+        login = await _ask(node, "inspect_login", node.entry.job_user or "")
+        needs_root = bool(login["needs_root"])
+        system = await _ask(node, "inspect_system", root=True) if needs_root else _parse_reply(b"")
+        _require_no_change(system)
+        removal = _build_removal(login, system)
+        accounts = [await self._inspect_account(node, account) for account in removal.accounts]
+        removal = replace(removal, accounts=tuple(accounts))
+        if removal.has_work:
+            await _require_no_jobs(node, removal)
+            return Outcome(node.name, Status.PLANNED, message="will uninstall", value=removal)
+        removal = await _add_leftovers(node, removal)
+        return Outcome(node.name, Status.OK, message="nothing to remove", value=removal)
+
+    async def _inspect_account(self, node: NodeHandle, account: Account) -> Account:
+        has_files = bool(await self._clean(node, account))
+        has_key = False
+        if self._key:
+            has_key = bool(await _run_as(node, account, _SCRIPT, "gridtui-uninstall", "has_key", self._key))
+        return replace(account, has_files=has_files, has_key=has_key)
+
+    async def _clean(self, node: NodeHandle, account: Account) -> bytes:
+        """Run the script of `gridtui clean`, and return the paths that it names. It refuses while jobs need them."""
+        try:
+            return await _run_script_as(node, account, self._cleanup, CLEANUP_TIMEOUT)
+        except ScriptError as error:
+            if error.exit_status == _REFUSED:
+                raise SkipError(error.message, cause=Cause.IN_USE) from None
+            raise
+
+    # The removal
+
+    async def apply_all(self, batch: NodeBatch[Removal]) -> None:
+        self._cleanup = self._build_cleanup(batch, dry_run=False)
+        await batch.apply(self._remove_job_files, is_last=False)
+        for playbook in UNDO_ORDER:
+            await _undo_playbook(batch, playbook)
+        await batch.apply(self._remove_own_files)
+
+    async def _remove_job_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
+        removal = plan.require_value()
+        await _require_no_jobs(node, removal)  # the question may have been open for long
+        node.raise_if_stopped()
+        for account in removal.accounts:
+            await self._clean(node, account)
+            if account.has_key and account.name in removal.removed_accounts:
+                await self._remove_key(node, account)
+        if removal.playbooks:
+            await _ask(node, "prepare", root=True)
+        if removal.removed_accounts and node.entry.job_user in removal.removed_accounts:
+            await node.reach(node.entry.for_jobs()).disconnect()  # an account that is logged in cannot be removed
+        return plan
+
+    async def _remove_own_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
+        removal = plan.require_value()
+        if removal.needs_root:
+            remaining = set(removal.playbooks).intersection((await _ask(node, "inspect_system", root=True))["playbook"])
+            if remaining:
+                raise GridtuiError(f"the undo has left the playbook {', '.join(sorted(remaining))} applied")
+            await _ask(node, "remove", root=True)
+        login = removal.accounts[-1]
+        await self._clean(node, login)  # the undo's entries in the audit log have new witnesses
+        for account in removal.accounts:
+            if account.has_key and account.name not in removal.removed_accounts:
+                await self._remove_key(node, account)
+        if self._key:
+            await asyncio.to_thread(service_key.forget_node, node.entry)
+        return Outcome(node.name, Status.CHANGED, message="uninstalled", value=await _add_leftovers(node, removal))
+
+    async def _remove_key(self, node: NodeHandle, account: Account) -> None:
+        await _run_as(node, account, service_key.SCRIPT, self._key)
+
+    # What people read
+
+    def describe(self, outcome: Outcome[Removal]) -> str:
+        text = super().describe(outcome)
+        if outcome.value and outcome.value.left:
+            return f"{text}; left: {', '.join(outcome.value.left)}"
+        return text
+
+    def summarize(self, outcome: Outcome[Removal]) -> str:
+        return name_status(outcome)
+
+    def list_details(self, plan: Outcome[Removal]) -> list[PlanLine]:
+        if plan.status is not Status.PLANNED:
+            return []
+        removal = plan.require_value()
+        steps = [PlanLine(LineKind.NOTE, text) for text in _list_steps(removal)]
+        warnings = [PlanLine(LineKind.WARNING, text) for text in _list_warnings(removal)]
+        return steps + warnings + [PlanLine(LineKind.NOTE, f"keeps {text}") for text in removal.keeps]
+
+    def describe_action(self, plans: Sequence[Outcome[Removal]]) -> str:
+        return "Uninstall gridtui from"
+
+
+def name_status(outcome: Outcome[Removal]) -> str:
+    return "uninstalled" if outcome.status is Status.CHANGED else outcome.status.value
+
+
+def encode_outcome(outcome: Outcome[Removal]) -> dict[str, object]:
+    """Return a node's entry in `uninstall --json`."""
+    removal = outcome.value or Removal((), needs_root=False)
+    return {
+        "node": outcome.node,
+        "status": name_status(outcome),
+        "error": "" if outcome.ok else outcome.message,
+        "playbooks": removal.playbooks,
+        "packages": removal.packages,
+        "accounts": removal.removed_accounts,
+        "loses": removal.losses,
+        "keeps": removal.keeps,
+        "left": removal.left,
+    }
+
+
+# Scripts
+
+
+async def _ask(node: NodeHandle, verb: str, *arguments: str, root: bool = False) -> _Reply:
+    done = await node.run(read_script(_SCRIPT), "gridtui-uninstall", verb, *arguments, root=root, timeout=300)
+    return _parse_reply(done.stdout)
+
+
+def _parse_reply(output: bytes) -> _Reply:
+    reply: dict[str, list[str]] = defaultdict(list)
+    for line in output.decode("utf-8", "replace").splitlines():
+        word, _, value = line.partition(" ")
+        reply[word].append(clean(value, 300))
+    return reply
+
+
+async def _run_as(node: NodeHandle, account: Account, script: Path, *arguments: str) -> bytes:
+    return await _run_script_as(node, account, f"set -- {quote(*arguments)}\n{read_script(script)}", timeout=120)
+
+
+async def _run_script_as(node: NodeHandle, account: Account, script: str, timeout: float) -> bytes:
+    if account.is_created:
+        wrapper = f"payload={quote(script)}\n{read_script(_SCRIPT)}"
+        done = await node.run(wrapper, "gridtui-uninstall", "run_as", account.name, root=True, timeout=timeout)
+    elif account.is_job_login:
+        done = await node.reach(node.entry.for_jobs()).run(script, timeout=timeout)
+    else:
+        done = await node.run(script, timeout=timeout)
+    return done.stdout
+
+
+async def _add_leftovers(node: NodeHandle, removal: Removal) -> Removal:
+    reply = await _ask(node, "list_leftovers", root=removal.needs_root)
+    return replace(removal, left=tuple(reply["left"]))
+
+
+# Planning
+
+
+def _require_no_change(system: _Reply) -> None:
+    if system["upgrading"]:
+        raise SkipError("an upgrade is running; fix: wait for its end", cause=Cause.IN_USE)
+    if system["armed"]:
+        message = f"the change {system['armed'][0]} is not confirmed; fix: gridtui playbook confirm, or rollback"
+        raise SkipError(message, cause=Cause.IN_USE)
+
+
+async def _require_no_jobs(node: NodeHandle, removal: Removal) -> None:
+    """Look for the jobs of other controllers and of schedulers, and for work in an account that is to be removed."""
+    done = await node.run(uses.build_script(), root=removal.needs_root)
+    reasons = [
+        str(use)
+        for use in uses.parse_uses(done.stdout.decode("utf-8", "replace"))
+        if use.kind in _JOB_USES or use.user in removal.removed_accounts
+    ]
+    if reasons:
+        message = f"in use: {'; '.join(reasons[:_MAX_REASONS])}; fix: let that end, and have the results fetched"
+        raise SkipError(message, cause=Cause.IN_USE)
+
+
+def _build_removal(login: _Reply, system: _Reply) -> Removal:
+    """Raises GridtuiError for a reply that makes no sense."""
+    names = [*login["login"], *system["account"], *system["grid_user"]]
+    if len(login["login"]) != 1 or not all(map(_ACCOUNT.fullmatch, names[1:])):
+        raise GridtuiError("unexpected reply from the node")
+    own = login["login"][0]
+    grid_user = system["grid_user"][0] if system["grid_user"] else ""
+    base_accounts = {grid_user, *system["account"]}
+    removal = Removal(
+        _list_accounts(own, login["job_user"], system["account"]),
+        needs_root=bool(login["needs_root"]),
+        has_own_files=bool(system["file"]),
+        playbooks=tuple(name for name in UNDO_ORDER if name in system["playbook"]),
+        grid_user=grid_user,
+        shared_homes=(*login["shared_home"], *system["shared_home"]),
+        keeps=tuple(_list_keeps(own, system)),
+    )
+    if own in base_accounts:
+        removal = removal.keep_playbook("base", f"it has set up the login {own}; fix: uninstall as another user")
+    elif people := base_accounts.intersection(system["person"]):
+        removal = removal.keep_playbook("base", f"it has set up the account of the person {min(people)}")
+    if set(login["interface"]).intersection(system["mesh_interface"]):
+        removal = removal.keep_playbook("mesh", "this login comes through it; fix: uninstall over another address")
+    return replace(removal, packages=_list_packages(system, removal.playbooks))
+
+
+def _list_accounts(login: str, job_logins: Sequence[str], created: Sequence[str]) -> tuple[Account, ...]:
+    accounts = [Account(name, is_created=True) for name in created if name != login]
+    accounts += [Account(name, is_job_login=True) for name in job_logins if name not in (login, *created)]
+    return (*accounts, Account(login))
+
+
+def _list_packages(system: _Reply, playbooks: Sequence[str]) -> tuple[str, ...]:
+    """Return the packages that these playbooks have installed."""
+    packages = set()
+    for line in system["package"]:
+        playbook, _, package = line.partition(" ")
+        if playbook in playbooks:
+            packages.add(package)
+    return tuple(sorted(packages - {"sudo"}))
+
+
+def _list_keeps(login: str, system: _Reply) -> list[str]:
+    keeps = [f"the login {login}, with your keys"]
+    if people := system["person"]:
+        keeps.append(f"the accounts, homes, keys, rights and locks of the playbook users: {', '.join(people)}")
+    if any(line.endswith(" sudo") for line in system["package"]):
+        keeps.append("the package sudo")
+    others = {*system["playbook"], *system["own_playbook"]} - {*UNDO_ORDER, "users"}
+    if others:
+        keeps.append(f"the changes of your own playbooks: {', '.join(sorted(others))}")
+    return keeps
+
+
+def _list_steps(removal: Removal) -> list[str]:
+    steps = []
+    if names := [account.name for account in removal.accounts if account.has_files]:
+        steps.append(f"removes the workspaces and other files of jobs and of the audit log, for: {', '.join(names)}")
+    if removal.playbooks:
+        steps.append(f"undoes the playbooks: {', '.join(removal.playbooks)}")
+    if removal.packages:
+        steps.append(f"removes the packages that they have installed: {', '.join(removal.packages)}")
+    if names := removal.removed_accounts:
+        steps.append(f"removes the account {', '.join(names)}; if its home has other files, they are kept as a backup")
+    if removal.has_own_files or removal.playbooks:
+        steps.append("removes gridtui's files in /var/lib and /etc")
+    return steps
+
+
+def _list_warnings(removal: Removal) -> list[str]:
+    warnings = [f"loses {protection}" for protection in removal.losses]
+    with_key = [account.name for account in removal.accounts if account.has_key]
+    if with_key:
+        warnings.append(f"loses the dedicated key of {', '.join(with_key)}: your cron and watch can no longer log in")
+    changed_keys = {*with_key, removal.grid_user} if "base" in removal.playbooks else set(with_key)
+    if shared := ", ".join(sorted(changed_keys.intersection(removal.shared_homes))):
+        warnings.append(f"the home of {shared} is shared, so other nodes lose gridtui's keys for that account too")
+    return warnings
+
+
+# Undoing
+
+
+async def _undo_playbook(batch: NodeBatch[Removal], playbook: str) -> None:
+    """Undo a playbook on all nodes that have it. They need one run for each name of the grid user."""
+    groups: dict[str, list[NodeHandle]] = defaultdict(list)
+    for node in batch.nodes:
+        removal = batch.outcomes[node.name].require_value()
+        if playbook in removal.playbooks:
+            groups[removal.grid_user].append(node)
+    for grid_user, nodes in groups.items():
+        failures = await _run_undo(batch, playbook, grid_user, nodes)
+        for name, error in failures.items():
+            status = Status.PARTIAL if error.cause is Cause.STOPPED else choose_status(error.cause)
+            message = f"cannot undo {playbook}: {error}; the same command goes on from here"
+            batch.record(Outcome(name, status, error.cause, message, batch.outcomes[name].value))
+
+
+async def _run_undo(
+    batch: NodeBatch[Removal], playbook: str, grid_user: str, nodes: Sequence[NodeHandle]
+) -> dict[str, GridtuiError]:
+    """Return why it has failed, for each node on which it has."""
+    names = [node.name for node in nodes]
+    if nodes[0].is_stopped:
+        return dict.fromkeys(names, GridtuiError("stopped", cause=Cause.STOPPED))
+    # These win over the inventory, which may ask for the playbook to be present.
+    variables = {f"{playbook}_state": "absent"}
+    if grid_user:
+        variables |= {"gridtui_grid_user": grid_user, "base_user": grid_user}
+    for node in nodes:
+        node.report(f"undoing {playbook}")
+    try:
+        plan = PlaybookPlan((catalogue.read().find(playbook),), undo=True, extra=variables)
+        result = await batch.run_playbook(plan, names)
+    except GridtuiError as error:
+        return dict.fromkeys(names, error)
+    failures = {}
+    for name in names:
+        played = result.outcomes[name]
+        if played.cause or result.error:
+            failures[name] = GridtuiError(played.error or result.error or played.status, cause=played.cause)
+    return failures

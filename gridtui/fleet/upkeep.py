@@ -1,0 +1,116 @@
+"""What operations need from the fleet's other parts: health checks, the routes to nodes, drains and playbooks."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from .._base.fanout import Stop
+from ..errors import SshError
+from ..inventory import fold
+from ..model import MuteKind, Node, Verdict
+from ..nodes.access import NodeAccess
+from ..nodes.selector import NodeSelector
+
+if TYPE_CHECKING:
+    from ..jobs.jobs import Jobs
+    from ..monitor import Examination
+    from ..playbooks import PlaybookPlan, PlaybookResult
+    from ..ssh.route import RouteCache
+    from .changes import Changes
+    from .queries import Queries
+
+_TRANSIENT_RULES = (
+    *("load", "cpu", "psi.", "temp", "gpu.temp"),
+    *("loss", "rtt", "jitter", "clock"),
+    *("uptime", "reboot", "updates", "ids.", "posture."),
+)
+"""Rules that an upgrade or a boot disturbs without harm."""
+
+
+@dataclass(frozen=True, slots=True)
+class FleetUpkeep:
+    """Operations call these methods through their handles. The parts load only when one is needed."""
+
+    access: NodeAccess
+    selector: NodeSelector
+    get_queries: Callable[[], Queries]
+    get_changes: Callable[[], Changes]
+    get_jobs: Callable[[], Jobs]
+
+    async def list_problems(self, name: str, *, only_unmuted: bool) -> dict[str, str]:
+        report = await self.get_queries().check(fold([name]), keep=False)
+        problems = {}
+        for node in report.nodes:
+            for reason in node.verdict.reasons:
+                if reason.rule.startswith(_TRANSIENT_RULES):
+                    continue
+                if only_unmuted and _is_accepted(node.verdict, reason.key):
+                    continue
+                problems[f"{reason.rule}:{reason.object}"] = reason.text
+        return problems
+
+    async def examine(self, names: Sequence[str]) -> Mapping[str, Examination | None]:
+        return await self.selector.examine(names=names)
+
+    async def find_dependents(self, nodes: Sequence[Node]) -> dict[str, set[str]]:
+        """A node depends on its `gridtui_parent`, and on the hosts in its ProxyJump or ProxyCommand."""
+        from ..ssh.route import RouteCache
+
+        routes = RouteCache(self.access.settings.ssh)
+        aliases: dict[str, set[str]] = {}
+        hops: dict[str, set[str]] = {}
+        for node in nodes:
+            aliases[node.name] = {node.name, node.address}
+            hops[node.name] = self._list_parents(node)
+            with contextlib.suppress(SshError):
+                aliases[node.name].add((await routes.find(node)).endpoint.host)
+                hops[node.name] |= await _list_hops(routes, node, aliases[node.name])
+
+        def list_behind(gateway: str) -> set[str]:
+            return {name for name in hops if name != gateway and hops[name] & aliases[gateway]}
+
+        return {name: list_behind(name) for name in hops}
+
+    def _list_parents(self, node: Node) -> set[str]:
+        parents = set()
+        parent = node.parent
+        while parent and parent in self.access.nodes:
+            parents.add(parent)
+            parent = self.access.nodes[parent].parent
+        return parents
+
+    @contextlib.asynccontextmanager
+    async def drain(
+        self, name: str, on_step: Callable[[str], None], stop: Stop, patience: float | None
+    ) -> AsyncIterator[None]:
+        from ..jobs.jobs import queue_exists
+
+        async with contextlib.AsyncExitStack() as stack:
+            if patience or queue_exists():
+                await stack.enter_async_context(self.get_jobs().drained([name], on_step, stop, _patience=patience))
+            yield
+
+    async def run_playbook(self, plan: PlaybookPlan, names: Sequence[str], **options: Any) -> PlaybookResult:
+        return await self.get_changes().playbook(plan, names=names, **options)
+
+
+def _is_accepted(verdict: Verdict, problem: str) -> bool:
+    """Return whether a person has muted the problem. The mute of a reboot does not count."""
+    is_muted = verdict.mute is not None and verdict.mute.kind is not MuteKind.REBOOTING
+    return is_muted or verdict.maintenance or problem in verdict.acknowledged
+
+
+async def _list_hops(routes: RouteCache, node: Node, own_names: set[str]) -> set[str]:
+    """Return the words of a node's route that may name another host."""
+    route = await routes.find(node)
+    words = set(re.findall(r"[\w.-]+", " ".join((*route.jump, route.proxy_command))))
+    if not route.jump:
+        return words - own_names
+    for hop in route.jump:  # it may be another name of the same machine
+        host = hop.rpartition("@")[2].partition(":")[0]
+        words.add((await routes.find(Node(host, host))).endpoint.host)
+    return words

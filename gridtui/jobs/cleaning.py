@@ -1,0 +1,126 @@
+"""Remove what jobs and the audit log have left on nodes. cleanup.sh decides on the node whether that is safe."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ..errors import Cause, SelectionError
+from ..exec import ExecResult, Task
+from ..exec.scripts import explain_failure, read_script
+from ..ops.handles import NodeBatch, NodeHandle
+from ..ops.operation import Operation
+from ..ops.outcome import Outcome, Status, choose_status
+from ..ssh import quote
+from .dispatch.routing import find_candidates
+from .jobs import queue_exists
+from .model import ENDED, JobState
+from .queue import Queue
+
+if TYPE_CHECKING:
+    from .jobs import Jobs
+
+_FOLDER = Path(__file__).parent
+
+
+def build_cleanup(
+    get_jobs: Callable[[], Jobs],
+    unselected: Collection[str],
+    *,
+    dry_run: bool,
+    force: bool = False,
+    force_option: str = "--force",
+    refusal_status: int = 1,
+) -> str:
+    """Return the script that cleans one login, with what this controller's queue still needs. Raises StateError.
+
+    If jobs need the files, it exits with `refusal_status`, and its message may propose `force_option`.
+    """
+    arguments = ["dry" if dry_run else "", "force" if force else ""]
+    if queue_exists():
+        arguments += _describe_queue(get_jobs(), unselected)
+    lines = (
+        f"force_option={quote(force_option)}",
+        f"refusal_status={refusal_status}",
+        f"set -- {quote(*arguments)}",
+        read_script(_FOLDER / "runner/common.sh", _FOLDER / "cleanup.sh"),
+    )
+    return "\n".join(lines)
+
+
+def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
+    """Return the nodes on which a waiting job may start, each with the number of such a job. Raises StateError."""
+    if not queue_exists():
+        return {}
+    jobs = get_jobs()
+    queue = jobs._queue
+    awaited: dict[str, int] = {}
+    for number in {job.id.number for job in jobs.list(states=(JobState.QUEUED, JobState.HELD))}:
+        with suppress(SelectionError):  # such a job never starts
+            awaited |= dict.fromkeys(find_candidates(jobs._fleet, queue.spec(number).where), number)
+    drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
+    return {name: number for name, number in awaited.items() if name not in drained}
+
+
+def _describe_queue(jobs: Jobs, unselected: Collection[str]) -> list[str]:
+    """Return the arguments that the top of cleanup.sh lists, from the queue's id on."""
+    with Queue.open() as queue:
+        unfetched = queue.engines.list_unfetched()
+        active = [placed.attempt.key for placed in queue.placed()]
+        has_unfinished = any(count for state, count in queue.counts().items() if state not in ENDED)
+    spared = [key for key, node in unfetched.items() if node in unselected]
+    epoch = jobs._queue.controllers.read()[0]
+    key_lists = [" ".join(map(str, keys)) for keys in (active, unfetched, spared)]
+    return [jobs.queue_id, str(epoch), *key_lists, "unfinished" if has_unfinished else ""]
+
+
+class Clean(Operation[ExecResult]):
+    """`gridtui clean`. With `force`, it also deletes results that nobody has fetched. The value has the script's output."""
+
+    name = "clean"
+    changes = True
+    is_witnessed = False  # it removes what the witnesses have stored
+
+    def __init__(self, get_jobs: Callable[[], Jobs], *, force: bool = False) -> None:
+        self._get_jobs = get_jobs
+        self._force = force
+        self._script = ""
+
+    async def inspect_all(self, batch: NodeBatch[ExecResult]) -> Sequence[Outcome[ExecResult]]:
+        self._script = build_cleanup(self._get_jobs, batch.unselected, dry_run=batch.is_dry_run, force=self._force)
+        return await batch.inspect(self.inspect)
+
+    async def inspect(self, node: NodeHandle) -> Outcome[ExecResult]:
+        if not node.is_dry_run:
+            return Outcome(node.name, Status.PLANNED)  # the script makes its checks just before it removes anything
+        return await self._run_script(node, Status.PLANNED)
+
+    async def apply(self, node: NodeHandle, plan: Outcome[ExecResult]) -> Outcome[ExecResult]:
+        return await self._run_script(node, Status.CHANGED)
+
+    async def _run_script(self, node: NodeHandle, success: Status) -> Outcome[ExecResult]:
+        """Clean the job login, then the inventory's login."""
+        task = Task("exec /bin/sh", stdin=self._script.encode())
+        done = await node.reach(node.entry.for_jobs()).execute(task)
+        if done.cause is Cause.LOGIN_REJECTED and await _lacks_job_user(node):
+            done = await node.execute(task)
+        elif done.ok and node.entry.job_user:
+            own = await node.execute(task)
+            done = replace(own, stdout=done.stdout + own.stdout)
+        if done.cause:
+            return Outcome(node.name, choose_status(done.cause), done.cause, explain_failure(done), done)
+        return Outcome(node.name, success if done.stdout else Status.OK, value=done)
+
+    def describe_change(self, plan: Outcome[ExecResult]) -> str:
+        return "files of jobs and the audit log"
+
+
+async def _lacks_job_user(node: NodeHandle) -> bool:
+    """Return whether the inventory names a job login that the node does not have, as after an undo of `base`."""
+    if node.entry.for_jobs() is node.entry:
+        return False
+    done = await node.run('id -u -- "$1" >/dev/null 2>&1 || echo missing', node.entry.job_user or "", check=False)
+    return done.stdout == b"missing\n"

@@ -1,0 +1,200 @@
+"""The executor: the one place that runs an operation on many nodes.
+
+A run passes the gate, inspects all nodes at once, has the plan confirmed, and applies it batch by batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from typing import Any, Generic
+
+from .._base.fanout import STOPPED, Stop, until_stopped
+from ..errors import Cause
+from ..exec.scripts import SudoSession
+from ..model import Node, find_nodes
+from ..nodes.access import NodeAccess, SecretPrompt
+from ..nodes.live import LiveState
+from .gate import ChangeGate, Permit
+from .handles import NodeBatch, NodeHandle, OnStep, RunState, Upkeep
+from .operation import Operation
+from .outcome import Outcome, Status, Value
+
+Confirm = Callable[[Sequence[Outcome[Value]]], Awaitable[bool]]
+"""Gets the plans of all nodes, and returns whether to go on."""
+OnOutcome = Callable[[Outcome[Value]], object]
+
+_AUDIT_WORDS = {Status.CHANGED: "ok", Status.RUNNING: "unknown", Status.PLANNED: "unknown"}
+"""The audit log's words for the statuses that it names differently."""
+
+
+def _ignore(*_: object) -> None:
+    pass
+
+
+@dataclass(frozen=True, slots=True)
+class OperationExecutor:
+    access: NodeAccess
+    live: LiveState
+    gate: ChangeGate
+    upkeep: Upkeep
+
+    async def run(
+        self,
+        operation: Operation[Value],
+        names: Iterable[str],
+        *,
+        dry_run: bool = False,
+        confirm: Confirm[Value] | None = None,
+        on_step: OnStep = _ignore,
+        on_result: OnOutcome[Value] = _ignore,
+        stop: Stop | None = None,
+        ask: SecretPrompt | None = None,
+        sudo: SudoSession | None = None,
+    ) -> dict[str, Outcome[Value]]:
+        """Run an operation, and return the outcome of each node. Raises UsageError for a change in read-only mode.
+
+        `confirm` sees the plans of a change, also in a dry run. `on_result` gets each answer of an operation that only
+        reads, and otherwise each node that the plan had work for. `ask` prompts for the sudo password. Runs with the
+        same `sudo` share that password, and do not repeat a wrong one.
+        """
+        permit = self.gate.admit(is_change=operation.changes and not dry_run, ask=ask)
+        nodes = find_nodes(self.access.nodes, names)
+        selected = [node.name for node in nodes]
+        session = sudo or SudoSession(permit.ask_sudo)
+
+        async def include(other: Operation[Any]) -> dict[str, Outcome[Any]]:
+            return await self.run(other, selected, on_step=on_step, sudo=session)
+
+        async with self.access.run_scripts(nodes if operation.needs_root else (), session) as runner:
+            state = RunState(
+                self.access,
+                self.live,
+                self.upkeep,
+                runner,
+                names=selected,
+                stop=stop or Stop(),
+                on_step=on_step,
+                is_dry_run=dry_run,
+                needs_root=operation.needs_root,
+            )
+            return await _Run(operation, nodes, state, permit, on_result, include).finish(confirm)
+
+
+class _Run(Generic[Value]):
+    def __init__(
+        self,
+        operation: Operation[Value],
+        nodes: Sequence[Node],
+        state: RunState,
+        permit: Permit,
+        on_result: OnOutcome[Value],
+        include: Callable[[Any], Awaitable[dict[str, Outcome[Any]]]],
+    ) -> None:
+        self._operation = operation
+        self._state = state
+        self._permit = permit
+        self._on_result = on_result
+        self._include = include
+        self._handles = {node.name: NodeHandle(node, state) for node in nodes}
+        self._outcomes: dict[str, Outcome[Value]] = {}
+        self._audit_statuses: dict[str, dict[str, object]] = {}
+        """For each node that is due, the statuses of its entry in the audit log."""
+
+    async def finish(self, confirm: Confirm[Value] | None) -> dict[str, Outcome[Value]]:
+        batch = self._create_batch(list(self._handles), self._store_inspection)
+        plans = await until_stopped(self._operation.inspect_all(batch), self._state.stop)
+        if plans is None:
+            return {name: self._end_inspection(name) for name in self._handles}
+        self._outcomes = {plan.node: plan for plan in plans}
+        if not self._operation.changes:
+            return self._outcomes
+
+        due = self._operation.list_due(plans)
+        if confirm and not await confirm(plans):
+            for plan in due:
+                self._outcomes[plan.node] = Outcome(plan.node, Status.SKIPPED, Cause.DECLINED, "declined", plan.value)
+        elif due and not self._state.is_dry_run:
+            async with AsyncExitStack() as stack:
+                await self._open_audit_entries(stack, due)
+                await self._apply([plan.node for plan in due])
+        return self._outcomes
+
+    def _create_batch(self, names: Sequence[str], store: Callable[[Outcome[Value], bool], None]) -> NodeBatch[Value]:
+        handles = [self._handles[name] for name in names]
+        return NodeBatch(handles, self._state, self._outcomes, store, self._include)
+
+    def _store_inspection(self, outcome: Outcome[Value], has_ended: bool) -> None:
+        self._outcomes[outcome.node] = outcome
+        if not self._operation.changes:
+            self._on_result(outcome)
+
+    def _end_inspection(self, name: str) -> Outcome[Value]:
+        """Return a node's outcome after a stop request. An answer that has arrived is kept, but no plan."""
+        outcome = self._outcomes.get(name)
+        if outcome and outcome.status is not Status.PLANNED:
+            return outcome
+        message = STOPPED if self._operation.changes else "stopped before it had answered"
+        return Outcome(name, Status.SKIPPED, Cause.STOPPED, message)
+
+    async def _open_audit_entries(self, stack: AsyncExitStack, due: Sequence[Outcome[Value]]) -> None:
+        """Nodes share an entry if they get the same change."""
+        operation = self._operation
+        groups: dict[str, list[Node]] = {}
+        for plan in due:
+            groups.setdefault(operation.describe_change(plan), []).append(self._handles[plan.node].entry)
+        for what, nodes in groups.items():
+            entry = self._permit.record(operation.name, what, nodes, witness=operation.is_witnessed)
+            statuses = await stack.enter_async_context(entry)
+            for node in nodes:
+                statuses[node.name] = Status.SKIPPED.value
+                self._audit_statuses[node.name] = statuses
+
+    async def _apply(self, names: Sequence[str]) -> None:
+        abort = self._create_abort()
+        for members in self._split(names):
+            batch = self._create_batch(members, self._store_change)
+            if halt := self._state.find_halt():
+                for name in members:
+                    batch.record(Outcome.from_error(name, halt, self._outcomes[name].value))
+                continue
+            for name in members:
+                self._audit_statuses[name][name] = _AUDIT_WORDS[Status.RUNNING]
+            await until_stopped(self._operation.apply_all(batch), abort)
+            for node in batch.nodes:
+                value = self._outcomes[node.name].value
+                batch.record(
+                    Outcome(node.name, Status.RUNNING, Cause.STOPPED, "stopped; the outcome is unknown", value)
+                )
+
+    def _split(self, names: Sequence[str]) -> Sequence[Sequence[str]]:
+        if not self._operation.batches:
+            return [names]
+        from ..playbooks import batches
+
+        return batches.split(names, self._operation.batches)
+
+    def _create_abort(self) -> Stop:
+        """Return the request that cancels the running nodes. It follows the first or the second request to stop."""
+        abort = Stop()
+        stop = self._state.stop
+        needed = 1 if self._operation.is_interruptible else 2
+
+        def on_request() -> None:
+            if stop.count == needed:
+                abort.ask()
+
+        stop.listen(on_request)
+        return abort
+
+    def _store_change(self, outcome: Outcome[Value], has_ended: bool) -> None:
+        name = outcome.node
+        self._outcomes[name] = outcome
+        if not has_ended:
+            return
+        self._audit_statuses[name][name] = _AUDIT_WORDS.get(outcome.status, outcome.status.value)
+        if not self._state.halt_message and self._operation.halts_run(outcome):
+            self._state.halt_message = self._operation.halt_message.format(node=name)
+        self._state.live.refresh([name])
+        self._on_result(outcome)

@@ -1,0 +1,113 @@
+"""An operation: something that gridtui does on many nodes, written as one class.
+
+The class says what happens on a node. The executor adds read-only mode, the dry run, the sudo password, the question,
+the audit log, batches and Ctrl-C. docs/DEVELOPMENT.md has an example.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import ClassVar, Generic, NamedTuple
+
+from .._base.fanout import Fold
+from .handles import NodeBatch, NodeHandle
+from .outcome import Outcome, Status, Value
+
+
+class LineKind(Enum):
+    """The role of a line in a plan."""
+
+    NODES = auto()
+    """It names some nodes, and the following lines belong to them."""
+    ITEM = auto()
+    NOTE = auto()
+    WARNING = auto()
+
+
+class PlanLine(NamedTuple):
+    kind: LineKind
+    text: str
+
+
+class Operation(Generic[Value]):
+    """One that only reads has `inspect`. One that changes nodes also has `apply`. Use an instance for one run."""
+
+    name: ClassVar[str]
+    """Its kind in the audit log, usually the name of its command."""
+    changes: ClassVar[bool]
+    """Whether it can change a node. It is then refused in read-only mode, and written to the audit log."""
+    needs_root = False
+    """Whether its scripts may run as root."""
+    batches: Sequence[str] = ()
+    """Sizes such as `1` and `25%`; the last one repeats. A failure then stops the later batches. Empty: all at once."""
+    is_interruptible = False
+    """Whether the first stop request cancels `apply`. Otherwise the running nodes finish, until a second request."""
+    is_witnessed = True
+    """Whether some of the changed nodes store the audit log's new head."""
+    halt_message = "stopped after {node}"
+    """For the nodes that are skipped because of a failure."""
+
+    # What happens on a node
+
+    async def inspect(self, node: NodeHandle) -> Outcome[Value]:
+        """Look at a node, and change nothing. Return the status PLANNED if `apply` has work there."""
+        return Outcome(node.name, Status.PLANNED)
+
+    async def apply(self, node: NodeHandle, plan: Outcome[Value]) -> Outcome[Value]:
+        """Make the change that `inspect` has planned."""
+        raise NotImplementedError
+
+    # For operations whose nodes depend on each other
+
+    async def inspect_all(self, batch: NodeBatch[Value]) -> Sequence[Outcome[Value]]:
+        """Return the plans of all nodes, in the order of the results. A GridtuiError refuses the whole run."""
+        return await batch.inspect(self.inspect)
+
+    def list_due(self, plans: Sequence[Outcome[Value]]) -> list[Outcome[Value]]:
+        """Return the plans that have work, in the order in which they start."""
+        return [plan for plan in plans if plan.status is Status.PLANNED]
+
+    async def apply_all(self, batch: NodeBatch[Value]) -> None:
+        """Change the nodes of one batch."""
+        await batch.apply(self.apply)
+
+    def halts_run(self, outcome: Outcome[Value]) -> bool:
+        """Return whether no further node may start after this outcome."""
+        return bool(self.batches) and outcome.has_failed
+
+    # What people read
+
+    def describe_change(self, plan: Outcome[Value]) -> str:
+        """Return the text for the audit log."""
+        return self.name
+
+    def describe(self, outcome: Outcome[Value]) -> str:
+        """Return one line about a node."""
+        if outcome.ok:
+            return outcome.message or outcome.status
+        return f"{outcome.status}: {outcome.message}"
+
+    def summarize(self, outcome: Outcome[Value]) -> str:
+        """Return the words under which the node is counted, as in `3 nodes: 2 changed, 1 failed`."""
+        return outcome.status
+
+    def describe_plans(self, plans: Sequence[Outcome[Value]], fold: Fold) -> list[PlanLine]:
+        """Return what the user reads before the question. Nodes with the same plan share their lines."""
+        groups: dict[tuple[str, tuple[PlanLine, ...]], list[str]] = {}
+        for plan in plans:
+            details = tuple(self.list_details(plan))
+            groups.setdefault((self.describe(plan), details), []).append(plan.node)
+        lines = []
+        for (headline, details), names in groups.items():
+            lines.append(PlanLine(LineKind.NODES, f"{fold(names)}: {headline}"))
+            lines += details
+        return lines
+
+    def list_details(self, plan: Outcome[Value]) -> list[PlanLine]:
+        """Return the lines below a node's line in the plan."""
+        return []
+
+    def describe_action(self, plans: Sequence[Outcome[Value]]) -> str:
+        """Return the beginning of the question, such as `Reboot`."""
+        return self.name.capitalize()

@@ -1,0 +1,379 @@
+"""Reboot nodes in turn, through the playbook `reboot`: those that are free, and gateways last."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+
+from .._base.fanout import Fold
+from ..errors import Cause, GridtuiError, LockedError, StateError
+from ..exec.containers import add_root_containers
+from ..model import Node, clean, duration
+from ..monitor.probes import Containers, restarts
+from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult, PlaybookStatus, catalogue, invocation, losses, uses
+from . import failed_reboots
+from .handles import NodeBatch, NodeHandle
+from .operation import LineKind, Operation, PlanLine
+from .outcome import Outcome, SkipError, Status, choose_status
+from .updates import describe_missing_module
+
+POLL = 20.0
+"""Seconds between looks at a node that is in use."""
+SETTLE_AFTER_BOOT = 120.0
+"""Seconds that services get to become healthy after a boot: the default of the playbook's `reboot_settle_seconds`."""
+RECHECK = 5.0
+"""Seconds between the checks in that time."""
+_MAX_CONTAINERS = 5
+_MODULE_FIX = "install that module (for DKMS: dkms autoinstall -k KERNEL), or let GRUB boot a kernel that has one"
+
+
+@dataclass(frozen=True, slots=True)
+class RebootNotes:
+    """What is known about the reboot of one node."""
+
+    uses: tuple[str, ...] = ()
+    """Who or what used the node when it was last asked."""
+    warning: str = ""
+    must_wait: bool = False
+    """Whether the plan is to wait until the node is free."""
+    has_begun: bool = False
+    """Whether the node was free at its turn, so that a failure may be the reboot's fault."""
+
+
+RebootOutcome = Outcome[RebootNotes]
+
+
+@dataclass(frozen=True, slots=True)
+class RebootResult:
+    """The outcome on one node, as `reboot --json` prints it."""
+
+    node: str
+    status: str
+    """`planned`, `rebooted`, `in-use`, `skipped`, `failed` or `unreachable`."""
+    error: str = ""
+    uses: tuple[str, ...] = ()
+    warning: str = ""
+
+    @classmethod
+    def from_outcome(cls, outcome: RebootOutcome) -> RebootResult:
+        notes = outcome.value or RebootNotes()
+        if outcome.cause is Cause.IN_USE or (outcome.status is Status.PLANNED and notes.must_wait):
+            status = "in-use"
+        elif outcome.status is Status.CHANGED:
+            status = "rebooted"
+        elif outcome.status is Status.RUNNING:
+            status = "failed"
+        else:
+            status = outcome.status.value
+        return cls(outcome.node, status, outcome.message, notes.uses, notes.warning)
+
+    @property
+    def ok(self) -> bool:
+        return self.status in ("planned", "rebooted")
+
+    def describe(self) -> str:
+        outcome = self._describe_outcome()
+        return f"{outcome}; {self.warning}" if self.warning else outcome
+
+    def _describe_outcome(self) -> str:
+        uses = "; ".join(self.uses)
+        if self.status == "planned":
+            return f"will reboot, although it is in use: {uses}" if uses else "will reboot"
+        if self.status == "in-use" and uses:
+            return f"in use: {uses}"
+        return f"{self.status}: {self.error}" if self.error else self.status
+
+
+class Reboot(Operation[RebootNotes]):
+    """`gridtui reboot`. A node that is in use is skipped, awaited with `when_free`, or rebooted with `force`."""
+
+    name = "reboot"
+    changes = True
+    needs_root = True
+    is_witnessed = False
+    halt_message = "{node} failed before"
+
+    def __init__(self, *, when_free: bool = False, force: bool = False, is_upgrading: bool = False) -> None:
+        self._when_free = when_free
+        self._force = force
+        self._is_upgrading = is_upgrading
+        self._boots: dict[str, list[str]] = {}
+        """What identified each node's boot at the first look."""
+        self._dependents: Mapping[str, set[str]] = {}
+        self._ended: dict[str, asyncio.Event] = defaultdict(asyncio.Event)
+        self._due: set[str] = set()
+
+    # The plan
+
+    async def inspect_all(self, batch: NodeBatch[RebootNotes]) -> Sequence[RebootOutcome]:
+        invocation.find_ansible()
+        nodes = batch.nodes
+        self._dependents = await batch.find_dependents([node.name for node in nodes])
+        plans = await batch.inspect(self.inspect)
+        plans.sort(key=lambda plan: len(self._dependents[plan.node]))
+        broken = await _find_broken_nodes(nodes[0]) if nodes and not self._force else {}
+        if not broken:
+            return plans
+        # While an earlier reboot has left a node broken, no other one is rebooted.
+        name, problems = next(iter(broken.items()))
+        message = f"{name} has had a problem since its reboot: {problems}; fix: repair it, or run `gridtui ack {name}`"
+
+        def hold_back(plan: RebootOutcome) -> RebootOutcome:
+            could_reboot = plan.ok or plan.cause is Cause.IN_USE
+            if plan.node in broken or not could_reboot:
+                return plan
+            return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message)
+
+        return [hold_back(plan) for plan in plans]
+
+    async def inspect(self, node: NodeHandle) -> RebootOutcome:
+        plan = await self.look_at(node)
+        if self._when_free and plan.cause is Cause.IN_USE:
+            return Outcome(node.name, Status.PLANNED, value=replace(plan.require_value(), must_wait=True))
+        return plan
+
+    async def look_at(
+        self, node: NodeHandle, *, after_upgrade: bool = False, may_get_module: bool = False
+    ) -> RebootOutcome:
+        """Return the status PLANNED if the node can be rebooted now.
+
+        `after_upgrade` ignores unconfigured packages, and `may_get_module` a next kernel that lacks the GPU's module.
+        """
+        if node.entry.local:
+            return Outcome(node.name, Status.FAILED, Cause.NOT_APPLICABLE, "it is this machine")
+        done = await node.run(losses.build_script(["reboot"], {}), "gridtui-reboot", root=True, check=False)
+        if done.cause:
+            return Outcome(node.name, choose_status(done.cause), done.cause, done.error)
+        reply = done.stdout.decode("utf-8", "replace")
+        boot = re.findall(r"^mark=.*", reply, re.M)
+        if not after_upgrade and self._boots.setdefault(node.name, boot) != boot:
+            return Outcome(node.name, Status.CHANGED, value=RebootNotes(warning="someone else did that meanwhile"))
+
+        in_use = _parse_uses(reply)
+        broken_packages = "" if after_upgrade else losses.find_broken_packages(reply)
+        missing_module = "" if may_get_module else _find_missing_module(reply)
+        if not (in_use or self._force) and (refusal := self._explain_refusal(broken_packages, missing_module)):
+            return Outcome(node.name, Status.SKIPPED, Cause.FAILED, refusal)
+        passphrase = losses.find_passphrase_warning(reply)
+        warnings = passphrase, broken_packages, missing_module, await _describe_containers(node)
+        notes = RebootNotes(in_use, "; ".join(filter(None, warnings)))
+        if in_use and not self._force:
+            return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=notes)
+        return Outcome(node.name, Status.PLANNED, value=notes)
+
+    def _explain_refusal(self, broken_packages: str, missing_module: str) -> str:
+        if broken_packages:
+            return f"{broken_packages}; fix: gridtui updates --apply, or --force"
+        if not missing_module:
+            return ""
+        if self._is_upgrading:
+            return f"{missing_module}, and no update brings it; fix: {_MODULE_FIX}"
+        fix = f"see whether gridtui updates --apply --reboot brings it, or {_MODULE_FIX}, or --force"
+        return f"{missing_module}; fix: {fix}"
+
+    # The reboot
+
+    async def apply_all(self, batch: NodeBatch[RebootNotes]) -> None:
+        self._due = {node.name for node in batch.nodes}
+        await batch.apply(self.apply)
+
+    async def apply(self, node: NodeHandle, plan: RebootOutcome) -> RebootOutcome:
+        try:
+            return await (self._reboot_when_free(node) if self._when_free else self.reboot_in_turn(node))
+        finally:
+            self._ended[node.name].set()
+
+    def halts_run(self, outcome: RebootOutcome) -> bool:
+        return outcome.has_failed and outcome.value is not None and outcome.value.has_begun
+
+    async def _reboot_when_free(self, node: NodeHandle) -> RebootOutcome:
+        """The node gets no new jobs while it waits. A gateway first waits for the nodes behind it."""
+        for name in self._dependents[node.name] & self._due:
+            await self._ended[name].wait()
+        async with node.drained(math.inf):
+            outcome = await self.look_at(node)
+            while True:
+                if outcome.ok:
+                    outcome = await self.reboot_in_turn(node)
+                    if outcome.cause is not Cause.IN_USE:
+                        return outcome
+                    node.end_turn()
+                may_become_free = outcome.cause is Cause.IN_USE or outcome.status is Status.UNREACHABLE
+                if node.is_halted or not may_become_free:
+                    return outcome
+                node.report(f"waiting: {self.describe(outcome)}")
+                await node.pause(POLL)
+                node.reconnect()
+                outcome = await node.until_stopped(self.look_at(node)) or outcome
+
+    async def reboot_in_turn(
+        self, node: NodeHandle, prepare: Callable[[], Awaitable[None]] | None = None
+    ) -> RebootOutcome:
+        """Reboot a node at its turn, if it is free then. `prepare` runs just before, and may raise GridtuiError."""
+        try:
+            await node.take_turn()
+        except SkipError as halt:
+            return Outcome.from_error(node.name, halt)
+        outcome = await self.look_at(node, may_get_module=prepare is not None)
+        if outcome.status is not Status.PLANNED:
+            return outcome
+        notes = outcome.require_value()
+        try:
+            async with node.drained(0 if self._force else None):
+                problems_before = await node.list_problems()
+                if prepare:
+                    await prepare()
+                    outcome = await self.look_at(node)  # the new driver may not have brought the module
+                if outcome.status is Status.PLANNED:
+                    outcome = await self._reboot_and_check(node, outcome.require_value(), problems_before)
+        except GridtuiError as error:
+            outcome = Outcome.from_error(node.name, error, notes)
+        return replace(outcome, value=replace(outcome.value or RebootNotes(), has_begun=True))
+
+    async def _reboot_and_check(self, node: NodeHandle, notes: RebootNotes, before: Collection[str]) -> RebootOutcome:
+        outcome = await self._run_playbook(node, notes)
+        if outcome.ok and (problem := await _wait_until_healthy(node, before)):
+            outcome = replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
+        if not outcome.has_failed:
+            return outcome
+        try:
+            await asyncio.to_thread(failed_reboots.remember, node.entry, before)
+        except StateError as error:
+            return replace(outcome, value=replace(notes, warning=f"the next run will not know of this: {error}"))
+        return outcome
+
+    async def _run_playbook(self, node: NodeHandle, notes: RebootNotes) -> RebootOutcome:
+        latecomers: list[str] = []
+
+        async def confirm(new_losses: Sequence[PlaybookLoss]) -> bool:
+            if not self._force:
+                latecomers.extend(loss.what for loss in new_losses if loss.what not in notes.warning)
+            return not latecomers
+
+        node.report("rebooting, then waiting until it is healthy")
+        plan = PlaybookPlan((catalogue.read().find("reboot"),), extra={"reboot_force": True})
+        while True:
+            try:
+                result = await node.run_playbook(plan, confirm)
+                break
+            except LockedError:
+                node.report("waiting for another playbook run to end")
+                await node.pause(POLL)
+                node.raise_if_stopped()
+                node.reconnect()
+                now = await self.look_at(node)
+                if now.status is Status.CHANGED:
+                    return now
+        if latecomers:
+            return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=replace(notes, uses=tuple(latecomers)))
+        return _read_playbook_result(node.name, result, notes)
+
+    # What people read
+
+    def describe_change(self, plan: RebootOutcome) -> str:
+        return "reboot --force" if self._force else "reboot"
+
+    def describe(self, outcome: RebootOutcome) -> str:
+        return RebootResult.from_outcome(outcome).describe()
+
+    def summarize(self, outcome: RebootOutcome) -> str:
+        return RebootResult.from_outcome(outcome).status
+
+    def describe_plans(self, plans: Sequence[RebootOutcome], fold: Fold) -> list[PlanLine]:
+        """One line for each node, in the order of the reboots."""
+        return [PlanLine(LineKind.NODES, f"{plan.node}: {self.describe_plan(plan)}") for plan in plans]
+
+    def describe_plan(self, plan: RebootOutcome) -> str:
+        if plan.cause is Cause.IN_USE:
+            return f"skipped, {self.describe(plan)}"
+        if plan.value and plan.value.must_wait:
+            return f"will wait, {self.describe(plan)}"
+        return self.describe(plan)
+
+
+def _parse_uses(reply: str) -> tuple[str, ...]:
+    section = reply.partition("\n== uses\n")[2].partition("\n== ")[0]
+    return tuple(map(str, uses.parse_uses(section.strip())))
+
+
+def _find_missing_module(reply: str) -> str:
+    kernel = re.search(r"^no_gpu=(\S+)", reply, re.M)
+    return describe_missing_module(clean(kernel[1], 100)) if kernel else ""
+
+
+async def _describe_containers(node: NodeHandle) -> str:
+    """Name root's containers that their engine will not start again."""
+    listed = await add_root_containers(Containers(), partial(node.run, check=False))
+    unseen = [f"may stop containers, which cannot be listed: {error}" for error in listed.errors]
+    lost = [container for container in listed.found if container.running and container.restart_policy in ("", "no")]
+    removed = [f"removes the container {container.name} (--rm)" for container in lost if container.is_temporary]
+    names = [container.name for container in lost if not container.is_temporary]
+    stopped = [f"stops the container {name}, which has no restart policy" for name in names[:_MAX_CONTAINERS]]
+    if len(names) > _MAX_CONTAINERS:
+        stopped.append(f"stops {len(names) - _MAX_CONTAINERS} more")
+    return "; ".join(unseen + removed + stopped)
+
+
+def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes) -> RebootOutcome:
+    played = result.outcomes[name]
+    cause = played.cause or Cause.FAILED
+    if played.status is PlaybookStatus.CANCELLED:
+        return Outcome(name, Status.FAILED, cause, "stopped; the node may be rebooting, and was not checked", notes)
+    if result.error:
+        return Outcome(name, Status.FAILED, cause, result.error, notes)
+    if played.status is PlaybookStatus.CHANGED:
+        return Outcome(name, Status.CHANGED, value=replace(notes, warning=""))
+    if played.status is PlaybookStatus.SKIPPED:
+        return Outcome(name, Status.SKIPPED, cause, played.error, notes)
+    return Outcome(name, choose_status(cause), cause, played.error, notes)
+
+
+def select_new_problems(problems: Mapping[str, str], before: Collection[str]) -> dict[str, str]:
+    return {key: text for key, text in problems.items() if key not in before}
+
+
+async def _wait_until_healthy(node: NodeHandle, before: Collection[str]) -> str:
+    """Wait for services that start slowly. Return an error if the node keeps a problem that it did not have `before`."""
+    started = time.monotonic()
+    while True:
+        problems = select_new_problems(await node.list_problems(), before)
+        if not problems:
+            return ""
+        text = "; ".join(problems.values())
+        limit = _read_settle_time(node.entry)
+        if all(key.startswith("units.restarts:") for key in problems):
+            limit += restarts.WINDOW  # a service that needed several starts is reported for this long
+        if time.monotonic() - started >= limit:
+            return f"rebooted, but still has a new problem after {duration(limit)} (reboot_settle_seconds): {text}"
+        node.report(f"waiting up to {duration(limit)} for this to end: {text}")
+        await node.pause(RECHECK)
+        if node.is_stopped:
+            return f"rebooted, and stopped while it had a new problem: {text}"
+
+
+def _read_settle_time(node: Node) -> float:
+    try:
+        return float(int(node.vars.get("reboot_settle_seconds", SETTLE_AFTER_BOOT)))
+    except (TypeError, ValueError):  # a template, which only Ansible can evaluate
+        return SETTLE_AFTER_BOOT
+
+
+async def _find_broken_nodes(any_node: NodeHandle) -> dict[str, str]:
+    """Return the problems that remain of failed reboots, by node, also outside the selection. Forget the others."""
+    inventory = any_node.inventory
+    suspects = await asyncio.to_thread(failed_reboots.read_earlier_problems, inventory.values())
+    broken = {}
+    for name, before in suspects.items():
+        suspect = any_node.reach(inventory[name])
+        problems = select_new_problems(await suspect.list_problems(only_unmuted=True), before)
+        if problems:
+            broken[name] = "; ".join(problems.values())
+        elif not suspect.is_dry_run:
+            await asyncio.to_thread(failed_reboots.forget, suspect.entry)
+    return broken

@@ -1,0 +1,189 @@
+"""The outcome of an upgrade as people and `updates --apply --json` see it, and the text of its plan."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from ..errors import Cause
+from ..monitor.probes.updates import PackageUpdate
+from .operation import LineKind, PlanLine
+from .outcome import Outcome, Status
+from .reboots import RebootOutcome, RebootResult
+from .updates import NodeUpdates, PackageChange, Upgrade, UpgradePlan, describe_held_kernels, describe_missing_module
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradeState:
+    """How far the upgrade of one node has come."""
+
+    plan: UpgradePlan
+    needs_reboot: bool = False
+    reboot: RebootOutcome | None = None
+    after: NodeUpdates | None = None
+    """What the node has reported after the installation."""
+
+    @property
+    def may_reboot(self) -> bool:
+        """A node that is in use may be free at its turn."""
+        return self.reboot is not None and (
+            self.reboot.status is not Status.SKIPPED or self.reboot.cause is Cause.IN_USE
+        )
+
+
+UpgradeOutcome = Outcome[UpgradeState]
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradeResult:
+    node: str
+    status: str
+    """`ok` (nothing to install), `planned`, `upgraded`, `running`, `skipped`, `failed` or `unreachable`."""
+    error: str = ""
+    plan: UpgradePlan | None = None
+    needs_reboot: bool = False
+    reboot: RebootResult | None = None
+    after: NodeUpdates | None = None
+
+    @classmethod
+    def from_outcome(cls, outcome: UpgradeOutcome) -> UpgradeResult:
+        state = outcome.value
+        status = outcome.status.value
+        if state is None:
+            return cls(outcome.node, status, outcome.message)
+        if outcome.status is Status.PLANNED and not state.plan.has_work:
+            status = "ok"
+        elif outcome.status is Status.CHANGED:
+            status = "upgraded" if state.after else "ok"
+        reboot = None
+        if state.reboot and outcome.status is not Status.SKIPPED:
+            reboot = RebootResult.from_outcome(state.reboot)
+        return cls(outcome.node, status, outcome.message, state.plan, state.needs_reboot, reboot, state.after)
+
+    @property
+    def outcome(self) -> Upgrade:
+        """What the node has recorded of this upgrade; empty if none has ended."""
+        return (self.after and self.after.last) or Upgrade(0.0, "ok")
+
+    @property
+    def ok(self) -> bool:
+        return self.status in ("ok", "planned", "upgraded") and not self.error and (not self.reboot or self.reboot.ok)
+
+    @property
+    def may_reboot(self) -> bool:
+        return self.reboot is not None and self.reboot.status != "skipped"
+
+    def summarize(self) -> str:
+        """Return the status for a count of nodes. It is `ok` or `upgraded` only if nothing is left undone."""
+        if self.ok or self.status not in ("ok", "upgraded"):
+            return self.status
+        undone = "not rebooted" if self.reboot and not self.reboot.ok else "not refreshed"
+        return undone if self.status == "ok" else f"upgraded but {undone}"
+
+    def describe(self) -> str:
+        if self.status == "planned" and self.plan:
+            return _count_packages(self.plan.install, "upgrade", "install") or "finish the last upgrade"
+        outcome, changes = self.outcome, self.outcome.changes
+        if self.status in ("ok", "upgraded") and self.plan:
+            nothing = "nothing installed" if self.plan.install else "nothing to install"
+            head = _count_packages(changes, "upgraded", "installed")
+            head = head or ("finished the last upgrade" if self.plan.is_repair else nothing)
+            parts = [head + f", but {self.error}" * bool(self.error)]
+        else:
+            names = ", ".join(change.name for change in changes[:5]) + ", …" * (len(changes) > 5)
+            parts = [": ".join(filter(None, (self.status, self.error))), *[f"changed {names}"] * bool(names)]
+        planned = {package.name: package.new for package in self.plan.install} if self.plan else {}
+        parts += [
+            f"got {change.name} {change.new}, not the planned {planned[change.name]}"
+            for change in changes
+            if change.new and planned.get(change.name, change.new) != change.new
+        ]
+        parts += [f"kept your {path.rpartition('.')[0]} (new: {path})" for path in outcome.kept_files]
+        if outcome.stopped_units:
+            parts.append(f"no longer running: {', '.join(outcome.stopped_units)}")
+        parts += [f"removed {change.name}" for change in changes if not change.new]
+        if self.reboot and self.status != "failed":
+            parts.append(self.reboot.describe() if self.reboot.ok else f"not rebooted: {self.reboot.describe()}")
+        elif self.needs_reboot and self.status != "failed":
+            parts.append("needs a reboot")
+        return "; ".join(parts)
+
+
+def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: str, install: str) -> str:
+    """Return `upgrade 12 packages, install 1 new`."""
+    new = sum(not package.old for package in packages)
+    old = sum(bool(package.old and package.new) for package in packages)
+    return ", ".join([f"{upgrade} {old} package{'s' * (old > 1)}"] * bool(old) + [f"{install} {new} new"] * bool(new))
+
+
+def group_packages(reports: Iterable[NodeUpdates]) -> list[tuple[PackageUpdate, list[str]]]:
+    """Return each update with its nodes, security updates first."""
+    groups: dict[PackageUpdate, list[str]] = {}
+    for report in reports:
+        for package in report.packages:
+            groups.setdefault(package, []).append(report.node)
+    return sorted(groups.items(), key=lambda group: (not group[0].security, group[0].name))
+
+
+def list_plan_lines(result: UpgradeResult) -> list[PlanLine]:
+    """Return the packages of a plan, and its notes."""
+    plan = result.plan
+    if plan is None:
+        return []
+    packages = [PlanLine(LineKind.ITEM, _describe_package(package)) for package in plan.install]
+    return packages + [PlanLine(LineKind.NOTE, note) for note in _list_notes(result, plan)]
+
+
+def _describe_package(package: PackageUpdate) -> str:
+    if not package.new:
+        return f"{package.name} {package.old} (removed: it needs the old GPU driver)"
+    versions = f"{package.old} → {package.new}" if package.old else f"{package.new} (new)"
+    kind = " (security)" if package.security else ""
+    return f"{package.name} {versions}{kind}"
+
+
+def _explain_held_kernels(plan: UpgradePlan) -> str:
+    if metapackage := plan.kernels.find_missing_metapackage():
+        return f"no installed package brings that module; fix: apt install {metapackage}"
+    if plan.waits_for_reboot:
+        return "only --reboot upgrades the GPU driver"
+    if plan.driver_hold:
+        return "it waits with the driver" if plan.before.needs_kmod else "there is none for the installed driver"
+    return "that module cannot be installed"
+
+
+def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
+    before = plan.before
+    if before.broken:
+        yield f"finishes configuring {', '.join(before.broken)}"
+    if before.last and before.last.state != "ok" and plan.has_work:
+        yield f"last upgrade: {before.last.describe()}"
+    titles = {
+        "held": "held",
+        "kept-back": "kept back",
+        "pending": "GPU drivers and what needs them change only with --reboot",
+    }
+    for state, title in titles.items():
+        if names := [
+            package.name + " (security)" * package.security for package in plan.left if package.state == state
+        ]:
+            yield f"not upgraded ({title}): {', '.join(names)}"
+    if plan.driver_hold:
+        yield f"the GPU driver is held: {plan.driver_hold}"
+    if plan.held_kernels:
+        yield f"{describe_held_kernels(plan.held_kernels)}, and {_explain_held_kernels(plan)}"
+    is_reboot_refused = result.reboot is not None and not result.may_reboot
+    if before.kernel_without_gpu and not is_reboot_refused:
+        yield f"before this upgrade, it {describe_missing_module(before.kernel_without_gpu)}"
+    if before.pending and before.pending.system.has_old_lists:
+        yield f"there may be more: the package lists are {'missing' if before.pending.system.age is None else 'old'}"
+    if result.error and result.status == "planned":
+        yield result.error
+    if result.reboot and result.reboot.ok:
+        yield f"reboots{' if needed' * (not before.reboot)}" + f", and {result.reboot.warning}" * bool(
+            result.reboot.warning
+        )
+    elif result.reboot and result.status == "planned" and is_reboot_refused:
+        yield f"no reboot: it {result.reboot.error}"
+    elif result.reboot and result.status == "planned":
+        yield f"no reboot{' and no GPU driver' * bool(plan.drivers)} while it is {result.reboot.describe()}"

@@ -1,0 +1,284 @@
+"""Install the updates of many nodes: on one node first, then in batches, until a node gains a problem."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from .._base.fanout import Fold
+from ..errors import Cause, GridtuiError
+from ..playbooks import invocation
+from . import audit
+from .handles import NodeBatch, NodeHandle
+from .operation import Operation, PlanLine
+from .outcome import Outcome, Status, choose_status
+from .reboots import Reboot, RebootNotes, RebootOutcome, select_new_problems
+from .updates import NodeUpdates, RefreshUpdates, Updater, Upgrade, UpgradePlan, describe_missing_module
+from .upgrade_results import UpgradeOutcome, UpgradeResult, UpgradeState, list_plan_lines
+
+BATCHES = ("1", "25%")
+SETTLE = (2.0, 5.0, 10.0)
+"""Seconds before each repeated check, until a new problem counts."""
+AUDIT_TAIL = 4 << 20
+_SEE_OUTCOME = "`gridtui updates` shows the outcome"
+
+
+class InstallUpdates(Operation[UpgradeState]):
+    """`gridtui updates --apply`. A real run downloads the package lists first, and a dry run only with `refresh`."""
+
+    name = "updates"
+    changes = True
+    needs_root = True
+
+    def __init__(
+        self, *, security: bool = False, reboot: bool = False, batches: Sequence[str] = BATCHES, refresh: bool = False
+    ) -> None:
+        self.batches = batches
+        self._security = security
+        self._refresh = refresh
+        self._reboot = Reboot(is_upgrading=True) if reboot else None
+        self._refreshed: dict[str, NodeUpdates] = {}
+        self._dependents: Mapping[str, set[str]] = {}
+
+    # The plan
+
+    async def inspect_all(self, batch: NodeBatch[UpgradeState]) -> Sequence[UpgradeOutcome]:
+        if self._reboot:
+            invocation.find_ansible()
+        if self._refresh or not batch.is_dry_run:
+            outcomes = await batch.include(RefreshUpdates())
+            self._refreshed = {name: NodeUpdates.from_outcome(outcome) for name, outcome in outcomes.items()}
+        plans = await batch.inspect(self.inspect)
+        self._dependents = await batch.find_dependents([plan.node for plan in plans if plan.status is Status.PLANNED])
+        culprit = await _find_culprit(plans)
+        if culprit is None:
+            return plans
+
+        def hold_back(plan: UpgradeOutcome) -> UpgradeOutcome:
+            if plan.node == culprit.node:
+                return culprit
+            if plan.status is not Status.PLANNED:
+                return plan
+            message = self.halt_message.format(node=culprit.node)
+            return Outcome(plan.node, Status.SKIPPED, Cause.OTHER_NODE_FAILED, message, plan.value)
+
+        return [hold_back(plan) for plan in plans]
+
+    async def inspect(self, node: NodeHandle) -> UpgradeOutcome:
+        updater = Updater(node)
+        before = self._refreshed.get(node.name) or await updater.list()
+        if _is_upgrading(before) and not node.is_dry_run:
+            node.report("waiting for the upgrade that is already running")
+            before = await updater.wait()
+        if before.pending is None:
+            return Outcome(node.name, before.status, before.cause, before.error)
+        if before.last and _is_upgrading(before):
+            return Outcome(node.name, Status.RUNNING, Cause.IN_USE, before.last.text)
+
+        plan = await updater.plan(before, security=self._security, drivers=self._reboot is not None)
+        state = UpgradeState(plan, needs_reboot=bool(before.reboot))
+        if self._reboot and (plan.has_work or before.reboot):
+            reboot = await self._reboot.look_at(node, after_upgrade=True, may_get_module=plan.may_bring_module)
+            state = replace(state, reboot=reboot)
+        is_due = plan.has_work or state.may_reboot
+        return _build_outcome(node, Status.PLANNED if is_due else Status.OK, state)
+
+    def list_due(self, plans: Sequence[UpgradeOutcome]) -> list[UpgradeOutcome]:
+        """Nodes on which the last upgrade went wrong come first, so that a fault does not spread. Gateways come last."""
+
+        def rank(outcome: UpgradeOutcome) -> tuple[bool, int, bool]:
+            plan = outcome.require_value().plan
+            return not _has_gone_wrong(plan.before), len(self._dependents[outcome.node]), not plan.has_work
+
+        return sorted(super().list_due(plans), key=rank)
+
+    # The upgrade
+
+    async def apply_all(self, batch: NodeBatch[UpgradeState]) -> None:
+        await batch.apply(self.apply, is_last=False)
+        await batch.apply(self._reboot_if_needed)
+
+    async def apply(self, node: NodeHandle, plan: UpgradeOutcome) -> UpgradeOutcome:
+        """Install all but the GPU drivers, and check the node's health."""
+        state = replace(plan.require_value(), reboot=None)
+        if state.plan.has_only_drivers:
+            return _build_outcome(node, Status.OK, state)
+        problems_before = await node.list_problems()
+        outcome = await _install(node, state, drivers=False)
+        if outcome.status is not Status.CHANGED:
+            return outcome
+        node.report("checking its health")
+        if problem := await _find_new_problem(node, outcome.require_value(), problems_before):
+            return replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
+        return outcome
+
+    async def _reboot_if_needed(self, node: NodeHandle, upgraded: UpgradeOutcome) -> UpgradeOutcome:
+        """The drivers are installed only once the node is drained and free."""
+        plan = upgraded.require_value().plan
+        if self._reboot is None or not (plan.has_drivers or upgraded.require_value().needs_reboot):
+            return upgraded
+        latest = upgraded
+
+        async def install_drivers() -> None:
+            nonlocal latest
+            latest = await _install(node, upgraded.require_value(), drivers=True)
+            if latest.status is not Status.CHANGED:
+                raise GridtuiError(latest.message, cause=latest.cause)
+
+        reboot = await self._reboot.reboot_in_turn(node, install_drivers if plan.has_drivers else None)
+        state = latest.require_value()
+        if plan.has_drivers and not reboot.ok:
+            reboot = _warn_of_drivers(reboot, state)
+        state = replace(state, reboot=reboot, needs_reboot=state.needs_reboot and not reboot.ok)
+        if reboot.has_failed:
+            with suppress(GridtuiError):  # the outcome already says that it is unreachable
+                await Updater(node).blame(plan.before)
+            return Outcome(node.name, reboot.status, reboot.cause, reboot.message, state)
+        has_changed = reboot.ok or state.after is not None
+        return _build_outcome(node, Status.CHANGED if has_changed else Status.OK, state)
+
+    # What people read
+
+    def describe_change(self, plan: UpgradeOutcome) -> str:
+        words = ["apply"]
+        if self._security:
+            words.append("--security")
+        if self._reboot:
+            words.append("--reboot")
+        return " ".join(words)
+
+    def describe(self, outcome: UpgradeOutcome) -> str:
+        return UpgradeResult.from_outcome(outcome).describe()
+
+    def summarize(self, outcome: UpgradeOutcome) -> str:
+        return UpgradeResult.from_outcome(outcome).summarize()
+
+    def describe_plans(self, plans: Sequence[UpgradeOutcome], fold: Fold) -> list[PlanLine]:
+        others = [plan for plan in plans if plan.status is not Status.PLANNED]
+        return super().describe_plans([*self.list_due(plans), *others], fold)
+
+    def list_details(self, plan: UpgradeOutcome) -> list[PlanLine]:
+        return list_plan_lines(UpgradeResult.from_outcome(plan))
+
+    def describe_action(self, plans: Sequence[UpgradeOutcome]) -> str:
+        may_reboot = any(plan.value and plan.value.may_reboot for plan in plans)
+        return "Upgrade and reboot" if may_reboot else "Upgrade"
+
+
+def _build_outcome(node: NodeHandle, status: Status, state: UpgradeState) -> UpgradeOutcome:
+    """Return the outcome of a step that has worked. Lists that are not fresh, or a missing reboot, still give it a cause."""
+    before = state.plan.before
+    reboot_cause = state.reboot.cause if state.reboot else None
+    return Outcome(node.name, status, before.cause or reboot_cause, before.error, state)
+
+
+def _is_upgrading(report: NodeUpdates) -> bool:
+    return report.last is not None and report.last.state == "running"
+
+
+def _has_gone_wrong(report: NodeUpdates) -> bool:
+    """Return whether the node's last upgrade has failed, or has left something broken."""
+    has_failed = report.last is not None and report.last.state != "ok"
+    return has_failed or bool(report.broken or report.blamed_units)
+
+
+async def _find_culprit(plans: Sequence[UpgradeOutcome]) -> UpgradeOutcome | None:
+    """Return the outcome of a node that still suffers from its last upgrade, and that no new one would repair."""
+    is_any_down = any(plan.status is Status.UNREACHABLE for plan in plans)
+    lost = await asyncio.to_thread(_find_lost_nodes) if is_any_down else set()
+    for outcome in plans:
+        plan = outcome.value.plan if outcome.value else None
+        if plan and plan.has_only_drivers and plan.before.blamed_units:
+            message = _describe_blame(plan.before.blamed_units)
+            return replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=message)
+        if outcome.status is Status.UNREACHABLE and outcome.node in lost:
+            advice = "its last upgrade did not end well, so bring it back, or exclude it"
+            return replace(outcome, message=f"{outcome.message}; {advice}")
+    return None
+
+
+def _find_lost_nodes() -> set[str]:
+    """Return the nodes that have not answered since their upgrade failed or was interrupted, by the audit log. Blocks."""
+    lost: set[str] = set()
+    for record in audit.read_records(AUDIT_TAIL):
+        results = record.results
+        if record.kind == "updates" and "apply" in record.what.split():
+            lost.update(*(names for status, names in results.items() if status not in ("ok", "skipped")))
+        elif record.kind == "updates":
+            lost.difference_update(results.get("ok", ()), results.get("failed", ()))
+        elif record.kind == "sleep":  # release 0.4 has logged only the request
+            lost.difference_update(results.get("ok", ()), results.get("requested", ()))
+        elif record.kind in ("exec", "playbook", "reboot"):
+            lost.difference_update(results.get("ok", ()), results.get("changed", ()))
+    return lost
+
+
+def _describe_blame(units: Iterable[str]) -> str:
+    advice = "start it, or accept that with systemctl disable or reset-failed"
+    return f"down since an upgrade or reboot: {', '.join(units)}; {advice}"
+
+
+async def _install(node: NodeHandle, state: UpgradeState, *, drivers: bool) -> UpgradeOutcome:
+    """Start an upgrade on the node, and wait for its end. The status is CHANGED if the run may go on."""
+    node.raise_if_stopped()
+    updater = Updater(node)
+    has_started = False
+    try:
+        await updater.start(state.plan, drivers=drivers, continues=state.after is not None)
+        has_started = True
+        after = await node.until_stopped(updater.wait())
+    except GridtuiError as error:
+        may_run = has_started or error.cause.is_connection
+        message = f"{error.message}; {_SEE_OUTCOME}" if may_run else error.message
+        return Outcome(node.name, choose_status(error.cause), error.cause, message, state)
+    if after is None:
+        return Outcome(node.name, Status.RUNNING, Cause.STOPPED, f"it goes on; {_SEE_OUTCOME}", state)
+    state = replace(state, needs_reboot=bool(after.reboot), after=after)
+    if failure := _explain_failure(state.plan, after, is_complete=drivers or not state.plan.has_drivers):
+        return Outcome(node.name, Status.FAILED, Cause.FAILED, failure, state)
+    return _build_outcome(node, Status.CHANGED, state)
+
+
+def _explain_failure(plan: UpgradePlan, after: NodeUpdates, *, is_complete: bool) -> str:
+    """Return what has gone wrong in an installation, or "". If it `is_complete`, no planned package may be left."""
+    last = after.last or Upgrade(0.0, "failed", f"cannot read the outcome: {after.error or 'it is missing'}")
+    if last.text:
+        return last.text
+    unchanged = {package.name for package in plan.install} - {change.name for change in last.changes}
+    left = [package.name for package in after.packages if package.name in unchanged]
+    if is_complete and left:
+        return f"still not upgraded: {', '.join(left)}"
+    if after.kernel_without_gpu not in ("", plan.before.kernel_without_gpu):
+        return f"upgraded, but it {describe_missing_module(after.kernel_without_gpu)}"
+    return ""
+
+
+async def _find_new_problem(node: NodeHandle, state: UpgradeState, before: Collection[str]) -> str:
+    """Describe the lasting problems that the node did not have `before` its upgrade, or return ""."""
+    problems = select_new_problems(await node.list_problems(), before)
+    for pause in SETTLE:
+        if not problems:
+            break
+        await asyncio.sleep(pause)
+        problems = select_new_problems(await node.list_problems(), before)
+    if problems:
+        return f"upgraded, but has a new problem: {'; '.join(problems.values())}"
+    if state.after and state.after.blamed_units:
+        still_down = (await Updater(node).list()).blamed_units
+        return _describe_blame(still_down) if still_down else ""
+    return ""
+
+
+def _warn_of_drivers(reboot: RebootOutcome, state: UpgradeState) -> RebootOutcome:
+    """Add to a reboot that did not happen what that means for the GPU drivers."""
+    last = state.after.last if state.after else None
+    changed = {change.name for change in last.changes} if last else set()
+    left = [package for package in state.plan.install if package.name not in changed]
+    if changed.intersection(state.plan.drivers):
+        warning = "the GPU drivers changed, so GPU programs may fail until the reboot"
+    else:
+        names = (f"{package.name} (security)" if package.security else package.name for package in left)
+        warning = f"not upgraded: {', '.join(names)}"
+    return replace(reboot, value=replace(reboot.value or RebootNotes(), warning=warning))
