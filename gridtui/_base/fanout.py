@@ -247,6 +247,22 @@ class FanOut(Generic[R]):
             operation.interrupt(*halt)
 
 
+def compute_batch_sizes(total: int, shares: Sequence[tuple[int, bool]]) -> list[int]:
+    """Divide `total` nodes into batches of at least one node, like Ansible's `serial`.
+
+    A share is a number, and whether that is a percentage of all nodes. The last share repeats. No shares give one batch.
+    """
+    wanted = [total * number // 100 if is_percent else number for number, is_percent in shares] or [total]
+    sizes: list[int] = []
+    left = total
+    while left:
+        size = wanted[min(len(sizes), len(wanted) - 1)]
+        size = min(left, max(1, size))
+        sizes.append(size)
+        left -= size
+    return sizes
+
+
 def format_headline(
     results: Iterable[NodeResult[S_co]], seconds: float, labels: Mapping[S_co, str] | None = None
 ) -> str:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from .._base.causes import get_default_cause
 from .._base.compat import renamed_members
+from .._base.fanout import compute_batch_sizes
 from ..errors import Cause, LayerName, SshError, UsageError
 from ..model.amounts import invalid, parse_share
 
@@ -144,16 +145,7 @@ class ExecPlan:
 
     def sizes(self, total: int) -> list[int]:
         """Return the batch sizes. Each is at least 1, and they add up to `total`."""
-        sizes: list[int] = []
-        left, index = total, 0
-        while left:
-            size = left
-            if self.batches:
-                size = min(left, max(1, self.batches[min(index, len(self.batches) - 1)].of(total)))
-            sizes.append(size)
-            left -= size
-            index += 1
-        return sizes
+        return compute_batch_sizes(total, [(batch.value, batch.percent) for batch in self.batches])
 
     def allowed_failures(self, total: int) -> int:
         """Return how many nodes may fail before the run stops."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 
+from .._base.fanout import compute_batch_sizes
 from ..model.amounts import invalid, parse_share
 from .model import BATCHES
 
@@ -22,25 +24,19 @@ def parse_value(value: object) -> tuple[str, ...]:
     """Parse the value of a variable: a number, a percentage, or a list of them. Raises UsageError."""
     sizes = tuple(str(size).strip() for size in (value if isinstance(value, list | tuple) else (value,)))
     for size in sizes:
-        _count_nodes(size, 1)
+        _parse_size(size)
     return sizes
 
 
 def split(nodes: Sequence[str], sizes: Sequence[str]) -> list[tuple[str, ...]]:
     """Split nodes into non-empty batches. The last size repeats; no sizes give one batch. Raises UsageError."""
-    for size in sizes:
-        _count_nodes(size, 1)
-    batches: list[tuple[str, ...]] = []
-    position = 0
-    while position < len(nodes):
-        count = _count_nodes(sizes[min(len(batches), len(sizes) - 1)], len(nodes)) if sizes else len(nodes)
-        batches.append(tuple(nodes[position : position + count]))
-        position += count
-    return batches
+    shares = [_parse_size(size) for size in sizes]
+    remaining = iter(nodes)
+    return [tuple(islice(remaining, size)) for size in compute_batch_sizes(len(nodes), shares)]
 
 
-def _count_nodes(size: str, total: int) -> int:
+def _parse_size(size: str) -> tuple[int, bool]:
     count, percent = parse_share(size)
     if not count:
         raise invalid("share", size, "a batch needs at least one node")
-    return max(1, count * total // 100 if percent else count)
+    return count, percent
