@@ -7,7 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from .._base.fanout import Fold
 from ..model import clean, size
 from ..push import TransferPlan, TransferProgress, TransferResult, TransferStage, summary
-from . import output
+from . import fixes, output
+from .base import CliContext
 from .progress import ProgressBoard, ProgressRow, format_bar, print_totals
 
 
@@ -83,6 +84,17 @@ def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold
         output.warning(warning)
     if over_sftp := [result.node for result in outcomes if result.ok and result.via == "sftp"]:
         output.note(f"over SFTP, without rsync: {fold(over_sftp)}")
+
+
+def print_fixes(context: CliContext, outcomes: Iterable[TransferResult], fold: Fold) -> None:
+    """Print one command for all nodes that need the same fix."""
+    nodes_by_script: dict[str, list[str]] = {}
+    for outcome in outcomes:
+        if outcome.fix_script:
+            nodes_by_script.setdefault(outcome.fix_script, []).append(outcome.node)
+    for script, nodes in nodes_by_script.items():
+        command = fixes.format_command(context, "exec", "--sudo", "-w", fold(nodes), "--", script)
+        output.note(clean(f"fix: {command}"))
 
 
 def print_json(plan: TransferPlan, outcomes: Mapping[str, TransferResult], started: float, seconds: float) -> None:

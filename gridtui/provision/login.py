@@ -272,14 +272,14 @@ class FirstLoginAttempt:
             )
         return method
 
-    def _is_disconnect(self, error: Exception) -> bool:
+    def _is_disconnect(self, error: paramiko.AuthenticationException) -> bool:
         """Whether the error means a lost connection instead of rejected credentials."""
         assert self._transport is not None
-        return "timeout" in str(error).lower() or not self._transport.is_active()
+        return _is_timeout(error) or not self._transport.is_active()
 
-    def _raise_if_disconnected(self, error: Exception) -> None:
+    def _raise_if_disconnected(self, error: paramiko.AuthenticationException) -> None:
         if self._is_disconnect(error):
-            raise TimeoutError if "timeout" in str(error).lower() else EOFError
+            raise TimeoutError if _is_timeout(error) else EOFError
 
     def _banner(self) -> str:
         # `get_banner` returns nothing after a disconnect, which is when the banner matters.
@@ -318,7 +318,7 @@ class FirstLoginAttempt:
             return failures.translate_login_error(
                 OSError(clean(error.text, 200)), LoginStage.CONNECT, route.where, route.name
             )
-        if stage is LoginStage.BANNER and isinstance(error, paramiko.SSHException) and "banner" in str(error):
+        if stage is LoginStage.BANNER and _is_banner_error(error):
             # paramiko reports EOF and an invalid banner alike; the byte count distinguishes them.
             error = EOFError() if not wire or not wire.received else _NoBanner(str(error))
         return failures.translate_login_error(
@@ -328,6 +328,16 @@ class FirstLoginAttempt:
 
 class _NoBanner(Exception):
     """The server sent something other than an SSH banner."""
+
+
+def _is_timeout(error: paramiko.AuthenticationException) -> bool:
+    """paramiko raises one class for a rejection and for a timeout. Only its text tells them apart."""
+    return "timeout" in str(error).lower()
+
+
+def _is_banner_error(error: Exception) -> bool:
+    """paramiko has no class for this either."""
+    return isinstance(error, paramiko.SSHException) and "banner" in str(error)
 
 
 def _expired_error(route: Route) -> LoginError:

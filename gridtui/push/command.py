@@ -254,17 +254,27 @@ _INSTALL_COMMANDS = {
     "nix-env -iA nixos.rsync": ("nixos",),
 }
 _COMMAND_BY_DISTRIBUTION = {name: command for command, names in _INSTALL_COMMANDS.items() for name in names}
-NODE_FIXES = {
+_INSTALL_SCRIPTS = {
     "apt-get install rsync": "apt-get update; DEBIAN_FRONTEND=noninteractive apt-get install -y rsync",
     "dnf install rsync": "dnf install -y rsync",
 }
-"""A part of an error, and the script with which root ends it."""
+"""The form of an install command that runs without questions."""
 _DISTRIBUTION_ID = re.compile(r"[a-z0-9._-]{1,40}", re.ASCII)
 
 
 def install_hint(distribution: str) -> str:
     """Return how to install rsync on the distribution with this os-release(5) `ID`."""
-    name = distribution.strip().strip("\"'").lower()
+    name = _parse_id(distribution)
     if name in _COMMAND_BY_DISTRIBUTION:
         return f"run `{_COMMAND_BY_DISTRIBUTION[name]}`"
     return f"install the package rsync ({name})" if _DISTRIBUTION_ID.fullmatch(name) else "install the package rsync"
+
+
+def get_install_script(distribution: str) -> str:
+    """Return the script with which root installs rsync on that distribution, or ""."""
+    install_command = _COMMAND_BY_DISTRIBUTION.get(_parse_id(distribution), "")
+    return _INSTALL_SCRIPTS.get(install_command, "")
+
+
+def _parse_id(distribution: str) -> str:
+    return distribution.strip().strip("\"'").lower()

@@ -219,6 +219,8 @@ class TransferResult:
     """One sanitised line about a result that the user may not expect, such as a link that was copied as a link."""
     cause: Cause | None = field(default=None, kw_only=True, compare=False)
     """None if the result is ok. The default follows from the status."""
+    fix_script: str = field(default="", kw_only=True, compare=False)
+    """What root can run on the node to remove the reason of the failure. It never comes from the node."""
 
     def __post_init__(self) -> None:
         if self.cause is None:

@@ -190,10 +190,13 @@ class TransferRun:
             return replace(await self._run_passes(passes, link), warning=warning)
         except RsyncMissingError as missing:
             hint = install_hint(missing.distribution)
+            script = command.get_install_script(missing.distribution)
             if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
-                return _failed(node, f"rsync is not installed: {hint}", exit=127)
+                return replace(_failed(node, f"rsync is not installed: {hint}", exit=127), fix_script=script)
             result = await self._run_sftp(node)
-            return result if result.ok else replace(result, error=f"rsync is not installed ({hint}): {result.error}")
+            if result.ok:
+                return result
+            return replace(result, error=f"rsync is not installed ({hint}): {result.error}", fix_script=script)
 
     async def _run_passes(self, passes: Sequence[RsyncPass], link: MasterConnection) -> TransferResult:
         """Run rsync for each pass until one fails, and add up the results."""

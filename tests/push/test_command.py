@@ -134,6 +134,8 @@ def test_rsync_and_locale_variables_are_removed() -> None:
 
 def test_install_hints() -> None:
     assert "apt-get install rsync" in install_hint("debian")
+    assert command.get_install_script('"Fedora"') == "dnf install -y rsync"
+    assert command.get_install_script("unknown") == ""
     assert "apk add rsync" in install_hint('"alpine"')
     assert install_hint("frobnix") == "install the package rsync (frobnix)"
     assert install_hint("\x1b[31m") == install_hint("") == "install the package rsync"

@@ -183,8 +183,7 @@ async def run_transfer(
 ) -> int:
     """Run a plan, show progress and results, and return the exit status."""
     from ...push import Direction, SftpMode
-    from ...push.command import NODE_FIXES
-    from .. import fixes, transfer_output
+    from .. import transfer_output
 
     where, exclude = values["where"], values["exclude"]
     names = await choose_nodes(fleet, where, exclude)
@@ -220,5 +219,5 @@ async def run_transfer(
         transfer_output.print_changes(outcomes.values(), fleet.fold)
     results = list(outcomes.values())
     transfer_output.print_summary(results, seconds, fleet.fold)
-    fixes.print_node_fixes(context, NODE_FIXES, ((result.node, result.error) for result in results), fleet.fold)
+    transfer_output.print_fixes(context, results, fleet.fold)
     return interrupts.status if interrupts.stop.count else exits.choose_status({result.status for result in results})
