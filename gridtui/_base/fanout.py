@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Generic, Literal, NamedTuple, Protocol, TypeVar
 
@@ -17,6 +17,7 @@ from ..model import Node, duration
 from .cancellation import time_limit
 
 STOPPED = "the run was stopped before this node started"
+WOULD_CHANGE = "would change"
 
 Fold = Callable[[Iterable[str]], str]
 """Folds node names into a node set: `web[01-20]`."""
@@ -250,7 +251,8 @@ class FanOut(Generic[R]):
 def compute_batch_sizes(total: int, shares: Sequence[tuple[int, bool]]) -> list[int]:
     """Divide `total` nodes into batches of at least one node, like Ansible's `serial`.
 
-    A share is a number, and whether that is a percentage of all nodes. The last share repeats. No shares give one batch.
+    A share is a number, and whether that is a percentage of all nodes. The last one repeats.
+    Without shares, there is one batch.
     """
     wanted = [total * number // 100 if is_percent else number for number, is_percent in shares] or [total]
     sizes: list[int] = []
@@ -267,9 +269,30 @@ def format_headline(
     results: Iterable[NodeResult[S_co]], seconds: float, labels: Mapping[S_co, str] | None = None
 ) -> str:
     """Return `50 nodes in 1.2 s: 47 ok, 2 failed, 1 unreachable`, in the order of the status enum. `labels` replace status values."""
-    counts = Counter(result.status for result in results)
-    statuses = sorted(counts, key=lambda status: list(type(status).__members__).index(status.name))
-    parts = ", ".join(f"{counts[status]} {(labels or {}).get(status, status)}" for status in statuses)
+    statuses = _sort_statuses(results)
+    return _format_counts(Counter((labels or {}).get(status, status) for status in statuses), seconds)
+
+
+def format_dry_run_headline(
+    results: Sequence[NodeResult[S_co]],
+    seconds: float,
+    changing: Collection[str],
+    labels: Mapping[S_co, str] | None = None,
+) -> str:
+    """Return `3 nodes in 1.2 s: 2 would change, 1 ok`. `changing` are the names of the nodes that would change."""
+    counts = Counter(WOULD_CHANGE for _ in changing)
+    statuses = _sort_statuses(result for result in results if result.node not in changing)
+    counts.update((labels or {}).get(status, status) for status in statuses)
+    return _format_counts(counts, seconds)
+
+
+def _sort_statuses(results: Iterable[NodeResult[S_co]]) -> list[S_co]:
+    statuses = (result.status for result in results)
+    return sorted(statuses, key=lambda status: list(type(status).__members__).index(status.name))
+
+
+def _format_counts(counts: Counter[str], seconds: float) -> str:
+    parts = ", ".join(f"{count} {label}" for label, count in counts.items())
     elapsed = f"{seconds:.1f} s" if seconds < 60 else duration(seconds)
     return f"{counts.total()} node{'' if counts.total() == 1 else 's'} in {elapsed}: {parts or 'nothing to do'}"
 

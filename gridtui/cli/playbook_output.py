@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 
-from .._base.fanout import Fold
+from .._base.fanout import WOULD_CHANGE, Fold
 from ..model import clean
 from ..playbooks import (
     BatchStarted,
@@ -41,10 +41,13 @@ _FAILED = (TaskState.FAILED, TaskState.UNREACHABLE)
 class PlaybookBoard(ProgressBoard):
     """Shows each node's tasks on a terminal, and otherwise prints one line per task."""
 
-    def __init__(self, names: Sequence[str], fold: Fold, *, quiet: bool = False, is_brief: bool = False) -> None:
+    def __init__(
+        self, names: Sequence[str], fold: Fold, *, quiet: bool = False, is_brief: bool = False, dry_run: bool = False
+    ) -> None:
         """`is_brief` leaves out the lines of tasks that change nothing and have no message."""
         super().__init__(quiet=quiet)
         self._fold, self._is_brief = fold, is_brief
+        self._dry_run = dry_run
         self._states: dict[str, dict[int, TaskState]] = {name: {} for name in names}
         self._done: set[str] = set()
         self._batch: tuple[str, ...] = tuple(names)
@@ -94,7 +97,8 @@ class PlaybookBoard(ProgressBoard):
                 continue  # shown on the board
             if self._is_brief and state in (TaskState.OK, TaskState.SKIPPED) and not text:
                 continue
-            line = f"{number:3} {title}: {state}: {self._fold(nodes)}"
+            label = WOULD_CHANGE if self._dry_run and state is TaskState.CHANGED else state
+            line = f"{number:3} {title}: {label}: {self._fold(nodes)}"
             self.note(f"{line}: {text}" if text else line, "red" if state in _FAILED else "")
 
     def clear(self) -> None:
@@ -125,10 +129,10 @@ def print_diffs(results: Iterable[TaskResult], fold: Fold) -> None:
     output.flush()
 
 
-def print_summary(result: PlaybookResult, seconds: float, fold: Fold, verbosity: int) -> None:
+def print_summary(result: PlaybookResult, seconds: float, fold: Fold, verbosity: int, *, dry_run: bool = False) -> None:
     """Print the summary to standard error."""
     outcomes = list(result.outcomes.values())
-    print_totals(summary.headline(outcomes, seconds), summary.describe_failures(outcomes, fold))
+    print_totals(summary.headline(outcomes, seconds, dry_run=dry_run), summary.describe_failures(outcomes, fold))
     if verbosity:
         for outcome in outcomes:
             for line in outcome.evidence.splitlines():

@@ -77,9 +77,10 @@ def print_changes(outcomes: Iterable[TransferResult], fold: Fold) -> None:
     output.flush()
 
 
-def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold) -> None:
+def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold, *, dry_run: bool = False) -> None:
     """Print the summary to standard error."""
-    print_totals(summary.format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
+    format_headline = summary.format_dry_run_headline if dry_run else summary.format_headline
+    print_totals(format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
     for warning in summary.format_warnings(outcomes, fold):
         output.warning(warning)
     if over_sftp := [result.node for result in outcomes if result.ok and result.via == "sftp"]:

@@ -474,10 +474,12 @@ class PlaybookRun:
                 node_status, error = PlaybookStatus.CANCELLED, "stopped in the middle, because another node failed"
                 cause = Cause.OTHER_NODE_FAILED
             elif crash:
-                node_status, error = PlaybookStatus.FAILED, str(crash)
+                node_status = PlaybookStatus.FAILED
+                error = str(crash)
                 cause = crash.cause
             elif stats is None:
-                node_status, error = PlaybookStatus.FAILED, "Ansible exited in the middle of the playbook"
+                node_status = PlaybookStatus.FAILED
+                error = "Ansible exited in the middle of the playbook"
             if node_status:
                 failures[name] = summary.explain_outcome(
                     self._nodes[name], count, node_status, error=error, cause=cause

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from .._base.causes import parse_cause
-from .._base.fanout import Fold, format_failures, format_headline
+from .._base.fanout import Fold, format_dry_run_headline, format_failures, format_headline
 from ..errors import Cause
 from ..model import Node, clean
 from ..ssh.system_errors import translate_ssh_error
@@ -36,8 +36,11 @@ class TaskGroup:
         return f"{self.role}: {self.task}" if self.role else self.task
 
 
-def headline(outcomes: Sequence[PlaybookOutcome], seconds: float) -> str:
+def headline(outcomes: Sequence[PlaybookOutcome], seconds: float, *, dry_run: bool = False) -> str:
     """`50 nodes in 12.3 s: 30 ok, 17 changed, 2 failed, 1 unreachable`."""
+    if dry_run:
+        changing = {outcome.node for outcome in outcomes if outcome.status is PlaybookStatus.CHANGED}
+        return format_dry_run_headline(outcomes, seconds, changing)
     return format_headline(outcomes, seconds)
 
 

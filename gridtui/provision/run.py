@@ -198,8 +198,9 @@ class ProvisionRun:
 
     async def _confirm(self) -> None:
         losses = [loss for node_run in self._unfinished() for loss in node_run.losses]
-        if losses and self._confirm_losses and not self._stop.count and not await self._confirm_losses(losses):
-            cause = Cause.STOPPED if self._stop.count else Cause.DECLINED
+        should_ask = bool(losses) and not self._stop.count
+        if should_ask and self._confirm_losses and not await self._confirm_losses(losses):
+            cause = Cause.STOPPED if self._stop.count else Cause.DECLINED  # Ctrl-C also ends the question
             for node_run in self._unfinished():
                 node_run.finish(ProvisionStatus.SKIPPED, DECLINED, cause=cause)
 

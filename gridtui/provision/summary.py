@@ -4,20 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from .._base.fanout import Fold, format_failures, format_headline
+from .._base.fanout import Fold, format_dry_run_headline, format_failures, format_headline
 from ..model import Node
-from .model import ProvisionOutcome, ProvisionStatus
+from .model import ProvisionOutcome, ProvisionStatus, StepState
 
 _LABELS = {
     ProvisionStatus.OK: "ready, nothing changed",
     ProvisionStatus.CHANGED: "ready now",
-    ProvisionStatus.PLANNED: "inspected",
+    ProvisionStatus.PLANNED: "ok",
 }
 
 
 def headline(outcomes: Sequence[ProvisionOutcome], seconds: float) -> str:
     """`3 nodes in 41.2 s: 2 ready now, 1 failed`."""
+    if changing := {outcome.node for outcome in outcomes if _would_change(outcome)}:
+        return format_dry_run_headline(outcomes, seconds, changing, _LABELS)
     return format_headline(outcomes, seconds, _LABELS)
+
+
+def _would_change(outcome: ProvisionOutcome) -> bool:
+    return outcome.ok and any(step.state is StepState.WOULD for step in outcome.steps)
 
 
 def describe_failures(outcomes: Iterable[ProvisionOutcome], fold: Fold) -> list[tuple[ProvisionStatus, str]]:

@@ -162,11 +162,12 @@ def split_plan(
     wanted = plan.options
     rules = [f"--exclude=/{_escape_rule(name)}" for name in replaced_files]  # the deletion would fail to look into them
     force = []
-    if wanted.filters and not wanted.dry_run:
+    if wanted.filters:
         # Only the deletion knows which files the filters protect. It removes a directory if it does not see the file that replaces it.
         rules += [f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories]
-    elif wanted.delete:
-        force = ["--force"]  # lets a file replace a directory, as --delete would
+    if wanted.delete and (wanted.dry_run or not wanted.filters):
+        # Lets a file replace a directory, as --delete would. In a dry run, the deletion has left that directory there.
+        force = ["--force"]
     only_delete = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
     deletion = replace(
         wanted, chmod="", chown="", checksum=False, filters=(*rules, *wanted.filters), more=(*wanted.more, *only_delete)

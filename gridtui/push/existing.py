@@ -137,6 +137,8 @@ class Destination:
     warning: str = ""
     escaped_path: str | None = ""
     """The destination in a form in which rsync cannot take it for a pattern of other paths. None if there is no such form."""
+    parent: str = ""
+    """The directory above the destination, unless the destination is an existing directory."""
 
     def may_change(self, uid: int | None) -> bool:
         """Whether the push may set the times and the mode of a file with this owner."""

@@ -70,7 +70,7 @@ def check_sources(plan: TransferPlan) -> None:
 
 
 def deletes_on_nodes(plan: TransferPlan) -> bool:
-    return plan.options.delete and not plan.options.dry_run and plan.direction is Direction.PUSH
+    return plan.options.delete and plan.direction is Direction.PUSH
 
 
 def _source_directories(plan: TransferPlan) -> list[str]:
@@ -79,7 +79,7 @@ def _source_directories(plan: TransferPlan) -> list[str]:
 
 
 def find_dangers(plan: TransferPlan) -> list[str]:
-    """Return the reasons why this plan needs explicit confirmation."""
+    """Return the reasons why this plan needs explicit confirmation. For a dry run, those of the real run."""
     if not deletes_on_nodes(plan):
         return []
     empty_sources = [

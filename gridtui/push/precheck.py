@@ -114,6 +114,19 @@ async def _refuse_same_names(sources: PushSources) -> None:
         raise RefusedError(f"nothing was copied, because {conflict.reason}")
 
 
+async def find_unwritable(
+    plan: TransferPlan, run: RunCommand, directory: str, names: Sequence[str]
+) -> dict[str, ExistingFile]:
+    """Return those of the names in a directory on the node that exist, and that the login may not write to.
+
+    Raises RefusedError, and what `run` raises.
+    """
+    script = _NodeScript(plan, run, None)
+    paths = [f"./{name}" for name in names]
+    calls = [("describe_unwritable", directory, *some) for some in _split(paths, _NAMES_PER_CALL)]
+    return dict(parse_existing(await script.ask_many(calls)))
+
+
 async def check_pull(
     plan: TransferPlan, node: str, run: RunCommand, password: str | None = None, *, has_patterns: bool = True
 ) -> str:
@@ -283,6 +296,13 @@ class _NodeScript:
         self.login = _Login(*(next(answers) for _ in _Login._fields))
         return [[next(answers) for _ in range(size)] for size in sizes]
 
+    async def ask_many(self, calls: Sequence[Sequence[str]]) -> str:
+        """Return the joined answers of any number of calls."""
+        texts = []
+        for some_calls in _split(calls, _CALLS_PER_COMMAND):
+            texts += [text for [text] in await self.ask(some_calls)]
+        return "".join(texts)
+
     def refuse_foreign_link(self, link: str, owner: str, target: str) -> None:
         """The owner of a link can point it at any file, which root would then read or write."""
         if link and self.is_root:
@@ -381,7 +401,8 @@ class _Precheck:
         if exists and contents and (is_altered or _describe(contents[0].path) != attributes):
             kept.add("")
         destination = await asyncio.to_thread(self._build_destination, local, kept)
-        return replace(destination, escaped_path=await self._escape_destination(places[written]))
+        escaped_path = await self._escape_destination(places[written])
+        return replace(destination, escaped_path=escaped_path, parent="" if exists else parent)
 
     async def _find_owner_ids(self) -> chown.OwnerIds:
         user, _, group = self._plan.options.chown.partition(":")
@@ -412,7 +433,7 @@ class _Precheck:
         entry_names["."] = "."
         paths = [f"./{name}" for name in entry_names]
         calls = [("describe", directory, *some) for some in _split(paths, _NAMES_PER_CALL)]
-        described = await asyncio.to_thread(dict, parse_existing(await self._ask_many(calls)))
+        described = await asyncio.to_thread(dict, parse_existing(await self._script.ask_many(calls)))
         found = {name: file for name, file in described.items() if name in entry_names}
         self._existing = {entry_names[name]: file for name, file in found.items()}
         marked = await self._find_attributes(directory, found)
@@ -427,20 +448,13 @@ class _Precheck:
             if hidden:
                 self._refuse_hidden(hidden)
 
-    async def _ask_many(self, calls: Sequence[Sequence[str]]) -> str:
-        """Return the joined answers of any number of calls."""
-        texts = []
-        for some_calls in _split(calls, _CALLS_PER_COMMAND):
-            texts += [text for [text] in await self._script.ask(some_calls)]
-        return "".join(texts)
-
     async def _find_attributes(self, directory: str, found: Mapping[str, ExistingFile]) -> set[str]:
         """Return the files that have an ACL or extended attributes, and the directories that have a default ACL."""
         calls = []
         for pattern, is_wanted in ((_KEPT_ATTRIBUTES, stat.S_ISREG), (_DEFAULT_ACL, stat.S_ISDIR)):
             paths = [f"./{name}" for name, file in found.items() if is_wanted(file.mode)]
             calls += [("find_attributes", directory, pattern, *some) for some in _split(paths, _NAMES_PER_CALL)]
-        return await asyncio.to_thread(parse_attributes, await self._ask_many(calls), found)
+        return await asyncio.to_thread(parse_attributes, await self._script.ask_many(calls), found)
 
     async def _find_foreign_groups(self, found: Mapping[str, ExistingFile]) -> set[int]:
         """Return those groups of the files that must be kept, but that the login cannot give to a new file."""

@@ -52,6 +52,18 @@ describe() (
     printf '\0'
 )
 
+# describe_unwritable DIRECTORY NAME...: as describe, for those that we may not write to.
+describe_unwritable() (
+    if cd -P "$1" && shift; then
+        for name; do
+            if [ -e "$name" ] && [ ! -w "$name" ]; then
+                stat -Lc '%f %u %g %h %i %s %Y %y %n//' "$name"
+            fi
+        done
+    fi 2>/dev/null
+    printf '\0'
+)
+
 # find_hidden PATH...: the first directory that we may not look into.
 find_hidden() {
     local path

@@ -24,7 +24,7 @@ from ..settings import SshSettings
 from ..ssh.agent import PassphrasePrompt
 from ..ssh.masters import ControlMasters, MasterConnection
 from ..ssh.throttle import HeldSlot, SlotLimiter
-from . import command, guard, precheck
+from . import command, guard, precheck, preview
 from .command import install_hint
 from .existing import MAY_BE_INCOMPLETE, RsyncPass, plan_passes
 from .model import FANOUT, Direction, TransferPlan, TransferProgress, TransferResult, TransferStage, TransferStatus
@@ -164,6 +164,7 @@ class TransferRun:
         async def run_command(text: str, input: bytes) -> bytes:
             return (await link.run(text, input, timeout=self._plan.options.timeout, limit=precheck.MAX_OUTPUT))[1]
 
+        destination = None
         try:
             async with self._fanout.interruptible():
                 if self._plan.options.sudo:
@@ -180,23 +181,30 @@ class TransferRun:
                 else:
                     warning = await precheck.check_pull(self._plan, node.name, run_command, password)
                     passes = [RsyncPass(self._plan)]
+            result = replace(await self._run_passes(passes, link), warning=warning)
+            if destination and result.ok and self._plan.options.dry_run:
+                async with self._fanout.interruptible():
+                    return await preview.check_write_access(self._plan, destination, result, run_command)
+            return result
         except TimeoutError:
             return TransferResult(
                 node.name, TransferStatus.TIMEOUT, error=f"no data received for {self._plan.options.timeout} s"
             )
         except (precheck.RefusedError, NoPasswordError, InputError, OSError) as error:
             return _failed(node, str(error), cause=find_cause(error))
-        try:
-            return replace(await self._run_passes(passes, link), warning=warning)
         except RsyncMissingError as missing:
-            hint = install_hint(missing.distribution)
-            script = command.get_install_script(missing.distribution)
-            if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
-                return replace(_failed(node, f"rsync is not installed: {hint}", exit=127), fix_script=script)
-            result = await self._run_sftp(node)
-            if result.ok:
-                return result
-            return replace(result, error=f"rsync is not installed ({hint}): {result.error}", fix_script=script)
+            return await self._run_without_rsync(node, missing.distribution)
+
+    async def _run_without_rsync(self, node: Node, distribution: str) -> TransferResult:
+        """Use SFTP if that is allowed. A failure says how to install rsync."""
+        hint = install_hint(distribution)
+        script = command.get_install_script(distribution)
+        if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
+            return replace(_failed(node, f"rsync is not installed: {hint}", exit=127), fix_script=script)
+        result = await self._run_sftp(node)
+        if result.ok:
+            return result
+        return replace(result, error=f"rsync is not installed ({hint}): {result.error}", fix_script=script)
 
     async def _run_passes(self, passes: Sequence[RsyncPass], link: MasterConnection) -> TransferResult:
         """Run rsync for each pass until one fails, and add up the results."""
@@ -206,9 +214,12 @@ class TransferRun:
             if not total.ok:
                 break
             try:
-                total = _add_results(total, await self._run_pass(rsync_pass, link))
+                result = await self._run_pass(rsync_pass, link)
             except HaltedError as halt:
                 return replace(total, status=TransferStatus(halt.status), error=halt.reason, cause=halt.cause)
+            if self._plan.options.dry_run and self._plan.options.filters:
+                result = preview.drop_forced_deletions(total, result)
+            total = _add_results(total, result)
         return total
 
     async def _run_pass(self, rsync_pass: RsyncPass, link: MasterConnection) -> TransferResult:

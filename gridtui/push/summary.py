@@ -27,6 +27,18 @@ def format_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
     return "; ".join(parts)
 
 
+def format_dry_run_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
+    """Return `3 nodes in 1.2 s: 2 would change, 1 ok; would copy 40 files, 1.2 MB; would delete 2`."""
+    changing = [outcome for outcome in outcomes if outcome.ok and outcome.changes]
+    parts = [fanout.format_dry_run_headline(outcomes, seconds, {outcome.node for outcome in changing})]
+    if files := sum(outcome.files for outcome in changing):
+        content = size(sum(outcome.size for outcome in changing))
+        parts.append(f"would copy 1 file, {content}" if files == 1 else f"would copy {files} files, {content}")
+    if deleted := sum(outcome.deleted for outcome in changing):
+        parts.append(f"would delete {deleted}")
+    return "; ".join(parts)
+
+
 def format_failures(outcomes: Iterable[TransferResult], fold: fanout.Fold) -> list[tuple[TransferStatus, str]]:
     """Return one line per distinct failure: `failed: web[01-02]: no space left on device: /srv/a`."""
     return fanout.format_failures(outcomes, fold)

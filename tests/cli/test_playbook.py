@@ -88,6 +88,9 @@ def test_dry_run_repeat_and_stored_runs(program: Program, inventory: Path, own: 
         f"==== {name} (1): Write it" for name in ("n1", "n2", "n3")
     ]
     assert lines.count("+hello") == 3
+    assert "  1 Write it: would change: n[1-3]" in look.stderr.splitlines()
+    assert ": 3 would change\n" in look.stderr
+    assert look.stderr.endswith("\ndry run: nothing was changed\n")
     assert not list((tmp_path / "out").iterdir())
     done = program.run("-i", inventory, "playbook", "run", "note", "--json", "-w", "n[1-2]", "-e", "word='a b'")
     assert done.status == 0, done

@@ -90,6 +90,8 @@ def test_a_dry_run_only_reports(program: Program, inventory: Path, sshd: Sshd) -
     assert done.status == 4, done
     results = {result["node"]: result for result in done.json["results"]}
     assert done.json["schema"] == 1 and done.json["dry_run"] is True
+    assert ": 1 would change, 1 failed, 1 unreachable\n" in done.stderr
+    assert done.stderr.endswith("\ndry run: nothing was changed\n")
     steps = {step["name"]: step["state"] for step in results["new1"]["steps"]}
     assert steps == {
         "contact": "ok",

@@ -78,6 +78,9 @@ def test_a_dry_run_is_folded(program: Program, inventory: Path, site: Path, tmp_
     done = program.run("-i", inventory, "push", "-n", "-w", "@web", f"{site}/", f"{tmp_path}/there")
     assert done.status == 0, done
     assert done.stdout.splitlines() == ["--- web[1-3] (3)", "cd+++++++++ ./", "<f+++++++++ file"]
+    headline, last = done.stderr.splitlines()[-2:]
+    assert ": 3 would change; would copy 3 files, " in headline
+    assert last == "dry run: nothing was changed"
     assert not (tmp_path / "there").exists()
 
 
@@ -115,6 +118,18 @@ def test_yes_delete_confirms(program: Program, inventory: Path, tmp_path: Path) 
     done = program.run("-i", inventory, *words)
     assert done.status == 0, done
     assert os.listdir(tmp_path / "there") == []
+
+
+def test_a_dry_run_lists_a_dangerous_deletion_and_fails_like_the_real_run(
+    program: Program, inventory: Path, tmp_path: Path
+) -> None:
+    (tmp_path / "empty").mkdir()
+    fill(tmp_path / "there" / "old", 10)
+    words = ("push", "-n", "--json", "-w", "web1", "--delete", f"{tmp_path}/empty/", f"{tmp_path}/there")
+    done = program.run("-i", inventory, *words)
+    assert done.status == 2, done
+    assert "*deleting old" in done.json["results"][0]["changes"]
+    assert done.stderr.endswith("add --yes-delete to confirm\ndry run: nothing was changed\n")
 
 
 @pytest.mark.invariant

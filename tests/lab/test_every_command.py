@@ -97,7 +97,7 @@ CALLS = [
     *(Call(f"job logs {number}", f"^on {name}$") for number, name in enumerate(NAMES, 1)),
     Call("history", "^{} .* up"),
     Call("playbook run ./own.yml", r"3 nodes in .*: 3 changed"),
-    Call("playbook run base --check", r"3 nodes in .*: 3 changed"),
+    Call("playbook run base --check", r"3 nodes in .*: 3 would change"),
     Call("provision -w tcsh --profile profile.yaml", "1 ready"),
 ]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from gridtui import playbooks
-from gridtui.errors import LockedError, UsageError
+from gridtui.errors import Cause, LockedError, UsageError
 from gridtui.fleet import Fleet
 from gridtui.model import Node
 from gridtui.playbooks import analysis, artefacts, remote, supervisor
@@ -134,6 +134,7 @@ async def test_batches_stop_at_the_first_that_fails(fleet: Fleet, play: Play) ->
         PlaybookStatus.SKIPPED,
     ]
     assert result.outcomes["n3"].error == "an earlier batch failed"
+    assert result.outcomes["n3"].cause is Cause.OTHER_NODE_FAILED
     assert [one.nodes for one in events if isinstance(one, playbooks.BatchStarted)] == [("n1",), ("n2",)]
 
 
@@ -164,6 +165,21 @@ async def test_nodes_that_no_play_targets(fleet: Fleet, play: Play, tmp_path: Pa
         PlaybookStatus.SKIPPED,
         PlaybookStatus.SKIPPED,
     ]
+    assert [one.cause for one in result.outcomes.values()] == [None, Cause.NOT_APPLICABLE, Cause.NOT_APPLICABLE]
+
+
+async def test_a_declined_run(fleet: Fleet, play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def find_losses(_run, node, _pool):
+        return [playbooks.PlaybookLoss(node.name, "play", "closes a port")]
+
+    async def decline(_losses):
+        return False
+
+    monkeypatch.setattr(playbooks.PlaybookRun, "_find_losses", find_losses)
+    result = await fleet.playbook(playbooks.PlaybookPlan((play("    - ping:\n"),)), confirm_losses=decline)
+    assert result.declined
+    assert {outcome.cause for outcome in result.outcomes.values()} == {Cause.DECLINED}
+    assert "cause" not in (result.folder / "outcomes.json").read_text()
 
 
 @pytest.mark.slow
@@ -244,3 +260,4 @@ async def test_a_play_that_ends_early_does_not_count_as_applied(fleet, play):
     tasks = "    - ansible.builtin.fail:\n      when: inventory_hostname == 'n2'\n    - ansible.builtin.debug:\n"
     result = await fleet.playbook(playbooks.PlaybookPlan((play(f"{tasks}  max_fail_percentage: 0\n"),)))
     assert [outcome.status for outcome in result.outcomes.values()] == ["cancelled", "failed", "cancelled"]
+    assert result.outcomes["n1"].cause is Cause.OTHER_NODE_FAILED

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from gridtui.errors import Cause
 from gridtui.inventory import fold
 from gridtui.model import Node
 from gridtui.playbooks import summary
@@ -75,6 +76,22 @@ def test_unreachable(text: str, layer: str | None, error: str) -> None:
     found = summary.explain_outcome(NODE, TaskCounts(unreachable=True, first_failure=bad), PlaybookStatus.UNREACHABLE)
     assert found.layer == layer
     assert error in found.error and not found.error.startswith("n1")
+
+
+@pytest.mark.parametrize(
+    ("status", "text", "cause"),
+    [
+        (PlaybookStatus.FAILED, "non-zero return code", Cause.FAILED),
+        (PlaybookStatus.FAILED, "Missing sudo password", Cause.NO_SUDO_PASSWORD),
+        (PlaybookStatus.UNREACHABLE, "mkdir: No space left on device", Cause.DISK_FULL),
+        (PlaybookStatus.UNREACHABLE, "via ssh: ssh: connect to host a port 22: Connection refused", Cause.UNREACHABLE),
+        (PlaybookStatus.UNREACHABLE, "via ssh: grid@a: Permission denied (publickey).", Cause.LOGIN_REJECTED),
+        (PlaybookStatus.UNREACHABLE, "via ssh: Host key verification failed.", Cause.HOST_KEY),
+    ],
+)
+def test_the_cause(status: PlaybookStatus, text: str, cause: Cause) -> None:
+    failure = TaskResult("n1", 1, "Do it", TaskState.FAILED, text=text)
+    assert summary.explain_outcome(NODE, TaskCounts(first_failure=failure), status).cause is cause
 
 
 def test_summary() -> None:

@@ -6,9 +6,9 @@ import threading
 
 import pytest
 
-from gridtui.errors import ShellError
+from gridtui.errors import Cause, ShellError
 from gridtui.provision import Password, connect
-from gridtui.provision.root import RootShell
+from gridtui.provision.root import RootError, RootShell
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user")]
 
@@ -31,6 +31,14 @@ def take(password, node):
     thread.start()
     thread.join(5)
     return taken[0] if taken else None
+
+
+@pytest.mark.parametrize(("password", "cause"), [(None, Cause.NO_SUDO_PASSWORD), ("typo", Cause.WRONG_SUDO_PASSWORD)])
+def test_the_cause_of_a_refusal(root, tmp_path, password, cause):
+    (tmp_path / "sudo").write_text(PROMPT + "echo 'Sorry, try again.' >&2; exit 1\n")
+    with pytest.raises(RootError) as caught:
+        RootShell(root.contact, "sudo", Password(password)).run("true")
+    assert caught.value.cause is cause
 
 
 def test_the_lock_may_answer_before_the_start_marker_arrives(root, tmp_path):

@@ -92,7 +92,7 @@ def test_the_deletion_target_is_checked(site: Path) -> None:
 
 def test_only_a_real_delete_is_guarded(site: Path) -> None:
     assert not guard.find_dangers(plan(f"{site}/site/", "/etc", delete=False))
-    assert not guard.find_dangers(plan(f"{site}/site/", "/etc", dry_run=True))
+    assert guard.find_dangers(plan(f"{site}/site/", "/etc", dry_run=True))
     assert not guard.find_dangers(TransferPlan(("/",), str(site), Direction.PULL, TransferOptions(delete=True)))
 
 

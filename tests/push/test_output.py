@@ -6,8 +6,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gridtui.errors import Cause
 from gridtui.model import clean
-from gridtui.push.output import MAX_CHANGES, RsyncProgress, RsyncStderr, RsyncStdout, explain_failure
+from gridtui.push.command import SUDO_FAILED
+from gridtui.push.output import (
+    MAX_CHANGES,
+    RsyncProgress,
+    RsyncStderr,
+    RsyncStdout,
+    explain_failure,
+    parse_file_cause,
+    parse_sudo_failure,
+)
 
 STATS = b"""
 Number of files: 3 (reg: 2, dir: 1)
@@ -164,6 +174,29 @@ def test_why(code: int, text: str, expected_reason: str) -> None:
     stderr.feed(text.encode())
     stderr.end()
     assert explain_failure(code, stderr) == expected_reason
+
+
+def test_a_full_disk_is_found_in_any_error_but_not_in_a_name() -> None:
+    stderr = RsyncStderr()
+    stderr.feed(b'rsync: [sender] link_stat "/No space left on device" failed: No such file or directory (2)\n')
+    assert parse_file_cause(stderr) is None
+    stderr.feed(b'rsync: [receiver] write failed on "/srv/a": No space left on device (28)\n')
+    assert parse_file_cause(stderr) is Cause.DISK_FULL
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("sudo: a password is required", Cause.NO_SUDO_PASSWORD),
+        ("sudo: account validation failure", Cause.SUDO_REFUSED),
+        ("rsync error: syntax or usage error (code 1)", None),
+    ],
+)
+def test_the_cause_of_a_sudo_failure(line: str, cause: Cause | None) -> None:
+    stderr = RsyncStderr()
+    stderr.feed(f"{line}\n{SUDO_FAILED}\n".encode())
+    failure = parse_sudo_failure(stderr)
+    assert (failure.cause if failure else None) is cause
 
 
 def test_the_first_and_last_error_lines_are_stored() -> None:

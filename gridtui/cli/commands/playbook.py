@@ -210,7 +210,9 @@ async def _run(
         output.note("nothing was run")
         return exits.INTERRUPTED
     is_brief = plan.check and not verbosity and all(playbook.shipped for playbook in plan.playbooks)
-    board = playbook_output.PlaybookBoard(names, fleet.fold, quiet=values["as_json"], is_brief=is_brief)
+    board = playbook_output.PlaybookBoard(
+        names, fleet.fold, quiet=values["as_json"], is_brief=is_brief, dry_run=plan.check
+    )
     interrupts = InterruptHandler("no new tasks will start, and running tasks are interrupted", board.clear)
     stop = interrupts.stop
     began, start = time.time(), time.monotonic()
@@ -244,7 +246,9 @@ async def _run(
     if result.error:
         output.note(f"{output.styled('error', 'red', sys.stderr)}: {result.error}")
     if not values["as_json"] or not result.error:
-        playbook_output.print_summary(result, seconds, fleet.fold, verbosity)
+        playbook_output.print_summary(result, seconds, fleet.fold, verbosity, dry_run=plan.check)
+    if plan.check:
+        output.note_dry_run()
     if stop.count:
         return interrupts.status
     return _exit_status(result)

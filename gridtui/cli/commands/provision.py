@@ -122,6 +122,8 @@ async def _provision(
     elif dry:
         provision_output.print_dry_run(outcomes)
     provision_output.print_summary(outcomes, fleet.nodes, plan.identity, seconds, fleet.fold, verbosity)
+    if dry:
+        output.note_dry_run()
     if stop.count or any(outcome.cause is Cause.DECLINED for outcome in outcomes.values()):
         return interrupts.status
     results = outcomes.values()

@@ -140,10 +140,14 @@ def command(
     fleet = context.prompting_fleet()
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(values["where"]))
     guard.check_sources(plan)
-    if yes_delete or _confirm_delete(plan):
+    dangers = [] if yes_delete else guard.find_dangers(plan)
+    if dangers and not options.dry_run:
+        _confirm_delete(plan, dangers)
+    if yes_delete or dangers:
         plan = replace(plan, options=replace(plan.options, careful=False))
     passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-    return run(run_transfer(context, fleet, plan, values, via_peers=via == "peers"))
+    unconfirmed = dangers if options.dry_run else []
+    return run(run_transfer(context, fleet, plan, values, via_peers=via == "peers", dangers=unconfirmed))
 
 
 def _reject_node_in_destination(
@@ -165,25 +169,33 @@ def _reject_node_in_destination(
         )
 
 
-def _confirm_delete(plan: TransferPlan) -> bool:
-    """Ask for confirmation of a dangerous --delete. Return False if none is needed. Raises UsageError if it is not given."""
-    from ...push import guard
+def _confirm_delete(plan: TransferPlan, dangers: Sequence[str]) -> None:
+    """Ask for confirmation of a dangerous --delete. Raises UsageError if it is not given."""
     from .. import prompts
 
-    dangers = guard.find_dangers(plan)
-    if not dangers:
-        return False
-    if prompts.has_terminal() and prompts.confirm_by_typing("\n".join(dangers), plan.destination):
-        return True
-    raise UsageError("; ".join(dangers), hint="add --yes-delete to confirm")
+    if not (prompts.has_terminal() and prompts.confirm_by_typing("\n".join(dangers), plan.destination)):
+        raise _refuse_delete(dangers)
+
+
+def _refuse_delete(dangers: Sequence[str]) -> UsageError:
+    return UsageError("; ".join(dangers), hint="add --yes-delete to confirm")
 
 
 async def run_transfer(
-    context: CliContext, fleet: FleetCore, plan: TransferPlan, values: dict[str, Any], *, via_peers: bool = False
+    context: CliContext,
+    fleet: FleetCore,
+    plan: TransferPlan,
+    values: dict[str, Any],
+    *,
+    via_peers: bool = False,
+    dangers: Sequence[str] = (),
 ) -> int:
-    """Run a plan, show progress and results, and return the exit status."""
+    """Run a plan, show progress and results, and return the exit status.
+
+    A dry run reports the `dangers` that the real run would ask about.
+    """
     from ...push import Direction, SftpMode
-    from .. import transfer_output
+    from .. import prompts, transfer_output
 
     where, exclude = values["where"], values["exclude"]
     names = await choose_nodes(fleet, where, exclude)
@@ -218,6 +230,14 @@ async def run_transfer(
     elif plan.options.dry_run:
         transfer_output.print_changes(outcomes.values(), fleet.fold)
     results = list(outcomes.values())
-    transfer_output.print_summary(results, seconds, fleet.fold)
+    transfer_output.print_summary(results, seconds, fleet.fold, dry_run=plan.options.dry_run)
     transfer_output.print_fixes(context, results, fleet.fold)
-    return interrupts.status if interrupts.stop.count else exits.choose_status({result.status for result in results})
+    status = exits.choose_status({result.status for result in results})
+    if dangers and prompts.has_terminal():
+        output.warning(f"{'; '.join(dangers)}; the real run will ask for confirmation")
+    elif dangers:
+        output.error(_refuse_delete(dangers))
+        status = exits.USAGE
+    if plan.options.dry_run:
+        output.note_dry_run()
+    return interrupts.status if interrupts.stop.count else status

@@ -1,0 +1,85 @@
+"""Make the dry run of a push predict the real one. rsync's own dry run never tries to write or delete."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import stat
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from ..errors import Cause
+from ..inventory.become import RunCommand
+from ..model import clean
+from . import precheck
+from .existing import Destination, ExistingFile
+from .model import TransferPlan, TransferResult, TransferStatus, means_contents, remote_path
+from .output import MAX_CHANGES
+
+_DELETION = "*deleting "
+_WRITE = re.compile(r"(?:\*deleting|[<ch]\S{10}) (?P<name>.+?)/?(?: [-=]> .*)?")
+"""An itemised change that creates, replaces or deletes something (rsync(1), `--itemize-changes`)."""
+
+
+async def check_write_access(
+    plan: TransferPlan, destination: Destination, result: TransferResult, run: RunCommand
+) -> TransferResult:
+    """Return the result of a dry run, as a failure if the login may not make its changes.
+
+    Raises RefusedError, and what `run` raises.
+    """
+    if plan.options.sudo:  # sudoers may allow only rsync, and then the answers would be those for the login
+        return result
+    directory = remote_path(plan.destination)
+    names = sorted(set(_find_written(result.changes, destination)))
+    if names and destination.parent:
+        names = [posixpath.basename(directory) if destination.in_place else "."]
+        directory = destination.parent
+    for name, file in (await precheck.find_unwritable(plan, run, directory, names)).items():
+        is_ours = destination.may_change(file.uid)
+        if is_ours and _is_unlocked_by_rsync(plan, destination, name, file):
+            continue
+        path = clean(posixpath.normpath(posixpath.join(directory, name)))
+        if is_ours and file.mode & stat.S_IWUSR:
+            return _fail(result, f"cannot write to {path}: it is read-only", Cause.FAILED)
+        return _fail(result, f"cannot write to {path}: permission denied", Cause.PERMISSION_DENIED)
+    return result
+
+
+def _find_written(changes: Iterable[str], destination: Destination) -> Iterator[str]:
+    """Yield what each change writes to: a file that is overwritten in place, or else its directory."""
+    for change in changes:
+        if match := _WRITE.fullmatch(change):
+            name = match["name"]
+            yield name if name in destination.in_place else posixpath.dirname(name) or "."
+
+
+def _is_unlocked_by_rsync(plan: TransferPlan, destination: Destination, name: str, file: ExistingFile) -> bool:
+    """rsync gives the owner write permission for a while, in the directories that it sends or deletes."""
+    if file.mode & stat.S_IWUSR or destination.parent:
+        return False
+    if name == ".":
+        return "" not in destination.kept and any(map(means_contents, plan.sources))
+    return name not in destination.kept
+
+
+def drop_forced_deletions(earlier: TransferResult, copy: TransferResult) -> TransferResult:
+    """Correct a copying pass of a dry run with filters. `earlier` includes the pass that deletes.
+
+    Where a file replaces a directory, the copy lists all of its contents as deleted. The real run removes only what the
+    earlier pass has listed, and fails if the filters protect anything else.
+    """
+    forced = [change for change in copy.changes if change.startswith(_DELETION)]
+    others = tuple(change for change in copy.changes if not change.startswith(_DELETION))
+    result = replace(copy, changes=others, deleted=0)
+    protected = set(forced).difference(earlier.changes)
+    is_list_complete = earlier.deleted <= MAX_CHANGES
+    if protected and is_list_complete and result.ok:
+        name = min(protected).removeprefix(_DELETION)
+        error = f"cannot replace the directory above {name}, which a filter protects; fix: move it away first"
+        return _fail(result, error, Cause.FAILED)
+    return result
+
+
+def _fail(result: TransferResult, error: str, cause: Cause) -> TransferResult:
+    return replace(result, status=TransferStatus.FAILED, error=error, cause=cause)
