@@ -7,7 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from .._base.fanout import Fold
 from ..model import clean, size
 from ..push import TransferPlan, TransferProgress, TransferResult, TransferStage, summary
-from . import output
+from . import fixes, output
+from .base import CliContext
 from .progress import ProgressBoard, ProgressRow, format_bar, print_totals
 
 
@@ -76,13 +77,25 @@ def print_changes(outcomes: Iterable[TransferResult], fold: Fold) -> None:
     output.flush()
 
 
-def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold) -> None:
+def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold, *, dry_run: bool = False) -> None:
     """Print the summary to standard error."""
-    print_totals(summary.format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
+    format_headline = summary.format_dry_run_headline if dry_run else summary.format_headline
+    print_totals(format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
     for warning in summary.format_warnings(outcomes, fold):
         output.warning(warning)
     if over_sftp := [result.node for result in outcomes if result.ok and result.via == "sftp"]:
         output.note(f"over SFTP, without rsync: {fold(over_sftp)}")
+
+
+def print_fixes(context: CliContext, outcomes: Iterable[TransferResult], fold: Fold) -> None:
+    """Print one command for all nodes that need the same fix."""
+    nodes_by_script: dict[str, list[str]] = {}
+    for outcome in outcomes:
+        if outcome.fix_script:
+            nodes_by_script.setdefault(outcome.fix_script, []).append(outcome.node)
+    for script, nodes in nodes_by_script.items():
+        command = fixes.format_command(context, "exec", "--sudo", "-w", fold(nodes), "--", script)
+        output.note(clean(f"fix: {command}"))
 
 
 def print_json(plan: TransferPlan, outcomes: Mapping[str, TransferResult], started: float, seconds: float) -> None:
