@@ -116,6 +116,8 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     if installed and not flags:  # the command is repeated for each new node
         flags = sorted(installed, reverse=True)
         output.note(f"the service keeps {' '.join(flags)}; to end that, use --remove first")
+    if action == "install" and "--jobs" in flags:
+        fleet.gate.admit()  # the dispatcher that this starts changes nodes
     args = ["watch", *flags]
     service = _build_service(context, fleet, "background monitor", args, _WATCH, user)
     units = {name: f"{service}\n[Install]\nWantedBy={'default' if user else 'multi-user'}.target\n"}
@@ -184,7 +186,7 @@ def manage_jobs_unit(context: CliContext, action: str) -> int:
     }
     if action == "print":
         return _print(units, user=True)
-    fleet.access.require_writable()
+    fleet.gate.admit()  # the dispatcher that this starts changes nodes
     _require_own(name, user=True)
     _write_and_start(units, user=True)
     invocation.note_locked_keys(fleet, "the unit")

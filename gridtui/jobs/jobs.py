@@ -300,7 +300,7 @@ class Jobs:
         return await self._submit_all(submissions, detach=False)
 
     async def _submit_all(self, submissions: Sequence[Submission], *, detach: bool) -> Sequence[int]:
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         valid = await validate_submissions(submissions, self._fleet, self._open_engines, self.on_warning)
         secrets = [
             read_secrets(other.spec) if other.spec.secrets or other.spec.secret_files else None for other in valid
@@ -360,7 +360,7 @@ class Jobs:
 
     @contextlib.contextmanager
     def _changing(self) -> Iterator[Queue]:
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         try:
             asyncio.get_running_loop()
         except RuntimeError:
@@ -389,7 +389,7 @@ class Jobs:
 
     def hold(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Hold queued jobs and freeze running ones. Raises UsageError if one is in an engine that cannot hold jobs."""
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         wanted = set(ids)
         active = {placed.attempt.key.id: placed.attempt.engine for placed in reversed(self._queues.whole.placed())}
         for engine, id in {engine: id for id, engine in active.items() if wanted & {id, JobId(id.number)}}.items():
@@ -443,7 +443,7 @@ class Jobs:
             with self._queues.whole.nonblocking():
                 return is_interrupted() or (until is not None and until())
 
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         async with contextlib.AsyncExitStack() as stack:
             while True:
                 await (resumed := self._resumed).wait()
@@ -484,7 +484,7 @@ class Jobs:
         """Raises LockedError if the queue's inventory has one, and UsageError if the fleet cannot stand in for it."""
         from .dispatch.dispatcher import Dispatcher
 
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         queue.controllers.require_current()
         is_own = queue is self._queue
         if is_own:
@@ -556,6 +556,7 @@ class Jobs:
             return
         from .replicas import Replicas
 
+        self._fleet.gate.admit()
         replicas = None
         try:
             replicas = Replicas(self._queues.build_view(queue), queue, self._warn)
@@ -584,7 +585,7 @@ class Jobs:
         """For `gridtui job handover`; not a stable interface. Raises like `dispatch`."""
         from .visits import Handover
 
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         result = Handover()
         self._queues.claim_certain()
         for queue in map(self._queues.get, self._queues.whole.inventories.list_active()):
@@ -605,7 +606,7 @@ class Jobs:
         """For `gridtui job adopt`; not a stable interface. Raises GridtuiError."""
         from .replicas import adopt
 
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         self.close()
         result = await adopt(self._fleet, queue, force)
         async with self._open_replicas(self._queues.get(result.queue)) as replicas:
@@ -652,7 +653,7 @@ class Jobs:
         Waits at most `jobs.drain` seconds; jobs that are lost after that are queued again. Nodes that were already drained stay drained.
         Dispatches unless another process does. If this process is killed, its drains end too.
         """
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         names = list_names(names)
 
         def list_free(names: Iterable[str]) -> list[str]:
@@ -808,7 +809,7 @@ class Jobs:
             is_known = await self._ask_for_attempts(engines, claims.list_doubtful(), "an earlier gridtui")
         found = {key for key in is_known if is_known[key]}
         if claims.choose(named, found) or any(map(claims.is_own, named)):
-            self._fleet.require_writable()
+            self._fleet.gate.admit()
             await self._dismiss_stand_in(earlier)
             await self.when_unlocked(partial(claims.claim, named, found))
 
@@ -861,6 +862,7 @@ class Jobs:
         """Return the free resources of each node on which gridtui itself places jobs.
 
         This installs the runner, to test the sandboxes. Without `contact`, the capabilities of nodes that are not in use stay unknown.
+        In read-only mode, they always do.
         """
         async with self._open_survey() as survey:
             return await survey.offers(contact)
@@ -892,7 +894,7 @@ class Jobs:
 
         Call it after `drain` or `undrain` instead of waiting for the dispatcher. It opens only nodes that this queue has closed.
         """
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         if self.engine_names() == ["ssh"]:
             return {}  # without loading an engine
         from .dispatch.cluster.drains import forward_drain
@@ -985,7 +987,7 @@ class Jobs:
         work: Callable[[LeftoverFiles, Sequence[JobId]], Awaitable[Sequence[LeftoverResult]]],
     ) -> Sequence[LeftoverResult]:
         """Do the work for the jobs of each inventory, through the nodes that the fleet shares with it."""
-        self._fleet.require_writable()
+        self._fleet.gate.admit()
         by_queue: dict[Queue, list[JobId]] = {} if ids else {self._queue: []}
         for id in ids:
             by_queue.setdefault(self._require_reach(id.number, verb, ()), []).append(id)

@@ -264,3 +264,18 @@ def test_a_failed_offer_deletes_only_the_key_that_it_made(existed, tmp_path, mon
         get_service_key().write_text("key")
     assert key.offer_key(fleet, fleet.nodes, True) == {"here": "unreachable"}
     assert get_service_key().exists() is existed
+
+
+@pytest.mark.invariant
+@pytest.mark.parametrize("command", ["cron", "watch"])
+def test_read_only_mode_refuses_a_removal_that_would_leave_the_key(
+    program: Program, crontab: Path, command: str
+) -> None:
+    line = "* * * * * gridtui check --changed # gridtui cron\n"
+    crontab.write_text(line)
+    path = program.state / "gridtui" / get_service_key().name
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path.touch()
+    done = program.run("--read-only", command, "--remove")
+    assert done.status == 2 and "read-only" in done.stderr, done
+    assert crontab.read_text() == line

@@ -8,12 +8,13 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from types import MappingProxyType, SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from gridtui.errors import SelectionError
 from gridtui.events import Event, StatusUpdated
 from gridtui.inventory import Selection
 from gridtui.model import Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict
+from gridtui.ops.gate import ChangeGate
 from gridtui.settings import Settings
 from gridtui.ssh import Pool
 
@@ -24,6 +25,7 @@ class FakeFleet:
     """Stands for a `JobView` and its objects."""
 
     attached, ask, inventory = False, None, SimpleNamespace(sources=())
+    ask_sudo = None
 
     def __init__(self, names: Sequence[str], settings: Settings | None = None, cpus: int = 4) -> None:
         self.access = self.live = self
@@ -36,6 +38,7 @@ class FakeFleet:
         self._readers: list[asyncio.Queue[Event]] = []
         self.watched = 0
         self.audit = OfflineTrail(self)
+        self.gate = ChangeGate(cast(Any, self), lambda: self.audit)
         self.alarms: list[tuple[str | None, str]] = []
 
     def status(self, name: str) -> Status:
@@ -88,7 +91,7 @@ class FakeFleet:
         self.alarms.append((node, text))
 
     def require_writable(self) -> None:
-        """Never read-only."""
+        self.settings.guard.allow_changes()
 
     def with_jobs(self, **values: Any) -> FakeFleet:
         """Change job settings."""

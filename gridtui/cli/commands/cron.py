@@ -81,6 +81,8 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
     url = invocation.parse_notify_option(url, install)
     is_default = click.get_current_context().get_parameter_source("every") is click.core.ParameterSource.DEFAULT
     given_every = None if is_default else every
+    if remove:
+        require_removable_key(context)
     if systemd:
         from ..units import manage_check_units
 
@@ -180,6 +182,12 @@ def is_daemon_missing() -> bool:
             if b"cron" in (path / "comm").read_bytes():
                 return False
     return os.access("/proc/1/comm", os.R_OK)
+
+
+def require_removable_key(context: CliContext) -> None:
+    """Raise UsageError if read-only mode would leave the dedicated key on the nodes after its service is removed."""
+    if get_service_key().exists():
+        context.settings().guard.allow_changes()
 
 
 def release_key(context: CliContext) -> int:

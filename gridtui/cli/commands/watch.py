@@ -61,10 +61,12 @@ def command(
     url = invocation.parse_notify_option(url, install)
     if actions:
         from ..units import manage_watch_unit
-        from .cron import release_key
+        from .cron import release_key, require_removable_key
 
         if install:
             _require_roles(context, jobs, export)
+        if remove:
+            require_removable_key(context)
         status = manage_watch_unit(context, actions[0], ["--jobs"] * jobs + ["--export"] * export, url)
         return release_key(context) if remove else status
     from ..prompts import passphrase_prompt

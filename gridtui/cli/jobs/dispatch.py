@@ -44,7 +44,6 @@ def dispatch_command(
         return manage_jobs_unit(context, "print" if print_unit else "install" if install_unit else "remove")
     fleet = context.prompting_fleet()
     context.warn_of_network_state()
-    fleet.access.require_writable()
     fleet.job_view.judges_health = not until_done  # a service records history; a single run needs only the job login
     return run_and_close(fleet, _dispatch(fleet, until_done, standby))
 

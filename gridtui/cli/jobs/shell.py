@@ -55,7 +55,9 @@ class JobShellCommand(SubmitCommand):
         return click.Command.parse_args(self, ctx, self.translate_options(ctx, args))
 
 
-@subcommand("shell", short_help="Open a shell with reserved resources, or in a running job.", kind=JobShellCommand)
+@subcommand(
+    "shell", short_help="Open a shell with reserved resources, or in a running job.", kind=JobShellCommand, changes=True
+)
 @add_field_options({key: FIELDS[key] for key in _OPTIONS})
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[ID] [-- COMMAND...]")
 def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> int:
@@ -137,7 +139,6 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
 
 
 async def _visit_job(fleet: FleetCore, id: JobId, command: str) -> int:
-    fleet.access.require_writable()
     job = fleet.jobs.show(id).job
     if job.state is not JobState.RUNNING or job.engine != "ssh":
         reason = f"it is {job.state}" if job.state is not JobState.RUNNING else f"its engine is {job.engine}"

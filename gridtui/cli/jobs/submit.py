@@ -193,6 +193,7 @@ add_job_options = combine_options(
     short_help="Submit a command, a script or a job file.",
     kind=SubmitCommand,
     brief="-w --cpus --memory --gpus --wall --input --output --into --array --retries --after --wait",
+    changes=True,
 )
 @click.option("-f", "--file", metavar="FILE", help="Read jobs from a YAML file; `-` is standard input.")
 @add_job_options
@@ -232,7 +233,6 @@ def submit_command(
         _warn_if_normalised(submissions)
         packages = any(submission.requirements for submission in submissions)
         fleet = context.fleet(ask=passphrase_prompt() if wait or packages or visits.is_interactive() else None)
-        fleet.access.require_writable()
         if args[1:] and args[0] != COMMAND_MARKER and not values["where"]:
             reject_misplaced(context, fleet, [word for word in args if word != COMMAND_MARKER], is_script=True)
         submissions = resolve_sbatch_options(fleet, submissions)
