@@ -8,17 +8,24 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from .._base.fanout import Stop
-from ..errors import UsageError
+from ..errors import Cause, UsageError
 from ..exec.lines import sanitise_output
-from ..jobs.model import ENDED, Job, JobId, JobState, mentions_survivors
+from ..jobs.model import ENDED, Job, JobId, JobState
+from ..jobs.model import Cause as AttemptCause
 from ..jobs.spec.arrays import format_ids
-from ..jobs.summaries import format_counts, overall_state
+from ..jobs.summaries import describe_unconfirmed_cancel, format_counts, overall_state
 from ..model import amounts
 from .core import FleetCore
 from .results import OnEvent, Progress, Result, Results
 
 if TYPE_CHECKING:
     from ..jobs.queue import SubmissionProgress
+
+_CAUSES_BY_STATE = {JobState.CANCELLED: Cause.STOPPED, JobState.LOST: Cause.UNREACHABLE}
+_CAUSES_BY_ATTEMPT: Mapping[AttemptCause | None, Cause] = {
+    AttemptCause.WALL: Cause.TIMEOUT,
+    AttemptCause.DISK: Cause.DISK_FULL,
+}
 
 
 class AsyncJob:
@@ -80,7 +87,18 @@ class AsyncJob:
             raise TimeoutError(f"job {self._describe()}")
         if repeats := self._fleet.jobs._describe_repeats(jobs):
             logging.getLogger("gridtui").warning("%s", repeats)
-        return Results({str(job.id): _describe_job(job) for job in jobs})
+        return Results({str(job.id): _describe_job(job, self._find_cause(job)) for job in jobs})
+
+    def _find_cause(self, job: Job) -> Cause | None:
+        """Return why a job that has ended has not succeeded, or None."""
+        if job.state is JobState.SUCCEEDED:
+            return None
+        if job.state in _CAUSES_BY_STATE:
+            return _CAUSES_BY_STATE[job.state]
+        for attempt in self._fleet.jobs._queue.attempts(job.id):
+            if attempt.key.attempt == job.attempt:
+                return _CAUSES_BY_ATTEMPT.get(attempt.cause, Cause.FAILED)
+        return Cause.FAILED
 
     async def output(self) -> str:
         """Return the output so far, safe to print. That of an array is in the order of its indices."""
@@ -99,19 +117,19 @@ class AsyncJob:
 
     def _warn_of_unstopped(self, results: Results) -> None:
         warn = logging.getLogger("gridtui").warning
-        for id, result in results.items():
-            if mentions_survivors(result.error):
-                warn("job %s: %s", id, result.error)
         jobs = self._fleet.jobs
         queue = jobs._queues.get(jobs._queue.inventories.find_owner(self._id.number))
+        with_survivors = {str(attempt.key.id): attempt for attempt in queue.list_with_survivors(self._id.number)}
+        for id, attempt in with_survivors.items():
+            if id in results:
+                warn("job %s: %s", id, attempt.why)
         abandoned = {key.id for key in queue.handovers.list_abandoned([self._id.number]) if str(key.id) in results}
         if abandoned:
-            words = format_ids(abandoned, 200)
-            warn("cancelled, but may still run on a node: %s; fix: gridtui job cancel %s", words, words)
+            warn("%s", describe_unconfirmed_cancel(format_ids(abandoned, 200)))
 
 
-def _describe_job(job: Job) -> Result:
+def _describe_job(job: Job, cause: Cause | None) -> Result:
     ok = job.state == "succeeded"
     error = "" if ok else job.why or (f"exit {job.exit}" if job.exit else "")
     seconds = job.ended - job.started if job.ended and job.started else 0.0
-    return Result(job.node, job.state.value, ok, error, job.exit, seconds=seconds, details=job)
+    return Result(job.node, job.state.value, ok, error, job.exit, seconds=seconds, details=job, cause=cause)

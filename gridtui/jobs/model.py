@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import IntEnum, StrEnum
+from enum import Enum, IntEnum, StrEnum, auto
 from types import MappingProxyType
 
 from .._base.compat import install_aliases, renamed_keywords, renamed_members
@@ -510,9 +510,12 @@ class AttemptReport:
     """Seconds for which the CPU limit has held processes back, summed over the cores."""
     _survivors: str = field(default="", repr=False)
     """A warning of the processes that the node could not freeze or end; see `describe_survivors`."""
+    _is_by_owner: bool = field(default=False, kw_only=True, compare=False, repr=False)
+    """The node's owner has closed it to this job."""
+    _awaits_match: bool = field(default=False, kw_only=True, compare=False, repr=False)
+    """The scheduler has not found a node for it yet."""
 
 
-SURVIVORS = "could not stop processes"
 _MAX_SURVIVORS = 10
 
 
@@ -525,12 +528,8 @@ def describe_survivors(node: str, pids: Sequence[int]) -> str:
         return ""
     named = " ".join(map(str, pids[:_MAX_SURVIVORS]))
     more = f" (the first {_MAX_SURVIVORS})" if len(pids) > _MAX_SURVIVORS else ""
-    return f"{SURVIVORS} of another user on {node}{more}; fix: end them with sudo if `ps -f {named}` still shows them"
-
-
-def mentions_survivors(reason: str) -> bool:
-    """Whether a job's reason has the warning of `describe_survivors`. The queue stores nothing else about them."""
-    return SURVIVORS in reason
+    fix = f"end them with sudo if `ps -f {named}` still shows them"
+    return f"could not stop processes of another user on {node}{more}; fix: {fix}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -671,6 +670,26 @@ class Placement:
     """The ranks after the first."""
 
 
+class Closure(Enum):
+    """Why a node accepts no jobs. Decisions read this; the text beside it is for people."""
+
+    UNCHECKED = auto()
+    """It has no sample yet."""
+    CPUS_UNKNOWN = auto()
+    NOT_CONTACTED = auto()
+    """It is up, but its runner has not been asked."""
+    PROBING = auto()
+    """Its runner is still testing the sandboxes."""
+    DOWN = auto()
+    ASLEEP = auto()
+    MAINTENANCE = auto()
+    DRAINED = auto()
+    QUARANTINE = auto()
+    OUTSIDE_HOURS = auto()
+    """Its owner allows jobs only at other times."""
+    OTHER = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class EngineNode:
     """A node as a self-placing engine reports it. It need not be in the inventory. None means unknown."""
@@ -690,6 +709,8 @@ class EngineNode:
     free_gpus: int | None = None
     labels: Mapping[str, str] = field(default_factory=lambda: NOTHING)
     """Such as `partition`."""
+    _closure: Closure | None = field(default=None, kw_only=True, compare=False, repr=False)
+    """The kind of `closed`, for a node on which gridtui itself places jobs."""
 
 
 def with_absolute_paths(spec: Spec) -> Spec:

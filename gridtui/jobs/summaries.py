@@ -45,6 +45,11 @@ def format_requeues(attempt: Attempt) -> str:
     return nodes and f"requeued by {attempt.engine} after running on {nodes}"
 
 
+def describe_unconfirmed_cancel(ids: str) -> str:
+    """Warn of cancelled jobs whose nodes have not said that they have stopped them. `ids` is from `format_ids`."""
+    return f"cancelled, but may still run on a node: {ids}; fix: gridtui job cancel {ids}"
+
+
 def summarise_offer(offer: NodeOffer) -> EngineNode:
     """Describe a node on which gridtui itself places jobs like a scheduler's node."""
     from .placement.rules import find_candidates, gpu_fits
@@ -61,6 +66,7 @@ def summarise_offer(offer: NodeOffer) -> EngineNode:
         None if offer.memory_free is None else max(0, offer.memory_free),
         len(find_candidates(Needs(), offer.gpus)) if known else None,
         sum(gpu_fits(Needs(), gpu) for gpu in offer.gpus) if known else None,
+        _closure=offer.closure,
     )
 
 

@@ -17,7 +17,7 @@ import pytest
 
 from gridtui.cli import output
 from gridtui.cli.main import main
-from gridtui.jobs.model import JobId, Placement, SandboxLevel
+from gridtui.jobs.model import AttemptReport, JobId, Phase, Placement, SandboxLevel
 from gridtui.jobs.queue import Queue, submissions
 from gridtui.jobs.queue.transaction import QueueTransaction
 from gridtui.jobs.staging import snapshots
@@ -379,6 +379,38 @@ def test_nothing_changes_where_it_is_read_only(inside: Inside) -> None:
         assert done.status == 2 and "read-only" in done.stderr
     assert states(inside) == {"1": "queued"}
     assert inside.run("--read-only", "job", "show", "1").status == 0
+
+
+def _list_runner_files(inside: Inside) -> list[Path]:
+    """This machine is the node, and its runner has its files beside our logs."""
+    return sorted((inside.state / "gridtui/jobs").rglob("*"))
+
+
+@pytest.mark.slow
+@pytest.mark.invariant
+@pytest.mark.parametrize("words", [["nodes"], ["why", "1"]])
+def test_read_only_mode_judges_nodes_without_a_runner(inside: Inside, words: list[str]) -> None:
+    submitted(inside, "--cpus", "0.1", "--", "true")
+    done = inside.run("--read-only", "job", *words)
+    assert "localhost" in done.stdout and "not known yet" not in done.stdout, done
+    assert not _list_runner_files(inside)
+    if words == ["nodes"]:  # `why` says it only if the load lets the job fit
+        assert "read-only mode does not see" in done.stderr
+
+
+@pytest.mark.invariant
+def test_read_only_mode_reads_a_running_log_without_a_runner(inside: Inside) -> None:
+    id = JobId(int(submitted(inside, "--", "true")))
+    with Queue.open() as queue:
+        (request,) = queue.place([Placement(id, "localhost", SandboxLevel.PLAIN)], time.time())
+        queue.apply_reports([AttemptReport(request.key, Phase.RUNNING, "localhost")], time.time())
+    log = inside.state / f"gridtui/jobs/spool/{request.key}/out"
+    log.parent.mkdir(parents=True)
+    log.write_text("epoch 1\n")
+    before = _list_runner_files(inside)
+    done = inside.run("--read-only", "job", "logs", "1")
+    assert (done.status, done.stdout) == (0, "epoch 1\n"), done
+    assert _list_runner_files(inside) == before
 
 
 def test_untrusted_text_is_sanitised(inside: Inside) -> None:

@@ -14,13 +14,11 @@ if TYPE_CHECKING:
     from ...fleet.core import FleetCore
 
 
-def open_queue(context: CliContext, *, changes: bool = False, inventory: str = "") -> Queue:
-    """Open the user's queue without reading the inventory. Raises StateError, and UsageError for `changes` in read-only mode.
+def open_queue(context: CliContext, *, inventory: str = "") -> Queue:
+    """Open the user's queue without reading the inventory. Raises StateError.
 
     `inventory` is as for `Queue.open`.
     """
-    if changes:
-        context.settings().guard.allow_changes()
     return Queue.open(inventory=inventory)
 
 

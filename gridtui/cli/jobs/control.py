@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Sequence, Set
+from enum import Enum, auto
 from typing import Any
 
 import click
@@ -40,13 +41,30 @@ _job_options = combine_options(
 """The options that select jobs."""
 
 
+class _Request(Enum):
+    """What a command asks for."""
+
+    CANCEL = auto()
+    RETRY = auto()
+    HOLD = auto()
+    RELEASE = auto()
+    PRIORITY = auto()
+
+
 def _apply_change(
-    context: CliContext, label: str, change: _Change, words: Sequence[str], as_json: bool, everything: bool = False
+    context: CliContext,
+    request: _Request,
+    label: str,
+    change: _Change,
+    words: Sequence[str],
+    as_json: bool,
+    everything: bool = False,
 ) -> int:
+    """Change the selected jobs, print them after `label`, and tell their nodes. Returns the exit status."""
     if bool(words) is everything:
         raise UsageError("specify either job ids or --all", hint="`gridtui job list` lists them")
     ids = parse_ids(words)
-    with open_queue(context, changes=True) as queue:
+    with open_queue(context) as queue:
         if everything:
             ids = _select_all(context, queue)
         changed = change(queue, ids) if ids else []
@@ -62,23 +80,23 @@ def _apply_change(
         output.document({"schema": 1, "changed": [str(id) for id in sorted(changed)]})
     else:
         output.note(f"{label}: {_format_ids(changed)}" if changed else "no jobs changed")
-    if changed and label.startswith("priority") and any(id.index is not None for id in ids):
+    if changed and request is _Request.PRIORITY and any(id.index is not None for id in ids):
         output.note("an array has one priority, so this applies to all its elements")
-    if is_handed_over and label.startswith("priority"):
+    if is_handed_over and request is _Request.PRIORITY:
         output.note("for jobs that are handed over, it applies only while `gridtui job wait` or the dashboard is open")
-    elif engines and label.startswith("priority"):
+    elif engines and request is _Request.PRIORITY:
         output.note(f"jobs that {engines} already has keep their place in its queue")
     elif engines and no_dispatcher:
         output.note(f"no dispatcher is running to tell {engines}; run `gridtui job dispatch` or the dashboard")
-    elif engines and label != "cancelled":
+    elif engines and request is not _Request.CANCEL:
         output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
-    is_stop = label in ("cancelled", "held")
-    requested = ids if is_stop or label == "released" else ()
+    is_stop = request in (_Request.CANCEL, _Request.HOLD)
+    requested = ids if is_stop or request is _Request.RELEASE else ()
     status = visits.deliver_change(
         context,
         overdue=_await_dispatchers(context, set(requested)) if requested else (),
         changed=requested,
-        resumed={id.number for id in ids} if label in ("queued", "released") else (),
+        resumed={id.number for id in ids} if request in (_Request.RETRY, _Request.RELEASE) else (),
     )
     if is_stop and (sent := set(changed) & on_nodes):
         with open_queue(context) as queue:
@@ -156,17 +174,17 @@ def _format_ids(ids: Sequence[JobId]) -> str:
     return f"{len(ids)} job{'' if len(ids) == 1 else 's'} ({format_ids(ids, _MAX_IDS_LENGTH)})"
 
 
-@subcommand("cancel")
+@subcommand("cancel", changes=True)
 @_job_options
 def cancel_command(context: CliContext, **options: Any) -> int:
     """Cancel jobs. Running jobs get SIGTERM, then SIGKILL after `jobs.grace` (default: 10 seconds). Their outputs are still fetched.
 
     ID is 12 for a whole submission, 12.7 for an array element, or a range such as 12.1-10 or 12-15.
     """
-    return _apply_change(context, "cancelled", Queue.cancel, **options)
+    return _apply_change(context, _Request.CANCEL, "cancelled", Queue.cancel, **options)
 
 
-@subcommand("retry")
+@subcommand("retry", changes=True)
 @as_json
 @click.argument("words", nargs=-1, required=True, metavar="ID...")
 def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> int:
@@ -187,10 +205,10 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
                 output.note(f"job {number}: {text}")
         return retried
 
-    return _apply_change(context, "queued", retry, words, as_json)
+    return _apply_change(context, _Request.RETRY, "queued", retry, words, as_json)
 
 
-@subcommand("hold")
+@subcommand("hold", changes=True)
 @_job_options
 def hold_command(context: CliContext, **options: Any) -> int:
     """Hold jobs until they are released. Running jobs are frozen and keep their memory."""
@@ -201,17 +219,17 @@ def hold_command(context: CliContext, **options: Any) -> int:
         with contextlib.closing(context.fleet().jobs) as jobs:
             return jobs.hold(ids)
 
-    return _apply_change(context, "held", hold, **options)
+    return _apply_change(context, _Request.HOLD, "held", hold, **options)
 
 
-@subcommand("release")
+@subcommand("release", changes=True)
 @_job_options
 def release_command(context: CliContext, **options: Any) -> int:
     """Release held jobs, so that they start or resume."""
-    return _apply_change(context, "released", Queue.release, **options)
+    return _apply_change(context, _Request.RELEASE, "released", Queue.release, **options)
 
 
-@subcommand("priority")
+@subcommand("priority", changes=True)
 @click.option(
     "--to",
     "priority",
@@ -223,5 +241,8 @@ def release_command(context: CliContext, **options: Any) -> int:
 @_job_options
 def priority_command(context: CliContext, priority: int, **options: Any) -> int:
     """Change the priority of submissions. Among your own jobs, higher priorities start first. An array has one priority."""
-    label = f"priority set to {priority}"
-    return _apply_change(context, label, lambda queue, ids: queue.prioritise(ids, priority), **options)
+
+    def prioritise(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+        return queue.prioritise(ids, priority)
+
+    return _apply_change(context, _Request.PRIORITY, f"priority set to {priority}", prioritise, **options)

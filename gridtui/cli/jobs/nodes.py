@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import InventoryError, SelectionError, UsageError
-from ...jobs.model import EngineNode, JobState, Needs
+from ...jobs.model import Closure, EngineNode, JobState, Needs
 from ...jobs.queue.model import MAX_WRONG_RESULTS
 from ...jobs.summaries import describe_refusals, format_free, session_bound_warnings, summarise_offer
 from ...model import Node, clean, duration, name_gpu, size
@@ -31,7 +31,7 @@ _BAR_WIDTH = 40
 _MAX_STEPS = 10_000
 
 
-@subcommand("drain")
+@subcommand("drain", changes=True)
 @click.option("--why", default="", metavar="TEXT", help="Record a reason.")
 @as_json
 @click.argument("selection", nargs=-1, required=True, metavar="SEL")
@@ -43,7 +43,7 @@ def drain_command(context: CliContext, selection: Sequence[str], why: str, as_js
     return _set_drained(context, selection, as_json, drained=True, reason=why)
 
 
-@subcommand("undrain")
+@subcommand("undrain", changes=True)
 @as_json
 @click.argument("selection", nargs=-1, required=True, metavar="SEL")
 def undrain_command(context: CliContext, selection: Sequence[str], as_json: bool) -> int:
@@ -56,7 +56,6 @@ def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *
     if not where.strip():
         raise UsageError("the selection is empty", hint="`@*` selects all nodes")
     fleet = context.prompting_fleet()
-    fleet.access.require_writable()
     names, engines, refusals = run(_apply_drain(fleet, where, drained, clean(reason, 200)))
     if not names:
         output.warning("no nodes selected")
@@ -125,6 +124,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     from ...inventory.names import fold
 
     offers, listed, workspaces, inventory = _fetch_nodes(context, engine)
+    down = {name for name, offer in offers.items() if offer.closure is Closure.DOWN}
     now = time.time()
     with open_queue(context, inventory=inventory) as queue:
         restrictions = queue.node_restrictions()
@@ -174,7 +174,7 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
         output.document({"schema": 1, "time": now, "nodes": rows, "dispatcher": dispatcher}, ascii_only=True)
         return exits.OK
     if rows:
-        _print_table(rows, now, with_resources=bool(offers or listed))
+        _print_table(rows, down, now, with_resources=bool(offers or listed))
     else:
         output.note("no node has jobs, and none is drained or in quarantine")
     for row in rows:
@@ -202,6 +202,7 @@ def _fetch_nodes(
     """Return the current offers, the nodes of schedulers, the bytes of workspaces and the inventory's id; none if it is unreadable."""
     import asyncio
 
+    from ...jobs.placement.explanations import UNSEEN_IF_READ_ONLY
     from ...jobs.workspaces.sender import measure_workspaces
 
     try:
@@ -218,8 +219,14 @@ def _fetch_nodes(
     async def ask_and_measure() -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int]]:
         async with fleet.access.hold_connections() as pool:
             offers, listed = await ask()
-            logins = [fleet.nodes[offer.node].for_jobs() for offer in offers if offer.levels]
-            return {offer.node: offer for offer in offers}, listed, await measure_workspaces(pool, logins)
+            by_node = {offer.node: offer for offer in offers}
+            reachable = [offer.node for offer in offers if offer.levels]
+            if offers and fleet.settings.guard.read_only:
+                output.note(UNSEEN_IF_READ_ONLY)
+                reachable = [offer.node for offer in offers if offer.closure is Closure.NOT_CONTACTED]
+                by_node |= {name: replace(by_node[name], closed="", closure=None) for name in reachable}
+            logins = [fleet.nodes[name].for_jobs() for name in reachable]
+            return by_node, listed, await measure_workspaces(pool, logins)
 
     with contextlib.closing(fleet.jobs) as jobs:
         return *run(ask_and_measure()), jobs.queue_id
@@ -270,7 +277,7 @@ def _usage_by_user(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer
     return [{"user": user, "cpus": cpus, "memory": memory, "gpus": gpus} for user, (cpus, memory, gpus) in held.items()]
 
 
-def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: bool) -> None:
+def _print_table(rows: Sequence[dict[str, Any]], down: Container[str], now: float, *, with_resources: bool) -> None:
     head = ["NODE", "JOBS", "CPUS"]
     lines = [[row["node"], str(row["jobs"]), f"{row['cpus']:g}"] for row in rows]
     if with_resources:
@@ -287,7 +294,7 @@ def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: 
             size(row["workspace_bytes"]) if row["workspace_bytes"] else "",
             "" if row["limits"] is None else ",".join(row["limits"]) or "none",
             row["engine"] or "",
-            _format_state(row, now),
+            _format_state(row, row["node"] in down, now),
             clean(row["why"] or (row["closed"] or row["degraded"] or "").removeprefix("down: ")),
         ]
     formats.print_table(
@@ -295,7 +302,7 @@ def _print_table(rows: Sequence[dict[str, Any]], now: float, *, with_resources: 
     )
 
 
-def _format_state(row: dict[str, Any], now: float) -> str:
+def _format_state(row: dict[str, Any], is_down: bool, now: float) -> str:
     if row["drained"]:
         return "drained"
     if row["wrong_results"]:
@@ -308,7 +315,7 @@ def _format_state(row: dict[str, Any], now: float) -> str:
     if row["engine_state"]:
         return str(row["engine_state"])
     if row["closed"]:
-        return "down" if row["closed"].startswith("down: ") else "closed"
+        return "down" if is_down else "closed"
     return "failing" if row["failures"] else "session-bound" if row["session_bound"] else ""
 
 

@@ -173,7 +173,8 @@ def _describe_handover(fleet: FleetCore, numbers: Sequence[int], result: Handove
         )
     parts = [format_counts(counts)]
     cancelled = fleet.jobs.list(numbers=numbers, states=[JobState.CANCELLED], limit=1)
-    if cancelled and counts.keys() == {JobState.CANCELLED} and cancelled[0].why != "cancelled":
+    # Leave out a reason that only repeats the state.
+    if cancelled and counts.keys() == {JobState.CANCELLED} and cancelled[0].why != cancelled[0].state:
         parts[0] += f" ({cancelled[0].why})"
     command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
     if count := result.independent.total():

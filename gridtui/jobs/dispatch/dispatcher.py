@@ -39,7 +39,7 @@ from .context import (
 from .engine_loop import EngineLoop
 from .engine_set import EngineSet
 from .notify import NotifyStep
-from .place import WaitReasons
+from .place import WaitReason, WaitReasons
 from .routing import EngineRouter
 from .start import StartStep
 
@@ -266,8 +266,9 @@ class Dispatcher:
                 reasons[submission.number] = str(error)
         return routed, reasons
 
-    def _explain(self, ready: Sequence[ReadyJobs]) -> dict[int, str]:
-        routed, reasons = self._route(ready)
+    def _explain(self, ready: Sequence[ReadyJobs]) -> dict[int, WaitReason]:
+        routed, unrouted = self._route(ready)
+        reasons = {number: WaitReason(text) for number, text in unrouted.items()}
         for name, own in routed.items():
             reasons.update(self._get_engine_loop(name).start_step.explain(own))
         return reasons

@@ -12,9 +12,7 @@ from itertools import islice
 
 from ..engines.ssh import SshEngine
 from ..files.logs import JobLogStore
-from ..model import AttemptKey, AttemptReport, Cause, Needs, Phase, ReadyJobs
-from ..placement.offers import NOT_CONTACTED
-from ..queue.transitions import NO_CONTACT
+from ..model import AttemptKey, AttemptReport, Cause, Closure, Needs, Phase, ReadyJobs
 from . import salvage
 from .backlog import BacklogStep
 from .cluster.poll import ClusterPollStep
@@ -114,7 +112,7 @@ class EngineLoop:
         return (
             self.start_step.has_considered_all
             and not self.start_step.has_plan
-            and all(offer.closed != NOT_CONTACTED for offer in offers)
+            and all(offer.closure is not Closure.NOT_CONTACTED for offer in offers)
         )
 
     def is_fetching(self, numbers: Collection[int]) -> bool:
@@ -170,7 +168,8 @@ class EngineLoop:
                 for attempt in attempts:
                     if attempt.group:
                         self._rank_step.lose(attempt.group, attempt, "no contact for too long")
-                self._mark_lost([attempt.key for attempt in attempts if not attempt.group], NO_CONTACT.format(node))
+                single = [attempt.key for attempt in attempts if not attempt.group]
+                self._mark_lost(single, f"no contact with {node} for too long", may_still_run=True)
                 self._context.on_warning(
                     node, "no contact for too long; its jobs count as lost, but may still run there"
                 )
@@ -373,8 +372,8 @@ class EngineLoop:
         self._remove_from_nodes(unwanted, reported_by)
         self._remove_from_nodes(actions.keep, reported_by, keep_files=True)
 
-    def _mark_lost(self, keys: Sequence[AttemptKey], reason: str) -> None:
-        self._queue.mark_lost(keys, reason, time.time())
+    def _mark_lost(self, keys: Sequence[AttemptKey], reason: str, *, may_still_run: bool = False) -> None:
+        self._queue.mark_lost(keys, reason, time.time(), may_still_run=may_still_run)
         for key in keys:
             self._untrack(key)
 

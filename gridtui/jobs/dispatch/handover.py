@@ -11,12 +11,11 @@ from dataclasses import replace
 
 from ...errors import GridtuiError, StateError
 from ..engines.ssh import SshEngine
-from ..model import Phase, ReadyJobs, StartRequest
-from ..placement import PENDING_REASONS, NodeOffer, explain_wait
-from ..placement.backlog import NO_NODE, plan_backlog
+from ..model import Closure, Phase, ReadyJobs, StartRequest
+from ..placement import NodeOffer, explain_wait
+from ..placement.backlog import plan_backlog
 from ..placement.rules import is_too_small
 from ..queue.handovers import WAITS_FOR_NODE
-from ..runner.client import PROBING
 from .context import DispatchContext, loop_time
 from .place import PlaceStep
 from .power import PowerStep
@@ -92,16 +91,19 @@ class HandoverStep:
                 self._fill(group, offers)
 
     def _awaits_nodes(self, jobs: ReadyJobs, offers: Sequence[NodeOffer]) -> bool:
-        waited, reasons = loop_time() - self._first_seen[jobs.number], {offer.closed for offer in offers}
+        waited = loop_time() - self._first_seen[jobs.number]
+        candidates = list(offers)
         if jobs.spec.needs.gpus and waited < PROBE_TIMEOUT:
             # A node is no candidate until its cards are known, and nvidia-smi may be slow.
             names = self._place_step.match()(jobs.spec.where)
-            for offer in self._place_step.offers(names, self._queue.node_restrictions(), time.time()):
-                if offer.closed == PENDING_REASONS[0] or not is_too_small(jobs.spec.needs, offer):
-                    reasons.add(offer.closed)
-        elif waited > LOGIN_TIMEOUT and "" in reasons:
-            reasons.discard(PENDING_REASONS[0])
-        is_pending = any(reason in PENDING_REASONS or reason.endswith(PROBING) for reason in reasons)
+            candidates += [
+                offer
+                for offer in self._place_step.offers(names, self._queue.node_restrictions(), time.time())
+                if offer.closure is Closure.UNCHECKED or not is_too_small(jobs.spec.needs, offer)
+            ]
+        elif waited > LOGIN_TIMEOUT and any(not offer.closed for offer in offers):
+            candidates = [offer for offer in offers if offer.closure is not Closure.UNCHECKED]
+        is_pending = any(offer.is_pending or offer.closure is Closure.PROBING for offer in candidates)
         return (is_pending and waited < PROBE_TIMEOUT) or self._power_step.may_add_nodes(jobs)
 
     def _fill(self, ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer]) -> None:
@@ -123,12 +125,14 @@ class HandoverStep:
         for requests in by_node.values():
             for start in range(0, len(requests), BATCH_SIZE):
                 self._spawn_store(requests[start : start + BATCH_SIZE])
-        if stuck := [submission for submission in ready if reasons.get(submission.number) == NO_NODE][:20]:
+        without_node = {number for number, reason in reasons.items() if reason is None}
+        if stuck := [submission for submission in ready if submission.number in without_node][:20]:
             offers = self._place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
         for submission in stuck:
             texts = [text for node, text in obstacles.items() if node in match(submission.spec.where)]
-            reasons[submission.number] = texts[0] if texts else explain_wait(submission, offers, match, now) or NO_NODE
-        current = {submission.number: reasons.get(submission.number, "") for submission in ready}
+            reasons[submission.number] = texts[0] if texts else explain_wait(submission, offers, match, now)
+        current = {submission.number: "" for submission in ready}
+        current |= {number: reason or "no reachable node can run them alone" for number, reason in reasons.items()}
         self._queue.handovers.set_reasons(
             {number: text for number, text in current.items() if text != handed[number].unsent}
         )

@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
+from typing import NamedTuple
 
 from ...errors import SelectionError
 from ...model import NOTHING
 from ...monitor.network import MachineStore
 from ..engines.protocol import Engine, Reservation
-from ..model import JobId, Needs, Placement, ReadyJobs
+from ..model import Closure, JobId, Needs, Placement, ReadyJobs
 from ..placement import (
     MAX_SAMPLE_AGE,
     Licences,
@@ -22,7 +23,7 @@ from ..placement import (
     reserve_ahead,
 )
 from ..placement.fairness import MAX_RESERVED_NODES
-from ..placement.offers import IN_MAINTENANCE, other_reservations, running_cpus
+from ..placement.offers import other_reservations, running_cpus
 from ..placement.rules import LicencePool, array_allowance, is_too_small
 from ..queue import NodeRestriction, Queue
 from ..view import JobView
@@ -43,6 +44,7 @@ class PlaceStep:
         """`licences` has the configured units of each licence."""
         self._engine, self._fleet, self._tracker, self._licences = engine, fleet, tracker, licences
         self._node_error: Callable[[str], str] = getattr(engine, "last_error", lambda _: "")
+        self._is_probing: Callable[[str], bool] = getattr(engine, "is_probing", lambda _: False)
         self._planner = Planner()
         self.machines = MachineStore()
         self.falling_asleep: set[str] = set()
@@ -73,10 +75,9 @@ class PlaceStep:
             self._engine.capabilities(name),
             self._tracker.node(name),
         )
-        barred = "asleep" if name in self.falling_asleep else restrictions.closed(now) if restrictions else ""
+        lacks_runner = capabilities is None and status.reach.up
+        barred_as, barred = self._find_bar(name, restrictions, lacks_runner, now)
         machine = self.machines.get(status.node)
-        if not barred and capabilities is None and status.reach.up and (error := self._node_error(name)):
-            barred = f"cannot start jobs: {error}"
         shunned = restrictions is not None and bool(restrictions.quarantines or restrictions.broken)
         suspect = restrictions is not None and restrictions.wrong_results > 0
         reach, sample = status.reach, status.sample
@@ -103,6 +104,7 @@ class PlaceStep:
             shares,
             capabilities=capabilities,
             barred=barred,
+            barred_as=barred_as,
             shunned=shunned,
             suspect=suspect,
             trace=record.trace,
@@ -113,6 +115,18 @@ class PlaceStep:
         self._cache[name] = cache_key, result
         return result
 
+    def _find_bar(
+        self, name: str, restrictions: NodeRestriction | None, lacks_runner: bool, now: float
+    ) -> tuple[Closure, str]:
+        """Return why this queue gives a node no jobs, as a kind and as text. The text is empty if it does."""
+        if name in self.falling_asleep:
+            return Closure.ASLEEP, "asleep"
+        if restrictions and (reason := restrictions.closed(now)):
+            return Closure.DRAINED if restrictions.drained else Closure.QUARANTINE, reason
+        if lacks_runner and (error := self._node_error(name)):
+            return Closure.PROBING if self._is_probing(name) else Closure.OTHER, f"cannot start jobs: {error}"
+        return Closure.OTHER, ""
+
     def find_candidates(
         self, demands: Collection[tuple[str, Needs]], restrictions: Mapping[str, NodeRestriction]
     ) -> set[str]:
@@ -121,7 +135,8 @@ class PlaceStep:
         offers = [
             offer
             for offer in self.offers(self._fleet.nodes if demands else (), restrictions, now)
-            if offer.closed != IN_MAINTENANCE and not (offer.node in restrictions and restrictions[offer.node].drained)
+            if offer.closure is not Closure.MAINTENANCE
+            and not (offer.node in restrictions and restrictions[offer.node].drained)
         ]
         for where, needs in demands:
             candidates.update(
@@ -223,16 +238,24 @@ MAX_CHECKS = 10_000
 """Submission-node pairs per update: about 50 ms."""
 
 
+class WaitReason(NamedTuple):
+    """Why a submission's ready jobs have not started."""
+
+    text: str
+    is_brief: bool = False
+    """It ends soon, as the first check of a node does, so it is refreshed more often."""
+
+
 class WaitReasons:
     """Stores in the queue why ready jobs have not started, at a limited rate and oldest reason first."""
 
     def __init__(
-        self, queue: Queue, fleet: JobView, explain: Callable[[Sequence[ReadyJobs]], Mapping[int, str]]
+        self, queue: Queue, fleet: JobView, explain: Callable[[Sequence[ReadyJobs]], Mapping[int, WaitReason]]
     ) -> None:
         self._queue, self._fleet, self._explain = queue, fleet, explain
         self._ready_since: dict[int, float] = {}
         """When each submission was first seen ready."""
-        self._stored: dict[int, tuple[float, str]] = {}
+        self._stored: dict[int, tuple[float, WaitReason]] = {}
         self._next_update = 0.0
 
     def update(self, clock: float, stored: Iterable[ReadyJobs] = ()) -> None:
@@ -247,7 +270,9 @@ class WaitReasons:
             del self._ready_since[number]
         for number in by_number:
             self._ready_since.setdefault(number, clock)
-        changes = {number: "" for number, (_, reason) in self._stored.items() if reason and number not in by_number}
+        changes = {
+            number: "" for number, (_, reason) in self._stored.items() if reason.text and number not in by_number
+        }
         due = [
             number
             for number, since in self._ready_since.items()
@@ -257,8 +282,8 @@ class WaitReasons:
         due.sort(key=lambda number: self._stored[number][0] if number in self._stored else -1.0)
         if chosen := due[: max(1, MAX_CHECKS // max(1, len(names)))]:
             for number, reason in self._explain([by_number[number] for number in chosen]).items():
-                if number not in self._stored or self._stored[number][1] != reason:
-                    changes[number] = reason
+                if number not in self._stored or self._stored[number][1].text != reason.text:
+                    changes[number] = reason.text
                 self._stored[number] = clock, reason
         self._queue.set_wait_reasons(changes)
         self._stored = {number: entry for number, entry in self._stored.items() if number in by_number}
@@ -267,6 +292,4 @@ class WaitReasons:
         if number not in self._stored:
             return True
         then, reason = self._stored[number]
-        return clock - then >= (
-            REASON_DELAY if " being " in reason else REASON_MAX_AGE
-        )  # "being checked" or "being read" ends soon
+        return clock - then >= (REASON_DELAY if reason.is_brief else REASON_MAX_AGE)

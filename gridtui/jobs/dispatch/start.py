@@ -17,12 +17,13 @@ from ...errors import EngineError, GridtuiError, InputError, OutputError, SshErr
 from ...model import clean
 from ..engines.ssh import SshEngine
 from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec
-from ..placement import PENDING_REASONS, explain_wait, limit_obstacle
+from ..placement import explain_wait, limit_obstacle
+from ..placement.explanations import awaits_first_check
 from ..placement.rules import is_too_small
 from ..secrets import describe_wait
 from ..staging import snapshots
 from .context import DispatchContext, TrackedAttempt, loop_time
-from .place import PlaceStep
+from .place import PlaceStep, WaitReason
 
 RESERVE_INTERVAL = 2.0
 """Seconds between renewals of reservations, which expire on the node after 10 s."""
@@ -61,7 +62,7 @@ class StartStep:
         """Whether some placements are not committed yet."""
         return bool(self._planned)
 
-    def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
+    def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, WaitReason]]:
         """Yield why each submission is waiting. Raises StateError."""
         now, place_step = time.time(), self._place_step
         offers = place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
@@ -73,7 +74,8 @@ class StartStep:
             reason = reason or explain_wait(submission, offers, place_step.match(), now)
             if node := place_step.reserved_nodes.get(submission.number):
                 reason = f"resources reserved on {node}; {reason}"
-            yield submission.number, reason
+            is_brief = reading or awaits_first_check(submission.spec, offers, place_step.match())
+            yield submission.number, WaitReason(reason, is_brief)
 
     def _lacks_secret(self, submission: ReadyJobs) -> bool:
         return self._ssh is not None and self._ssh.secrets.lacks(submission.number, submission.spec)
@@ -148,7 +150,7 @@ class StartStep:
         }
         new = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
         offers = self._place_step.offers(self._context.fleet.nodes, {}, now) if new else ()
-        if not (unchecked := [offer for offer in offers if offer.closed in PENDING_REASONS]):
+        if not (unchecked := [offer for offer in offers if offer.is_pending]):
             return ready
 
         def is_waiting(spec: Spec) -> bool:
@@ -333,5 +335,4 @@ class RequestStep:
 
 
 def describe_refusal(hold: bool, error: EngineError) -> str:
-    text = str(error)
-    return text if text.startswith("cannot ") else f"cannot {'hold' if hold else 'release'} the job: {text}"
+    return f"cannot {'hold' if hold else 'release'} the job: {error}"

@@ -96,6 +96,7 @@ class NodeSurvey:
                 inputs,
                 kept,
                 self._is_dispatching(engine),
+                is_read_only=self._fleet.settings.guard.read_only,
             )
 
     def _is_dispatching(self, engine: GuardedEngine) -> bool:
@@ -125,12 +126,16 @@ class NodeSurvey:
         return place_step.offers(self._fleet.nodes, self._queue.node_restrictions(), time.time())
 
     async def _check_nodes(self, engine: GuardedEngine, names: Iterable[str]) -> None:
-        """Wait for the first samples, and for the capabilities of nodes that gridtui places on."""
+        """Wait for the first samples, and for the capabilities of nodes that gridtui places on.
+
+        Read-only mode gets no capabilities, because the runner writes on its node.
+        """
+        asks_runners = not (engine.self_placing or self._fleet.settings.guard.read_only)
 
         async def one(name: str) -> None:
             while not is_checked(status := self._fleet.status(name)):  # noqa: ASYNC110 - there is no event for one node
                 await asyncio.sleep(0.05)
-            if not engine.self_placing and status.reach.up:
+            if asks_runners and status.reach.up:
                 await engine.poll(name, ())
 
         tasks = [

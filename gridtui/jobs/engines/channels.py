@@ -23,13 +23,16 @@ from ...ssh.config import build_query, local_user
 from .. import sandbox
 from ..model import AttemptKey, AttemptReport
 from ..runner import Greeting, RunnerClient
-from ..runner.client import MAX_REPLY_BYTES, PROBING, REPLY_TIMEOUT
+from ..runner.client import MAX_REPLY_BYTES, PROBING, REPLY_TIMEOUT, ProbingError
 from ..runner.installer import HOME
 
 CONNECT_TIMEOUT = 10.0
 """Seconds. The pool continues to connect for other callers, so a later call may succeed."""
 SLOW_PROBE = 5.0
 """Seconds after which the sandbox probe is named as the reason for waiting."""
+_LOG_MARK = "gridtui-log"
+"""Separates a log from what the login shell's start-up files print."""
+_READ_LOG = f'echo {_LOG_MARK}; tail -c "$2" "{HOME}/spool/$1/out" 2>/dev/null | head -c "$3"'
 
 
 async def connect(pool: Pool, node: Node) -> Connection:
@@ -56,6 +59,18 @@ async def sees_directory(pool: Pool, node: Node, directory: str) -> bool:
             os.unlink(token)
 
 
+async def read_log(pool: Pool, login: Node, key: AttemptKey, offset: int, limit: int) -> bytes:
+    """Read a log like `RunnerClient.read`, but without the runner, so that nothing is written. Raises SshError."""
+    start = str(-offset) if offset < 0 else f"+{offset + 1}"
+    command = portable(_READ_LOG, str(key), start, str(limit))
+    connection = await connect(pool, login)
+    done = await connection.run(command, timeout=REPLY_TIMEOUT, limit=MAX_REPLY_BYTES)
+    _, mark, log = done.stdout.partition(f"{_LOG_MARK}\n".encode())
+    if not mark:
+        raise ShellError(f"{login.name}: cannot read the log: unexpected reply")
+    return log[:limit]
+
+
 class RunnerChannel:
     """A shared channel to one node's runner, opened on first use and closed on failure."""
 
@@ -79,6 +94,8 @@ class RunnerChannel:
         """Requests in progress."""
         self.error = ""
         """Why the last connection to the runner failed, if it did."""
+        self.is_probing = False
+        """Whether `error` only says that the node is still testing its sandboxes."""
 
     @property
     def greeting(self) -> Greeting | None:
@@ -92,8 +109,10 @@ class RunnerChannel:
             runner = await self._open()
         except SshError as error:
             self.error = str(error)
+            self.is_probing = isinstance(error, ProbingError)
             raise
         self.error = ""
+        self.is_probing = False
         self.requests += 1
         try:
             yield runner
@@ -122,7 +141,11 @@ class RunnerChannel:
             return runner
 
     def _on_probe(self) -> None:
-        self._slow_probe = asyncio.get_running_loop().call_later(SLOW_PROBE, setattr, self, "error", PROBING)
+        self._slow_probe = asyncio.get_running_loop().call_later(SLOW_PROBE, self._on_slow_probe)
+
+    def _on_slow_probe(self) -> None:
+        self.error = PROBING
+        self.is_probing = True
 
     async def _listen(self, runner: RunnerClient) -> None:
         with contextlib.suppress(SshError):

@@ -84,6 +84,11 @@ class GuardedEngine:
             return clean(get_error(node), 300)
         return ""
 
+    def is_probing(self, node: str) -> bool:
+        """Whether `last_error` will pass by itself; see `SshEngine.is_probing`."""
+        is_probing = getattr(self._engine, "is_probing", None)
+        return is_probing is not None and bool(is_probing(node))
+
     @property
     def can_hold(self) -> bool:
         return bool(getattr(self._engine, "can_hold", True))

@@ -39,7 +39,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
@@ -124,6 +124,8 @@ class NodeCapabilities:
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
     policy: OwnerPolicy | None = None
     limits: JobLimits | None = None
+    _is_outside_hours: bool = field(default=False, kw_only=True, repr=False)
+    """`closed` ends by itself, when the hours begin that the owner allows."""
 
 
 @renamed_engine_members

@@ -1,6 +1,9 @@
 """The built-in engine, which needs only sshd on the nodes. Combines the runner, sandboxes and staging.
 
 Each node has one channel, opened on first use and closed by `disconnect`. An unresponsive node yields no report, and the next request opens a new channel.
+
+Even an idle channel writes on its node: it installs the runner, tests the sandboxes and removes old files.
+So read-only mode opens none. There, only `read` works, and the other requests raise UsageError.
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ from ..staging import Stage
 from ..staging.model import Manifest
 from ..workspaces import paths
 from ..workspaces.sender import MAX_INLINE_BYTES, MAX_INLINE_FILES, StagedProject, WorkspaceSender
-from .channels import JobLogins, RunnerChannel, connect, sees_directory
+from .channels import JobLogins, RunnerChannel, connect, read_log, sees_directory
 from .protocol import NodeCapabilities, NodeSource, Reservation
 from .ranks import RankStarter
 
@@ -151,6 +154,7 @@ class SshEngine:
 
     async def send_files(self, request: StartRequest) -> tuple[str, str]:
         """Like `prepare`, for an attempt that may still wait on another node."""
+        self._nodes.settings.guard.allow_changes()  # staging has its own connections
         staged = await self._stage_or_explain(self._choose_login(request), request)
         if staged.mounts and request.level:
             box = replace(request.spec.sandbox, mounts=(*request.spec.sandbox.mounts, *staged.mounts))
@@ -218,7 +222,7 @@ class SshEngine:
         return self._channel(self.find_login(name)).runner()
 
     async def connect(self, node: Node) -> Connection:
-        return await connect(await self._open_pool(), node)
+        return await connect(await self._open_pool_for_changes(), node)
 
     async def _stage_or_explain(self, node: Node, request: StartRequest) -> StagedProject:
         """A failed transfer is repeated, and its error is shown meanwhile. If the node is reachable, that ends after a few tries."""
@@ -386,6 +390,7 @@ class SshEngine:
             channel.offered.degraded,
             greeting.policy,
             channel.offered.job_limits,
+            _is_outside_hours=greeting._is_outside_hours,
         )
 
     def _list_holdings(self, node: str) -> frozenset[str]:
@@ -400,6 +405,11 @@ class SshEngine:
     def last_error(self, node: str) -> str:
         """Return why the last connection to the node's runner failed, if it did."""
         return channel.error if (channel := self._current_channel(node)) else ""
+
+    def is_probing(self, node: str) -> bool:
+        """Whether `last_error` only says that the node is still testing its sandboxes."""
+        channel = self._current_channel(node)
+        return channel is not None and channel.is_probing
 
     async def changes(self) -> AsyncIterator[AttemptReport]:
         while True:
@@ -422,7 +432,10 @@ class SshEngine:
         await self._by_login(node, keys, lambda runner, own: runner.freeze(own, frozen))
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
-        async with self._channel(await self._find_login(self._node(node), key)).runner() as runner:
+        login = await self._find_login(self._node(node), key)
+        if self._nodes.settings.guard.read_only:
+            return await read_log(await self._open_pool(), login, key, offset, limit)
+        async with self._channel(login).runner() as runner:
             return await runner.read(key, offset, limit)
 
     async def fetch(
@@ -584,9 +597,14 @@ class SshEngine:
     def _channel(self, node: Node) -> RunnerChannel:
         if login_key(node) not in self._channels:
             self._channels[login_key(node)] = RunnerChannel(
-                node, self._queue, self._open_pool, self._reports, self.controller
+                node, self._queue, self._open_pool_for_changes, self._reports, self.controller
             )
         return self._channels[login_key(node)]
+
+    async def _open_pool_for_changes(self) -> Pool:
+        """Return the pool for everything that calls the runner. Raises UsageError in read-only mode."""
+        self._nodes.settings.guard.allow_changes()
+        return await self._open_pool()
 
     async def _open_pool(self) -> Pool:
         async with self._pool_lock:

@@ -47,6 +47,7 @@ from ..spec.form import parse_keywords
 from ..spec.parsers import suggest_name
 from ..staging.ignore import is_sent
 from ..staging.secret_files import SecretFiles, describe_withheld
+from ..summaries import describe_unconfirmed_cancel
 from ..workspaces.ignored import describe_ignored_now
 from . import environments, payload, results
 from .environments import Environment, RunOnNodes
@@ -552,8 +553,7 @@ class FunctionCalls:
         until = time.monotonic() + CANCEL_TIMEOUT
         while ids := self._list_cancelled():
             if time.monotonic() > until:
-                words = format_ids(ids, 200)
-                warning = f"cancelled, but may still run on a node: {words}; fix: gridtui job cancel {words}"
+                warning = describe_unconfirmed_cancel(format_ids(ids, 200))
                 self._warn_once(warning, warning)
                 return
             await asyncio.sleep(POLL_INTERVAL)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from heapq import heapify, heappop, heapreplace
 
-from ..model import JobId, Placement, ReadyJobs, Spec, StartRequest
+from ..model import Closure, JobId, Placement, ReadyJobs, Spec, StartRequest
 from ..sandbox import choose_level
 from .index import NodeMatcher
 from .offers import NodeOffer
@@ -15,8 +15,6 @@ from .rules import after_reserving, array_allowance, choose_gpus, find_obstacles
 
 MAX_BACKLOG = 1000
 """Jobs per node."""
-NO_NODE = "no reachable node can run them alone"
-_OUTSIDE_HOURS = "its owner allows no jobs at this time"
 
 
 def plan_backlog(
@@ -25,9 +23,12 @@ def plan_backlog(
     match: NodeMatcher,
     now: float,
     waiting: Iterable[StartRequest] = (),
-) -> tuple[list[Placement], dict[int, str]]:
-    """Return placements in the order of their start, and by submission why jobs remain. `waiting` is in the backlogs already."""
-    placements, reasons, counts = list[Placement](), dict[int, str](), Counter[str]()
+) -> tuple[list[Placement], dict[int, str | None]]:
+    """Return placements in the order of their start, and by submission why jobs remain. `waiting` is in the backlogs already.
+
+    The reason is None if none of the offers can run the jobs alone.
+    """
+    placements, reasons, counts = list[Placement](), dict[int, str | None](), Counter[str]()
     work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}
     known: dict[object, dict[str, list[tuple[int, ...]]]] = {}
     by_name = {offer.node: offer for offer in offers}
@@ -52,7 +53,7 @@ def plan_backlog(
             reasons[number] = "the nodes cannot apply --at-once by themselves"
         for index in submission.ready[:allowed] if allowed >= 0 else submission.ready:
             if not heap:
-                reasons[number] = f"a node takes {MAX_BACKLOG:,} jobs" if lanes else NO_NODE
+                reasons[number] = f"a node takes {MAX_BACKLOG:,} jobs" if lanes else None
                 break
             work[heap[0][1]], name = heap[0]
             level, limits = choose_level(spec.sandbox, by_name[name].levels), by_name[name].limits
@@ -87,8 +88,9 @@ def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> list[tuple[int, ...
         load=0.0,
         reserved=(),
         memory_free=memory,
-        closed=offer.closed.replace(_OUTSIDE_HOURS, ""),
     )
+    if offer.closure is Closure.OUTSIDE_HOURS:
+        offer = replace(offer, closed="", closure=None)
     spec, lanes = replace(spec, idle=None, needs=replace(spec.needs, gpu_share=0.0)), list[tuple[int, ...]]()
     while len(lanes) < offer.job_slots and not find_obstacles(spec, offer, True, now):
         lanes.append(choose_gpus(spec.needs, offer.gpus) or ())

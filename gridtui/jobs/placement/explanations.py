@@ -5,15 +5,15 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple
 
 from ...model import NOTHING, duration, size
-from ..model import Needs, ReadyJobs, SandboxLevel
+from ..model import Closure, Needs, ReadyJobs, SandboxLevel, Spec
 from ..sandbox import choose_level
 from .distances import USUAL_RATE, choose_close, find_latency, weigh_transfer
 from .index import STEPS, InputSizes, NodeMatcher, count_missing
-from .offers import NOT_CONTACTED, PENDING_REASONS, NodeOffer
+from .offers import NodeOffer
 from .rules import (
     EPSILON,
     after_reserving,
@@ -30,6 +30,7 @@ from .rules import (
 
 Answer = Literal["chosen", "could", "no"]
 _VOTED = "its owner has already computed a result"
+UNSEEN_IF_READ_ONLY = "read-only mode does not see sandboxes, owners' rules, or what other users' jobs reserve"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,8 @@ class NodeExplanation:
     score: float
     """From 0 (cannot run) to 1; the highest is chosen."""
     reason: str
+    _is_selected: bool = field(default=True, kw_only=True, compare=False, repr=False)
+    """Whether the node matches the job's `where`."""
 
 
 class NodeReservation(NamedTuple):
@@ -59,10 +62,18 @@ def explain(
     inputs: InputSizes = NOTHING,
     kept: Mapping[str, NodeReservation] = NOTHING,
     knows_caches: bool = True,
+    *,
+    is_read_only: bool = False,
 ) -> list[NodeExplanation]:
-    """Return one explanation per node, by score and then name. `index` is the array element; `kept` has reservations by node."""
+    """Return one explanation per node, by score and then name. `index` is the array element; `kept` has reservations by node.
+
+    Read-only mode contacts no runner, so it judges the nodes by their samples alone, and says so.
+    """
     names = frozenset(match(submission.spec.where)) if submission.spec.where else None
-    offers = [offer if names is None or offer.node in names else _assume_open(offer) for offer in offers]
+    if is_read_only:
+        offers = [_assume_open(offer) for offer in offers]
+    else:
+        offers = [offer if names is None or offer.node in names else _assume_open(offer) for offer in offers]
     failed = submission.avoid.get(index, frozenset())
     obstacles = {
         offer.node: find_obstacles(submission.spec, offer, names is None or offer.node in names, now)
@@ -92,13 +103,18 @@ def explain(
                 reason = ["reserved for this job", *reason] if reason else []
             elif not reason and find_obstacles(submission.spec, after_reserving(offer, reservation.needs), True, now):
                 reason = [f"reserved for job {reservation.number}"]
-        text = "; ".join(reason) or _describe_fit(submission, offer, inputs, knows_caches)
+        if reason:
+            text = "; ".join(reason)
+        elif is_read_only:
+            observed = replace(offer, levels=frozenset())
+            text = f"{_describe_fit(submission, observed, inputs, knows_caches)}; {UNSEEN_IF_READ_ONLY}"
+        else:
+            text = _describe_fit(submission, offer, inputs, knows_caches)
         text += f"; policy: {offer.policy}" if offer.policy else ""
-        explanations.append(
-            NodeExplanation(
-                offer.node, "no" if reason else "could", 0.0 if reason else _score(submission, offer, inputs), text
-            )
-        )
+        answer: Answer = "no" if reason else "could"
+        score = 0.0 if reason else _score(submission, offer, inputs)
+        is_selected = names is None or offer.node in names
+        explanations.append(NodeExplanation(offer.node, answer, score, text, _is_selected=is_selected))
     explanations.sort(key=lambda explanation: (-explanation.score, explanation.node))
     if submission.spec.nodes > 1:
         return _explain_ranks(explanations, {offer.node: offer for offer in offers}, submission.spec.nodes, failed)
@@ -142,13 +158,13 @@ class _WaitCause(NamedTuple):
 
 
 _CLOSED_HINTS = {
-    "down": "",
-    "asleep": "`gridtui wake` wakes nodes, and with `gridtui_power: auto` also `job wait` does",
-    "drained": "`gridtui job undrain NODE` ends the drain",
-    "in quarantine": "`gridtui job undrain NODE` ends the quarantine",
-    "in maintenance": "`gridtui maintenance --end NODE` ends the maintenance",
+    Closure.DOWN: ("down", ""),
+    Closure.ASLEEP: ("asleep", "`gridtui wake` wakes nodes, and with `gridtui_power: auto` also `job wait` does"),
+    Closure.DRAINED: ("drained", "`gridtui job undrain NODE` ends the drain"),
+    Closure.QUARANTINE: ("in quarantine", "`gridtui job undrain NODE` ends the quarantine"),
+    Closure.MAINTENANCE: ("in maintenance", "`gridtui maintenance --end NODE` ends the maintenance"),
 }
-"""The hint for each state in which a node accepts no jobs."""
+"""The word and the hint for each state in which a node accepts no jobs."""
 _MAX_DETAIL = 120
 """Characters of an error to show."""
 _SLOTS_HINT = "gridtui_slots in the inventory sets the CPUs for jobs"
@@ -188,11 +204,19 @@ def explain_wait(submission: ReadyJobs, offers: Sequence[NodeOffer], match: Node
     return "; ".join(parts)
 
 
+def awaits_first_check(spec: Spec, offers: Iterable[NodeOffer], match: NodeMatcher) -> bool:
+    """Whether a node that may suit a job is still being checked."""
+    pending = {offer.node for offer in offers if offer.is_pending and not is_too_small(spec.needs, offer)}
+    if pending and spec.where:
+        return not pending.isdisjoint(match(spec.where))
+    return bool(pending)
+
+
 def _assume_open(offer: NodeOffer) -> NodeOffer:
     """A node that a job does not select or fit is never contacted for it, so that is the reason to report."""
-    if offer.closed != NOT_CONTACTED or (offer.slots and not offer.cpus):
+    if offer.closure is not Closure.NOT_CONTACTED or (offer.slots and not offer.cpus):
         return offer
-    return replace(offer, closed="", levels=frozenset(SandboxLevel))
+    return replace(offer, closed="", closure=None, levels=frozenset(SandboxLevel))
 
 
 def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:
@@ -232,13 +256,14 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
         ):
             return None
         return _WaitCause("an earlier attempt failed on {}", "earlier attempts failed on {}")
-    state, _, detail = offer.closed.partition(": ")
-    if offer.closed in PENDING_REASONS:
+    if offer.is_pending:
         if offer.slots and not offer.cpus:
             return _WaitCause("gridtui_slots is 0 on {}", "gridtui_slots is 0 on {}")
         return _WaitCause("{} is being checked", "{} are being checked")
-    if state in _CLOSED_HINTS:
-        return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail, _CLOSED_HINTS[state])
+    if offer.closure in _CLOSED_HINTS:
+        state, hint = _CLOSED_HINTS[offer.closure]
+        detail = offer.closed.removeprefix(state).removeprefix(": ")  # say the state only once
+        return _WaitCause(f"{{}} is {state}", f"{{}} are {state}", detail, hint)
     if offer.closed or choose_level(submission.spec.sandbox, offer.levels) is None or exceeded_limits(needs, offer):
         return _generic_cause(obstacles[0])
     if offer.cpus_open + EPSILON < needs.cpus <= offer.cpus + EPSILON:

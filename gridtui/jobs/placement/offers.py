@@ -21,7 +21,7 @@ from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
 from ...monitor.probes.gpus import Gpu
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
-from ..model import JobLimits, Needs, SandboxLevel
+from ..model import Closure, JobLimits, Needs, SandboxLevel
 
 LOAD_TIME_CONSTANT = 60.0
 """Seconds; from kernel/sched/loadavg.c."""
@@ -85,10 +85,14 @@ class LoadTrace:
 
 MAX_SAMPLE_AGE = 60.0
 """Seconds after which a sample is too old, or three of the node's intervals if that is longer."""
-IN_MAINTENANCE = "in maintenance"
-NOT_CONTACTED = "capabilities not known yet"
-PENDING_REASONS = ("not checked yet", "CPU count not known yet", NOT_CONTACTED)
-"""Reasons why a node accepts no jobs during its first check."""
+_PENDING = {
+    Closure.UNCHECKED: "not checked yet",
+    Closure.CPUS_UNKNOWN: "CPU count not known yet",
+    Closure.NOT_CONTACTED: "capabilities not known yet",
+}
+"""Why a node accepts no jobs during its first check."""
+PENDING_REASONS = tuple(_PENDING.values())
+"""A released name. Use `NodeOffer.is_pending`."""
 MAX_JOBS_PER_CPU = 8
 """Each job has a supervising shell. A node accepts at least 16 jobs."""
 
@@ -195,6 +199,13 @@ class NodeOffer:
     policy: OwnerPolicy | None = None
     limits: JobLimits | None = None
     network: NetworkPlace = NetworkPlace()
+    closure: Closure | None = field(default=None, kw_only=True)
+    """The kind of `closed`; None if the node accepts jobs."""
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether the node is closed only because its first check is not complete."""
+        return self.closure in _PENDING
 
     @property
     def cpus_reserved(self) -> float:
@@ -246,6 +257,7 @@ def build_offer(
     *,
     capabilities: NodeCapabilities | None,
     barred: str = "",
+    barred_as: Closure = Closure.OTHER,
     shunned: bool = False,
     suspect: bool = False,
     trace: LoadTrace | None = None,
@@ -271,9 +283,11 @@ def build_offer(
     policy = capabilities.policy if capabilities is not None else None
     if policy and policy.memory and memory_free is not None:
         memory_free = min(memory_free, policy.memory - sum(share.needs.memory for share in placed))
+    closure, closed = (barred_as, barred) if barred else _find_closure(status, cpus, capabilities, now)
     return NodeOffer(
         node=status.node.name,
-        closed=barred or _closed_reason(status, cpus, capabilities, now),
+        closed=closed,
+        closure=closure,
         shunned=shunned or suspect,
         cpus=cpus,
         cpus_placed=sum(share.needs.cpus for share in placed),
@@ -312,27 +326,34 @@ def _locate(status: Status, machine: Machine) -> NetworkPlace:
     )
 
 
-def _closed_reason(status: Status, cpus: float, capabilities: NodeCapabilities | None, now: float) -> str:
+def _find_closure(
+    status: Status, cpus: float, capabilities: NodeCapabilities | None, now: float
+) -> tuple[Closure | None, str]:
+    """Return why a node accepts no jobs, as a kind and as text; None and "" if it does."""
     reach = status.reach
     if status.node.maintenance or status.verdict.maintenance:
-        return IN_MAINTENANCE
+        return Closure.MAINTENANCE, "in maintenance"
     if reach.failed in (Layer.LOGIN, Layer.SHELL) and status.node.job_user and status.node.job_user == status.node.user:
-        return f"down: cannot use gridtui_job_user: {reach.error}"
+        return Closure.DOWN, f"down: cannot use gridtui_job_user: {reach.error}"
+    if reach.failed is not None and status.verdict.asleep:
+        return Closure.ASLEEP, "asleep"
     if reach.failed is not None:
-        return "asleep" if status.verdict.asleep else f"down: {reach.error or reach.failed.value}"
+        return Closure.DOWN, f"down: {reach.error or reach.failed.value}"
     if reach.pending and reach.error:
-        return reach.error
+        return Closure.OTHER, reach.error
     if reach.pending or status.sample is None:
-        return PENDING_REASONS[0]
+        return Closure.UNCHECKED, _PENDING[Closure.UNCHECKED]
     if (age := now - status.sample.time) > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):
-        return f"last measured {duration(age)} ago"
+        return Closure.OTHER, f"last measured {duration(age)} ago"
     if (due_in := getattr(status.sample.parts.get("reboot"), "due_in", None)) is not None and due_in < REBOOT_LEAD:
-        return "about to reboot"
+        return Closure.OTHER, "about to reboot"
     if not cpus:
-        return PENDING_REASONS[1]
+        return Closure.CPUS_UNKNOWN, _PENDING[Closure.CPUS_UNKNOWN]
     if capabilities is None:
-        return NOT_CONTACTED
-    return capabilities.closed
+        return Closure.NOT_CONTACTED, _PENDING[Closure.NOT_CONTACTED]
+    if not capabilities.closed:
+        return None, ""
+    return Closure.OUTSIDE_HOURS if capabilities._is_outside_hours else Closure.OTHER, capabilities.closed
 
 
 def configured_slots(node: Node) -> float | None:

@@ -8,9 +8,10 @@ from typing import Literal, NamedTuple
 from ..._base.store.database import Database
 from ...model import clean
 from ..model import AttemptKey, JobId
+from .schema import attempt_column
 from .scope import Scope
 from .transaction import QueueTransaction, element_of, job_id
-from .transitions import IS_ABANDONED, SENDING, UNCONFIRMED
+from .transitions import IS_ABANDONED, UNCONFIRMED
 
 HandoverMode = Literal["", "detached", "explicit"]
 """The jobs of a silent node run again elsewhere, except after an explicit `job handover`."""
@@ -111,5 +112,8 @@ class HandoverRecords:
 
     def list_unconfirmed(self, number: int) -> set[JobId]:
         """Return the jobs that were sent to nodes and have no answer yet."""
-        sql = "SELECT element FROM job WHERE number = ? AND state IN ('starting', 'engine_queued') AND (state = 'starting' OR why = ?)"
-        return {job_id(number, element) for (element,) in self._database.rows(sql, (number, SENDING))}
+        sql = (
+            "SELECT element FROM job WHERE number = ? AND state IN ('starting', 'engine_queued')"
+            f" AND (state = 'starting' OR {attempt_column('is_sending')})"
+        )
+        return {job_id(number, element) for (element,) in self._database.rows(sql, (number,))}

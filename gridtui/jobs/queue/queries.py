@@ -15,7 +15,6 @@ from ...errors import UsageError
 from ...model import NOTHING, name_gpu
 from ..model import (
     PLACED,
-    SURVIVORS,
     After,
     AfterCondition,
     Attempt,
@@ -245,8 +244,8 @@ def select_leftovers(cursor: sqlite3.Cursor, number: int) -> list[Attempt]:
 
 def select_with_survivors(cursor: sqlite3.Cursor, number: int) -> list[Attempt]:
     rows = cursor.execute(
-        f"SELECT {_ATTEMPT} FROM attempt a WHERE number = ? AND instr(why, ?) ORDER BY element, attempt",
-        (number, SURVIVORS),
+        f"SELECT {_ATTEMPT} FROM attempt a WHERE number = ? AND has_survivors ORDER BY element, attempt",
+        (number,),
     )
     return [_build_attempt(row) for row in rows]
 

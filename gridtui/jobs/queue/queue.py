@@ -520,10 +520,15 @@ class Queue:
             }
         return {name: owner for name, owner in owners.items() if owner != element_of(id)}
 
-    def mark_lost(self, keys: Sequence[AttemptKey], reason: str, now: float) -> list[JobId]:
-        """Requeue jobs whose node rebooted or was unreachable for too long, at most 20 times each."""
+    def mark_lost(
+        self, keys: Sequence[AttemptKey], reason: str, now: float, *, may_still_run: bool = False
+    ) -> list[JobId]:
+        """Requeue jobs whose node rebooted or was unreachable for too long, at most 20 times each.
+
+        If the attempts `may_still_run`, a later cancel goes to their nodes too.
+        """
         with self._transaction(now) as tx:
-            return transitions.mark_lost(tx, keys, reason)
+            return transitions.mark_lost(tx, keys, reason, may_still_run)
 
     def abandon(self, keys: Sequence[AttemptKey], reason: str, now: float) -> None:
         """Cancel jobs without the confirmation of their engine."""

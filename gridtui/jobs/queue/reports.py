@@ -11,7 +11,7 @@ import json
 from collections.abc import Sequence
 
 from ...model import clean
-from ..model import AttemptKey, AttemptReport, Cause, JobState, Phase, mentions_survivors
+from ..model import AttemptKey, AttemptReport, Cause, JobState, Phase
 from . import nodes
 from .model import ReportActions
 from .schema import decode_spec
@@ -20,7 +20,6 @@ from .transitions import (
     HANDED_OVER,
     REASONS,
     REJECTED,
-    SENDING,
     JobRow,
     close_attempt,
     describe_exit,
@@ -114,8 +113,8 @@ def _reinstate(
     elif row.state is JobState.QUEUED:
         tx.dequeued[row.number].append(row.element)
     tx.cursor.execute(
-        "UPDATE attempt SET ended = NULL, exit = NULL, cause = NULL, why = '', lost = 0, unaudited = max(1, unaudited)"
-        " WHERE number = ? AND element = ? AND attempt = ?",
+        "UPDATE attempt SET ended = NULL, exit = NULL, cause = NULL, why = '', lost = 0, unaudited = max(1, unaudited),"
+        " is_abandoned = 0, has_survivors = 0, is_sending = 0 WHERE number = ? AND element = ? AND attempt = ?",
         (row.number, row.element, key.attempt),
     )
     tx.cursor.execute(
@@ -134,12 +133,13 @@ def _record_late_survivors(tx: QueueTransaction, row: JobRow, report: AttemptRep
     attempt = row.number, row.element, report.key.attempt
     where = "number = ? AND element = ? AND attempt = ?"
     stored = tx.cursor.execute(
-        f"SELECT why FROM attempt WHERE {where} AND node = ?", (*attempt, report.node)
+        f"SELECT why FROM attempt WHERE {where} AND node = ? AND NOT has_survivors", (*attempt, report.node)
     ).fetchone()
-    if stored is None or mentions_survivors(stored[0]):
+    if stored is None:
         return
     tx.cursor.execute(
-        f"UPDATE attempt SET why = ? WHERE {where}", (join_reasons(stored[0], report._survivors), *attempt)
+        f"UPDATE attempt SET why = ?, has_survivors = 1 WHERE {where}",
+        (join_reasons(stored[0], report._survivors), *attempt),
     )
     if row.state is JobState.CANCELLED:
         tx.cursor.execute(
@@ -216,16 +216,28 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, move
     pending = isinstance(state, PendingState)
     reason = clean(report.why, 300) if row.self_placed else report._survivors
     if state is row.state is PendingState.QUEUED and not row.self_placed:
-        sql = "UPDATE job SET why = ? WHERE number = ? AND element = ? AND why IN (?, '')"
-        tx.cursor.execute(sql, (HANDED_OVER, row.number, row.element, SENDING))
+        _confirm_handover(tx, row)
     if (pending and not row.self_placed) or (state is row.state and reason == row.why and not moved):
         return
     started = None if pending else _record_start(tx, row, report)
     tx.cursor.execute(
-        "UPDATE attempt SET started = ?, why = ?, level = coalesce(?, level) WHERE number = ? AND element = ? AND attempt = ?",
-        (started, reason, report.level, row.number, row.element, row.attempt),
+        "UPDATE attempt SET started = ?, why = ?, has_survivors = ?, level = coalesce(?, level), is_sending = 0"
+        " WHERE number = ? AND element = ? AND attempt = ?",
+        (started, reason, bool(report._survivors), report.level, row.number, row.element, row.attempt),
     )
     _update_active_job(tx, row, state, started, reason)
+
+
+def _confirm_handover(tx: QueueTransaction, row: JobRow) -> None:
+    """Record that the node has the attempt in its backlog. A job that waits for a retry keeps its reason."""
+    was_sending = tx.cursor.execute(
+        "UPDATE attempt SET is_sending = 0 WHERE number = ? AND element = ? AND attempt = ? AND is_sending",
+        (row.number, row.element, row.attempt),
+    ).rowcount
+    tx.cursor.execute(
+        "UPDATE job SET why = ? WHERE number = ? AND element = ? AND (? OR why = '')",
+        (HANDED_OVER, row.number, row.element, was_sending),
+    )
 
 
 def _update_active_job(
@@ -263,7 +275,8 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
 def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
     key = tx.key(row.number, row.element, row.attempt)
     reason = clean(report.why, 500) or (REASONS.get(report.cause, "") if report.cause else "")
-    if report._survivors:
+    row = row._replace(has_survivors=bool(report._survivors))
+    if row.has_survivors:
         if not (reason or is_success(report.exit, report.cause)):
             reason = describe_exit(report.exit)
         reason = join_reasons(reason, report._survivors)
@@ -277,7 +290,7 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
         return
     if report.cause is Cause.CANCELLED and not (row.node or row.started or report.elapsed or report.output):
         actions.remove.append(key)  # it never left the engine's queue, so there is nothing to fetch
-        close_attempt(tx, row, report.cause, reason, bad=False)
+        close_attempt(tx, row, report.cause, reason, bad=False, has_survivors=row.has_survivors)
         finish_job(tx, row, JobState.CANCELLED, "cancelled" if row.request == "cancel" else reason)
         return
     started = _record_start(tx, row, report)
@@ -290,11 +303,11 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     ended = max(started, ended)
     tx.record_duration(ended - row.placed)
     tx.cursor.execute(
-        "UPDATE attempt SET started = ?, ended = ?, exit = ?, cause = ?, why = ?, level = coalesce(?, level), cpu = ?, memory = ?"
-        " WHERE number = ? AND element = ? AND attempt = ?",
+        "UPDATE attempt SET started = ?, ended = ?, exit = ?, cause = ?, why = ?, level = coalesce(?, level), cpu = ?, memory = ?,"
+        " has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
         (
             *(started, ended, report.exit, report.cause, reason),
-            *(report.level, report.cpu, report.memory, row.number, row.element, row.attempt),
+            *(report.level, report.cpu, report.memory, row.has_survivors, row.number, row.element, row.attempt),
         ),
     )
     _update_active_job(tx, row, JobState.RUNNING, started)

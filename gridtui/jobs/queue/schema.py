@@ -284,7 +284,29 @@ ALTER TABLE node ADD COLUMN drained_by TEXT NOT NULL DEFAULT '';
 UPDATE node SET drained_by = 'unknown' WHERE drained AND drained_why = 'reboot pending';
 """
 
-MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH)
+# Earlier versions have these three facts only in the wording of a reason, of which this is a frozen copy.
+TENTH = """
+-- its node could not stop some of its processes
+ALTER TABLE attempt ADD COLUMN has_survivors INTEGER NOT NULL DEFAULT 0;
+UPDATE attempt SET has_survivors = 1 WHERE instr(why, 'could not stop processes');
+-- it was given up with its silent node. As long as it is `lost`, it may still run there
+ALTER TABLE attempt ADD COLUMN is_abandoned INTEGER NOT NULL DEFAULT 0;
+UPDATE attempt SET is_abandoned = 1 WHERE why GLOB 'no contact with * for too long*';
+-- its node has not confirmed yet that it is in the backlog
+ALTER TABLE attempt ADD COLUMN is_sending INTEGER NOT NULL DEFAULT 0;
+UPDATE attempt SET is_sending = 1 WHERE (number, element, attempt) IN (
+  SELECT number, element, attempt FROM job WHERE state = 'engine_queued' AND why = 'being sent to the node'
+);
+-- A dispatcher of an earlier version may still have the file open. A cancel must not overlook what it leaves running.
+CREATE TRIGGER attempt_survivors AFTER UPDATE OF why ON attempt WHEN instr(NEW.why, 'could not stop processes') BEGIN
+  UPDATE attempt SET has_survivors = 1 WHERE number = NEW.number AND element = NEW.element AND attempt = NEW.attempt;
+END;
+CREATE TRIGGER attempt_abandoned AFTER UPDATE OF why ON attempt WHEN NEW.why GLOB 'no contact with * for too long*' BEGIN
+  UPDATE attempt SET is_abandoned = 1 WHERE number = NEW.number AND element = NEW.element AND attempt = NEW.attempt;
+END;
+"""
+
+MIGRATIONS = (FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, SEVENTH, EIGHTH, NINTH, TENTH)
 
 
 _MAPPINGS = ("labels", "env", "licences", "engine_options")

@@ -19,7 +19,6 @@ from ..model import (
     Spec,
     StartRequest,
     UnfetchedFiles,
-    mentions_survivors,
 )
 from . import nodes
 from .schema import attempt_column, decode_peers, decode_spec, encode_peers, to_utf8
@@ -43,10 +42,8 @@ _SIGNALS = 64
 
 SENDING, HANDED_OVER = "being sent to the node", "handed over to the node"
 """The reasons of a job in a backlog, before and after the node has confirmed it."""
-NO_CONTACT = "no contact with {} for too long"
-"""The reason of an attempt that was given up with its silent node."""
-IS_ABANDONED = f"attempt.lost AND instr(attempt.why, replace('{NO_CONTACT}', '{{}}', attempt.node)) = 1"
-"""The SQL condition for such an attempt, which may still run."""
+IS_ABANDONED = "attempt.lost AND attempt.is_abandoned"
+"""The SQL condition for an attempt that was given up with its silent node, and may still run."""
 UNCONFIRMED = "cancelled, but not confirmed by a silent node, where it may still run; fix: cancel it again later"
 """The reason of a cancelled job that has such an attempt."""
 
@@ -98,12 +95,14 @@ class JobRow(NamedTuple):
     earlier_nodes: str
     peers: str
     continued: bool
+    has_survivors: bool
 
 
 def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
     columns = tx.cursor.execute(
         "SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures, j.losses, s.retries,"
-        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers, a.continued"
+        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers, a.continued,"
+        " a.has_survivors"
         " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
         " WHERE j.number = ? AND j.element = ? AND s.inventory = ?",
         (id.number, element_of(id), tx.scope.id),
@@ -185,6 +184,10 @@ def move_to_backlog(tx: QueueTransaction, requests: Sequence[StartRequest]) -> N
         tx.cursor.execute(
             "UPDATE job SET state = ?, why = ? WHERE number = ? AND element = ?",
             (PendingState.QUEUED, SENDING, request.key.id.number, element_of(request.key.id)),
+        )
+        tx.cursor.execute(
+            "UPDATE attempt SET is_sending = 1 WHERE number = ? AND element = ? AND attempt = ?",
+            (request.key.id.number, element_of(request.key.id), request.key.attempt),
         )
         tx.count_change(request.key.id.number, JobState.STARTING, PendingState.QUEUED)
 
@@ -271,7 +274,9 @@ def is_success(exit: int | None, cause: Cause | None) -> bool:
 
 def record_rejection(tx: QueueTransaction, row: JobRow, cause: Cause, reason: str, *, occupied: bool) -> JobState:
     """Handle a refusal, eviction or sandbox failure. If the node was merely `occupied`, the job does not avoid it."""
-    close_attempt(tx, row, cause, reason, bad=cause is not Cause.EVICTED and not occupied)
+    close_attempt(
+        tx, row, cause, reason, bad=cause is not Cause.EVICTED and not occupied, has_survivors=row.has_survivors
+    )
     losses = row.losses + (cause is Cause.BROKEN)
     if row.continued:
         return _follow_node(tx, row._replace(losses=losses), reason)
@@ -319,9 +324,11 @@ def _count_rejections(tx: QueueTransaction, row: JobRow) -> int:
     return sum(1 for _ in takewhile(lambda end: end[0] in REJECTED and end[1] < QUICK_REJECTION, ends))
 
 
-def record_loss(tx: QueueTransaction, row: JobRow, reason: str, *, may_return: bool = True) -> None:
+def record_loss(
+    tx: QueueTransaction, row: JobRow, reason: str, *, may_return: bool = True, may_still_run: bool = False
+) -> None:
     reason = clean(reason, 500)
-    close_attempt(tx, row, None, reason, bad=False, lost=may_return and not row.peers)
+    close_attempt(tx, row, None, reason, bad=False, lost=may_return and not row.peers, is_abandoned=may_still_run)
     losses = row.losses + 1
     if row.continued:
         _follow_node(tx, row._replace(losses=losses), reason)
@@ -333,13 +340,13 @@ def record_loss(tx: QueueTransaction, row: JobRow, reason: str, *, may_return: b
         _requeue(tx, row, retry_delay(losses) if losses > 1 else 0.0, reason, losses=losses)
 
 
-def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> list[JobId]:
+def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str, may_still_run: bool) -> list[JobId]:
     """Mark attempts as lost, and return the jobs that were queued again or given up."""
     lost = []
     for key in keys:
         row = load_row(tx, key.id) if key.queue == tx.queue else None
         if row and row.attempt == key.attempt and row.state in ACTIVE:
-            record_loss(tx, row._replace(continued=False), reason)
+            record_loss(tx, row._replace(continued=False), reason, may_still_run=may_still_run)
             lost.append(key.id)
     return lost
 
@@ -367,7 +374,7 @@ def publish(
             continue
         succeeded = is_success(row.exit, row.cause)
         reason = "" if succeeded else row.why or _failure_reason(row)
-        if mentions_survivors(row.why):
+        if row.has_survivors:
             reason = row.why
         note = clean(message, 500) or ("" if ok else "cannot fetch the outputs")
         reason = join_reasons(reason, note)
@@ -390,7 +397,7 @@ def publish(
         if (verification := verifications.get(key)) and not failed:
             states[key] = _apply_verification(tx, row, key, verification)
             continue
-        if row.cause is Cause.CANCELLED and not mentions_survivors(reason):
+        if row.cause is Cause.CANCELLED and not row.has_survivors:
             reason = join_reasons("cancelled", note)
         rule = spec(row.number).verify
         retries = (0 if key in final else row.retries) + (
@@ -426,7 +433,7 @@ def _finish_or_retry(tx: QueueTransaction, row: JobRow, succeeded: bool, failed:
     failures = row.failures + 1
     if row.continued:
         return _follow_node(tx, row._replace(failures=failures), reason)
-    if failures > row.retries or mentions_survivors(reason):  # a retry would run beside them
+    if failures > row.retries or row.has_survivors:  # a retry would run beside them
         return finish_job(tx, row, JobState.FAILED, reason)
     return _requeue(tx, row, retry_delay(failures), reason, failures=failures)
 
@@ -459,13 +466,24 @@ def decode_files(text: str) -> UnfetchedFiles | None:
 
 
 def close_attempt(
-    tx: QueueTransaction, row: JobRow, cause: Cause | None, reason: str, *, bad: bool, lost: bool = False
+    tx: QueueTransaction,
+    row: JobRow,
+    cause: Cause | None,
+    reason: str,
+    *,
+    bad: bool,
+    lost: bool = False,
+    is_abandoned: bool = False,
+    has_survivors: bool = False,
 ) -> None:
     tx.record_duration(tx.now - row.placed)
     tx.cursor.execute(
-        "UPDATE attempt SET node = ?, ended = coalesce(ended, ?), cause = coalesce(?, cause), why = ?, bad = ?, lost = ?"
-        " WHERE number = ? AND element = ? AND attempt = ?",
-        (row.node, max(tx.now, row.placed), cause, reason, bad, lost, row.number, row.element, row.attempt),
+        "UPDATE attempt SET node = ?, ended = coalesce(ended, ?), cause = coalesce(?, cause), why = ?, bad = ?, lost = ?,"
+        " is_abandoned = ?, has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
+        (
+            *(row.node, max(tx.now, row.placed), cause, reason, bad, lost),
+            *(is_abandoned, has_survivors, row.number, row.element, row.attempt),
+        ),
     )
 
 

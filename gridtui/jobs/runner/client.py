@@ -53,6 +53,10 @@ PROBING = "the node is still testing its sandboxes, which it does once per boot"
 _HOME = re.compile(r"/[^\x00-\x1f\x7f]{1,1000}")
 
 
+class ProbingError(ShellError):
+    """The runner has not answered in time, because it is still testing the sandboxes."""
+
+
 class _RunnerRequest:
     """A pending request. It remains if the caller is cancelled, so that the reply is not mistaken for noise."""
 
@@ -67,7 +71,7 @@ class _RunnerRequest:
 
 def _is_turned_away(report: AttemptReport) -> bool:
     """Not after a shutdown, when the node would no longer answer."""
-    return report.cause is Cause.REFUSED or (report.cause is Cause.EVICTED and report.why.startswith("its owner"))
+    return report.cause is Cause.REFUSED or (report.cause is Cause.EVICTED and report._is_by_owner)
 
 
 class RunnerClient:
@@ -118,8 +122,9 @@ class RunnerClient:
                 return runner
             except TimeoutError:
                 await runner.close()
-                reason = PROBING if runner._probing else f"the runner did not start within {GREETING_TIMEOUT:g} s"
-                raise ShellError(f"{node}: {reason}") from None
+                if runner._probing:
+                    raise ProbingError(f"{node}: {PROBING}") from None
+                raise ShellError(f"{node}: the runner did not start within {GREETING_TIMEOUT:g} s") from None
             except SshError:
                 await runner.close()
                 if fresh or not runner._absent:

@@ -54,6 +54,12 @@ _TIMES = re.compile(
 _SECONDS = re.compile(r"[0-9]{1,12}(?:\.[0-9]{1,9})?", re.ASCII)
 _HEAD = re.compile(rb"([0-9]{1,18}|!) (.*)", re.DOTALL)
 
+# The runners of all releases send these facts only as words, which are therefore part of the protocol.
+BY_OWNER = "its owner"
+"""Begins the reason of a refusal or an eviction that the owner's rules have caused."""
+OUTSIDE_HOURS = "its owner allows no jobs at this time"
+"""The reason of a node that opens again by itself."""
+
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
@@ -78,6 +84,11 @@ class Greeting:
     policy: OwnerPolicy | None = None
     _is_lasting: bool = False
     """Whether a backlog resumes after a reboot."""
+
+    @property
+    def _is_outside_hours(self) -> bool:
+        """Whether the node is closed only at this time of day."""
+        return self.closed == OUTSIDE_HOURS
 
 
 class BacklogEntry(NamedTuple):
@@ -169,6 +180,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         _is_continued="continued" in values,
         _has_changes="changes" in values,
         _throttled=_parse_number(values.get("throttled")) or 0,
+        _is_by_owner=reason.startswith(BY_OWNER),
         _survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
     )
 

@@ -15,8 +15,7 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...jobs.model import EngineNode, JobId
-from ...jobs.placement.offers import NOT_CONTACTED
+from ...jobs.model import Closure, EngineNode, JobId
 from ...jobs.summaries import format_free, format_options, summarise_offer
 from ..actions import BY_NAME, bindings
 from ..fleet.usage import is_loaded
@@ -100,10 +99,10 @@ def build_rows(
     rows = []
     for listing in listings.values():
         for node in listing.nodes:
-            is_new = node.closed == NOT_CONTACTED  # watching installs no runner
+            is_new = node._closure is Closure.NOT_CONTACTED  # watching installs no runner
             closed = ("" if is_new else node.closed) or restricted.get(node.name, "")
             opened = "busy" if node.name in busy else "standby" if is_new else "ready"
-            state = node.state or ("down" if closed.startswith("down: ") else "closed" if closed else opened)
+            state = node.state or ("down" if node._closure is Closure.DOWN else "closed" if closed else opened)
             on_node = jobs.get((node.engine, node.name), ())
             rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
     return sorted(

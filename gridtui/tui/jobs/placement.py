@@ -53,7 +53,7 @@ def group_nodes(
     mismatch = f"does not match `{where}`"
     groups: dict[tuple[str, str], list[str]] = {}
     for explanation in sorted(explanations, key=lambda node_explanation: -node_explanation.score):
-        key = ("excluded", mismatch) if mismatch in explanation.reason else (explanation.answer, explanation.reason)
+        key = (explanation.answer, explanation.reason) if explanation._is_selected else ("excluded", mismatch)
         groups.setdefault(key, []).append(explanation.node)
     rows = [PlacementRow(answer, reason, nodes, fold(nodes)) for (answer, reason), nodes in groups.items()]
     return sorted(rows, key=lambda row: (list(ANSWERS).index(row.answer), -len(row.nodes) * (row.answer == "no")))

@@ -9,9 +9,8 @@ from typing import Any
 import pytest
 
 from gridtui.jobs.engines.protocol import Reservation
-from gridtui.jobs.model import Hours, Idle, Needs, Sandbox, SandboxLevel
+from gridtui.jobs.model import Closure, Hours, Idle, Needs, Sandbox, SandboxLevel
 from gridtui.jobs.placement import (
-    PENDING_REASONS,
     NodeOffer,
     NodeReservation,
     OfferedGpu,
@@ -191,11 +190,15 @@ UNDRAIN = "; `gridtui job undrain NODE` ends the drain"
         ({}, [node(load=3, reserved=(Reservation("q", "ada", 1),))], "background load 3 on n1" + SLOTS),
         (
             {},
-            [node("a", cpus_placed=4), node("b", closed="down: refused"), node("c", cpus_placed=4)],
+            [
+                node("a", cpus_placed=4),
+                node("b", closed="down: refused", closure=Closure.DOWN),
+                node("c", cpus_placed=4),
+            ],
             "jobs hold the cpus of 2 nodes; b is down: refused",
         ),
         ({"needs": Needs(cpus=5)}, [node("a"), node("b", cpus=2)], "no node has 5 cpus; the largest has 4"),
-        ({}, [node(cpus=0, slots=True, closed=PENDING_REASONS[1])], "gridtui_slots is 0 on n1"),
+        ({}, [node(cpus=0, slots=True, closed="wait", closure=Closure.CPUS_UNKNOWN)], "gridtui_slots is 0 on n1"),
         ({"needs": Needs(cpus=5)}, [node(slots=True)], "no node has 5 cpus; the largest has 4" + SLOTS),
         (
             {"needs": Needs(memory=64 * GB)},
@@ -204,7 +207,7 @@ UNDRAIN = "; `gridtui job undrain NODE` ends the drain"
         ),
         (
             {"needs": Needs(memory=64 * GB)},
-            [node("a"), node("b", memory=None, closed="down")],
+            [node("a"), node("b", memory=None, closed="down", closure=Closure.DOWN)],
             "needs 64.0 GB of memory, has 8.0 GB (a); b is down",
         ),
         (
@@ -221,15 +224,26 @@ UNDRAIN = "; `gridtui job undrain NODE` ends the drain"
         ({"needs": Needs(gpus=5)}, [node("a", gpus=GPUS)], "no node has 5 GPUs; the largest has 4"),
         (
             {"needs": Needs(gpus=2)},
-            [node("a", gpus=GPUS), node("b", closed="down")],
+            [node("a", gpus=GPUS), node("b", closed="down", closure=Closure.DOWN)],
             "needs 2 GPUs, 1 free: 4 total, 1 placed, 1 busy, 1 with too little memory (a); b is down",
         ),
-        ({}, [node("a", closed="down: refused"), node("b", closed="down: refused")], "2 nodes are down: refused"),
-        ({}, [node("a", closed="down: x"), node("b", closed="down: y")], "2 nodes are down, a: x"),
-        ({}, [node("a", closed="drained: new disk")], "a is drained: new disk" + UNDRAIN),
         (
             {},
-            [node("a", closed="not checked yet"), node("b", cpus_placed=4)],
+            [
+                node("a", closed="down: refused", closure=Closure.DOWN),
+                node("b", closed="down: refused", closure=Closure.DOWN),
+            ],
+            "2 nodes are down: refused",
+        ),
+        (
+            {},
+            [node("a", closed="down: x", closure=Closure.DOWN), node("b", closed="down: y", closure=Closure.DOWN)],
+            "2 nodes are down, a: x",
+        ),
+        ({}, [node("a", closed="drained: new disk", closure=Closure.DRAINED)], "a is drained: new disk" + UNDRAIN),
+        (
+            {},
+            [node("a", closed="wait", closure=Closure.UNCHECKED), node("b", cpus_placed=4)],
             "jobs hold 4 of 4 cpus on b; a is being checked",
         ),
         (

@@ -87,5 +87,5 @@ def test_a_backlog_spreads_over_the_cards_and_says_what_remains():
     assert reasons == {
         1: "a node takes 1,000 jobs",
         2: "the nodes cannot apply --nodes by themselves",
-        3: "no reachable node can run them alone",
+        3: None,
     }

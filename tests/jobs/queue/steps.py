@@ -16,7 +16,11 @@ from gridtui.jobs.queue import Queue
 
 NOW = 1_000_000.0
 TRUE = Spec("true")
-UNDO_FORMAT_9 = """
+UNDO_FORMAT_10 = """
+DROP TRIGGER attempt_survivors; DROP TRIGGER attempt_abandoned; ALTER TABLE attempt DROP has_survivors;
+ALTER TABLE attempt DROP is_abandoned; ALTER TABLE attempt DROP is_sending; PRAGMA user_version = 9;
+"""
+UNDO_FORMAT_9 = f"""{UNDO_FORMAT_10}
 DROP TRIGGER attempt_bound; DROP TRIGGER submission_bound; DROP INDEX submission_inventory; DROP TABLE inventory;
 ALTER TABLE submission DROP inventory; ALTER TABLE attempt DROP bound; ALTER TABLE node DROP drained_by;
 ALTER TABLE queue DROP evidence; ALTER TABLE submission DROP claimed_by;

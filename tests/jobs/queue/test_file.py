@@ -12,7 +12,7 @@ from gridtui.errors import StateError
 from gridtui.jobs.model import JobId, Placement, SandboxLevel
 from gridtui.jobs.queue import Queue
 from tests._base.store.disks import disk
-from tests.jobs.queue.steps import TRUE, UNDO_FORMAT_9, finish, ready, start, states
+from tests.jobs.queue.steps import TRUE, UNDO_FORMAT_9, UNDO_FORMAT_10, finish, ready, start, states
 
 
 @pytest.mark.slow
@@ -65,3 +65,22 @@ def test_a_backlog_of_format_7_counts_as_an_explicit_handover(tmp_path):
     with Queue.open(tmp_path) as queue:
         assert {number: handed.mode for number, handed in queue.handovers.read().items()} == {1: "explicit"}
         assert queue.jobs() == jobs
+
+
+@pytest.mark.parametrize("is_still_open", [False, True])
+def test_the_reasons_of_format_9_become_facts(tmp_path, is_still_open):
+    """An earlier release has written them before the upgrade, or goes on writing them after it."""
+    with Queue.open(tmp_path) as queue:
+        ids = [JobId(queue.submit(TRUE)) for _ in range(3)]
+        requests = queue.hand_over([Placement(id, "a", SandboxLevel.PLAIN) for id in ids], 2e9)
+    with contextlib.closing(sqlite3.connect(tmp_path / "queue.db")) as file:
+        if not is_still_open:
+            file.executescript(UNDO_FORMAT_10)
+        file.executescript("""
+            UPDATE attempt SET why = 'no contact with a for too long', lost = 1 WHERE number = 1;
+            UPDATE attempt SET why = 'cancelled; could not stop processes of another user on a' WHERE number = 2;
+        """)
+    with Queue.open(tmp_path) as queue:
+        assert queue.handovers.list_abandoned([1, 2, 3]) == {requests[0].key: "a"}
+        assert [len(queue.list_with_survivors(id.number)) for id in ids] == [0, 1, 0]
+        assert queue.handovers.list_unconfirmed(3) == {ids[2]}

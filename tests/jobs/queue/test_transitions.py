@@ -21,7 +21,7 @@ from gridtui.jobs.model import (
     UnfetchedFiles,
 )
 from gridtui.jobs.queue import Queue
-from gridtui.jobs.queue.transitions import NO_CONTACT, UNCONFIRMED
+from gridtui.jobs.queue.transitions import UNCONFIRMED
 from gridtui.jobs.runner.wire import parse_report
 from tests.jobs.queue.steps import NOW, TRUE, finish, ready, run, start, states
 
@@ -370,7 +370,7 @@ def test_a_cancel_is_unconfirmed_until_every_silent_node_has_it(queue: Queue, st
             (request,) = queue.place([Placement(id, f"n{len(keys) + 1}", SandboxLevel.PLAIN)], now)
             keys.append(request.key)
         elif step == "lose":
-            queue.mark_lost(keys[-1:], NO_CONTACT.format(node), now)
+            queue.mark_lost(keys[-1:], "it is silent", now, may_still_run=True)
         elif step == "cancel":
             queue.cancel([id], now)
         else:
@@ -380,3 +380,13 @@ def test_a_cancel_is_unconfirmed_until_every_silent_node_has_it(queue: Queue, st
         assert (queue.job(id).state, queue.job(id).why) == (JobState.CANCELLED, UNCONFIRMED)
         queue.handovers.confirm_cancels([key])
     assert queue.job(id).why == "cancelled"
+
+
+def test_survivors_prevent_a_retry_in_any_wording(queue: Queue) -> None:
+    id = JobId(queue.submit(Spec("true", retries=1)))
+    (request,) = queue.place([Placement(id, "n1", SandboxLevel.PLAIN)], NOW)
+    report = AttemptReport(request.key, Phase.ENDED, "n1", exit=3, cause=Cause.EXIT, _survivors="some remain")
+    queue.apply_reports([report], NOW + 5)
+    queue.publish([(request.key, "", True, "")], NOW + 6)
+    assert queue.job(id).state is JobState.FAILED
+    assert [attempt.key for attempt in queue.list_with_survivors(id.number)] == [request.key]

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from gridtui.errors import ShellError
 from gridtui.jobs.engines.protocol import Reservation
 from gridtui.jobs.model import AttemptKey, Cause, Hours, Idle, JobId, Needs, Phase, SandboxLevel, UnfetchedFiles
+from gridtui.jobs.runner import build_script, wire
 from gridtui.jobs.runner.wire import (
     ReplyLine,
     ReplySplitter,
@@ -185,3 +186,9 @@ def test_remaining_files() -> None:
     assert (found.files, found.bytes, found.names[0], len(found.names)) == (3, 70, "a/b", 3)
     assert "\x01" not in found.names[1]
     assert parse_files([]) == parse_files([b"exit=0 cause=exit why=", b"   "]) == UnfetchedFiles()
+
+
+def test_the_runner_keeps_the_words_that_are_part_of_the_protocol() -> None:
+    script = build_script().decode()
+    assert f'closed = "{wire.OUTSIDE_HOURS}"' in script
+    assert f'refuse "{wire.BY_OWNER} allows no $1' in script

@@ -89,7 +89,7 @@ class NodeConstraints:
             if node.name == current:
                 explanations.append(NodeExplanation(node.name, "chosen", 1.0, f"chosen by {self._engine}"))
             elif reason := limit or "; ".join(filter(None, obstacles)):
-                explanations.append(NodeExplanation(node.name, "no", 0.0, reason))
+                explanations.append(NodeExplanation(node.name, "no", 0.0, reason, _is_selected=not unmatched))
             else:
                 explanations.append(
                     NodeExplanation(node.name, "could", 0.5, f"{node.state}; {self._engine} chooses the node")

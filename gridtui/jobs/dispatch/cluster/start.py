@@ -17,7 +17,7 @@ from ....errors import GridtuiError
 from ...model import Placement, ReadyJobs
 from ...placement import limit_obstacle
 from ..context import QUEUED_PHASES, DispatchContext, TrackedAttempt, loop_time
-from ..place import PlaceStep, plan_round_robin
+from ..place import PlaceStep, WaitReason, plan_round_robin
 from ..start import StartSender
 from .constraints import NodeConstraints, is_live
 from .poll import ClusterPollStep
@@ -64,6 +64,8 @@ class ClusterStartStep:
         self._throttles: dict[int, _ArrayThrottle] = {}
         self._starts: set[asyncio.Task[None]] = set()
         self._constraints: NodeConstraints | None = None
+        self._unchecked: set[str] = set()
+        """The selections whose nodes are still being checked."""
         self._obstacles: dict[str, str] = {}
         """By selection. Like the constraints, valid for one round."""
         self._nodes: frozenset[str] | None = None
@@ -151,7 +153,7 @@ class ClusterStartStep:
         self._starts.add(task)
         task.add_done_callback(self._starts.discard)
 
-    def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, str]]:
+    def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, WaitReason]]:
         """Yield why each submission is not handed over."""
         for submission in ready:
             reason = limit_obstacle(submission, self._place_step.licences()) or self._find_obstacle(
@@ -159,7 +161,9 @@ class ClusterStartStep:
             )
             if throttle := self._throttles.get(submission.number):
                 reason = reason or throttle.reason
-            yield submission.number, reason or f"earlier jobs are waiting in {self._engine.name}"
+            reason = reason or f"earlier jobs are waiting in {self._engine.name}"
+            is_brief = not self._poll_step.checked or submission.spec.where in self._unchecked
+            yield submission.number, WaitReason(reason, is_brief)
 
     def _current_constraints(self) -> NodeConstraints:
         self._constraints = self._constraints or NodeConstraints(self._engine.name, self._context.fleet, self._queue)
@@ -174,6 +178,7 @@ class ClusterStartStep:
 
     def _check_nodes(self, where: str) -> str:
         constraints, live, now = self._current_constraints(), is_live(where), loop_time()
+        self._unchecked.discard(where)
         if not (live or constraints.excluded):
             return constraints.find_obstacle(where, ())
         if now - self._listed_at > NODE_LIST_AGE:
@@ -182,6 +187,7 @@ class ClusterStartStep:
         if self._nodes is None or (
             live and now - self._created_at < SAMPLE_TIMEOUT and constraints.awaits_samples(where)
         ):
+            self._unchecked.add(where)
             return "nodes are being checked"
         return constraints.find_obstacle(where, self._nodes)
 

@@ -141,6 +141,10 @@ outputs() { # key, script that packs them
 owner="Owner == \"$(id -un)\""
 mine="GridtuiQueue == \"$1\" && $owner"
 directory=$HOME/.local/state/gridtui/htcondor/$1
-case $2 in machines | exclude) ;; *) mkdir -p "$directory/kept" && cd "$directory" || exit 1 ;; esac
+case $2 in
+    machines | exclude) ;;
+    log | result) cd "$directory" 2>/dev/null || exit 0 ;; # read-only mode uses these, so they create nothing
+    *) mkdir -p "$directory/kept" && cd "$directory" || exit 1 ;;
+esac
 shift
 "$@"

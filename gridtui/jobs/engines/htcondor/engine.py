@@ -43,6 +43,8 @@ _HAS_QUEUE = "command -v condor_submit && condor_config_val DAEMON_LIST | grep -
 # Another access point would not know the attempts, and they would run twice.
 _ONE_QUEUE = """[ "$(timeout 5 condor_status -schedd -af Name 2>/dev/null | wc -l)" -le 1 ] ||
 { echo the pool has several access points >&2; exit 1; }"""
+_READING_REQUESTS = ("machines", "log", "result")
+"""The functions of access.sh that write nothing."""
 _DROP_ROOT = """[ "$(id -u)" = 0 ] || exec sh -c "$@"
 user=$(condor_config_val GRIDTUI_ROOT_USER 2>/dev/null) ||
 { echo 'root cannot submit jobs; set gridtui_job_user, or jobs.htcondor.login to USER@HOST' >&2; exit 1; }
@@ -184,7 +186,7 @@ class HtcondorEngine:
             await self._update_names()
             reply = await self._ask("status", status.JOB_ATTRIBUTES)
             reports = await asyncio.to_thread(status.parse_status, reply, lambda name: self._names.get(name, name))
-            reports |= await self._explain([report for report in reports.values() if report.why.startswith("Idle")])
+            reports |= await self._explain([report for report in reports.values() if report._awaits_match])
             if reports != self._reports:
                 self._changed.set()
             self._reports, self._last_error = reports, ""
@@ -295,6 +297,8 @@ class HtcondorEngine:
 
     async def _ask(self, *words: str, input: bytes = b"", queue: str = "", timeout: float = 100) -> bytes:
         """Call a function of access.sh. Raises SshError, EngineError, or UsageError for an invalid submit file."""
+        if words[0] not in _READING_REQUESTS:
+            self._nodes.settings.guard.allow_changes()
         done = await self._login.run(*_build_request(queue or self._queue, *words), input=input, timeout=timeout)
         if done.exit_status == 0:
             return done.stdout

@@ -128,9 +128,8 @@ def _report_queued(key: AttemptKey, node: str, ad: ClassAd, log: _UserLog) -> At
         return AttemptReport(key, Phase.HELD, why=f"Held: {reason}")
     if status == _IDLE:
         after = f" after {_REQUEUES[log.event]} on {node or 'a node'}" if log.event in _REQUEUES else ""
-        return AttemptReport(
-            key, Phase.WAITING, why=f"Idle{after}" + (f" ({log.detail})" if after and log.detail else "")
-        )
+        detail = f" ({log.detail})" if after and log.detail else ""
+        return AttemptReport(key, Phase.WAITING, why=f"Idle{after}{detail}", _awaits_match=True)
     if not node or log.event in _REQUEUES:
         return AttemptReport(key, Phase.WAITING, why="Removed" if status == _REMOVED else "Starting")
     if log.event == _SUSPEND:

@@ -191,10 +191,14 @@ def _report_removal(report: AttemptReport, pod: PodState, disruption: Json) -> A
     return _end(report, Cause.EVICTED if disruption or reason == "Evicted" else Cause.REFUSED, why)
 
 
+_EXIT_UNFIT_IMAGE = 125
+"""The exit status of pod.sh if the image lacks a program. The termination message names it."""
+_RELEASED = "released "
+"""The token before a report with which pod.sh says that the helper container is ending too."""
+
+
 def _report_exit(report: AttemptReport, pod: PodState, ended: Json, cancelled: bool) -> AttemptReport:
     message, code = ended.get("message", ""), ended["exitCode"]
-    if message.startswith("the image has no "):
-        return _end(report, Cause.INVALID, clean(message.strip(), 100))
     if ended.get("reason") in ("StartError", "ContainerCannotRun"):
         if 'exec: "/bin/sh"' in message:
             return _end(report, Cause.INVALID, "the image has no /bin/sh")
@@ -202,11 +206,14 @@ def _report_exit(report: AttemptReport, pod: PodState, ended: Json, cancelled: b
     if ended.get("reason") == "ContainerStatusUnknown":
         return replace(report, phase=Phase.LOST, why=describe(ended))
     helper = pod.get_state("files", "terminated")
-    parsed = parse_report(report.key, "", message.removeprefix("released ").encode(errors="replace"))
+    is_released = message.startswith(_RELEASED)
+    parsed = parse_report(report.key, "", message.removeprefix(_RELEASED).encode(errors="replace"))
+    if code == _EXIT_UNFIT_IMAGE and message and parsed.phase is not Phase.ENDED:  # a job's own exit has a report
+        return _end(report, Cause.INVALID, clean(message.strip(), 100))
     if not cancelled:
         if helper and helper["exitCode"]:
             return replace(report, phase=Phase.LOST, why=f"the container with the results ended: {describe(helper)}")
-        if not helper and (message.startswith("released ") or not pod.get_state("files", "running")):
+        if not helper and (is_released or not pod.get_state("files", "running")):
             why = describe(pod.get_state("files", "waiting") or {})
             return replace(report, phase=Phase.RUNNING, why=why, elapsed=parsed.elapsed)
     report = parsed if parsed.phase is Phase.ENDED else replace(_end(report, Cause.EXIT), exit=code)
