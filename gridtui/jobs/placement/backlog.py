@@ -24,9 +24,9 @@ def plan_backlog(
     now: float,
     waiting: Iterable[StartRequest] = (),
 ) -> tuple[list[Placement], dict[int, str | None]]:
-    """Return placements in the order of their start, and by submission why jobs remain. `waiting` is in the backlogs already.
+    """Return placements in the order of their start, and by submission why jobs remain.
 
-    The reason is None if none of the offers can run the jobs alone.
+    `waiting` is in the backlogs already. The reason is None if none of the offers can run the jobs alone.
     """
     placements, reasons, counts = list[Placement](), dict[int, str | None](), Counter[str]()
     work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}

@@ -65,8 +65,9 @@ def explain(
     *,
     is_read_only: bool = False,
 ) -> list[NodeExplanation]:
-    """Return one explanation per node, by score and then name. `index` is the array element; `kept` has reservations by node.
+    """Return one explanation per node, by score and then name.
 
+    `index` is the array element; `kept` has reservations by node.
     Read-only mode contacts no runner, so it judges the nodes by their samples alone, and says so.
     """
     names = frozenset(match(submission.spec.where)) if submission.spec.where else None

@@ -303,8 +303,8 @@ def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, action
     ended = max(started, ended)
     tx.record_duration(ended - row.placed)
     tx.cursor.execute(
-        "UPDATE attempt SET started = ?, ended = ?, exit = ?, cause = ?, why = ?, level = coalesce(?, level), cpu = ?, memory = ?,"
-        " has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
+        "UPDATE attempt SET started = ?, ended = ?, exit = ?, cause = ?, why = ?, level = coalesce(?, level),"
+        " cpu = ?, memory = ?, has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
         (
             *(started, ended, report.exit, report.cause, reason),
             *(report.level, report.cpu, report.memory, row.has_survivors, row.number, row.element, row.attempt),

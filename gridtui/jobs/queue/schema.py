@@ -301,7 +301,8 @@ UPDATE attempt SET is_sending = 1 WHERE (number, element, attempt) IN (
 CREATE TRIGGER attempt_survivors AFTER UPDATE OF why ON attempt WHEN instr(NEW.why, 'could not stop processes') BEGIN
   UPDATE attempt SET has_survivors = 1 WHERE number = NEW.number AND element = NEW.element AND attempt = NEW.attempt;
 END;
-CREATE TRIGGER attempt_abandoned AFTER UPDATE OF why ON attempt WHEN NEW.why GLOB 'no contact with * for too long*' BEGIN
+CREATE TRIGGER attempt_abandoned AFTER UPDATE OF why ON attempt
+WHEN NEW.why GLOB 'no contact with * for too long*' BEGIN
   UPDATE attempt SET is_abandoned = 1 WHERE number = NEW.number AND element = NEW.element AND attempt = NEW.attempt;
 END;
 """

@@ -101,8 +101,8 @@ class JobRow(NamedTuple):
 def load_row(tx: QueueTransaction, id: JobId) -> JobRow | None:
     columns = tx.cursor.execute(
         "SELECT j.number, j.element, j.state, j.attempt, replace(j.wish, 'interrupt', 'cancel'), j.failures, j.losses, s.retries,"
-        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed, a.earlier_nodes, a.peers, a.continued,"
-        " a.has_survivors"
+        " a.node, a.placed, a.started, a.ended, a.exit, a.cause, a.why, a.engine, a.engine_id, a.self_placed,"
+        " a.earlier_nodes, a.peers, a.continued, a.has_survivors"
         " FROM job j JOIN submission s USING (number) JOIN attempt a USING (number, element, attempt)"
         " WHERE j.number = ? AND j.element = ? AND s.inventory = ?",
         (id.number, element_of(id), tx.scope.id),
@@ -478,8 +478,8 @@ def close_attempt(
 ) -> None:
     tx.record_duration(tx.now - row.placed)
     tx.cursor.execute(
-        "UPDATE attempt SET node = ?, ended = coalesce(ended, ?), cause = coalesce(?, cause), why = ?, bad = ?, lost = ?,"
-        " is_abandoned = ?, has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
+        "UPDATE attempt SET node = ?, ended = coalesce(ended, ?), cause = coalesce(?, cause), why = ?, bad = ?,"
+        " lost = ?, is_abandoned = ?, has_survivors = ? WHERE number = ? AND element = ? AND attempt = ?",
         (
             *(row.node, max(tx.now, row.placed), cause, reason, bad, lost),
             *(is_abandoned, has_survivors, row.number, row.element, row.attempt),

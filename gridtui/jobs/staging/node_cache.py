@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..._base import platform
-from ...errors import ConnectionLost, GridtuiError, InputError, StagingError
+from ...errors import Cause, ConnectionLost, GridtuiError, InputError, StagingError
 from ...model import Node, clean, size
 from ...monitor.network import MachineStore
 from ...push import TransferOptions, TransferPlan, TransferProgress, TransferResult, TransferStatus
@@ -50,7 +50,6 @@ _MIN_PROGRESS_BYTES = 8 << 20
 _RATE_BYTES, _RATE_SECONDS = 32 << 20, 1.0
 """A transfer below both says more about latency than about the link's rate."""
 
-_DISK_FULL = ("no space left on device", "disk quota exceeded")
 _CONFLICT_EXITS = (2, 23, 24)
 """rsync exit statuses that occur when another controller moves the files being sent (rsync(1), EXIT VALUES). Retried once."""
 ProgressCallback = Callable[[str], None]
@@ -217,7 +216,7 @@ class NodeCache:
             if transfer.status in (TransferStatus.UNREACHABLE, TransferStatus.TIMEOUT):
                 raise ConnectionLost(f"{link.node.name}: {transfer.error}")
             lane.report(f"verifying inputs: {size(lane.size)}")
-            full = not transfer.ok and transfer.error.startswith(_DISK_FULL)
+            full = transfer.cause is Cause.DISK_FULL
             ok, bad, evicted = await self._verify(link, lane, full)
             stored, mismatched = (stored | ok) - evicted, mismatched | bad
             if self._known is not None:
