@@ -15,9 +15,12 @@ from typing import Any
 
 import pytest
 
+import gridtui
 from gridtui.cli import output
 from gridtui.cli.main import main
+from gridtui.errors import Cause
 from gridtui.jobs.model import AttemptReport, JobId, Phase, Placement, SandboxLevel
+from gridtui.jobs.model import Cause as AttemptCause
 from gridtui.jobs.queue import Queue, submissions
 from gridtui.jobs.queue.transaction import QueueTransaction
 from gridtui.jobs.staging import snapshots
@@ -379,6 +382,29 @@ def test_nothing_changes_where_it_is_read_only(inside: Inside) -> None:
         assert done.status == 2 and "read-only" in done.stderr
     assert states(inside) == {"1": "queued"}
     assert inside.run("--read-only", "job", "show", "1").status == 0
+
+
+@pytest.mark.parametrize(
+    ("status", "ended_by", "expected"),
+    [
+        (0, AttemptCause.EXIT, None),
+        (1, AttemptCause.EXIT, Cause.FAILED),
+        (143, AttemptCause.WALL, Cause.TIMEOUT),
+        (1, AttemptCause.DISK, Cause.DISK_FULL),
+        (143, AttemptCause.CANCELLED, Cause.STOPPED),
+    ],
+)
+def test_python_gets_the_cause_of_a_job(
+    inside: Inside, status: int, ended_by: AttemptCause, expected: Cause | None
+) -> None:
+    id = JobId(int(submitted(inside, "--", "true")))
+    with Queue.open() as queue:
+        (request,) = queue.place([Placement(id, "localhost", SandboxLevel.PLAIN)], time.time())
+        report = AttemptReport(request.key, Phase.ENDED, "localhost", status, ended_by, "in any words")
+        queue.apply_reports([report], time.time())
+        queue.publish([(request.key, "", True, "")], time.time())
+    with gridtui.connect() as grid:
+        assert grid.job("1").wait()["1"].cause is expected
 
 
 def _list_runner_files(inside: Inside) -> list[Path]:

@@ -28,7 +28,9 @@ def plan_backlog(
 
     `waiting` is in the backlogs already. The reason is None if none of the offers can run the jobs alone.
     """
-    placements, reasons, counts = list[Placement](), dict[int, str | None](), Counter[str]()
+    placements: list[Placement] = []
+    reasons: dict[int, str | None] = {}
+    counts = Counter[str]()
     work = {offer.node: offer.cpus_placed / offer.cpus if offer.cpus else 0.0 for offer in offers}
     known: dict[object, dict[str, list[tuple[int, ...]]]] = {}
     by_name = {offer.node: offer for offer in offers}

@@ -102,7 +102,8 @@ def build_rows(
             is_new = node._closure is Closure.NOT_CONTACTED  # watching installs no runner
             closed = ("" if is_new else node.closed) or restricted.get(node.name, "")
             opened = "busy" if node.name in busy else "standby" if is_new else "ready"
-            state = node.state or ("down" if node._closure is Closure.DOWN else "closed" if closed else opened)
+            unavailable = "down" if node._closure is Closure.DOWN else "closed"
+            state = node.state or (unavailable if closed else opened)
             on_node = jobs.get((node.engine, node.name), ())
             rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))
     return sorted(

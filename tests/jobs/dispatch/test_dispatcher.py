@@ -1068,4 +1068,4 @@ async def test_only_nodes_where_a_job_may_go_are_contacted(queue, world, grid, m
             number = queue.submit(Spec("true", where="n2"))
             await async_until(lambda: disconnected)
             assert (state(queue, number), polled, disconnected) == ("succeeded", {"n2"}, {"n2"})
-        assert made._explain(queue.ready_jobs(time.time()))[too_large].startswith("needs 1 GPU (2 nodes)")
+        assert made._explain(queue.ready_jobs(time.time()))[too_large].text.startswith("needs 1 GPU (2 nodes)")
