@@ -12,7 +12,7 @@ from typing import Literal
 
 from ..errors import CommandError
 from ..model import clean
-from .actions import ADDED_ACTIONS, ADDED_TO_SCOPE, REGISTRY, RENAMED
+from .actions import BY_NAME, REGISTRY, RENAMED
 from .kit.completion import MAX_COMPLETIONS, Completion, Word, add_prefix, best_matches, suggest
 
 ArgumentKind = Literal[
@@ -69,8 +69,11 @@ class CommandSpec:
     """The number of required arguments."""
     stored: bool = True
     """Whether the input history stores it on disk. Commands for nodes may contain secrets."""
-    changes: bool = False
-    """Whether it may change a node."""
+
+    @property
+    def changes(self) -> bool:
+        """Whether it may change a node. The action of the same name declares that."""
+        return self.name in BY_NAME and BY_NAME[self.name].changes
 
 
 _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
@@ -84,11 +87,9 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("view", "Open a saved view", ("view",), 1),
     CommandSpec("save", "Save the current view under a name", ("text",), 1),
     CommandSpec("compare", "Compare nodes (default: the marked nodes)", ("selection",)),
-    CommandSpec("add_node", "Add a node to the inventory", ("text",), changes=True),
-    CommandSpec("edit_node", "Edit a node's inventory entry", ("node",), changes=True),
-    CommandSpec(
-        "delete_node", "Remove nodes from the inventory (default: the target nodes)", ("selection",), changes=True
-    ),
+    CommandSpec("add_node", "Add a node to the inventory", ("text",)),
+    CommandSpec("edit_node", "Edit a node's inventory entry", ("node",)),
+    CommandSpec("delete_node", "Remove nodes from the inventory (default: the target nodes)", ("selection",)),
     CommandSpec("theme", "Switch the theme", ("theme",), 1),
     CommandSpec("posture", "Show a node's posture report", ("node",)),
     CommandSpec("history", "Replay the recording from a time: 2h, 14:30, 2026-11-22T14:30", ("time",)),
@@ -96,28 +97,26 @@ _WITH_ARGUMENTS: tuple[CommandSpec, ...] = (
     CommandSpec("services", "Show a unit or container:NAME on each node (default: list all)", ("text",)),
     CommandSpec("processes", "Search processes by words", ("text",), stored=False),
     CommandSpec("job", "Open a job or an array: 12, 12.3 or 12[]", ("job",), 1),
-    CommandSpec("exec", "Run a command on the target nodes", ("command",), stored=False, changes=True),
-    CommandSpec(
-        "custom", "Run a custom command: NAME [PARAMETER=VALUE...]", ("custom", "text"), stored=False, changes=True
-    ),
-    CommandSpec("push", "Send files to the target nodes: SOURCE... DESTINATION", ("text",), changes=True),
+    CommandSpec("exec", "Run a command on the target nodes", ("command",), stored=False),
+    CommandSpec("custom", "Run a custom command: NAME [PARAMETER=VALUE...]", ("custom", "text"), stored=False),
+    CommandSpec("push", "Send files to the target nodes: SOURCE... DESTINATION", ("text",)),
     CommandSpec("playbooks", "Choose a playbook for the target nodes", ("playbook",)),
-    CommandSpec("shell", "Open a shell on each node (default: the target nodes)", ("selection",), changes=True),
+    CommandSpec("shell", "Open a shell on each node (default: the target nodes)", ("selection",)),
     CommandSpec("files", "Open a file or directory on the selected node", ("text",)),
     CommandSpec("du", "Show what fills a directory on the selected node", ("text",)),
     CommandSpec("forwards", "Forward a port to the target nodes: [LOCAL:][HOST:]PORT", ("text",)),
-    CommandSpec("panes", "Open synchronised shells (default: the target nodes)", ("selection",), changes=True),
-    CommandSpec("submit", "Fill in the form for a job: COMMAND or -f FILE", ("command",), stored=False, changes=True),
+    CommandSpec("panes", "Open synchronised shells (default: the target nodes)", ("selection",)),
+    CommandSpec("submit", "Fill in the form for a job: COMMAND or -f FILE", ("command",), stored=False),
     CommandSpec("logs", "Follow logs of the target nodes: UNIT, /FILE, container:NAME", ("text",)),
-    CommandSpec("acknowledge", "Acknowledge the alerts of the target nodes", ("reason",), changes=True),
-    CommandSpec("silence", "Silence the target nodes for a duration such as 1h", ("duration", "reason"), changes=True),
-    CommandSpec("maintenance", "Put the target nodes in maintenance", ("duration", "reason"), changes=True),
+    CommandSpec("acknowledge", "Acknowledge the alerts of the target nodes", ("reason",)),
+    CommandSpec("silence", "Silence the target nodes for a duration such as 1h", ("duration", "reason")),
+    CommandSpec("maintenance", "Put the target nodes in maintenance", ("duration", "reason")),
 )
 """Commands that take arguments. Without arguments, they run the action of the same name."""
 
 
 COMMANDS: Mapping[str, CommandSpec] = {
-    action.name: CommandSpec(action.name, action.help, changes=action.changes)
+    action.name: CommandSpec(action.name, action.help)
     for action in REGISTRY
     if action.palette and not _KEY_ONLY_SCOPES.issuperset(action.scopes)
 } | {command.name: command for command in _WITH_ARGUMENTS}
@@ -166,9 +165,11 @@ def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec 
     if (alias := ALIASES.get(word) or _RELEASED_NAMES.get(name, "")) in commands:
         return commands[alias]
     matches = [command for command in commands if command.startswith(name)]
+    # An abbreviation keeps the meaning that it had before an action was added, or came to another screen.
+    original = [match for match in matches if match not in BY_NAME or not BY_NAME[match].is_added]
     matches = (
-        [match for match in matches if match not in ADDED_ACTIONS and match not in ADDED_TO_SCOPE]
-        or [match for match in matches if match not in ADDED_ACTIONS]
+        [match for match in original if match not in BY_NAME or BY_NAME[match].added_to is None]
+        or original
         or [new for old, new in _RELEASED_NAMES.items() if old.startswith(name) and new in commands]
         or ([] if name in COMMANDS else matches)  # `undo` belongs to another screen; it is not `undo_inventory`
     )

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 from textual.dom import DOMNode
 from textual.screen import Screen
 
-from ..errors import GridtuiError
-from .actions import BY_NAME, LIVE_ONLY, OWNER_ONLY, TERMINAL_ONLY
+from ..errors import GridtuiError, UsageError
+from .actions import BY_NAME, Effect
 from .alerts.notifier import AlertNotifier
 from .custom.model import CommandStore
 from .feed import FleetSource, StatusFeed
@@ -120,7 +120,7 @@ class DashboardContext:
         """The last process lists of the latest nodes, as evidence if one freezes."""
         self.queue = QueueSnapshot(lambda: fleet.jobs, clock)
         self.dispatcher = BackgroundDispatcher(lambda: fleet.jobs, any(map(is_host_list, fleet.inventory.sources)))
-        self.shells = Shells(app, self.feed)
+        self.shells = Shells(app, self.feed, self.refuses)
         self.notifier = AlertNotifier(app.bell if settings.bell else None, app.set_title if settings.title else None)
 
     @property
@@ -155,28 +155,40 @@ class DashboardContext:
             return "read-only mode"
         return "" if self.fleet.settings.dashboard.dispatch else "dashboard.dispatch is false"
 
-    def browser_refusal(self, action: str) -> str:
+    def browser_refusal(self, name: str) -> str:
         """The reason why an action is not available in this browser; empty if it is, and in a terminal."""
-        if not self.app.in_browser or action not in BY_NAME:
+        action = BY_NAME.get(name)
+        if action is None or not self.app.in_browser:
             return ""
-        if action in TERMINAL_ONLY:
+        if action.terminal:
             return NEEDS_TERMINAL
-        return GUEST_REFUSAL if self.is_guest and (action in OWNER_ONLY or BY_NAME[action].changes) else ""
+        if self.is_guest and action.effect is not Effect.LOOKS:
+            return GUEST_REFUSAL
+        return ""
 
-    def refuses(self, action: str) -> bool:
-        """Whether the browser, read-only mode or a replay forbids an action. If so, show the reason."""
-        if reason := self.browser_refusal(action):
-            self.app.warn(reason)
+    def require_allowed(self, name: str) -> None:
+        """Raise UsageError if the browser, a replay or read-only mode forbids an action.
+
+        Every key, menu entry and `:` command passes here. Code that does an action's work on another route, such as
+        Enter in a prompt, calls this or `refuses` with that action's name.
+        """
+        action = BY_NAME.get(name)
+        if action is None:
+            return  # one of Textual's actions, or a command that only changes the view
+        if reason := self.browser_refusal(name):
+            raise UsageError(reason)
+        if action.live and self.feed.replay is not None:
+            raise UsageError("not available in a replay")
+        if action.changes:
+            self.fleet.access.require_writable()
+
+    def refuses(self, name: str) -> bool:
+        """Whether `require_allowed` forbids an action. If so, show the reason."""
+        try:
+            self.require_allowed(name)
+        except GridtuiError as error:
+            self.app.warn(error)
             return True
-        if self.feed.replay is not None and action in LIVE_ONLY:
-            self.app.warn("not available in a replay")
-            return True
-        if action in BY_NAME and BY_NAME[action].changes:
-            try:
-                self.fleet.access.require_writable()
-            except GridtuiError as error:
-                self.app.warn(error)
-                return True
         return False
 
     def retry(self, name: str) -> None:

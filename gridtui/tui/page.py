@@ -14,7 +14,7 @@ from textual.widget import Widget
 from textual.widgets import Input, Static
 
 from ..errors import CommandError, GridtuiError, SelectionError, UsageError
-from .actions import BY_NAME, LIVE_ONLY, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
+from .actions import BY_NAME, TIME_NAMES, TITLES, Action, Handlers, Scope, bindings
 from .context import DashboardContext, get_context
 from .fleet import summary
 from .history.plots import PagePlots
@@ -164,7 +164,7 @@ class Page(Screen[None]):
     def offers(self, action: Action) -> bool:
         """Whether an action applies, is allowed, and has a key that no prompt would take."""
         context = self.context
-        if (action.changes and context.read_only) or (action.name in LIVE_ONLY and context.feed.replay is not None):
+        if (action.changes and context.read_only) or (action.live and context.feed.replay is not None):
             return False
         if context.browser_refusal(action.name) or not self.check_action(action.name, ()):
             return False

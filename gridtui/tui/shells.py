@@ -57,8 +57,9 @@ class ShellSession:
 class Shells:
     """The shells that this dashboard opened, oldest first."""
 
-    def __init__(self, app: BaseApp, feed: StatusFeed) -> None:
+    def __init__(self, app: BaseApp, feed: StatusFeed, refuses: Callable[[str], bool]) -> None:
         self._app, self._feed = app, feed
+        self._refuses = refuses
         self.opened: list[ShellSession] = []
         self._busy = False
         self._has_terminal = asyncio.Event()
@@ -71,13 +72,7 @@ class Shells:
 
     def open(self, names: Sequence[str]) -> None:
         """Open a shell on each node, after confirmation if there are many."""
-        if self._app.in_browser:  # a tmux window would open on the server
-            self._app.warn(NEEDS_TERMINAL)
-            return
-        try:
-            self._feed.source.access.require_writable()
-        except GridtuiError as error:
-            self._app.warn(error)
+        if self._refuses("shell"):  # Enter in the activity list comes here too
             return
         if not names or self._busy:
             return

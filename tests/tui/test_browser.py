@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from gridtui.settings import state_folder
-from gridtui.tui.actions import BY_NAME, OWNER_ONLY, REGISTRY, TERMINAL_ONLY
+from gridtui.tui.actions import REGISTRY, Effect
 from gridtui.tui.app import Dashboard
 from gridtui.tui.context import GUEST_REFUSAL
 from gridtui.tui.shells import NEEDS_TERMINAL
@@ -30,15 +30,15 @@ def guest() -> Dashboard:
 
 
 async def test_a_guest_is_refused_every_restricted_action(guest: Dashboard) -> None:
-    assert set(BY_NAME) >= OWNER_ONLY | TERMINAL_ONLY
+    restricted = [action for action in REGISTRY if action.effect is not Effect.LOOKS and not action.terminal]
     async with guest.run_test(size=WIDE) as pilot:
         await wait_for_start(guest, pilot)
-        for name in {*OWNER_ONLY, *(action.name for action in REGISTRY if action.changes)} - TERMINAL_ONLY:
+        for action in restricted:
             guest.clear_notifications()
-            await guest.run_action(f"screen.{name}")
+            await guest.run_action(f"screen.{action.name}")
             await until(pilot, lambda: GUEST_REFUSAL in notifications(guest))
-            assert guest.screen is guest.fleet_screen, name
-            assert not guest.fleet_screen.offers(BY_NAME[name])
+            assert guest.screen is guest.fleet_screen, action.name
+            assert not guest.fleet_screen.offers(action)
 
 
 async def test_a_guest_cannot_start_a_dry_run_with_the_mouse(guest: Dashboard) -> None:
@@ -73,10 +73,11 @@ async def test_programs_that_need_a_terminal_give_a_notice() -> None:
     commands = {"top": {"command": "top", "terminal": True}}
     fleet.settings = replace(fleet.settings, dashboard=replace(fleet.settings.dashboard, commands=commands))
     app = gallery_app(fleet)
+    names = [action.name for action in REGISTRY if action.terminal]
     async with app.run_test(size=WIDE) as pilot:
         await wait_for_start(app, pilot)
         for attempt in (
-            *(lambda name=name: app.call_later(app.run_action, f"app.{name}") for name in TERMINAL_ONLY),
+            *(lambda name=name: app.call_later(app.run_action, f"app.{name}") for name in names),
             lambda: app.call_later(app.run_action, "app.custom('top')"),
             lambda: app.context.shells.open(list(fleet.nodes)[:1]),  # as from the activity list
         ):

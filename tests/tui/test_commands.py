@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gridtui.errors import CommandError
-from gridtui.tui.actions import BY_NAME, REGISTRY
+from gridtui.tui.actions import REGISTRY
 from gridtui.tui.commands import (
     ALIASES,
     COMMANDS,
@@ -62,13 +62,6 @@ def test_palette_actions_are_commands() -> None:
     for action in REGISTRY:
         if action.palette and not {"list", "prompt", "line", "confirm", "secret", "help"}.issuperset(action.scopes):
             assert action.name in COMMANDS
-            assert COMMANDS[action.name].changes == action.changes or COMMANDS[action.name].args
-
-
-def test_commands_and_actions_agree_on_changes() -> None:
-    for name, command in COMMANDS.items():
-        if name in BY_NAME:
-            assert command.changes == BY_NAME[name].changes
 
 
 def test_aliases_resolve_and_shadow_nothing() -> None:

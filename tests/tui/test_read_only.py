@@ -89,11 +89,6 @@ async def test_enter_below_a_dry_run_is_the_key_that_runs_it() -> None:
         assert called == []
 
 
-def test_every_command_that_changes_something_is_an_action_that_does() -> None:
-    for command in COMMANDS.values():
-        assert not command.changes or BY_NAME[command.name].changes, command.name
-
-
 async def test_palette_entries_and_clicks_are_refused() -> None:
     fleet = mixed_fleet(9, ticks=1)
     app = make_dashboard(fleet)

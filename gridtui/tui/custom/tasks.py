@@ -108,7 +108,7 @@ async def run_in_terminal(context: DashboardContext, task: CustomTask, pause: bo
         # The outer shell survives Ctrl+C to report it: ssh exits with 255 after any signal.
         line = "exec " + portable(f"trap : INT; {'sudo -- ' * task.sudo}{script}; exit $?")
         try:
-            context.fleet.access.require_writable()
+            context.require_allowed("custom")  # the core does not see a command for this machine
             if not task.local and name not in context.fleet.nodes:
                 raise UsageError("no longer in the inventory")
             argv = (

@@ -45,11 +45,6 @@ def confirm_change(
     names: Sequence[str] = (),
 ) -> None:
     """Ask for confirmation, call `change`, and record the message that it returns in the activity log, for the nodes `names`."""
-    try:
-        context.fleet.access.require_writable()
-    except GridtuiError as error:
-        on_message(str(error), "critical")
-        return
 
     async def apply() -> None:
         try:

@@ -11,18 +11,7 @@ from typing import get_args
 from textual.keys import Keys
 
 from ...errors import SettingsError
-from ..actions import (
-    ADDED_ACTIONS,
-    ADDED_AFTER_CUSTOM,
-    ADDED_SCOPES,
-    ADDED_TO_SCOPE,
-    BY_NAME,
-    REGISTRY,
-    RENAMED,
-    TIME_NAMES,
-    Action,
-    Scope,
-)
+from ..actions import ADDED_SCOPES, BY_NAME, REGISTRY, RENAMED, TIME_NAMES, Action, Added, Scope
 from .completion import suggest
 
 _NO_KEY = "none"
@@ -92,9 +81,10 @@ def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> di
     for action in sorted(REGISTRY, key=lambda action: action.name not in checked):
         name, screens = action.name, sorted(_active_screens(action))
         wanted = checked.get(name, action.key).split(",")
-        if name in ADDED_ACTIONS and name not in checked:
+        if action.is_added and name not in checked:
             free = [key for key in wanted if not any(taken.get((scope, key)) in checked for scope in screens)]
-            free = [key for key in free if name not in ADDED_AFTER_CUSTOM or key not in custom_keys]
+            if action.added is Added.AFTER_CUSTOM:
+                free = [key for key in free if key not in custom_keys]
             if free != wanted:
                 keymap[name], wanted = ",".join(free) or _NO_KEY, free
         for key, scope in product(wanted, screens):
@@ -118,8 +108,10 @@ def _take_turns(*names: str) -> bool:
 
 def _did_not_meet(first: str, second: str, scope: Scope) -> bool:
     """Whether a release had both actions, but not both on this screen. The user's key then hides the default there."""
-    added_here = scope in ADDED_SCOPES or scope in (ADDED_TO_SCOPE.get(first), ADDED_TO_SCOPE.get(second))
-    return added_here and ADDED_ACTIONS.isdisjoint((first, second))
+    actions = (BY_NAME[first], BY_NAME[second])
+    if any(action.is_added for action in actions):
+        return False
+    return scope in ADDED_SCOPES or any(action.added_to == scope for action in actions)
 
 
 def parse_free_key(key: str, where: str, keys: Mapping[str, str], scopes: tuple[Scope, ...]) -> str:

@@ -198,11 +198,6 @@ class SignalScreen(Dialog[str | None]):
 
 def ask_signal(context: DashboardContext, node: str, process: Process, on_sent: Callable[[], object]) -> None:
     """Let the user select and confirm a signal, send it and show the result."""
-    try:
-        context.fleet.access.require_writable()
-    except GridtuiError as error:
-        context.app.warn(error)
-        return
     target = text.plain(f"{process.pid} {process.name} of {process.user or 'an unknown user'}")
     warning = "" if process.ours else "Another user owns this process: the signal is sent with sudo."
 

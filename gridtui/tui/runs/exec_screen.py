@@ -357,7 +357,7 @@ class ExecScreen(RunScreen):
             self.set_message(f"{error}; `gridtui exec --retry-failed` cannot retry this run", "warning")
 
     async def _exec_locally(self, task: Task, *, names: Sequence[str], **callbacks: Any) -> dict[str, ExecResult]:
-        self.context.fleet.access.require_writable()
+        self.context.require_allowed("custom")  # the core does not see a command for this machine
         nodes = [Node(name, "localhost", local=True) for name in names]
         async with Pool(self.context.fleet.settings.ssh) as pool:
             return await ExecRun(task, nodes, pool, ExecPlan(LOCAL_FANOUT), **callbacks).finish()

@@ -11,7 +11,6 @@ from textual.widgets import Input, Static
 
 from ..._base.fanout import Stop
 from ...errors import GridtuiError
-from ..context import GUEST_REFUSAL
 from ..kit import text
 from ..kit.bars import GAP, TextLine
 from ..kit.dialogs import confirm
@@ -317,9 +316,7 @@ class RunScreen(NodeListPage):
             self.set_message(f"another {self.NOUN} is still running: stop it or wait")
         elif not names:
             self.set_message("no node is selected")
-        elif self.context.is_guest:
-            self.set_message(GUEST_REFUSAL)
-        elif harmless or self._allowed():
+        elif self._allows("dry_run" if harmless else "run_now"):
             if ask if ask is not None else len(names) > fleet.settings.guard.confirm_above:
                 question = [*lines, (f"on {THIS_MACHINE if local else self.describe_nodes(names)}", "strong")]
                 confirm(
@@ -333,9 +330,10 @@ class RunScreen(NodeListPage):
             self._start(stop, run())
         self.show()
 
-    def _allowed(self) -> bool:
+    def _allows(self, action: str) -> bool:
+        """Check a run as if this action had started it: Enter in a prompt and a double click are no actions."""
         try:
-            self.context.fleet.access.require_writable()
+            self.context.require_allowed(action)
         except GridtuiError as error:
             self.set_message(str(error))
             return False
