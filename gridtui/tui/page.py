@@ -378,6 +378,8 @@ class NodeActions:
         self.command_forwards("")
 
     def command_forwards(self, spec: str) -> None:
+        if spec and self._context.refuses("add_forward"):
+            return
         self._context.navigator.open_forwards(self._targets(), spec)
 
     def action_logs(self) -> None:

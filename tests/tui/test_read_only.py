@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,8 +14,12 @@ from gridtui.settings import GuardSettings, Settings
 from gridtui.tui.actions import BY_NAME, REGISTRY
 from gridtui.tui.app import Dashboard
 from gridtui.tui.commands import COMMANDS, CommandCall
+from gridtui.tui.custom.tasks import run_in_terminal
 from gridtui.tui.kit.bars import KeyBar
+from gridtui.tui.kit.inputs import Prompt
 from gridtui.tui.kit.output import OutputLines
+from gridtui.tui.runs.operations import CustomTask
+from gridtui.tui.runs.run_screen import THIS_MACHINE
 
 from .checks import Checks
 from .fakes.fleet import FakeFleet, mixed_fleet
@@ -87,6 +92,34 @@ async def test_enter_below_a_dry_run_is_the_key_that_runs_it() -> None:
         await until(pilot, lambda: any("read-only" in words for words in notifications(app)))
         assert app.screen is screen
         assert called == []
+
+
+@pytest.mark.parametrize("route", ["forward", "prompt", "local command", "local command in the terminal"])
+async def test_changes_that_no_action_starts_are_refused(route: str, tmp_path: Path) -> None:
+    fleet = FakeFleet(3)
+    app = make_dashboard(fleet)
+    script = f"touch {tmp_path}/ran"
+    task = CustomTask("touch", scripts={THIS_MACHINE: script}, previews={THIS_MACHINE: script}, local=True)
+    async with app.run_test(size=WIDE) as pilot:
+        await wait_for_start(app, pilot)
+        if route in ("prompt", "local command"):
+            await pilot.press("x")
+            await until(pilot, lambda: isinstance(app.focused, Prompt))
+        screen = app.screen
+        read_only(fleet)
+        called = record_changes(fleet)
+        if route == "forward":
+            app.commands.run(app.commands.parse("forwards 8080"))
+        elif route == "prompt":
+            await pilot.press("w", "enter")
+        elif route == "local command":
+            screen.run_task(task, [THIS_MACHINE])
+        else:
+            await run_in_terminal(app.context, task, pause=False)
+        await until(pilot, lambda: "in read-only mode" in screen_text(app) + str(notifications(app)))
+        assert app.screen is screen
+        assert called == []
+        assert not (tmp_path / "ran").exists()
 
 
 async def test_palette_entries_and_clicks_are_refused() -> None:
