@@ -185,6 +185,13 @@ _LOCK_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}", re.ASCII)
 _LOCK_POLL_INTERVAL = 0.02
 
 
+class LockHeld(LockedError):
+    """A lock file is held by another run."""
+
+    holder = ""
+    """A remark about that run, to append to a message; empty if nothing is known."""
+
+
 @contextlib.contextmanager
 def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: bool = False) -> Iterator[Path]:
     """Hold the flock(2) `name` in the state directory or `at`, and yield its path. The kernel releases it if the process dies.
@@ -203,10 +210,10 @@ def lock(name: str, at: Path | None = None, timeout: float = 0.0, read_only: boo
         try:
             while not _try_lock(handle):
                 if time.monotonic() >= until:
-                    raise LockedError(
-                        f"another run holds the lock {name}{_describe_holder(handle)}",
-                        hint="wait for it, or terminate it",
-                    )
+                    holder = _describe_holder(handle)
+                    held = LockHeld(f"another run holds the lock {name}{holder}", hint="wait for it, or terminate it")
+                    held.holder = holder
+                    raise held
                 time.sleep(_LOCK_POLL_INTERVAL)
         except OSError as error:
             raise StateError(

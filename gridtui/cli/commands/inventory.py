@@ -102,7 +102,7 @@ def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: 
 
     With Prometheus as the source, print its targets instead.
     """
-    from ...inventory.from_ssh import EMPTY, import_hosts
+    from ...inventory.from_ssh import build_inventory
 
     if tailscale:
         from ...inventory import from_tailscale
@@ -114,9 +114,9 @@ def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: 
     if not (ssh_config or known_hosts) and context.settings().monitor.source != "ssh":
         output.data(_import_targets(context))
         return exits.OK
-    text = import_hosts(ssh_config, known_hosts)
-    output.data(text)
-    if text.endswith(EMPTY):
+    imported = build_inventory(ssh_config, known_hosts)
+    output.data(imported.text)
+    if not imported.has_hosts:
         output.warning(
             "no machines found in ssh_config and known_hosts; the comments list skipped hosts and show how to add yours"
         )

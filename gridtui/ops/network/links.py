@@ -159,7 +159,11 @@ async def _send(pool: Pool, link: Link, source: Node, target: Node) -> None:
             done = await (await pool.connect(node)).run(portable(_PYTHON, *arguments), input=program, timeout=30)
         except SshError as error:
             return b"", f"{node.name}: {error}"
-        return done.stdout, f"{node.name}: {clean(done.stderr.strip(), 200)}" if done.exit_status else ""
+        # Python's words for a socket's timeout. It only means that the other end has failed, or cannot be reached.
+        timed_out = done.stderr.strip().endswith(b"timed out")
+        if not done.exit_status or timed_out:
+            return done.stdout, ""
+        return done.stdout, f"{node.name}: {clean(done.stderr.strip(), 200)}"
 
     (rate, receiver_error), (_, sender_error) = await asyncio.gather(
         run(target, "receive", link.address, port), run(source, "send", link.address, port, str(limit))
@@ -167,8 +171,7 @@ async def _send(pool: Pool, link: Link, source: Node, target: Node) -> None:
     with contextlib.suppress(ValueError):
         link.bandwidth = max(0, int(rate[:15]))
         return
-    causes = [error for error in (receiver_error, sender_error) if error and not error.endswith("timed out")]
-    link.error = causes[0] if causes else f"{link.source} cannot connect to {link.target}; {FIREWALL_HINT}"
+    link.error = receiver_error or sender_error or f"{link.source} cannot connect to {link.target}; {FIREWALL_HINT}"
 
 
 def build_table(links: Sequence[Link], bandwidth: bool = False) -> tuple[list[str], list[list[str]]]:

@@ -15,7 +15,7 @@ from typing import Any
 from ..._base import platform, store, watch_socket
 from ..._base.cancellation import time_limit
 from ..._base.store import spare
-from ..._base.store.files import identify_file, translate_errors
+from ..._base.store.files import LockHeld, identify_file, translate_errors
 from ..._base.ticks import wait_for_tick
 from ...errors import GridtuiError, LockedError, StateError
 from ...events import MessageLogged, NodeRebooted, VerdictChanged
@@ -143,9 +143,8 @@ class WatchServer:
             return
         try:
             path = self._held.enter_context(store.lock(f"watch-{self.name}"))
-        except LockedError as error:
-            holder = error.message.partition(self.name)[2]
-            raise LockedError(f"a background monitor is already running for this inventory{holder}") from None
+        except LockHeld as error:
+            raise LockedError(f"a background monitor is already running for this inventory{error.holder}") from None
         self._lock = _Claim(path)
 
     async def _listen(self) -> None:

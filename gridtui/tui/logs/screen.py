@@ -185,10 +185,16 @@ class LogsScreen(DetailPage):
         down = {name for name in silent if name in fleet.nodes and fleet.live.status(name).reach.failed}
         problems: dict[str, set[str]] = {}
         self._problems = sorted(reported | {(name, "unreachable") for name in down})
-        for node, text in self._problems:
-            problems.setdefault("unreachable" if text.startswith("unreachable") else text, set()).add(node)
+        unreachable = set(down)
+        for notice in sorted(self._states.values(), key=lambda notice: (notice.node, notice.text)):
+            if notice.text and notice.kind == "unreachable":
+                unreachable.add(notice.node)
+            elif notice.text:
+                problems.setdefault(notice.text, set()).add(notice.node)
+        if unreachable:
+            problems["unreachable"] = unreachable
         rows: list[list[StyledText]] = []
-        for text, names in sorted(problems.items(), key=lambda item: item[0] == "unreachable")[:PROBLEM_LINES]:
+        for text, names in list(problems.items())[:PROBLEM_LINES]:
             label = plain(fleet.fold(names))
             rows.append(
                 [((f"▲ {label if len(label) <= 30 else plural(len(names), 'node')}", "warning"),), ((text, "text"),)]

@@ -21,6 +21,7 @@ from .query import REST_FACTOR
 
 ReplyT = TypeVar("ReplyT")
 WAITING = "no reply yet"
+"""Marks a node in `SurveyPage.problems` that has no problem so far."""
 START_RATE = 100
 """Queries started per second. There is no limit on concurrency, because frozen nodes would use it up."""
 REPEAT_RATE = 10
@@ -30,13 +31,18 @@ MAX_NOTES = 3
 
 def group_nodes(reasons: Mapping[str, str], fold: Callable[[Iterable[str]], str], limit: int) -> list[str]:
     """At most `limit` lines such as `no systemd: pi[01-03]`, the most common reason first."""
+    return list(_describe_groups(reasons, fold, limit).values())
+
+
+def _describe_groups(reasons: Mapping[str, str], fold: Callable[[Iterable[str]], str], limit: int) -> dict[str, str]:
+    """Return the lines of `group_nodes` by their reason."""
     groups: dict[str, list[str]] = {}
     for node, reason in reasons.items():
         groups.setdefault(reason, []).append(node)
     ranked = sorted(groups.items(), key=lambda group: (-len(group[1]), group[0]))
     if len(ranked) > limit:
         ranked[limit - 1 :] = [("other", [node for _, nodes in ranked[limit - 1 :] for node in nodes])]
-    return [text.plain(f"{reason}: {fold(nodes)}") for reason, nodes in ranked]
+    return {reason: text.plain(f"{reason}: {fold(nodes)}") for reason, nodes in ranked}
 
 
 class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
@@ -182,11 +188,10 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
             rows = await asyncio.to_thread(self.build_rows, dict(self.replies), dict(self.problems))
             if len(self.query("#summary, #notes, #detail")) < 3:
                 return  # the page is being removed
-            notes, line = (
-                group_nodes({**self.list_notes(), **self.problems}, self.context.fleet.fold, MAX_NOTES),
-                self.query_one("#notes", TextLine),
-            )
+            notes = _describe_groups({**self.list_notes(), **self.problems}, self.context.fleet.fold, MAX_NOTES)
+            line = self.query_one("#notes", TextLine)
             line.styles.height = len(notes)
-            line.show(*(([((note, "dim" if note.startswith(WAITING) else "warning"),)], ()) for note in notes))
+            styled = [(note, "dim" if reason is WAITING else "warning") for reason, note in notes.items()]
+            line.show(*(([(chunk,)], ()) for chunk in styled))
             self.set_rows(rows, "loading …" if WAITING in self.problems.values() else self.EMPTY)
             await asyncio.sleep(min(1.0, 0.05 + REST_FACTOR * (time.monotonic() - started)))

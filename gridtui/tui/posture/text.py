@@ -113,8 +113,7 @@ def format_unknowns(posture: Posture, width: int) -> list[StyledText]:
     """The checks that could not run, with the reasons."""
     lines: list[StyledText] = []
     for unknown in posture.unknowns:
-        more = " (needs root)" if unknown.permission and "root" not in unknown.why else ""
-        content = f"{text.plain(unknown.title)}: {text.plain(unknown.why)}{more}"
+        content = f"{text.plain(unknown.title)}: {text.plain(unknown.why)}"
         lines += [((part, "dim"),) for part in text.wrap(content, width)]
     return lines
 
