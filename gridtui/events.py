@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ._base.compat import install_aliases
 from .model import Facts, Status, Verdict
@@ -60,6 +60,8 @@ class MessageLogged:
     node: str | None
     text: str
     alarm: bool = False
+    is_controller_verdict: bool = field(default=False, kw_only=True, repr=False, compare=False)
+    """Private: whether it reports a change in the controller's health. Not recorded."""
 
 
 Event = StatusUpdated | VerdictChanged | FactsReceived | NodeRebooted | MessageLogged

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import socket
 import threading
 from collections.abc import Callable, Sequence
@@ -15,11 +16,37 @@ from itertools import zip_longest
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
+from ..errors import ConnectError, Evidence, SshError
+from ..model import TcpFailure
 from . import platform
 
 THREADS = 256
 ATTEMPT_DELAY = 0.25
 """Seconds until the next address is tried as well (RFC 8305, 5)."""
+NO_REPLY = TcpFailure(is_refused=False)
+
+
+class TcpError(ConnectError):
+    """A failed TCP connection. `failure` is None unless it has failed in one of the usual ways."""
+
+    def __init__(
+        self, message: str, *, hint: str = "", evidence: Evidence | None = None, failure: TcpFailure | None = None
+    ) -> None:
+        super().__init__(message, hint=hint, evidence=evidence)
+        self.failure = failure
+
+
+def classify_errno(number: int | None, port: int | None) -> TcpFailure | None:
+    """Return what an error of connect(2) says about the host."""
+    if number == errno.ECONNREFUSED:
+        return TcpFailure(is_refused=True, port=port)
+    if number in (errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.EHOSTDOWN):
+        return NO_REPLY
+    return None
+
+
+def get_tcp_failure(error: SshError) -> TcpFailure | None:
+    return error.failure if isinstance(error, TcpError) else None
 
 
 class ResolvedAddress(NamedTuple):

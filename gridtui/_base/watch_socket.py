@@ -34,9 +34,13 @@ def get_directory() -> str:
     return os.path.join(base if base.startswith("/") else os.path.expanduser("~/.local/state"), "gridtui", "watch")
 
 
-def get_build() -> tuple[str, int, int]:
+_FORMAT = 1
+"""Raise it when a class that the monitor sends gets other fields. Updating a checkout may leave this file as it is."""
+
+
+def get_build() -> tuple[str, int, int, int]:
     """Identify the installed code. A monitor that was started before an upgrade must not be used."""
-    return os.path.realpath(__file__), os.stat(__file__).st_ctime_ns, sys.hexversion
+    return os.path.realpath(__file__), os.stat(__file__).st_ctime_ns, sys.hexversion, _FORMAT
 
 
 def open_socket(name: str, listen: bool = False) -> _socket.socket:

@@ -374,8 +374,8 @@ def build_report(
         if not damp:
             return {"changed": health.has_changed(last_run.get(name), confirmed[name])}
         has_news, ended = news[confirmed[name].blamed or name]
-        ended = () if confirmed[name].blamed else ended
-        return {"changed": has_news or bool(ended), "ended": ended}
+        ended = {} if confirmed[name].blamed else ended
+        return {"changed": has_news or bool(ended), "ended": tuple(ended.values()), "ended_keys": tuple(ended)}
 
     if immediate:
         shown = blame(verdicts | immediate)

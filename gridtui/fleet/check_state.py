@@ -7,26 +7,52 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._base import store
 from .._base.store import spare
 from .._base.watch_socket import identify
 from ..errors import NewerFormatError, StateError
-from ..model import Layer, State, Verdict, clean, split_key, worst
+from ..model import Layer, ReasonPhase, State, Verdict, clean, split_key, worst
 from ..monitor import health
 from ..monitor.health.causes import is_unobserved
-from ..monitor.health.messages import NOT_MEASURED, is_recovering
+from ..monitor.health.messages import is_recovering
 from ..monitor.health.rules import FLAPPING
 from ..monitor.posture_schedule import PostureSchedule
 from ..settings import state_folder
 
 SCHEMA = 1
 _HUNG_LAYERS = (Layer.BANNER, Layer.LOGIN, Layer.SHELL)
-_CLOSED = "no longer measured"
+_STORED_CLOSED = "no longer measured"
+_STORED_RESOLVED = "resolved"
+"""The prefixes of an announcement's text in the file. Earlier releases print them; never reword them."""
 
-Announced = dict[str, tuple[State, str]]
-"""The state of each problem, and the text for its end, by `Reason.key`."""
+
+class Announcement(NamedTuple):
+    """A problem that a check has reported."""
+
+    state: State
+    text: str
+    is_unmeasured: bool = False
+    """Whether its end would not be a recovery."""
+
+    def describe_end(self) -> str:
+        word = "no longer measured" if self.is_unmeasured else "resolved"
+        return f"{word}: {self.text}"
+
+    def to_json(self) -> tuple[State, str]:
+        prefix = _STORED_CLOSED if self.is_unmeasured else _STORED_RESOLVED
+        return self.state, f"{prefix}: {self.text}"
+
+    @classmethod
+    def from_json(cls, entry: Any) -> Announcement:
+        state, stored_text = entry
+        prefix, _, text = clean(stored_text).partition(": ")
+        return cls(State(state), text, is_unmeasured=prefix == _STORED_CLOSED)
+
+
+Announced = dict[str, Announcement]
+"""By `Reason.key`."""
 
 
 @dataclass(slots=True)
@@ -103,11 +129,14 @@ class CheckState:
         self.warnings.add(warning)
         return new
 
-    def announce(self, verdict: Verdict, rules: health.Rules | None = None) -> tuple[bool, tuple[str, ...]]:
-        """Return whether the node has a problem that was not announced in this state, and how announced ones have ended."""
+    def announce(self, verdict: Verdict, rules: health.Rules | None = None) -> tuple[bool, dict[str, str]]:
+        """Return whether the node has a problem that was not announced in this state, and how announced ones ended.
+
+        The latter are texts by `Reason.key`.
+        """
         known = self.announced.get(verdict.node, {})
         if not known and verdict.state is State.OK:
-            return False, ()
+            return False, {}
         flaps = verdict.flapping and FLAPPING in known  # then only what gets worse is news, which cannot repeat
         present = {reason.key for reason in verdict.reasons}
         confirmed = [reason for reason in verdict.reasons if not reason.soft]
@@ -115,22 +144,24 @@ class CheckState:
         ended = [] if flaps or is_ending or is_unobserved(verdict) else [key for key in known if key not in present]
         current, has_news = {key: entry for key, entry in known.items() if key not in ended}, False
         if not verdict.known and verdict.alert and not known:
-            current[""], has_news = (State.UNKNOWN, "resolved: not checked in time"), True
+            current[""] = Announcement(State.UNKNOWN, "not checked in time")
+            has_news = True
         for reason in confirmed:
-            state, ending = known.get(reason.key, (State.OK, ""))
-            text = ending.partition(": ")[2]
+            state, text, _ = known.get(reason.key, Announcement(State.OK, ""))
             is_alert = verdict.alert and reason.key not in verdict.acknowledged and not is_recovering(reason)
             if is_alert and state is not (worst(state, reason.state) if flaps else reason.state):
                 # The fix for a failed login is of no use once it works.
                 state, text, has_news = reason.state, reason.text.split("; ")[0] if verdict.layer else reason.text, True
             if state is not State.OK:
-                word = _CLOSED if reason.text.startswith(NOT_MEASURED) else "resolved"
-                current[reason.key] = state, f"{word}: {text}"
+                current[reason.key] = Announcement(state, text, reason.phase is ReasonPhase.UNMEASURED)
         self.announced[verdict.node] = current
-        off = {key for key in ended if rules and rules._is_off(key)}
-        return has_news, tuple(
-            f"{_CLOSED}: {known[key][1].partition(': ')[2]}" if key in off else known[key][1] for key in ended
-        )
+        endings = {}
+        for key in ended:
+            announcement = known[key]
+            if rules and rules._is_off(key):
+                announcement = announcement._replace(is_unmeasured=True)
+            endings[key] = announcement.describe_end()
+        return has_news, endings
 
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
         """Return the state from the memory of the inventory, except for the metrics that have thresholds of this check."""
@@ -162,14 +193,14 @@ class CheckState:
                 {key: float(when) for key, when in reboots.items()} for reboots in document["reboots"]
             )
             self.announced = {
-                name: {key: (State(state), clean(text)) for key, (state, text) in known.items()}
+                name: {key: Announcement.from_json(entry) for key, entry in known.items()}
                 for name, known in document["announced"].items()
             }
             return
         for state in self.states.values():  # up to 0.3.0, every stored problem was announced
             reasons = (reason for reason in state.verdict.reasons if not (reason.soft or state.verdict.blamed))
             self.announced[state.verdict.node] = {
-                reason.key: (reason.state, f"resolved: {reason.text}") for reason in reasons
+                reason.key: Announcement(reason.state, reason.text) for reason in reasons
             }
 
     def to_json(self) -> dict[str, Any]:
@@ -185,7 +216,11 @@ class CheckState:
             "time": time.time(),
             "posture": self.posture.stamp,
             "warnings": sorted(self.warnings),
-            "announced": {name: known for name, known in self.announced.items() if known},
+            "announced": {
+                name: {key: entry.to_json() for key, entry in known.items()}
+                for name, known in self.announced.items()
+                if known
+            },
             "reboots": [dict(self.announced_reboots), dict(self.shown_reboots)],
             "nodes": nodes,
         }

@@ -181,6 +181,15 @@ def login_key(node: Node) -> tuple[object, ...]:
 
 
 @dataclass(frozen=True, slots=True)
+class TcpFailure:
+    """One of the two usual ways in which a connection to sshd fails: it is refused, or there is no reply."""
+
+    is_refused: bool
+    port: int | None = None
+    """The refused port, if messages are to name it."""
+
+
+@dataclass(frozen=True, slots=True)
 class Reach:
     """A node's reachability at one moment."""
 
@@ -194,6 +203,8 @@ class Reach:
     """The first attempt has not finished yet or, with an `error`, the node cannot be observed."""
     needs_login: bool = False
     """The login waits for a person: a password, a code or a passphrase. The node may be fine."""
+    tcp_failure: TcpFailure | None = field(default=None, kw_only=True, repr=False)
+    """Private: what `error` says, if it is one of the usual ones."""
 
     @property
     def up(self) -> bool:
@@ -220,11 +231,22 @@ class RoundTrips:
         return 100.0 * (self.sent - self.received) / self.sent if self.sent else 0.0
 
 
+class Obstacle(StrEnum):
+    """What has kept a probe from measuring something that the node may well have."""
+
+    SKIPPED = "skipped"
+    """The probe is left out because it hung."""
+    MALFORMED = "malformed"
+    SYSTEMCTL_FAILED = "systemctl-failed"
+    NEEDS_ROOT = "needs-root"
+
+
 @dataclass(frozen=True, slots=True)
 class Unsupported:
     """The result of a probe that does not apply to a node (no GPU, PSI or sensors). Used instead of an error or a zero."""
 
     why: str = ""
+    obstacle: Obstacle | None = field(default=None, kw_only=True, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -296,6 +318,20 @@ class Reading:
     value: float
     text: str = ""
     """What is wrong, if the value violates the rule."""
+    is_removed: bool = field(default=False, kw_only=True, repr=False)
+    """Whether the problem is that the object has disappeared."""
+
+
+class ReasonPhase(StrEnum):
+    """What the latest observation says about a problem. The values are stored."""
+
+    PRESENT = "present"
+    RECOVERING = "recovering"
+    """It is no longer seen, but too few observations confirm that. It is too late to announce the problem."""
+    UNMEASURED = "unmeasured"
+    """It cannot be measured now, so its end would not be a recovery."""
+    REMOVED = "removed"
+    """Its object, such as a GPU, has disappeared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -313,6 +349,8 @@ class Reason:
     """Not yet confirmed by enough samples: shown, but without effect on the state."""
     object: str = ""
     """The unit, mount point, disk, sensor, GPU, container or check; '' if the rule is about the whole node."""
+    phase: ReasonPhase = field(default=ReasonPhase.PRESENT, kw_only=True, repr=False)
+    """Private."""
 
     @property
     def key(self) -> str:
@@ -364,6 +402,8 @@ class Mute:
     """Address and port, because another inventory may use the same node name."""
     clock: tuple[str, float] = field(default=("", 0.0), repr=False, compare=False)
     """Private: how the clock was set when these times were taken."""
+    is_scheduled: bool = field(default=False, kw_only=True, repr=False, compare=False)
+    """Private: whether it is for a reboot that was scheduled on the node, and may be cancelled there."""
 
     @property
     def kind(self) -> MuteKind:

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from ..model import NOTHING, Unsupported, join_key
+from ..model import NOTHING, Obstacle, Unsupported, join_key
 from .health import CheckReport, Rules
 from .health.report import BlindSpot
 
@@ -36,14 +36,16 @@ def suggest_ignoring(rule: str, name: str) -> str:
 def find_failed_probes(parts: Mapping[str, Any], failed: frozenset[str], rules: Rules) -> Iterator[BlindSpot]:
     """`failed` is `Queries.failed`. A probe that has nothing to measure on this node hides nothing."""
     for probe, (subject, names) in _PROBES.items():
-        why = part.why if isinstance(part := parts.get(probe), Unsupported) else ""
-        if why == "skipped" or probe in failed:
+        part = parts.get(probe)
+        result = part if isinstance(part, Unsupported) else Unsupported()
+        why = result.why
+        if result.obstacle is Obstacle.SKIPPED or probe in failed:
             why, fix = "reading them hangs", FIND_HANG
-        elif why.startswith("systemctl"):
+        elif result.obstacle is Obstacle.SYSTEMCTL_FAILED:
             fix = _CHECK_SYSTEMD
         elif probe == "gpus" and "nvidia-smi" in failed:
             why, fix = "nvidia-smi is missing", "install the nvidia-smi of the node's driver"
-        elif why.startswith("malformed"):
+        elif result.obstacle is Obstacle.MALFORMED:
             fix = ""
         else:
             continue

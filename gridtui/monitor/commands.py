@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from ..errors import ProbeError, ShellError, SshError
-from ..model import CustomCheck, Reading, Sample, Unsupported, clean, duration, join_key, size
+from ..model import CustomCheck, Reading, Sample, clean, duration, join_key, size
 from ..model.metrics import CHECK, UPDATE_COUNTS
 from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ignoring
 from .gpus import IdleCards, compare_cards, get_gpus, restore_idle, track_idle
@@ -26,7 +26,7 @@ from .probes.commands import Result
 from .probes.faults import NETWORK_TYPES
 from .probes.oom import OomKills
 from .probes.packages import Packages
-from .probes.probe import find_maxima
+from .probes.probe import SKIPPED, find_maxima
 from .probes.queries import Home, Queries
 from .probes.sampler import SampleMetrics, SampleParts
 from .probes.smart import Count, Counts
@@ -244,7 +244,7 @@ class NodeCommands:
         memory, gpus = self._memory, get_gpus(slow)
         if isinstance(units := slow.get("units"), tuple) and isinstance(running := slow.get("unfinished"), tuple):
             memory.failed_units = tuple({unit.name for unit in units} | set(running).intersection(memory.failed_units))
-        if gpus or (memory.gpus and slow.get("gpus") not in (None, Unsupported("skipped"))):
+        if gpus or (memory.gpus and slow.get("gpus") not in (None, SKIPPED)):
             readings["gpu.state"] = compare_cards(memory.gpus, gpus)
             memory.idle = track_idle(memory.idle, gpus, slow["taken"]["gpus"])
         for command in self._commands:

@@ -45,4 +45,8 @@ def compare_cards(known: dict[str, str], gpus: tuple[Gpu, ...]) -> dict[str, Rea
     known |= {gpu.key: gpu.title for gpu in gpus if gpu.index >= 0}
     if "" in readings or (readings and all(gpu.index < 0 for gpu in gpus)):
         return readings  # nvidia-smi failed as a whole, which says nothing about the other cards
-    return {key: Reading(float(State.CRITICAL), f"{clean(title)} {REMOVED}") for key, title in known.items()} | readings
+    removed = {
+        key: Reading(float(State.CRITICAL), f"{clean(title)} {REMOVED}", is_removed=True)
+        for key, title in known.items()
+    }
+    return removed | readings

@@ -46,7 +46,7 @@ def is_logged(before: Verdict | None, after: Verdict) -> bool:
 
 def describe_controller(verdict: Verdict, now: float) -> MessageLogged:
     text = "; ".join(reason.text for reason in verdict.reasons) or "resolved"
-    return MessageLogged(now, None, f"{CONTROLLER}: {text}", alarm=bool(verdict.reasons))
+    return MessageLogged(now, None, f"{CONTROLLER}: {text}", alarm=bool(verdict.reasons), is_controller_verdict=True)
 
 
 def list_events(before: NodeMemory | None, after: NodeMemory) -> list[Event]:

@@ -16,9 +16,8 @@ from dataclasses import replace
 
 from .._base.store import spare
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
-from ..model import NOTHING, Mute, MuteKind, Node, Sample, Status, Verdict, find_nodes, list_names
+from ..model import NOTHING, Mute, MuteKind, Node, ReasonPhase, Sample, Status, Verdict, find_nodes, list_names
 from .health import mutes as rules
-from .health.messages import NOT_MEASURED, REMOVED
 
 NAME = "alerts"
 LOCK_TIMEOUT = 2.0
@@ -223,10 +222,11 @@ class MuteStore:
             if due_in is not None and 0 < taken + due_in - now < REBOOT_LEAD:
                 if taken + due_in > muted_for + 30:
                     until = taken + due_in + REBOOT_TIMEOUT
-                    changed.append(rules.create_mute(node, MuteKind.REBOOTING, now, until, "", _SCHEDULED))
+                    created = rules.create_mute(node, MuteKind.REBOOTING, now, until, "", _SCHEDULED)
+                    changed.append(replace(created, is_scheduled=True))
             elif mute:
                 has_booted = sample.time - sample.metrics.get("uptime", sample.time) > mute.since
-                if has_booted or (mute.why == _SCHEDULED and mute.since < taken < muted_for - 30):
+                if has_booted or (mute.is_scheduled and mute.since < taken < muted_for - 30):
                     changed.append(replace(mute, ended=now + rules.measure_setback(mute)))
         return changed
 
@@ -236,9 +236,7 @@ class MuteStore:
     def find_dismissed(self, verdict: Verdict) -> set[str]:
         """Return the problems that were acknowledged and are no longer measured, or whose card is gone. Nothing else would end them."""
         gone = {
-            reason.key
-            for reason in verdict.reasons
-            if reason.text.startswith(NOT_MEASURED) or reason.text.endswith(REMOVED)
+            reason.key for reason in verdict.reasons if reason.phase in (ReasonPhase.UNMEASURED, ReasonPhase.REMOVED)
         }
         return gone and gone & rules.find_acknowledged(verdict, self.get(verdict.node)).keys()
 

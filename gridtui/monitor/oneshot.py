@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from .. import ping
 from .._base.compat import renamed_members
+from .._base.lookup import get_tcp_failure
 from ..errors import NameServerError, PingError, ProbeError, ShellError, SshError
 from ..model import NOTHING, Facts, Layer, Node, PingMethod, Reach, RoundTrips, Sample
 from . import health, probes
@@ -236,7 +237,8 @@ async def _query_node(
         finally:
             await connection.close()
     except SshError as error:
-        return replace(blank, reach=Reach(time.time(), Layer(error.layer), str(error))), error
+        reach = Reach(time.time(), Layer(error.layer), str(error), tcp_failure=get_tcp_failure(error))
+        return replace(blank, reach=reach), error
     except ProbeError as error:
         return replace(blank, reach=Reach(time.time(), Layer.SHELL, str(error))), None
     return replace(blank, reach=Reach(time.time()), sample=latest, facts=node_facts, counters=after, also=extra), None

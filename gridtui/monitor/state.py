@@ -11,7 +11,20 @@ from typing import TYPE_CHECKING, Protocol
 from .. import ping
 from .._base import platform
 from ..events import Event, FactsReceived
-from ..model import Facts, Layer, Node, PingMethod, Reach, Reason, RoundTrips, Sample, State, Status, Verdict
+from ..model import (
+    Facts,
+    Layer,
+    Node,
+    PingMethod,
+    Reach,
+    Reason,
+    RoundTrips,
+    Sample,
+    State,
+    Status,
+    TcpFailure,
+    Verdict,
+)
 from ..model.metrics import MEASURED_BY_MONITOR
 from . import health
 from .health.evaluation import drop_unmeasured, resume
@@ -311,11 +324,17 @@ class MonitoredNode:
         self._observe_reach(now, trip_metrics(trips) if trips.sent >= 20 else {})
 
     def mark_down(
-        self, layer: Layer, error: str, setup_error: SshError | None = None, needs_login: bool = False
+        self,
+        layer: Layer,
+        error: str,
+        setup_error: SshError | None = None,
+        needs_login: bool = False,
+        *,
+        tcp_failure: TcpFailure | None = None,
     ) -> None:
         now, self.setup_error = time.time(), setup_error
         if self.reach.failed is not layer or self.reach.error != error:
-            self.reach = Reach(now, layer, error, self.method, needs_login=needs_login)
+            self.reach = Reach(now, layer, error, self.method, needs_login=needs_login, tcp_failure=tcp_failure)
         self._observe_reach(now)
 
     def mark_unknown(self, error: str) -> None:

@@ -16,10 +16,12 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from .. import ping
+from .._base.lookup import get_tcp_failure
 from ..errors import HostKeyUnknown, NameServerError, PingError, ProbeError, ResolveError, ShellError, SshError
 from ..events import MessageLogged
 from ..inventory.gridtui_vars import ATTESTED
 from ..model import Facts, Layer, Node, PingMethod, Reach, Sample
+from ..ping.layers import Diagnosis, examine_banner, examine_tcp
 from ..ssh.shared import InteractiveLoginError
 from . import health, probes
 from .channel import SHELL_HINT, ProbeBatch, ProbeChannel
@@ -273,7 +275,7 @@ class NodeWatcher(MonitoredNode):
             self._mark_needs_login(error)
         elif confirmed or not error.retry:
             layer = find_failed_layer(error, self.method, self._pings_lost >= 2)
-            self.mark_down(layer, str(error), as_setup_error(error))
+            self.mark_down(layer, str(error), as_setup_error(error), tcp_failure=get_tcp_failure(error))
         if not error.retry:  # the pool only looks whether a master has been opened
             await self._wait(PROBE_PAUSE if isinstance(error, InteractiveLoginError) else None)
 
@@ -386,26 +388,24 @@ class NodeWatcher(MonitoredNode):
         """Mark the node down unless it answers. A reply on the open channel avoids a new connection to sshd."""
         endpoint = self._endpoint
         started = self._loop.time()
-        handshake: asyncio.Task[tuple[Layer | None, str]] | None = None
+        handshake: asyncio.Task[Diagnosis] | None = None
         if endpoint is not None and self._address:
             # Allow an extra round trip for a distant node.
             timeout = HANDSHAKE_TIMEOUT + min(1.0, self.trips().max or 0.0)
-            handshake = asyncio.create_task(
-                ping.diagnose_tcp(self._address, endpoint.port, timeout, self._answers_icmp)
-            )
+            handshake = asyncio.create_task(examine_tcp(self._address, endpoint.port, timeout, self._answers_icmp))
         try:
             if channel := self._channel:
                 channel.request_now()
                 await asyncio.sleep(CHANNEL_TIMEOUT)
             if self._answered(started) or handshake is None or endpoint is None or not self.reach.up:
                 return
-            layer, reason = await handshake
-            if layer is None and not self._answered(started):
-                layer, reason = await ping.diagnose(
+            diagnosis = await handshake
+            if diagnosis.layer is None and not self._answered(started):
+                diagnosis = await examine_banner(
                     self._address, endpoint.port, BANNER_TIMEOUT, icmp=self._answers_icmp()
                 )
-            if layer is not None and not self._answered(started):
-                self.mark_down(layer, reason)
+            if diagnosis.layer is not None and not self._answered(started):
+                self.mark_down(diagnosis.layer, diagnosis.reason, tcp_failure=diagnosis.tcp_failure)
         finally:
             if handshake is not None:
                 handshake.cancel()

@@ -9,11 +9,13 @@ import ipaddress
 import os
 import socket
 from collections.abc import Callable
+from typing import NamedTuple
 
 from .._base import lookup, platform
 from .._base.cancellation import time_limit
+from .._base.lookup import NO_REPLY, TcpError, classify_errno, get_tcp_failure
 from ..errors import BannerError, ConnectError, NameServerError, ResolveError, SshError
-from ..model import Layer, PingMethod, clean
+from ..model import Layer, PingMethod, TcpFailure, clean
 from .handshake import set_half_open
 from .packets import parse_target
 from .pinger import Pinger
@@ -151,10 +153,32 @@ def _quoted(line: bytes) -> str:
     return f"'{clean(line.rstrip(), 80)}'"
 
 
+class Diagnosis(NamedTuple):
+    """The first layer that fails, and why. Without a `layer`, the host is fine."""
+
+    layer: Layer | None = None
+    reason: str = ""
+    tcp_failure: TcpFailure | None = None
+
+
 async def diagnose(
     host: str, port: int, timeout: float, icmp: bool | None = None, pinger: Pinger | None = None
 ) -> tuple[Layer | None, str]:
-    """Return the first layer that fails up to the SSH banner and the reason, or (None, ""). Each layer has `timeout` seconds.
+    """Return the layer and the reason of `examine_banner`."""
+    diagnosis = await examine_banner(host, port, timeout, icmp, pinger)
+    return diagnosis.layer, diagnosis.reason
+
+
+async def diagnose_tcp(host: str, port: int, timeout: float, icmp: Callable[[], bool]) -> tuple[Layer | None, str]:
+    """Return the layer and the reason of `examine_tcp`."""
+    diagnosis = await examine_tcp(host, port, timeout, icmp)
+    return diagnosis.layer, diagnosis.reason
+
+
+async def examine_banner(
+    host: str, port: int, timeout: float, icmp: bool | None = None, pinger: Pinger | None = None
+) -> Diagnosis:
+    """Find the first layer that fails up to the SSH banner. Each layer has `timeout` seconds.
 
     `icmp` is whether the host answers pings; if unknown, `pinger` sends one. Many networks filter ICMP, so it counts as failed only if TCP
     gets no reply either. A refused connection is a reply.
@@ -171,27 +195,29 @@ async def diagnose(
             icmp = rtt is not None
         return _classify_failure(error, icmp, reason)
     except SshError as error:
-        return Layer(error.layer), str(error)
+        return Diagnosis(Layer(error.layer), str(error))
     finally:
         if echo is not None:
             echo.cancel()
-    return None, ""
+    return Diagnosis()
 
 
-async def diagnose_tcp(host: str, port: int, timeout: float, icmp: Callable[[], bool]) -> tuple[Layer | None, str]:
-    """Like `diagnose`, but stops at TCP, unseen by sshd. `icmp` is called last, to get the latest ping result."""
+async def examine_tcp(host: str, port: int, timeout: float, icmp: Callable[[], bool]) -> Diagnosis:
+    """Like `examine_banner`, but stops at TCP, unseen by sshd. `icmp` is called last, to get the latest ping result."""
     try:
         await check_tcp(host, port, timeout)
     except ConnectError as error:
         return _classify_failure(error, icmp())
-    return None, ""
+    return Diagnosis()
 
 
-def _classify_failure(error: ConnectError, icmp: bool | None, reason: str = "") -> tuple[Layer, str]:
+def _classify_failure(error: ConnectError, icmp: bool | None, reason: str = "") -> Diagnosis:
     """Attribute a failed connection to TCP if the host replied in any way, otherwise to ICMP."""
     if icmp or _is_refused(error):
-        return Layer.TCP, str(error)
-    return Layer.ICMP, reason or error.message
+        return Diagnosis(Layer.TCP, str(error), get_tcp_failure(error))
+    if reason:
+        return Diagnosis(Layer.ICMP, reason)
+    return Diagnosis(Layer.ICMP, error.message, get_tcp_failure(error))
 
 
 def _is_refused(error: ConnectError) -> bool:
@@ -217,14 +243,19 @@ async def _connect(host: str, port: int, timeout: float, quietly: bool = False) 
     except BaseException as error:
         sock.close()
         if isinstance(error, TimeoutError) and not getattr(error, "errno", None):
-            raise ConnectError(
+            raise TcpError(
                 f"{where}: no answer within {round(timeout, 1) or timeout:g} s",
                 hint="the node is down, or a firewall drops the packets",
+                failure=NO_REPLY,
             ) from None
         if isinstance(error, ConnectionRefusedError):
-            raise ConnectError(f"{where}: connection refused", hint="is sshd running there, on this port?") from error
+            raise TcpError(
+                f"{where}: connection refused",
+                hint="is sshd running there, on this port?",
+                failure=TcpFailure(is_refused=True, port=port),
+            ) from error
         if isinstance(error, OSError):
-            raise ConnectError(f"{where}: {_describe_error(error)}") from error
+            raise TcpError(f"{where}: {_describe_error(error)}", failure=classify_errno(error.errno, port)) from error
         if isinstance(error, OverflowError):
             raise ConnectError(f"{where}: ports are 0 to 65535") from error
         raise

@@ -147,7 +147,7 @@ class _Sweep:
             return
         self._rings[key].add(rtt)
         # Routers rate-limit ICMP errors (RFC 1812, 4.3.2.8): a later timeout must not replace one.
-        if rtt is None and (why != UNANSWERED or key not in self._reasons):
+        if rtt is None and (why is not UNANSWERED or key not in self._reasons):
             self._reasons[key] = why
         self._unfinished -= 1
         if not self._unfinished:

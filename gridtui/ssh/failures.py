@@ -11,6 +11,7 @@ from enum import IntEnum
 
 import asyncssh
 
+from .._base.lookup import NO_REPLY, TcpError, classify_errno
 from ..errors import (
     BannerError,
     ConnectError,
@@ -23,6 +24,7 @@ from ..errors import (
 )
 from ..model import Node, clean
 from . import refusals
+from .errors import ForwardingRefused, HostKeyMissing, LoginDenied
 
 
 class LoginStage(IntEnum):
@@ -45,10 +47,12 @@ def translate_login_error(
     seconds: float = 0.0,
     detail: str = "",
     verdict: str = "",
+    port: int | None = None,
 ) -> SshError:
     """Translate a login error. Unknown errors are translated too, so that one node cannot abort the others.
 
     `where` is `user@host:port`, `seconds` the timeout, `detail` the server's messages, `verdict` those sent after a key was offered.
+    `port` is the one that `where` names, if any.
     """
     if isinstance(error, SshError):
         return error
@@ -62,7 +66,7 @@ def translate_login_error(
             evidence=evidence,
         )
     if isinstance(error, asyncssh.PermissionDenied):
-        return LoginError(f"{where}: permission denied", evidence=evidence)
+        return LoginDenied(f"{where}: permission denied", evidence=evidence)
     if isinstance(error, asyncssh.KeyExchangeFailed):
         return LoginError(
             f"{where}: no algorithm in common: {_reason(error)}",
@@ -73,7 +77,7 @@ def translate_login_error(
         return _jump_error(error, where, evidence)
     if is_abrupt_close(error):
         if stage is LoginStage.CONNECT:
-            return _connect_error(error, where, evidence)
+            return _connect_error(error, where, port, evidence)
         if stage is LoginStage.BANNER:
             suffix = f" ({clean(detail, 120)})" if detail else ""
             return BannerError(
@@ -85,7 +89,7 @@ def translate_login_error(
     if isinstance(error, asyncssh.DisconnectError):
         return _disconnect_error(error, stage, where, evidence)
     if isinstance(error, OSError):
-        return _connect_error(error, where, evidence)
+        return _connect_error(error, where, port, evidence)
     text = f"{type(error).__name__}: {clean(str(error), 200)}"
     if stage is LoginStage.LOGIN:
         return LoginTimeout(f"{where}: login aborted: {text}", evidence=evidence)
@@ -102,10 +106,11 @@ def translate_disconnect(error: BaseException | None, where: str, node: str) -> 
 
 def _timeout_error(stage: LoginStage, where: str, evidence: Evidence, seconds: float) -> SshError:
     if stage is LoginStage.CONNECT:
-        return ConnectError(
+        return TcpError(
             f"{where}: no TCP connection within {seconds:g} s",
             hint="the node is off, or a firewall drops packets to this port",
             evidence=evidence,
+            failure=NO_REPLY,
         )
     if stage is LoginStage.BANNER:
         return BannerError(
@@ -130,16 +135,20 @@ _HINTS = {
 }
 
 
-def _connect_error(error: BaseException, where: str, evidence: Evidence) -> SshError:
+def _connect_error(error: BaseException, where: str, port: int | None, evidence: Evidence) -> SshError:
     number = getattr(error, "errno", None)
     if not isinstance(number, int) and (numbers := re.findall(r"\[Errno (\d+)\]", str(error))):
         number = int(numbers[-1])  # asyncio combines the errors of several addresses into one message
+    failure = classify_errno(number, port)
     if number == errno.ETIMEDOUT:
-        return ConnectError(
-            f"{where}: no TCP connection: timed out", hint=_HINTS[errno.EHOSTUNREACH], evidence=evidence
+        return TcpError(
+            f"{where}: no TCP connection: timed out",
+            hint=_HINTS[errno.EHOSTUNREACH],
+            evidence=evidence,
+            failure=failure,
         )
     reason = _strerror(number) if isinstance(number, int) else clean(str(error), 200)
-    return ConnectError(f"{where}: {reason}", hint=_HINTS.get(number or 0, ""), evidence=evidence)
+    return TcpError(f"{where}: {reason}", hint=_HINTS.get(number or 0, ""), evidence=evidence, failure=failure)
 
 
 def _strerror(number: int) -> str:
@@ -149,7 +158,7 @@ def _strerror(number: int) -> str:
 
 def _jump_error(error: asyncssh.ChannelOpenError, where: str, evidence: Evidence) -> SshError:
     if error.code == asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED:
-        return ConnectError(
+        return ForwardingRefused(
             f"{where}: the jump host does not forward: {_reason(error)}",
             hint="check AllowTcpForwarding in its sshd_config",
             evidence=evidence,
@@ -197,4 +206,8 @@ def mask_encrypted(error: SshError, node: Node) -> SshError:
     error.message, error.hint = hide(error.message), hide(error.hint)
     error.evidence = replace(seen, command=hide(seen.command or "") or None, stderr=hide(seen.stderr))
     error.args = (error.message,)
+    if isinstance(error, TcpError) and error.failure and "port" in node.encrypted:
+        error.failure = replace(error.failure, port=None)
+    if isinstance(error, HostKeyMissing):
+        error.jump_host = hide(error.jump_host)
     return error

@@ -33,6 +33,7 @@ from asyncssh.public_key import (
 from ..errors import HostKeyChanged, HostKeyError, HostKeyUnknown
 from ..model import clean
 from . import patches
+from .errors import HostKeyMissing
 
 PORT = 22
 
@@ -335,15 +336,17 @@ class HostKeyVerifier:
         elif self._accept_new and self._pins is not None:
             return self._pin(presented, fingerprint)
         else:
-            accept = ", or set ssh.host_keys to accept-new" if self._pins and not self._always_strict else ""
-            self.error = HostKeyUnknown(
+            can_accept = self._pins is not None and not self._always_strict
+            accept = ", or set ssh.host_keys to accept-new" if can_accept else ""
+            self.error = HostKeyMissing(
                 f"the {_key_type(presented)} host key {fingerprint} of {self.name} is not in known_hosts",
                 fingerprint=fingerprint,
                 hint=self._add_hint(presented) + accept,
             )
+            self.error.can_accept = can_accept
             if self._portless:  # it may have been trusted by that entry until now
                 self.error.message += f", and differs from that of port 22 ({self._portless[0].place})"
-            elif self._pins and accept:
+            elif self._pins and can_accept:
                 text = presented.export_public_key("openssh")
                 self.error.new_key = NewHostKey(
                     self.name, _key_type(presented), fingerprint, text, self._pins, self._hash_names
@@ -406,7 +409,7 @@ class HostKeyVerifier:
             )
         asked = {_plain(name) for name in self.proposed}
         if asked and asked.isdisjoint(name for item in self._keys for name in _signature_algorithms(item)):
-            return HostKeyUnknown(
+            return HostKeyMissing(
                 f"the {_key_type(presented)} host key {fingerprint} of {self.name} is not in known_hosts; the known key is {known}, "
                 "which HostKeyAlgorithms excludes",
                 fingerprint=fingerprint,

@@ -24,10 +24,10 @@ from ..model import Node, clean
 from ..settings import SshSettings
 from . import agent, children, refusals, shared, system
 from .agent import PassphrasePrompt
+from .errors import TYPED_METHODS
 from .login import KeysInsufficient
-from .refusals import SERVICE_HINT
 from .route import Route
-from .shared import InteractiveLoginError
+from .shared import InteractiveLoginDenied, InteractiveLoginError
 from .system_errors import translate_ssh_error
 
 PERSIST = 600
@@ -37,7 +37,6 @@ HUMAN_TIMEOUT = 90.0
 LATE_ANSWER = 20.0
 """Seconds after which sshd may have ended a login (LoginGraceTime). A later first answer goes to a new login instead."""
 _POLL = 0.05
-_TYPED = ("keyboard-interactive", "password")
 _KERBEROS = "gssapi-with-mic"
 
 _ASKPASS = """#!/bin/sh
@@ -77,7 +76,7 @@ class InteractiveLogins:
             return path
         if not isinstance(denial, KeysInsufficient):
             raise denial
-        allowed = [name for name in _TYPED if name in route.other_methods]
+        allowed = [name for name in TYPED_METHODS if name in route.other_methods]
         typed = [name for name in allowed if name in denial.methods]
         if proves and not denial.key_accepted:
             typed = []
@@ -88,6 +87,7 @@ class InteractiveLogins:
         needs_person = bool(typed) or denial.has_token
         if wants_ticket and not has_ticket and (_KERBEROS in denial.methods or not denial.methods):
             denial.hint = "for Kerberos, get a ticket with kinit" + f"; or {denial.hint}" * bool(denial.methods)
+            denial.has_service_hint = False
         if not (needs_person or has_ticket or "pkcs11" in route.other_methods):
             raise denial
         path = shared.prepare_socket(route)
@@ -105,7 +105,10 @@ class InteractiveLogins:
             if ask is None or self._declined:
                 raise self._explain(node, route, path, denial)
             # One typed method only, or ssh would ask again after a wrong answer.
-            methods = typed[:1] if len(typed) == len(_TYPED) else allowed if typed or not proves else ()
+            if len(typed) == len(TYPED_METHODS):
+                methods = typed[:1]
+            else:
+                methods = allowed if typed or not proves else []
             try:
                 return await self._start(node, route, path, ask, methods, proves)
             except LoginError as error:
@@ -121,17 +124,15 @@ class InteractiveLogins:
         if denial.key_accepted:
             text = f"{route.where} accepted the key, and asks for a second factor"
             return InteractiveLoginError(text, hint=master, evidence=denial.evidence)
-        if denial.hint == SERVICE_HINT:
-            return InteractiveLoginError(denial.message, hint=denial.hint, evidence=denial.evidence)
+        if denial.has_service_hint:
+            return InteractiveLoginDenied(denial.message, hint=denial.hint, evidence=denial.evidence)
         if denial.offered:
             copy = shlex.join(system.copy_id_argv(node, self._settings, denial.offered))
-            denial.hint = denial.hint.replace(
-                "authorized_keys on the node", f"authorized_keys on the node with `{copy}`"
-            )
+            denial.hint = denial.hint.replace(refusals.KEY_PLACE, f"{refusals.KEY_PLACE} with `{copy}`")
         hint = f"{denial.hint}; to log in by hand, {master}" if "publickey" in denial.methods else master
         if denial.has_fix and not denial.offered:
             hint = denial.hint  # the same for all nodes, so it is printed once
-        return InteractiveLoginError(denial.message, hint=hint, evidence=denial.evidence)
+        return InteractiveLoginDenied(denial.message, hint=hint, evidence=denial.evidence)
 
     async def _start(
         self,

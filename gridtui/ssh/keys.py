@@ -146,8 +146,7 @@ AGENT_TIMEOUT = 20.0
 
 PASSPHRASE_ATTEMPTS = 3
 
-_EXPOSED = "ignored because other users can read it"
-HARDWARE_KEY = "a hardware key: add it to an agent with ssh-add"
+_HARDWARE_KEY = "a hardware key: add it to an agent with ssh-add"
 
 
 @dataclass(slots=True)
@@ -167,6 +166,8 @@ class KeyOffer:
     """Encrypted files whose public key is unknown without the passphrase."""
     can_unlock: bool = False
     """Whether this login may ask for a passphrase."""
+    lacks_token_support: bool = False
+    """Whether a hardware key was skipped, which the system's ssh may be able to use."""
 
     agent: str = ""
     limited: frozenset[bytes] = frozenset()
@@ -188,6 +189,11 @@ class _IdentityFile:
     encrypted: bytes | None = None
     certificates: list[asyncssh.SSHCertificate] = field(default_factory=list)
     problem: str = ""
+    is_missing: bool = False
+    is_exposed: bool = False
+    """Whether other users can read the private key."""
+    needs_token: bool = False
+    """Whether it is a hardware key that asyncssh cannot use."""
 
     @property
     def blob(self) -> bytes | None:
@@ -364,12 +370,13 @@ class Keyring:
                 offer.add(str(path), _LockedKey(path, file.public, None, offer))
             else:
                 offer.unread.append(path)
-        elif file.public or named or file.problem != "no such file":
+        elif file.public or named or not file.is_missing:
             reason = file.problem or "no key in it"
-            if file.public and file.problem in ("", "no such file"):
+            if file.public and (file.is_missing or not file.problem):
                 reason = "only the public key, and not in the agent"
             offer.skipped.append(f"{path} ({reason})")
-            if file.problem == _EXPOSED:
+            offer.lacks_token_support |= file.needs_token
+            if file.is_exposed:
                 offer.fixes.append(f"chmod 600 {shlex.quote(str(path))}")
             elif file.encrypted:
                 offer.fixes += [*['eval "$(ssh-agent)"'] * (not offer.agent), f"ssh-add {shlex.quote(str(path))}"]
@@ -419,6 +426,7 @@ class Keyring:
         try:
             data = path.read_bytes()
         except FileNotFoundError:
+            file.is_missing = True
             file.problem = "no such file"
             return file
         except OSError as error:
@@ -428,16 +436,20 @@ class Keyring:
             file.problem = "too large for a key"
             return file
         if exposed and b"PRIVATE KEY" in data:  # authfile.c, sshkey_perm_ok
-            file.problem = _EXPOSED
+            file.is_exposed = True
+            file.problem = "ignored because other users can read it"
         elif file.public is None or b"PRIVATE KEY" in data:
             try:
                 file.private = asyncssh.import_private_key(data)
                 if file.private.get_algorithm().startswith("sk-") and not sk_available:
-                    file.private, file.problem = None, HARDWARE_KEY
+                    file.private = None
+                    file.needs_token = True
+                    file.problem = _HARDWARE_KEY
             except asyncssh.KeyImportError as error:
                 # asyncssh has no error code for `Passphrase must be specified to import encrypted private keys`.
                 if file.public and file.public.get_algorithm().startswith("sk-") and not sk_available:
-                    file.problem = HARDWARE_KEY
+                    file.needs_token = True
+                    file.problem = _HARDWARE_KEY
                 elif known := self._unlocked.get(data):
                     file.private = known
                 elif str(error).startswith("Passphrase"):

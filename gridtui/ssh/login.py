@@ -22,9 +22,10 @@ from ..errors import LoginError, ResolveError, SshError
 from ..model import clean
 from ..settings import SERVICE_VARIABLE
 from . import failures, patches, refusals
+from .errors import LoginDenied
 from .failures import LoginStage
-from .hostkeys import HostKeyVerifier
-from .keys import HARDWARE_KEY, AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signature
+from .hostkeys import PORT, HostKeyVerifier
+from .keys import AgentBinding, KeyOffer, Keyring, bind_agent, negotiate_signature
 from .route import AES_GCM, Route
 from .throttle import LoginThrottle
 from .transport import Dialer, ProxyProcess
@@ -50,15 +51,15 @@ MAX_LOOP_LAG = 0.1
 """If the event loop lags by more seconds than this, the timeout is extended once by the lag."""
 
 
-class KeysInsufficient(LoginError):
+class KeysInsufficient(LoginDenied):
     """A denied login that the system's ssh may be able to make."""
 
-    methods: Sequence[str] = ()
-    """What the server offered last."""
     offered: Sequence[str] = ()
     """The names of the keys."""
     has_fix = False
     """Whether the hint has a command that makes a key usable."""
+    has_service_hint = False
+    """Whether the hint is for a service, which nobody can log in by hand."""
     key_accepted = False
     has_token = False
 
@@ -379,8 +380,9 @@ def _build_error(
     stage = client.stage
     allowed = timeout if stage is LoginStage.LOGIN else min(route.connect_timeout, timeout)
     seconds = min(allowed, round(asyncio.get_running_loop().time() - client.began, 1))
+    port = None if route.endpoint.port == PORT else route.endpoint.port  # as in `where`
     failure = failures.translate_login_error(
-        error, stage, route.where, route.name, seconds=seconds, detail=detail, verdict=client.verdict
+        error, stage, route.where, route.name, seconds=seconds, detail=detail, verdict=client.verdict, port=port
     )
     if not isinstance(error, asyncssh.PermissionDenied):
         if route.proxy_command and stage is LoginStage.BANNER and failures.is_abrupt_close(error):
@@ -389,7 +391,9 @@ def _build_error(
     offered, skipped = offer.names, offer.skipped
     text = f"permission denied for {route.where}: "
     text += f"offered {', '.join(offered)}" if offered else "no key to offer"
-    if skipped:
+    is_service = bool(os.environ.get(SERVICE_VARIABLE))
+    refusal = refusals.find(client.verdict)
+    if skipped and (refusal or not is_service):
         text += f"; skipped {', '.join(skipped)}"
     others = [clean(method, 40) for method in client.methods if method != "publickey"]
     if not offered:
@@ -397,22 +401,23 @@ def _build_error(
     elif route.key_hint:
         hint = route.key_hint
     else:
-        hint = f"put a public key into ~{clean(route.endpoint.user, 60)}/.ssh/authorized_keys on the node"
+        hint = f"put a public key into ~{clean(route.endpoint.user, 60)}/.ssh/{refusals.KEY_PLACE}"
     if offer.fixes:
         hint = f"run `{'; '.join(dict.fromkeys(offer.fixes))}`" + f", or {hint}" * bool(offered)
     if others:
         hint += f" (the server also accepts {', '.join(others)})"
-    if refusal := refusals.find(client.verdict):
+    if refusal:
         text, hint = f"{text}: {refusal.text}", refusal.hint
-    elif os.environ.get(SERVICE_VARIABLE):
-        text, hint = text.partition("; skipped ")[0], refusals.SERVICE_HINT
+    elif is_service:
+        hint = refusals.SERVICE_HINT
     elif offered:
         hint += f"; {refusals.LOG_HINT}"
-    has_token = any(HARDWARE_KEY in reason for reason in skipped)
+    has_token = offer.lacks_token_support
     if refusal or not (others or has_token or not client.methods or "pkcs11" in route.other_methods):
-        return LoginError(clean(text, 600), hint=hint, evidence=failure.evidence)
+        return LoginDenied(clean(text, 600), hint=hint, evidence=failure.evidence)
     denial = KeysInsufficient(clean(text, 600), hint=hint, evidence=failure.evidence)
     denial.methods, denial.offered, denial.has_token = client.methods, offered, has_token
+    denial.has_service_hint = is_service
     denial.has_fix = bool(offer.fixes) and "publickey" in client.methods
     denial.key_accepted = bool(client.last_pair) and "publickey" not in client.methods
     return denial

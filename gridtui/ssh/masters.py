@@ -35,6 +35,7 @@ from . import agent, children, preamble, refusals, shared, system
 from . import config as ssh_config
 from .agent import PassphrasePrompt
 from .config import Options
+from .errors import TYPED_METHODS, LoginDenied
 from .system_errors import build_evidence, translate_ssh_error
 from .throttle import LoginThrottle
 
@@ -216,7 +217,9 @@ class ControlMasters:
             if error.retry:
                 raise
             if not await asyncio.to_thread(shared.adopt, node, self._settings):
-                if not self._ask and not re.search("keyboard-interactive|password", error.message):
+                methods = error.methods if isinstance(error, LoginDenied) else ()
+                wants_typed_answer = any(method in TYPED_METHODS for method in methods)
+                if not self._ask and not wants_typed_answer:
                     raise
                 await self._get_pool().connect(node)  # opens a master, unlocks a key, or says what to do
         return await self._use_shared(node) or await self._login_unattended(node, config)

@@ -19,6 +19,7 @@ from typing import Self
 
 from .._base import descriptors
 from .._base.cancellation import time_limit
+from .._base.lookup import TcpError
 from ..errors import (
     BannerError,
     ConnectError,
@@ -34,6 +35,7 @@ from ..model import Node, login_key
 from ..settings import SshSettings
 from . import failures, refusals, shared
 from .connection import Connection
+from .errors import HostKeyMissing
 from .homes import NetworkHomes
 from .interactive import InteractiveLogins
 from .keys import Keyring, PassphrasePrompt
@@ -375,6 +377,10 @@ class Pool:
             # Report the jump host's layer, because the node itself was never reached.
             own = type(error)(f"{via.name}: {error.message}")
             vars(own).update(vars(error), message=own.message)
+            if isinstance(own, TcpError):
+                own.failure = None  # it says nothing about the node's own sshd
+            if isinstance(own, HostKeyMissing) and not via.encrypted:
+                own.jump_host = route.jump[-1]
             raise own from error
 
     async def _watch(self, entry: _PoolEntry, connection: Connection) -> None:

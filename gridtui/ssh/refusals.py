@@ -16,6 +16,8 @@ from ..model import clean
 LOG_HINT = "sshd logs the reason: `journalctl -t sshd -t sshd-session` on the node (DenyUsers, a locked or expired account, a missing shell)"
 """The hint for a login that sshd refuses without a reason."""
 SERVICE_HINT = "the service lacks your SSH agent; fix: repeat its --install at a terminal, as `gridtui doctor` shows"
+KEY_PLACE = "authorized_keys on the node"
+"""The place in a hint after which a command for copying the key can be inserted."""
 
 REFUSED = 254
 """Exit status when sshd itself ends a session: /etc/nologin without PAM, or a denial by a PAM session module."""

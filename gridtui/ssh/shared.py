@@ -20,6 +20,7 @@ from ..errors import LoginError, ResolveError, StateError
 from ..model import Node
 from ..settings import SshSettings, state_folder
 from . import config as ssh_config
+from .errors import LoginDenied
 from .route import Route, RouteCache, build_jump_node
 
 _NAME = 12
@@ -28,6 +29,10 @@ _NAME = 12
 
 class InteractiveLoginError(LoginError):
     """A login needs a person, or the person's answer was rejected."""
+
+
+class InteractiveLoginDenied(InteractiveLoginError, LoginDenied):
+    """The server has accepted no key, but a person could log in."""
 
 
 def _get_folder() -> Path:

@@ -10,7 +10,6 @@ from ..errors import (
     ConnectError,
     Evidence,
     HostKeyChanged,
-    HostKeyUnknown,
     LoginError,
     LoginTimeout,
     ResolveError,
@@ -18,6 +17,7 @@ from ..errors import (
 )
 from ..model import Node
 from . import refusals
+from .errors import HostKeyMissing, LoginDenied
 
 _ENDED = re.compile(r"^(?:Connection (?:to \S+ )?(?:closed|reset)|Disconnected from|client_loop: send disconnect)")
 """ssh's messages for a connection closed by the server."""
@@ -43,11 +43,13 @@ def translate_ssh_error(node: Node, log: deque[str]) -> SshError:
             evidence=evidence,
         )
     if "Host key verification failed" in text or "host key is known for" in text:
-        return HostKeyUnknown(
+        missing = HostKeyMissing(
             f"{node.name}: its host key is not known",
             hint="log in once with ssh and compare the fingerprint, or use --host-keys accept-new",
             evidence=evidence,
         )
+        missing.can_accept = True
+        return missing
     if reason := extract(r"Could not resolve hostname [^\n]*?: ([^\n]+)"):
         return ResolveError(f"{node.name}: cannot resolve the host name ({reason})", evidence=evidence)
     if reason := extract(r"(?m)^(?:ssh: )?connect to (?:host|address) [^\n]*: ([^:\n]+)$"):
@@ -57,14 +59,14 @@ def translate_ssh_error(node: Node, log: deque[str]) -> SshError:
     if re.search(r"_exchange_identification|banner exchange", text):
         return BannerError(f"{node.name}: closed the connection before the SSH banner", evidence=evidence)
     # From this stage on, the log can also contain the server's banners and PAM messages.
-    if reason := extract(r"(?m)^(?:\S+: )?(Permission denied \([^\n]*|Permission denied)$") or extract(
-        r"(?m)^(?:Received disconnect from [^\n]*: |Disconnected[^\n]*: )?(Too many authentication failures)"
-    ):
-        return LoginError(
-            f"{node.name}: {reason[:1].lower()}{reason[1:].rstrip('.')}",
-            hint=f"keys with a passphrase must be in the agent: ssh-add; {refusals.LOG_HINT}",
-            evidence=evidence,
-        )
+    hint = f"keys with a passphrase must be in the agent: ssh-add; {refusals.LOG_HINT}"
+    if reason := extract(r"(?m)^(?:\S+: )?(Permission denied \([^\n]*|Permission denied)$"):
+        denial = LoginDenied(f"{node.name}: {reason[:1].lower()}{reason[1:].rstrip('.')}", hint=hint, evidence=evidence)
+        if methods := re.search(r"\(([^)]*)", reason):
+            denial.methods = methods[1].split(",")
+        return denial
+    if extract(r"(?m)^(?:Received disconnect from [^\n]*: |Disconnected[^\n]*: )?(Too many authentication failures)"):
+        return LoginError(f"{node.name}: too many authentication failures", hint=hint, evidence=evidence)
     if _ENDED.search(last):
         server = [line for line in lines if not _ENDED.search(line)]
         return refusals.login_error(node.name, "\n".join(server), evidence)

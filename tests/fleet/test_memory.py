@@ -199,11 +199,11 @@ def test_a_flapping_node_hides_no_new_problem():
         reasons = tuple(Reason(rule, state, rule, 0) for rule, state in problems.items())
         return stored.announce(Verdict("a", worst(*problems.values()), 0, reasons=reasons, flapping=flapping))
 
-    assert announce(True) == (True, ())
+    assert announce(True) == (True, {})
     states = State.WARNING, None, State.WARNING, State.CRITICAL, State.WARNING, State.CRITICAL, None
     seen = [announce(True, **{"disk": state} if state else {}) for state in states]
-    assert seen == [(at in (0, 3), ()) for at in range(7)]
-    assert announce(False) == (False, ("resolved: flapping", "resolved: disk"))
+    assert seen == [(at in (0, 3), {}) for at in range(7)]
+    assert announce(False) == (False, {"flapping": "resolved: flapping", "disk": "resolved: disk"})
 
 
 async def test_a_copy_with_fewer_nodes_does_not_make_cron_repeat_itself(tmp_path, monkeypatch):

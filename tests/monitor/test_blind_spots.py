@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from gridtui.model import Node, Reach, Sample, Unsupported
+from gridtui.model import Node, Obstacle, Reach, Sample, Unsupported
 from gridtui.monitor import health
 from gridtui.monitor.commands import NodeCommands
 from gridtui.monitor.probes import filesystems, queries
@@ -170,8 +170,12 @@ async def test_a_full_drive_that_turns_private_is_not_unplugged():
         ("disks", {"reply": disk(message=CLOSED)}, "smart.state:/dev/sda"),
         ("mounts", {"reply": "failed /nfs Permission denied"}, "mounts.state:/nfs"),
         ("temperatures", {}, "temp"),
-        ("", {"temperatures": Unsupported("skipped"), "units": Unsupported("no systemd")}, "temp"),
-        ("", {"units": Unsupported("systemctl exited with status 1")}, "units.failed"),
+        (
+            "",
+            {"temperatures": Unsupported("left out", obstacle=Obstacle.SKIPPED), "units": Unsupported("no systemd")},
+            "temp",
+        ),
+        ("", {"units": Unsupported("status 1", obstacle=Obstacle.SYSTEMCTL_FAILED)}, "units.failed"),
         ("", {"mounts": b"risky 8:1 ext4 rw /nfs/a"}, "disk:/nfs/a"),
     ],
 )

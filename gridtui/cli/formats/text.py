@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
-from ...errors import HostKeyUnknown
-from ...model import Reason, State, Verdict, clean, duration, worst
+from ...model import MuteKind, Reason, State, Verdict, clean, duration, worst
 from ...monitor.health import CONTROLLER, CheckReport, NodeReport, describe_mute
 from ...monitor.health.causes import generalise_error
 from ...monitor.health.messages import is_recovering
+from ...monitor.health.rules import REACH
 from ...monitor.reboots import describe_reboot, group_reboots
+from ...ssh.errors import HostKeyMissing
 from ..output import display_width
 
 Fold = Callable[[Iterable[str]], str]
@@ -90,7 +91,8 @@ def group_by_problem(nodes: Iterable[NodeReport], now: float = 0.0) -> list[tupl
     for node in sorted(nodes, key=severity_key):
         verdict = node.verdict
         text = describe_problem(node)
-        if node.down or (len(node.ended) == 1 and text.startswith("resolved: down: ")):
+        is_back = node.ended_keys == (REACH,) and not verdict.reasons
+        if node.down or is_back:
             text = generalise_error(text, node.name)
         key = (severity_key(node), verdict.state, verdict.blamed, verdict.maintenance, _describe_mute(verdict), text)
         groups.setdefault(key, []).append(node)
@@ -129,8 +131,7 @@ def list_fixes(nodes: Iterable[NodeReport], fold: Fold, accept: str = "") -> lis
         if error is None or not error.hint:
             continue
         hint = clean(error.hint)
-        # The hint has no "accept-new" if a host certificate is required.
-        if accept and isinstance(error, HostKeyUnknown) and "accept-new" in hint:
+        if accept and isinstance(error, HostKeyMissing) and error.can_accept:
             hint = f"if you trust this network, accept these host keys with `{accept}`"
         parts = hint.split("`")
         groups.setdefault(tuple(parts[::2]), []).append((node.name, parts))
@@ -221,17 +222,19 @@ def render(
 def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> tuple[str, str, str, str]:
     verdict = nodes[0].verdict
     label, colour = verdict.state.name, _COLOURS[verdict.state]
+    is_acknowledged = False
     if verdict.state is not State.OK and verdict.maintenance:
         label, colour = "maintenance", "dim"
     elif verdict.blamed is not None:
         label, colour = "blamed", "dim"
     elif verdict.state is not State.OK and verdict.mute is not None:
         label, colour = verdict.mute.kind.value, "dim"
+        is_acknowledged = verdict.mute.kind is MuteKind.ACKNOWLEDGED
     text = text or "resolved"
     if verdict.blamed is not None:
         behind = f"behind {clean(verdict.blamed)}, which is down"
         text = f"{behind if verdict.blamed != CONTROLLER else 'because of this machine'}; {text}"
     if verdict.state is not State.OK and (note := _describe_mute(verdict)):
-        is_of_others = label == "acknowledged" and nodes[0].ended and not verdict.reasons
+        is_of_others = is_acknowledged and nodes[0].ended and not verdict.reasons
         text += f"; other problems {note}" if is_of_others else f"; {note}"
     return label, colour, clean(fold([node.name for node in nodes])), text

@@ -12,7 +12,7 @@ from ...monitor.notify import services
 from ...settings import NotifySettings
 from .. import exits, output, prompts
 from ..base import run
-from .trial import JUMP_HOST, NO_FORWARDING, UNKNOWN_HOST, Service, list_logins, run_trial
+from .trial import JUMP_HOST, UNKNOWN_HOST, Service, TrialLogin, list_logins, run_trial
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -48,11 +48,13 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
     if keyless := set(result.select("keyless")):
         from .key import offer_key
 
-        if any(NO_FORWARDING in reason for _, reason in result.logins.values()):
+        if any(login.is_forwarding_refused for login in result.logins.values()):
             keyless |= {name for name in result.logins if name.startswith(JUMP_HOST)}
         logins = {name: node for name, node in list_logins(fleet, service.jobs).items() if name in keyless}
         errors = offer_key(fleet, logins, interactive)
-        result.logins |= {name: ("untrusted", error) for name, error in errors.items() if UNKNOWN_HOST in error}
+        result.logins |= {
+            name: TrialLogin("untrusted", error) for name, error in errors.items() if UNKNOWN_HOST in error
+        }
         if changed := [name for name, error in errors.items() if not error]:
             second = run_trial(service, only=changed)  # the others would be rejected again
             result.logins, result.error = result.logins | second.logins, second.error
@@ -61,8 +63,9 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
     if fleet.settings.ssh.host_keys == "accept-new":
         output.note(f"{service.name} also accepts the host keys of new nodes")
     if names := result.select("down"):
+        reason = result.logins[names[0]].reason
         output.warning(
-            f"login not tested, because unreachable: {fold(names)} ({result.logins[names[0]][1]}); fix: repeat this command later"
+            f"login not tested, because unreachable: {fold(names)} ({reason}); fix: repeat this command later"
         )
     for label, error in result.receivers.items():
         if not error:

@@ -12,13 +12,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ..._base import store
 from ...errors import GridtuiError, LoginError, ShellError, SshError
 from ...inventory import fold
 from ...model import Node, clean
 from ...settings import get_service_key
+from ...ssh.errors import ForwardingRefused, HostKeyMissing, LoginDenied
 from ..base import CliContext, run
 
 if TYPE_CHECKING:
@@ -27,8 +28,8 @@ if TYPE_CHECKING:
 TIMEOUT = 60.0
 """Seconds for a command on a node."""
 MAX_RUNTIME = 300
-JUMP_HOST, NO_FORWARDING = "jump host ", "does not forward"
-"""The words of `ssh` in the name of a jump host, and in the error of a node behind it."""
+JUMP_HOST = "jump host "
+"""How the name of a jump host begins. The names of nodes have no spaces."""
 UNKNOWN_HOST = "is not in known_hosts"
 
 
@@ -46,17 +47,26 @@ class Service:
     """The program and its global options, if they were read from the crontab."""
 
 
+class TrialLogin(NamedTuple):
+    """How one login went. The service may run an earlier release, which writes and reads only the first two fields."""
+
+    outcome: str
+    """`ok`, `keyless`, `untrusted`, `failed` or `down`."""
+    reason: str = ""
+    is_forwarding_refused: bool = False
+
+
 @dataclass(slots=True)
 class TrialResult:
     error: str = ""
     """Why the service cannot start."""
-    logins: dict[str, tuple[str, str]] = field(default_factory=dict)
-    """`ok`, `keyless`, `untrusted`, `failed` or `down` for each of `list_logins`, and the reason."""
+    logins: dict[str, TrialLogin] = field(default_factory=dict)
+    """For each of `list_logins`."""
     receivers: dict[str, str] = field(default_factory=dict)
     """The label of each notification service, and why it did not get the message."""
 
     def select(self, outcome: str) -> list[str]:
-        return [name for name, login in self.logins.items() if login[0] == outcome]
+        return [name for name, login in self.logins.items() if login.outcome == outcome]
 
     def list_problems(self, service: Service) -> Iterator[tuple[str, str]]:
         """Yield what keeps the service from doing its work, each with a fix. That some nodes are down does not."""
@@ -70,7 +80,7 @@ class TrialResult:
         reaches_no_node = all(name.startswith(JUMP_HOST) for name in self.select("ok"))
         for outcome in ("keyless", "untrusted", "failed", *["down"] * reaches_no_node):
             if names := self.select(outcome):
-                text = f"{service.name} cannot log in to {fold(names)}: {self.logins[names[0]][1]}"
+                text = f"{service.name} cannot log in to {fold(names)}: {self.logins[names[0]].reason}"
                 yield text, fixes.get(outcome, "gridtui check")
         for label, error in self.receivers.items():
             if error:
@@ -88,7 +98,10 @@ def run_trial(service: Service, send: bool = False, only: Sequence[str] = ()) ->
         reply = store.read_json(path)
     finally:
         path.unlink(missing_ok=True)
-    return TrialResult(**reply) if "logins" in reply else TrialResult(clean(errors.strip()[-500:]) or "no result")
+    if "logins" not in reply:
+        return TrialResult(clean(errors.strip()[-500:]) or "no result")
+    logins = {name: TrialLogin(*login) for name, login in reply["logins"].items()}
+    return TrialResult(reply["error"], logins, reply["receivers"])
 
 
 def start_process(argv: Sequence[str], variables: Mapping[str, str], directory: str) -> str:
@@ -153,7 +166,21 @@ def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
     return logins
 
 
-async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str, tuple[str, str]]:
+def _classify_error(error: SshError) -> TrialLogin:
+    if isinstance(error, HostKeyMissing):
+        return TrialLogin("untrusted", error.message)
+    if isinstance(error, LoginDenied):
+        return TrialLogin("keyless", error.message)
+    if isinstance(error, ForwardingRefused):  # the key may be there from before it became a jump host
+        outcome = "keyless" if get_service_key().exists() else "failed"
+        return TrialLogin(outcome, error.message, is_forwarding_refused=True)
+    is_rejected = isinstance(error, LoginError) and not error.retry
+    if is_rejected or isinstance(error, ShellError):
+        return TrialLogin("failed", error.message)
+    return TrialLogin("down", error.message)
+
+
+async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str, TrialLogin]:
     from ...ssh import Pool
     from ...ssh.interactive import _has_ticket
     from ...ssh.route import RouteCache, build_jump_node
@@ -168,24 +195,18 @@ async def _try_logins(fleet: FleetCore, logins: Mapping[str, Node]) -> dict[str,
         )
         return bool(offer.pairs or other_methods & route.other_methods)
 
-    async def try_login(node: Node) -> tuple[str, str]:
+    async def try_login(node: Node) -> TrialLogin:
         try:
             hops = (await routes.find(node)).jump
             for step in (*(build_jump_node(spec, hops[:at], node) for at, spec in enumerate(hops)), node):
                 if not await has_credentials(step):  # fail2ban would count the attempt
-                    return "keyless", "no key works without your SSH agent"
+                    return TrialLogin("keyless", "no key works without your SSH agent")
             connection = await pool.connect(node)
             if node.name in fleet.nodes:  # a jump host need not run commands
                 await connection.run("true", timeout=TIMEOUT)
         except SshError as error:
-            if UNKNOWN_HOST in error.message:
-                return "untrusted", error.message
-            if isinstance(error, LoginError) and not error.retry:
-                return "keyless" if "permission denied" in error.message else "failed", error.message
-            if NO_FORWARDING in error.message:  # the key may be there from before it became a jump host
-                return "keyless" if get_service_key().exists() else "failed", error.message
-            return "failed" if isinstance(error, ShellError) else "down", error.message
-        return "ok", ""
+            return _classify_error(error)
+        return TrialLogin("ok")
 
     async with Pool(fleet.settings.ssh, fresh=True) as pool:  # a master of this session would prove nothing
         return dict(zip(logins, await asyncio.gather(*map(try_login, logins.values())), strict=True))

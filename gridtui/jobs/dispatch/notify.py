@@ -57,13 +57,15 @@ class NotifyStep:
         return errors
 
 
-def _describe(queue: Queue, submission: SubmissionProgress) -> tuple[State, str]:
+def _describe(queue: Queue, submission: SubmissionProgress) -> tuple[State, str, str]:
+    """Return the state, title and text of the notification."""
     bad = [state for state in submission.counts if state is not JobState.SUCCEEDED]
     result = ", ".join(f"{count} {state}" if submission.array else state for state, count in submission.counts.items())
     text = f"job {submission.number}{f' ({submission.name})' if submission.name else ''}: {result}"
     if submission.started and submission.ended:
         text += f" after {duration(submission.ended - submission.started)}"
+    title = text
     for job in queue.jobs(numbers=[submission.number], states=bad, limit=1) if bad else ():
         why = job.why or (f"exit status {job.exit}" if job.exit else "")
         text += f"; {job.id}{job.node and f' on {job.node}'}: {why}" if why else ""
-    return State.WARNING if bad else State.OK, text
+    return State.WARNING if bad else State.OK, title, text

@@ -15,7 +15,20 @@ from itertools import pairwise
 from types import MappingProxyType
 from typing import Any
 
-from ...model import NOTHING, Layer, Reach, Reading, Reason, State, Verdict, clean, join_key, split_key, worst
+from ...model import (
+    NOTHING,
+    Layer,
+    Reach,
+    Reading,
+    Reason,
+    ReasonPhase,
+    State,
+    Verdict,
+    clean,
+    join_key,
+    split_key,
+    worst,
+)
 from ...model.metrics import CHECK, MEASURED_BY_MONITOR
 from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe_violation, get_clock_error
 from .objects import is_fine_when_absent, read_objects
@@ -164,7 +177,7 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     history = health.history if reach.pending or is_rejected else (*health.history, int(raw))[-FLAP_WINDOW:]
     flaps = rules.flapping and is_flapping(history, before.flapping)
     layer = (reach.failed or before.layer) if down else None
-    reasons = _reach_reasons(at_reach, reach, rules.reach, layer)
+    reasons = _reach_reasons(at_reach, reach, rules.reach)
     if probe is not INACTIVE and (not down or reach.pending):
         reasons += _probe_reasons(probe)
     if not down:
@@ -328,7 +341,7 @@ def _update_reach(old: RuleState, observation: Observation, rule: Rule, now: flo
         return INACTIVE
     if reach.failed is None:
         return replace(old, crit=crit)
-    return RuleState(crit=crit, text=describe_outage(reach.failed, clean(reach.error)), setup=observation.setup)
+    return RuleState(crit=crit, text=describe_outage(reach), setup=observation.setup)
 
 
 def _update_probe(old: RuleState, silent: str, rules: Rules, now: float) -> RuleState:
@@ -421,7 +434,8 @@ def _update_missing(old: RuleState, metric: str, quiet_after: int) -> RuleState:
         return INACTIVE
     last_bad_text = old.last_bad_text or old.text
     text = f"{NOT_MEASURED} (was: {last_bad_text})"
-    return replace(old, missing=min(old.missing + 1, _SATURATED), last_bad_text=last_bad_text, text=text)
+    missing = min(old.missing + 1, _SATURATED)
+    return replace(old, missing=missing, last_bad_text=last_bad_text, text=text, phase=ReasonPhase.UNMEASURED)
 
 
 def resume(health: HealthState, rules: Rules, now: float, boot_clock: float = 0.0) -> HealthState:
@@ -484,21 +498,21 @@ def _update_metric(
     active, limit = (crit, rule.crit) if crit.on else (warn, rule.warn)
     is_fault = rule.metric == "units.failed" or rule.metric in observation.parts.get("readings", ())
     if old is None or not active.on or (limit and limit.alerts(effective)) or (is_fault and not acceptable):
-        return RuleState(warn, crit, 0, value, text, unknown=unknown)
+        phase = ReasonPhase.REMOVED if reading.is_removed else ReasonPhase.PRESENT
+        return RuleState(warn, crit, 0, value, text, unknown=unknown, phase=phase)
     last_bad_text = old.last_bad_text or old.text
     text = describe_recovery(rule.metric, None if is_fault else value, last_bad_text, active.count, rule.clear_after)
-    return RuleState(warn, crit, 0, value, text, last_bad_text, unknown=old.unknown)
+    phase = ReasonPhase.RECOVERING if active.count else ReasonPhase.PRESENT  # the latter is within the margin
+    return RuleState(warn, crit, 0, value, text, last_bad_text, unknown=old.unknown, phase=phase)
 
 
-def _reach_reasons(level: RuleState, reach: Reach, rule: Rule, layer: Layer | None) -> list[Reason]:
+def _reach_reasons(level: RuleState, reach: Reach, rule: Rule) -> list[Reason]:
     trigger = level.crit
+    if trigger.on and reach.up:
+        text = f"reachable again, {trigger.count} of {rule.clear_after} times in a row (was: {level.text})"
+        return [Reason(REACH, State.CRITICAL, text, trigger.since, phase=ReasonPhase.RECOVERING)]
     if trigger.on:
-        text = level.text
-        if reach.up:
-            text = f"reachable again, {trigger.count} of {rule.clear_after} times in a row (was: {text})"
-        elif layer is not None:
-            text = f"down: {text}"
-        return [Reason(REACH, State.CRITICAL, text, trigger.since)]
+        return [Reason(REACH, State.CRITICAL, f"down: {level.text}", trigger.since)]
     if trigger.count:
         return [Reason(REACH, State.CRITICAL, level.text, trigger.since, soft=True)]
     return []
@@ -515,11 +529,12 @@ def _metric_reasons(key: str, level: RuleState) -> list[Reason]:
     metric, name = split_key(key)
     reasons: list[Reason] = []
     counted = level.crit if level.crit.on else level.warn
+    build_reason = partial(Reason, metric, text=level.text, value=level.value, object=name, phase=level.phase)
     if level.state is not State.OK:
-        reasons.append(Reason(metric, level.state, level.text, counted.since, level.value, object=name))
+        reasons.append(build_reason(level.state, since=counted.since))
     for state, trigger in ((State.CRITICAL, level.crit), (level.warn_state, level.warn)):
         if not trigger.on and trigger.count and level.state is not State.CRITICAL:
-            reasons.append(Reason(metric, state, level.text, trigger.since, level.value, True, name))
+            reasons.append(build_reason(state, since=trigger.since, soft=True))
             break
     return reasons
 

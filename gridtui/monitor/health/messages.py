@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import math
-import re
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ...model import NOTHING, Layer, Mute, MuteKind, Reason, clean, duration, size
+from ...model import NOTHING, Layer, Mute, MuteKind, Reach, Reason, ReasonPhase, clean, duration, size
 from ...model.metrics import METRICS
 
 _MAX_NAMES = 3
@@ -20,10 +19,6 @@ TOP_RESOURCES: Mapping[str, str] = {
     **dict.fromkeys(("load", "load5", "load15", "load.cpu", "cpu", "psi.cpu"), "cpu"),
 }
 """The metrics whose alerts name the top process, and the resource by which it is chosen."""
-_NO_REPLY = re.compile(
-    r"(?:\S+ port \d+|\S+@\S+): (?:no (?:answer|TCP connection|route to host)|connection timed out|host is down)"
-)
-_REFUSED = re.compile(r"(?:\S+ port |\S+@\S+:)(\d+): connection refused")
 
 
 def format_metric(metric: str, value: float) -> str:
@@ -105,15 +100,18 @@ def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, An
     return f"{METRICS[metric].text if metric in METRICS else metric}: {shown}"
 
 
-def describe_outage(layer: Layer, error: str) -> str:
+def describe_outage(reach: Reach) -> str:
     """Say in everyday words how a node is down. An unusual error is quoted."""
-    if layer is Layer.ICMP and _NO_REPLY.match(error):
-        return "no reply to ping or SSH"
-    if layer is Layer.TCP and _NO_REPLY.match(error):
-        return "no reply to SSH"
-    if layer is Layer.TCP and (match := _REFUSED.match(error)):
-        return f"connection refused; is sshd running on port {match[1]}?"
-    return error or f"no answer at {layer.value}"
+    layer = reach.failed
+    failure = reach.tcp_failure
+    if failure and not failure.is_refused:
+        if layer is Layer.ICMP:
+            return "no reply to ping or SSH"
+        if layer is Layer.TCP:
+            return "no reply to SSH"
+    if failure and failure.is_refused and failure.port and layer is Layer.TCP:
+        return f"connection refused; is sshd running on port {failure.port}?"
+    return clean(reach.error) or f"no answer at {layer}"
 
 
 def describe_recovery(metric: str, value: float | None, was: str, count: int, needed: int) -> str:
@@ -125,7 +123,7 @@ def describe_recovery(metric: str, value: float | None, was: str, count: int, ne
 
 def is_recovering(reason: Reason) -> bool:
     """Whether the latest observation no longer showed a confirmed problem. It is then too late to announce it."""
-    return " times in a row (was: " in reason.text
+    return reason.phase is ReasonPhase.RECOVERING
 
 
 def describe_mute(mute: Mute, now: float | None = None) -> str:

@@ -15,6 +15,7 @@ from typing import Any
 from ..._base.clocks import ClockMark
 from ...model import Mute, MuteKind, Node, State, Verdict, clean, split_key, worst
 from .causes import is_unobserved
+from .old_wording import is_scheduled_reboot
 from .state import read_number
 
 SCHEMA = 1
@@ -205,6 +206,7 @@ def _write_mute(mute: Mute) -> dict[str, Any]:
         "rules": {rule: state.name for rule, state in mute.rules},
         "ended": mute.ended,
         "clock": list(mute.clock),
+        "scheduled": mute.is_scheduled,
     }
 
 
@@ -227,7 +229,9 @@ def _read_mute(item: Any) -> Mute | None:
         return None
     who = _read_text(item.get("who"))
     why = _read_text(item.get("why"))
-    return Mute(kind, node, since, until, who, why, known, ended, where, ClockMark.from_json(item.get("clock")))
+    clock = ClockMark.from_json(item.get("clock"))
+    is_scheduled = item.get("scheduled", is_scheduled_reboot(why)) is True
+    return Mute(kind, node, since, until, who, why, known, ended, where, clock, is_scheduled=is_scheduled)
 
 
 def _read_rules(state_names: Mapping[Any, Any]) -> tuple[tuple[str, State], ...]:

@@ -44,6 +44,8 @@ class NodeReport:
     """`Sample.parts`, for the metrics of single GPUs."""
     ended: tuple[str, ...] = ()
     """With `damp`: the problems that an earlier run reported and that have ended, as texts."""
+    ended_keys: tuple[str, ...] = field(default=(), kw_only=True, repr=False)
+    """Private: the `Reason.key` of each of `ended`."""
 
     @property
     def name(self) -> str:

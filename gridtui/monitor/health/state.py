@@ -11,8 +11,9 @@ from dataclasses import astuple, dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, SupportsIndex
 
-from ...model import NOTHING, Layer, Mute, MuteKind, Reason, State, Verdict, clean, join_key, split_key
+from ...model import NOTHING, Layer, Mute, MuteKind, Reason, ReasonPhase, State, Verdict, clean, join_key, split_key
 from .objects import find_stored_objects
+from .old_wording import read_phase
 
 SCHEMA = 1
 """Documents with any other version are ignored."""
@@ -45,6 +46,7 @@ class RuleState:
     """For `reach`: the last failure was a setup error."""
     unknown: bool = False
     """For a custom check: `warn` stands for UNKNOWN."""
+    phase: ReasonPhase = field(default=ReasonPhase.PRESENT, kw_only=True)
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
         """Keep the identity of `INACTIVE` between processes."""
@@ -201,6 +203,7 @@ def _write_rule(level: RuleState) -> dict[str, Any]:
         "was": level.last_bad_text,
         "setup": level.setup,
         "unknown": level.unknown,
+        "phase": level.phase.value,
     }
 
 
@@ -214,7 +217,8 @@ def _read_rule(item: Any, setup: bool = False) -> RuleState | None:
         return None
     texts = _read_text(item.get("text")), _read_text(item.get("was"))
     flags = item.get("setup", setup) is True, item.get("unknown") is True
-    level = RuleState(warn, crit, missing, read_number(item.get("value")), *texts, *flags)
+    phase = read_phase(item.get("phase"), _read_text(item.get("text")))
+    level = RuleState(warn, crit, missing, read_number(item.get("value")), *texts, *flags, phase=phase)
     return INACTIVE if level.is_inactive else level
 
 
@@ -249,6 +253,7 @@ def _write_reason(reason: Reason) -> dict[str, Any]:
         "value": reason.value,
         "soft": reason.soft,
         "object": reason.object,
+        "phase": reason.phase.value,
     }
 
 
@@ -260,7 +265,8 @@ def _read_reason(item: Any) -> Reason | None:
         return None
     value = read_number(item.get("value"))
     text, name = _read_text(item.get("text")), _read_text(item.get("object"))
-    return Reason(clean(rule), state, text, since, value, item.get("soft") is True, name)
+    phase = read_phase(item.get("phase"), text)
+    return Reason(clean(rule), state, text, since, value, item.get("soft") is True, name, phase=phase)
 
 
 def _read_reasons(items: Any) -> tuple[Reason, ...]:

@@ -7,12 +7,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from ...inventory import fold
-from ...model import State, Verdict, clean, duration, join_key, split_key, worst
+from ...model import ReasonPhase, State, Verdict, clean, duration, join_key, split_key, worst
 from ..health import CONTROLLER
 from ..health.causes import generalise_error, is_unobserved
-from ..health.messages import NOT_MEASURED, is_recovering
+from ..health.messages import is_recovering
 from ..health.policies import PolicyResult, find_covered
 from ..health.rules import REACH, Rules
 from ..reboots import Reboot, describe_reboot, group_reboots
@@ -73,6 +74,15 @@ class Findings:
     rules: Mapping[str, Rules] = field(default_factory=dict)
 
 
+class Line(NamedTuple):
+    """One line of a message."""
+
+    state: State
+    title: str
+    """The title of the message, if this is its first line."""
+    text: str
+
+
 @dataclass(slots=True)
 class Message:
     title: str
@@ -104,7 +114,7 @@ def find_problems(
                 problem = Problem(subject, reason.rule, reason.state, reason.text, reason.since, object=reason.object)
                 problem.muted = muted or reason.key in verdict.acknowledged
                 problem.behind = behind[name] if reason.rule == REACH else 0
-                problem.closed = "no longer measured" if reason.text.startswith(NOT_MEASURED) else ""
+                problem.closed = "no longer measured" if reason.phase is ReasonPhase.UNMEASURED else ""
                 problems.append(problem)
                 if is_recovering(reason):
                     doubtful.add(problem.key)
@@ -217,7 +227,7 @@ def list_overdue(known: Mapping[Key, Problem], findings: Findings, before: float
 
 
 def compose(
-    problems: Iterable[Problem], events: Sequence[tuple[State, str]], now: float, prefix: str = "", note: str = ""
+    problems: Iterable[Problem], events: Sequence[Line], now: float, prefix: str = "", note: str = ""
 ) -> Message:
     """Build one message, with one line per cause and per event, worst first. The title only says what it is about."""
     groups: dict[tuple[object, ...], list[Problem]] = {}
@@ -228,16 +238,15 @@ def compose(
             cause = generalise_error(problem.text, problem.subject) if problem.rule == REACH else ""
         ending = problem.resolved and (problem.closed or True)
         groups.setdefault((ending, problem.state, problem.key[1], cause, problem.earlier), []).append(problem)
-    lines = [*map(_describe, groups.values())]
-    lines += ((state, text.partition("; " if text.startswith("job ") else ": ")[0], text) for state, text in events)
-    lines.sort(key=lambda line: (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(line[0]))
-    texts, title = [_as_text(text, 1500) for *_, text in lines], _as_text(prefix + lines[0][1], 120)
+    lines = [*map(_describe, groups.values()), *events]
+    lines.sort(key=lambda line: (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(line.state))
+    texts, title = [_as_text(text, 1500) for *_, text in lines], _as_text(prefix + lines[0].title, 120)
     more = f" (+{len(texts) - 1} more)" if len(texts) > 1 else ""
     if len(texts) > MAX_LINES:
         texts[MAX_LINES:] = [f"and {len(texts) - MAX_LINES} more; see `gridtui alerts` and `gridtui job list`"]
     when = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(now))
     footer = f"{note} {when}" if note else when
-    return Message(title + more, "\n".join([*texts, "", footer]), worst(*(line[0] for line in lines)), now)
+    return Message(title + more, "\n".join([*texts, "", footer]), worst(*(line.state for line in lines)), now)
 
 
 def shorten(body: str, fits: Callable[[str], bool]) -> str:
@@ -265,13 +274,13 @@ def shorten(body: str, fits: Callable[[str], bool]) -> str:
     return body
 
 
-def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:
-    """Return the state, title and line."""
+def _describe(group: Sequence[Problem]) -> Line:
     first = group[0]
     subject = first.subject if len(group) == 1 else f"{len(group)} nodes"
     ending = "CLOSED" if first.closed else "RESOLVED"
     word = ending if first.resolved else first.state.name
-    topic = "down" if first.rule == REACH and " " not in first.subject else f"{first.rule} {first.object}".strip()
+    is_node_down = first.rule == REACH and " " not in first.subject
+    topic = "down" if is_node_down else f"{first.rule} {first.object}".strip()
     title = f"{word} {subject} ({topic})" if topic else f"{word} {subject}"
     text = clean(first.text, 800)
     if any(problem.text != first.text for problem in group):
@@ -281,24 +290,25 @@ def _describe(group: Sequence[Problem]) -> tuple[State, str, str]:
     if first.resolved:
         lasted = duration(max(problem.earlier_seconds + problem.resolved - problem.since for problem in group))
         how = f"{first.earlier + 1} times, {lasted} in total" if first.earlier else f"after {lasted}"
-        return State.OK, title, f"{word} {subject}, {first.closed or how}; was: {text}"
+        return Line(State.OK, title, f"{word} {subject}, {first.closed or how}; was: {text}")
     if behind := sum(problem.behind for problem in group):
         text += f"; {behind} more unreachable as a result"
     if first.earlier:
         lasted = duration(max(problem.earlier_seconds for problem in group))
         text += f"; it ended and came back {'once' if first.earlier == 1 else f'{first.earlier} times'}, after {lasted} in total"
     verb = " is" if len(group) == 1 else " are"
-    return first.state, title, f"{word} {subject}{verb if text.startswith('down: ') else ':'} {text}"
+    link = verb if is_node_down else ":"
+    return Line(first.state, title, f"{word} {subject}{link} {text}")
 
 
-def describe_reboots(reboots: Iterable[Reboot]) -> list[tuple[State, str]]:
-    return [
-        (
-            State.OK if group[0].clean else State.WARNING,
-            f"REBOOTED {_fold(reboot.node for reboot in group)}: {describe_reboot(group[0].booted, group[0].clean)}",
-        )
-        for group in group_reboots(reboots)
-    ]
+def describe_reboots(reboots: Iterable[Reboot]) -> list[Line]:
+    lines = []
+    for group in group_reboots(reboots):
+        first = group[0]
+        state = State.OK if first.clean else State.WARNING
+        title = f"REBOOTED {_fold(reboot.node for reboot in group)}"
+        lines.append(Line(state, title, f"{title}: {describe_reboot(first.booted, first.clean)}"))
+    return lines
 
 
 def _as_text(text: str, limit: int) -> str:

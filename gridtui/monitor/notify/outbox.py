@@ -19,9 +19,10 @@ from ...errors import LockedError, SettingsError, StateError, UsageError
 from ...model import State, amounts, clean, duration
 from ...settings import NotifySettings, Settings, state_folder
 from ..health.objects import find_stored_objects
+from ..health.old_wording import derive_title
 from ..reboots import take_unreported
 from . import alerts, services
-from .alerts import Findings, Key, Message, Problem
+from .alerts import Findings, Key, Line, Message, Problem
 from .services import ESCALATION, HEARTBEATS, Service
 
 NAME = "notifications"
@@ -52,7 +53,7 @@ class ServiceFailure:
 class NotifyState:
     problems: dict[str, dict[Key, Problem]] = field(default_factory=dict)
     """By inventory."""
-    events: list[tuple[State, str]] = field(default_factory=list)
+    events: list[Line] = field(default_factory=list)
     """Lines for the next message."""
     jobs: dict[str, float] = field(default_factory=dict)
     """The end time of each submission that is in `events` or was announced."""
@@ -72,6 +73,9 @@ class NotifyState:
             "schema": 2,
             **{item.name: getattr(self, item.name) for item in fields(self)},
             "problems": {scope: list(map(asdict, known.values())) for scope, known in self.problems.items() if known},
+            # Earlier releases read these pairs, and ignore the titles.
+            "events": [(line.state, line.text) for line in self.events],
+            "titles": {line.text: line.title for line in self.events},
             "messages": list(map(asdict, self.messages)),
             "failures": {id: asdict(failure) for id, failure in self.failures.items()},
         }
@@ -85,7 +89,7 @@ class NotifyState:
                 scope: {problem.key: problem for problem in (_build(Problem, entry) for entry in known)}
                 for scope, known in document["problems"].items()
             },
-            [(State(state), str(text)) for state, text in document["events"]],
+            _read_events(document),
             dict(document["jobs"]),
             [(float(at), critical) for at, critical in document["sent"]],
             int(document["count"]),
@@ -128,10 +132,20 @@ class NotifyState:
             self.problems[scope] = merged
         waiting = {message.body for message in self.messages}
         self.messages += [message for message in other.messages if message.body not in waiting]
-        self.events += [event for event in other.events if event not in self.events]
+        known = {(line.state, line.text) for line in self.events}
+        self.events += [line for line in other.events if (line.state, line.text) not in known]
         self.jobs |= other.jobs
         self.reboots |= other.reboots
         self.count = max(self.count, other.count)
+
+
+def _read_events(document: Any) -> list[Line]:
+    titles = document.get("titles", {})
+    lines = []
+    for state, text in document["events"]:
+        title = titles.get(text) or derive_title(str(text))
+        lines.append(Line(State(state), str(title), str(text)))
+    return lines
 
 
 _FIELD_TYPES: dict[object, type | tuple[type, ...]] = {
@@ -265,7 +279,8 @@ class Outbox:
                 other.correct_times(self._clock())
                 state.merge(other)
             for text in spare.take_damage_reports():
-                state.events.append((State.WARNING, clean(f"WARNING {describe_self()}: {text}")))
+                title = clean(f"WARNING {describe_self()}")
+                state.events.append(Line(State.WARNING, title, clean(f"{title}: {text}")))
             yield state
             if repr(state) != before or overtaken:
                 with suppress(StateError):  # a spare copy has it, and `find_storage_fault` tells
@@ -302,13 +317,15 @@ class Outbox:
                     problem.escalated = True
             return messages
 
-    def add_jobs(self, ended: Mapping[str, tuple[float, State, str]], complete: bool, send_now: bool) -> None:
-        """Announce submissions, given by key with their end time, unless that was done before.
+    def add_jobs(self, ended: Mapping[str, tuple[float, State, str, str]], complete: bool, send_now: bool) -> None:
+        """Announce submissions, unless that was done before. `ended` has the end time, state, title and text of each.
 
         If `ended` is `complete`, others are forgotten. `send_now` ignores the rate limit, for a process that ends.
         """
         with self._edit() as state:
-            state.events += [(other, text) for key, (at, other, text) in ended.items() if state.jobs.get(key) != at]
+            for key, (at, outcome, title, text) in ended.items():
+                if state.jobs.get(key) != at:
+                    state.events.append(Line(outcome, title, text))
             state.jobs = ({} if complete else state.jobs) | {key: at for key, (at, *_) in ended.items()}
             self._announce(state, {}, self._clock(), send_now)
 

@@ -90,7 +90,7 @@ def empty_passwords(scan: Scan) -> CheckResult:
     part = _require(scan.accounts)
     if part.empty:
         return _join_names(part.empty)
-    return "" if part.shadow else Unsupported(NEEDS_ROOT)
+    return "" if part.shadow else NEEDS_ROOT
 
 
 def other_roots(scan: Scan) -> CheckResult:
@@ -112,7 +112,7 @@ def _require_sshd(scan: Scan, *keywords: str) -> Mapping[str, str]:
     """Return the sshd settings, or end the check unless all `keywords` are known."""
     settings = _require(scan.sshd).settings
     if any(keyword not in settings for keyword in keywords):
-        raise _MissingPart(Unsupported("cannot be determined from sshd_config" if scan.privileged else NEEDS_ROOT))
+        raise _MissingPart(Unsupported("cannot be determined from sshd_config") if scan.privileged else NEEDS_ROOT)
     return settings
 
 
@@ -273,7 +273,7 @@ def exposed_services(scan: Scan) -> CheckResult:
     reached = {port.unit for port in ports if port.public and port.unit.endswith(".service")}
     # Without root, other users' processes and their units are hidden.
     if not scan.privileged and any(port.public and not port.process for port in ports):
-        return Unsupported(NEEDS_ROOT)
+        return NEEDS_ROOT
     # sshd needs full privileges by design.
     exposed = [service for service in services.units if service.unit in reached - SSHD and service.exposure >= EXPOSED]
     return _join_names(f"{service.unit} ({service.exposure:.1f} of 10)" for service in exposed)

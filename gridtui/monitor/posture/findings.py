@@ -9,12 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
-from ...model import NOTHING, Unsupported, clean
+from ...model import NOTHING, Obstacle, Unsupported, clean
 from . import checks
 from .checks import CheckResult
 from .model import Finding, Grade, ListeningPort, Posture, PostureDrift, SettingChange, Severity, UnknownCheck
 from .scan import (
-    NEEDS_ROOT,
     AccessControl,
     Accounts,
     AutomaticUpdates,
@@ -111,7 +110,8 @@ def assess(node: str, scan: Scan, accepted: Collection[str] = ()) -> Posture:
             continue
         applies += check.weight
         if isinstance(result, Unsupported):
-            unknowns.append(UnknownCheck(check.id, check.title, result.why, result.why == NEEDS_ROOT))
+            needs_root = result.obstacle is Obstacle.NEEDS_ROOT
+            unknowns.append(UnknownCheck(check.id, check.title, result.why, needs_root))
             continue
         known += check.weight
         playbook = check.playbook

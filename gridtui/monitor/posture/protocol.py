@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from ...model import Unsupported, clean
 from . import network, packages, sshd, system
-from .scan import Scan, Services
+from .scan import Scan, Services, read_unsupported
 
 COMMAND = "exec /bin/sh -c 'q=$(cat); eval \"$q\"'"
 """Run with `script` as input. Works in any login shell and keeps the script out of `ps`."""
@@ -108,7 +108,7 @@ def split_sections(text: bytes, nonce: str) -> tuple[dict[str, bytes], dict[str,
     for name, reason, body in zip(pieces[1::3], pieces[2::3], pieces[3::3], strict=True):
         key = name.decode("ascii")
         if reason:
-            unavailable.setdefault(key, Unsupported(reason.decode("ascii")))
+            unavailable.setdefault(key, read_unsupported(reason.decode("ascii")))
         else:
             width = _WIDTHS.get(key, _WIDTH)
             readable.setdefault(key, b"\n".join(line[:width] for line in body.strip(b"\n").split(b"\n")))

@@ -13,11 +13,13 @@ from functools import cache
 from types import MappingProxyType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
-from ...model import NOTHING, Unsupported
+from ...model import NOTHING, Obstacle, Unsupported
 from .model import ListeningPort
 
-NEEDS_ROOT = "needs root"
-"""The `Unsupported.why` of parts that only root can read. Stored, and printed by scan.sh."""
+NEEDS_ROOT = Unsupported("needs root", obstacle=Obstacle.NEEDS_ROOT)
+"""A part that only root can read."""
+_NEEDS_ROOT_CODE = "needs root"
+"""Stands for it in the output of scan.sh and in stored scans. Never reword it."""
 NOT_REPORTED = Unsupported("not reported")
 
 
@@ -206,8 +208,15 @@ _STORED_NAMES = {"public": "world"}
 """The fields that have another key in the file."""
 
 
+def read_unsupported(why: str) -> Unsupported:
+    """Return the value for a part that scan.sh or a stored scan lacks."""
+    return NEEDS_ROOT if why == _NEEDS_ROOT_CODE else Unsupported(why)
+
+
 def _write(value: Any) -> Any:
     if isinstance(value, Unsupported):
+        if value.obstacle is Obstacle.NEEDS_ROOT:
+            return {"unsupported": _NEEDS_ROOT_CODE}
         return {"unsupported": value.why}
     if isinstance(value, NotApplicable):
         return {"absent": value.why}
@@ -253,7 +262,8 @@ def _read(kind: Any, value: Any) -> Any:
 def _read_union(kinds: tuple[Any, ...], value: Any) -> Any:
     for kind, key in ((Unsupported, "unsupported"), (NotApplicable, "absent")):
         if kind in kinds and isinstance(value, dict) and value.keys() == {key}:
-            return kind(_read(str, value[key]))
+            why = _read(str, value[key])
+            return read_unsupported(why) if kind is Unsupported else NotApplicable(why)
     if value is None and types.NoneType in kinds:
         return None
     (rest,) = (kind for kind in kinds if kind not in (Unsupported, NotApplicable, types.NoneType))

@@ -210,7 +210,7 @@ def _read_match_blocks(sections: Mapping[str, bytes]) -> tuple[MatchBlock, ...] 
 def _files(text: bytes, options: bytes) -> Sshd | Unsupported:
     walked = _walk_files(text, options)
     if walked is None:
-        return Unsupported(NEEDS_ROOT)
+        return NEEDS_ROOT
     tree, settings = walked
     for name in tuple(settings):
         # `+`, `-` and `^` modify sshd's built-in list, which is unknown.

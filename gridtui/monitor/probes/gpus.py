@@ -88,6 +88,8 @@ class Gpu:
     """The attempt and user of each job that has reserved the card, of any queue."""
     unified: bool = False
     """Whether it uses the main memory, as in a DGX Spark or Jetson. `memory_used` is then that of its processes."""
+    lacks_instances: bool = False
+    """Whether its `problem` is that MIG is on, but no instance is known."""
 
     @property
     def is_loaded(self) -> bool:
@@ -183,6 +185,7 @@ def _parse_card(line: bytes) -> Gpu | None:
     fields, (bus, ecc, *slowdown, mig) = (fields[:-5], fields[-5:]) if len(fields) >= 14 else (fields, [b""] * 5)
     share, total, used, free, celsius, watts = map(_plain, fields[-6:])
     state, problem = State.CRITICAL, ""
+    lacks_instances = False
     if re.search(rb"GPU is lost|requires reset", line) or fields[-5] == b"[Unknown Error]":
         problem = _LOST
     elif errors := _plain(ecc):
@@ -193,6 +196,7 @@ def _parse_card(line: bytes) -> Gpu | None:
         state, problem = State.WARNING, "slows down because it is too hot; fix: check its fans and the airflow"
     elif mig == b"Enabled":
         state, problem = State.WARNING, _NO_INSTANCES
+        lacks_instances = True
     return Gpu(
         clean(b",".join(fields[2:-6]), 64),
         "" if b"N/A" in fields[1] else clean(fields[1], 64),
@@ -207,6 +211,7 @@ def _parse_card(line: bytes) -> Gpu | None:
         state=state if problem else State.OK,
         problem=problem,
         unified=fields[-5] in (b"[N/A]", b"[Not Supported]") and mig != b"Enabled",
+        lacks_instances=lacks_instances,
     )
 
 
@@ -265,8 +270,8 @@ def _add_xml(cards: list[Gpu], text: bytes) -> list[Gpu]:
         if not instances:
             gpus.append(replace(card, processes=tuple(process for _, process in processes)))
             continue
-        if card.problem == _NO_INSTANCES:
-            card = replace(card, state=State.OK, problem="")
+        if card.lacks_instances:
+            card = replace(card, state=State.OK, problem="", lacks_instances=False)
         for number, element in enumerate(instances):
             total, used, free = (_bytes(_plain(value)) for value in read(element, b"total", b"used", b"free"))
             own = tuple(process for place, process in processes if place == read(element, *ids))

@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from ...model import Reading, Unsupported, clean
+from ...model import Obstacle, Reading, Unsupported, clean
 from .frame import Tier
 
-MALFORMED = "malformed"
-"""Prefix of `Unsupported.why` for invalid output."""
+SKIPPED = Unsupported("skipped", obstacle=Obstacle.SKIPPED)
+"""The result of a probe that is left out because it hung."""
 
 RuleReadings = Mapping[str, Mapping[str, Reading]]
 """By rule and object."""
@@ -56,7 +56,7 @@ def find_maxima(readings: RuleReadings) -> dict[str, float]:
 
 
 def malformed(text: str | bytes) -> Unsupported:
-    return Unsupported(f"{MALFORMED}: {clean(text.strip(), 60)}")
+    return Unsupported(f"malformed: {clean(text.strip(), 60)}", obstacle=Obstacle.MALFORMED)
 
 
 def marker(section: str) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from ...model import Reading, Unsupported, clean
+from ...model import Obstacle, Reading, Unsupported, clean
 from .frame import Tier
 from .probe import Probe, RuleReadings, find_maxima, marker
 
@@ -18,8 +18,10 @@ WINDOW = 300.0
 
 def parse(text: bytes) -> RuleReadings | Unsupported:
     """Parse paragraphs of properties, followed by `status N`."""
+    if not text:
+        return Unsupported("no systemd")
     if not text.endswith(b"status 0"):
-        return Unsupported("systemctl failed" if text else "no systemd")
+        return Unsupported("systemctl failed", obstacle=Obstacle.SYSTEMCTL_FAILED)
     readings = {}
     for paragraph in text.split(b"\n\n", 1000)[:1000]:
         name = re.search(rb"^Id=(\S{1,256})$", paragraph, re.M)

@@ -18,7 +18,7 @@ from .cpu import CORES, Times, cores
 from .devices import MAX_DEVICES
 from .frame import FAST_SECTION, Block, Tier
 from .loop import FAST_FILES, SEPARATOR
-from .probe import parse_safely
+from .probe import SKIPPED, parse_safely
 
 DeviceCounters = dict[bytes, tuple[int, int, int]]
 
@@ -293,7 +293,7 @@ class Sampler:
                 value = parse_safely(probe, *(block.sections.get(name, b"") for name in probe.sections))
                 self._slow_metrics[probe.name] = {} if isinstance(value, Unsupported) else probe.metrics(value)
             elif block.tier is Tier.SLOW:
-                value = Unsupported("skipped")
+                value = SKIPPED
                 self._slow_metrics.pop(probe.name, None)
             else:
                 continue

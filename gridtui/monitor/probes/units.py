@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from ...model import Unsupported, clean
+from ...model import Obstacle, Unsupported, clean
 from .frame import Tier
 from .probe import Probe, lines, malformed, marker
 
@@ -35,7 +35,7 @@ def parse(text: bytes) -> tuple[Unit, ...] | Unsupported:
     if status is None:
         return malformed(last)
     if status[1] != b"0":
-        return Unsupported(f"systemctl exited with status {status[1].decode()}")
+        return Unsupported(f"systemctl exited with status {status[1].decode()}", obstacle=Obstacle.SYSTEMCTL_FAILED)
     matches = [match for line in listed if (match := _UNIT.fullmatch(line.rstrip()))]
     return tuple(Unit(clean(match[1], 256), clean(match[3] or b"", 256)) for match in matches[:MAX_UNITS])
 

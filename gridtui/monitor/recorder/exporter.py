@@ -84,6 +84,7 @@ class _Anonymiser:
                 self._redact_verdict(data[key])
         if "e" in data.get("c", {}):
             data["c"]["e"] = self._placeholder("text ", str(data["c"]["e"]))
+            data["c"].pop("k", None)  # it may have a port
         return serialiser.dumps(data)
 
     def _redact_verdict(self, data: dict[str, Any]) -> None:

@@ -22,7 +22,6 @@ from ...errors import GridtuiError, LockedError, StateError
 from ...events import Event, FactsReceived, MessageLogged, StatusUpdated, VerdictChanged
 from ...model import Node, Reach, Status, Verdict, clean
 from ...settings import HistorySettings
-from ..health import CONTROLLER
 from ..history import measure_objects
 from ..precedence import Precedence
 from . import codec
@@ -190,7 +189,7 @@ class Recorder:
             return
         if isinstance(event, VerdictChanged):
             self._before.setdefault(event.node, self._first_verdicts.get(event.node, event.before))
-        if isinstance(event, MessageLogged) and event.node is None and event.text.startswith(CONTROLLER):
+        if isinstance(event, MessageLogged) and event.is_controller_verdict:
             self._controller_changed = True
         if isinstance(event, StatusUpdated):
             if event.node in self._nodes:

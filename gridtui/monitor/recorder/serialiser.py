@@ -14,7 +14,22 @@ from typing import Any, get_type_hints
 
 from ...errors import StateError
 from ...events import Event, MessageLogged, NodeRebooted, VerdictChanged
-from ...model import Facts, Layer, Mute, MuteKind, Node, PingMethod, Reach, Reason, State, Verdict, clean, split_key
+from ...model import (
+    Facts,
+    Layer,
+    Mute,
+    MuteKind,
+    Node,
+    PingMethod,
+    Reach,
+    Reason,
+    State,
+    TcpFailure,
+    Verdict,
+    clean,
+    split_key,
+)
+from ..health.old_wording import derive_tcp_failure, read_phase
 
 
 class RowKind(IntEnum):
@@ -48,6 +63,8 @@ def _encode_verdict(value: Verdict) -> dict[str, Any]:
         data["u"] = [str(mute.kind), mute.since, mute.until, mute.who, mute.why]
     if value.reasons:
         data["r"] = [_encode_reason(reason) for reason in value.reasons]
+        # Not in "r", whose entries must keep their length for earlier releases.
+        data["p"] = [reason.phase.value for reason in value.reasons]
     return data
 
 
@@ -66,6 +83,9 @@ def _encode_reach(value: Reach) -> dict[str, Any]:
         data["p"] = 1
     if value.needs_login:
         data["n"] = 1
+    if value.failed:
+        failure = value.tcp_failure
+        data["k"] = [failure.is_refused, failure.port] if failure else None
     return data
 
 
@@ -131,20 +151,19 @@ def read_number(value: Any) -> float:
     return number
 
 
+def _read_reason(entry: Any, stored_phase: object) -> Reason:
+    key, code, text, since, value, soft = entry
+    rule, name = split_key(clean(str(key)))
+    text = clean(str(text))
+    value = None if value is None else read_number(value)
+    phase = read_phase(stored_phase, text)
+    return Reason(rule, State(code), text, read_number(since), value, bool(soft), name, phase=phase)
+
+
 def _read_verdict(node: str, data: Mapping[str, Any]) -> Verdict:
-    reasons = tuple(
-        Reason(
-            rule,
-            State(code),
-            clean(str(text)),
-            read_number(since),
-            None if value is None else read_number(value),
-            bool(soft),
-            name,
-        )
-        for key, code, text, since, value, soft in data.get("r", ())
-        for rule, name in [split_key(clean(str(key)))]
-    )
+    entries = data.get("r", ())
+    phases = data.get("p", [None] * len(entries))
+    reasons = tuple(_read_reason(entry, phase) for entry, phase in zip(entries, phases, strict=True))
     layer, blamed = data.get("l"), data.get("b")
     return Verdict(
         node,
@@ -180,7 +199,17 @@ def _read_reach(data: Mapping[str, Any]) -> Reach:
         PingMethod(data["m"]),
         bool(data.get("p")),
         bool(data.get("n")),
+        tcp_failure=_read_tcp_failure(data),
     )
+
+
+def _read_tcp_failure(data: Mapping[str, Any]) -> TcpFailure | None:
+    if "k" not in data:
+        return derive_tcp_failure(str(data.get("e", "")))
+    if data["k"] is None:
+        return None
+    is_refused, port = data["k"]
+    return TcpFailure(bool(is_refused), None if port is None else int(port))
 
 
 # ---- nodes and facts ----

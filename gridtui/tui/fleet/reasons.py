@@ -47,7 +47,7 @@ def list_causes(status: Status, state: DisplayState) -> list[str]:
     if state.kind is StateKind.PENDING or status.reach.needs_login:
         return [format_cause(status.reach.error) or "waiting for the first reply"]
     if status.reach.failed is not None and status.reach.error:
-        return [format_cause(describe_outage(status.reach.failed, status.reach.error))]
+        return [format_cause(describe_outage(status.reach))]
     return [format_cause(reason.text) for reason in verdict.reasons[: 1 if state.no_data else None]]
 
 

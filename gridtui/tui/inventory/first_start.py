@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, cast
 from ...errors import GridtuiError, HostKeyChanged, HostKeyUnknown
 from ...model import Layer
 from ...settings import config_folder
+from ...ssh.errors import HostKeyMissing
 from ..context import DashboardContext
 from ..kit.text import plain, plural
 
@@ -85,8 +85,10 @@ class FirstStart:
         return keys
 
     def _name_host(self, key: NewHostKey, node: str) -> str:
-        jump = re.match(r"jump host (\S+): ", self._fleet.live.status(node).reach.error)
-        return key.host if (name := jump[1] if jump else node) == key.host else f"{name} ({key.host})"
+        error = self._fleet.live.get_setup_error(node)
+        jump_host = error.jump_host if isinstance(error, HostKeyMissing) else ""
+        name = jump_host or node
+        return key.host if name == key.host else f"{name} ({key.host})"
 
     def ask_again(self, name: str) -> bool:
         """Open the dialog if this node waits for it. Returns whether it does."""

@@ -19,10 +19,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from gridtui.cli.formats import FORMATS, render
 from gridtui.cli.formats.prometheus import metric_name
-from gridtui.errors import HostKeyChanged, HostKeyUnknown, LoginError, SshError
+from gridtui.errors import HostKeyChanged, LoginError, SshError
 from gridtui.model import Layer, Reach, Reason, State, Verdict
 from gridtui.model.metrics import METRICS
 from gridtui.monitor.health import CheckReport, NodeReport
+from gridtui.ssh.errors import HostKeyMissing
 
 NOW = 1_800_000_000.0
 
@@ -255,10 +256,12 @@ def refused(name: str, error: SshError) -> NodeReport:
 
 
 def no_key(name: str) -> SshError:
-    return HostKeyUnknown(
+    error = HostKeyMissing(
         f"the ED25519 host key SHA256:{name}+x/ of 127.0.0.{len(name)} is not in known_hosts",
         hint=f"add it with `ssh-keyscan {name} >> known_hosts`, or set ssh.host_keys to accept-new",
     )
+    error.can_accept = True
+    return error
 
 
 def changed_key(name: str) -> SshError:

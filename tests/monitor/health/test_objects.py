@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from gridtui.errors import SettingsError
-from gridtui.model import CustomCheck, Layer, Node, Reach, Reading
+from gridtui.model import CustomCheck, Layer, Node, Reach, Reading, TcpFailure
 from gridtui.monitor.health import HealthState, Observation, evaluate, has_changed, parse_thresholds, rules_for
 from gridtui.monitor.health.evaluation import drop_unmeasured
 from gridtui.monitor.health.messages import describe_outage
@@ -112,14 +112,13 @@ def test_invalid_objects(key, error):
 
 
 @pytest.mark.parametrize(
-    ("layer", "error", "text"),
+    ("layer", "failure", "text"),
     [
-        (Layer.ICMP, "192.0.2.4 port 22: no answer within 1.3 s", "no reply to ping or SSH"),
-        (Layer.ICMP, "ada@web4:22: no route to host; the node is off", "no reply to ping or SSH"),
-        (Layer.TCP, "ada@web4:22: no TCP connection within 5 s; the node is off", "no reply to SSH"),
-        (Layer.TCP, "ada@web4:2222: connection refused; is sshd", "connection refused; is sshd running on port 2222?"),
-        (Layer.ICMP, "web4: no such host name", "web4: no such host name"),
+        (Layer.ICMP, TcpFailure(is_refused=False), "no reply to ping or SSH"),
+        (Layer.TCP, TcpFailure(is_refused=False), "no reply to SSH"),
+        (Layer.TCP, TcpFailure(is_refused=True, port=2222), "connection refused; is sshd running on port 2222?"),
+        (Layer.ICMP, None, "the error"),
     ],
 )
-def test_outages_in_everyday_words(layer, error, text):
-    assert describe_outage(layer, error) == text
+def test_outages_in_everyday_words(layer, failure, text):
+    assert describe_outage(Reach(0, layer, "the error", tcp_failure=failure)) == text

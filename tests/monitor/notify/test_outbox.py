@@ -12,9 +12,8 @@ from gridtui import inventory
 from gridtui._base import store
 from gridtui._base.watch_socket import identify
 from gridtui.errors import SettingsError
-from gridtui.model import Layer, Mute, MuteKind, Reason, State, Verdict
+from gridtui.model import Layer, Mute, MuteKind, Reason, ReasonPhase, State, Verdict
 from gridtui.monitor.health import CONTROLLER, CheckReport, NodeReport
-from gridtui.monitor.health.messages import describe_recovery
 from gridtui.monitor.health.policies import evaluate_policies, parse_policy
 from gridtui.monitor.notify import Outbox, diagnose
 from gridtui.monitor.notify.alerts import find_problems
@@ -128,7 +127,8 @@ def test_a_worse_state_alerts_again_and_the_end_of_a_mute_does_not(site):
 
 
 def test_a_problem_that_is_already_ending_is_no_news(site):
-    assert site.lines(disk("n001", text=describe_recovery("disk", None, "/ is 91 % full", 1, 2))) == []
+    reason = Reason("disk", State.WARNING, "fine again", NOON, phase=ReasonPhase.RECOVERING)
+    assert site.lines(replace(disk("n001"), reasons=(reason,))) == []
     assert site.lines() == []
 
 

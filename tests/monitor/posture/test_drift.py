@@ -78,9 +78,9 @@ def test_a_removed_firewall() -> None:
 @pytest.mark.parametrize(
     ("before", "after"),
     [
-        (replace(GOOD, firewall=Unsupported(NEEDS_ROOT)), replace(GOOD, firewall=Firewall(False, False))),
-        (GOOD, replace(GOOD, firewall=Unsupported(NEEDS_ROOT))),
-        (replace(GOOD, firewall=Firewall(False, False)), replace(GOOD, firewall=Unsupported(NEEDS_ROOT))),
+        (replace(GOOD, firewall=NEEDS_ROOT), replace(GOOD, firewall=Firewall(False, False))),
+        (GOOD, replace(GOOD, firewall=NEEDS_ROOT)),
+        (replace(GOOD, firewall=Firewall(False, False)), replace(GOOD, firewall=NEEDS_ROOT)),
         (GOOD, replace(GOOD, ports=Unsupported("gone"))),
         (replace(GOOD, ports=Unsupported("gone")), GOOD),
         (GOOD, replace(GOOD, sshd=Sshd({"port": "22"}, False))),

@@ -173,7 +173,7 @@ def test_an_empty_scan_is_all_unknown() -> None:
 
 
 def test_unknown_lowers_the_confidence_and_not_the_score() -> None:
-    made = posture.assess("n", replace(GOOD, firewall=Unsupported(NEEDS_ROOT), sshd=Unsupported("broken")))
+    made = posture.assess("n", replace(GOOD, firewall=NEEDS_ROOT, sshd=Unsupported("broken")))
     assert made.score == 100
     total = sum(check.weight for check in CHECKS)
     lost = sum(check.weight for check in CHECKS if check.id.startswith(("ssh-", "firewall")))

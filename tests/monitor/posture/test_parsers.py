@@ -7,7 +7,15 @@ import pytest
 from gridtui.model import Unsupported
 from gridtui.monitor.posture import network, packages, sshd, system
 from gridtui.monitor.posture.model import ListeningPort
-from gridtui.monitor.posture.scan import AccessControl, AutomaticUpdates, Firewall, NotApplicable, Sshd, Updates
+from gridtui.monitor.posture.scan import (
+    NEEDS_ROOT,
+    AccessControl,
+    AutomaticUpdates,
+    Firewall,
+    NotApplicable,
+    Sshd,
+    Updates,
+)
 
 
 @pytest.mark.parametrize(
@@ -130,7 +138,7 @@ def test_a_file_that_cannot_be_read_leaves_what_follows_unknown() -> None:
     text = b"file /etc/ssh/sshd_config\n Include /etc/ssh/sshd_config.d/*.conf\n X11Forwarding no\nfile /etc/ssh/sshd_config.d/a.conf\nunreadable"
     found = sshd.read({"sshd.files": text})
     assert isinstance(found, Sshd) and not found.settings
-    assert sshd.read({"sshd.files": b"file /etc/ssh/sshd_config\nunreadable"}) == Unsupported("needs root")
+    assert sshd.read({"sshd.files": b"file /etc/ssh/sshd_config\nunreadable"}) == NEEDS_ROOT
     assert sshd.read({"sshd.none": b""}) == NotApplicable("no sshd")
     assert isinstance(sshd.read({"sshd.effective": b"nonsense"}), Unsupported)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.model import Sample, Unsupported
+from gridtui.model import Obstacle, Sample, Unsupported
 from gridtui.monitor.probes import COMMAND, Block, Decoder, Sampler, Tier, new_nonce, script
 from gridtui.monitor.probes.filesystems import FileSystem, find_unmeasured
 from gridtui.monitor.probes.oom import OomKills
@@ -233,7 +233,7 @@ def test_a_hung_probe_can_be_skipped() -> None:
         block, sent = here.block(Tier.SLOW)
         sample = here.reading.sample(block, time.time(), sent)
     assert not {"filesystems", "gpus.nvidia"} & set(block.sections)
-    assert sample.parts["filesystems"] == Unsupported("skipped")
+    assert sample.parts["filesystems"] == Unsupported("skipped", obstacle=Obstacle.SKIPPED)
     assert "disk" not in sample.metrics
     assert "users.who" in block.sections
 
