@@ -107,8 +107,10 @@ class InteractiveLogins:
             # One typed method only, or ssh would ask again after a wrong answer.
             if len(typed) == len(TYPED_METHODS):
                 methods = typed[:1]
+            elif typed or not proves:
+                methods = allowed
             else:
-                methods = allowed if typed or not proves else []
+                methods = []
             try:
                 return await self._start(node, route, path, ask, methods, proves)
             except LoginError as error:

@@ -94,7 +94,7 @@ def test_unknown_and_changed_keys_are_distinguished(
 ) -> None:
     verdict = trust(text, tmp_path)
     assert not verdict.verify_key(KEY)
-    assert type(verdict.error) is kind
+    assert isinstance(verdict.error, kind)
     assert says in str(verdict.error)
     assert verdict.error.fingerprint == KEY.get_fingerprint()
 

@@ -15,6 +15,7 @@ from gridtui.model import Layer, Node
 from gridtui.monitor import examine
 from gridtui.push import TransferOptions, TransferPlan, TransferRun
 from gridtui.ssh import Pool, refusals
+from gridtui.ssh.errors import LoginDenied
 from gridtui.ssh.masters import ControlMasters, MasterConnection, translate_ssh_error
 
 from .fixtures import MakeSshd
@@ -111,7 +112,7 @@ CLOSED = "Connection closed by 198.18.0.11 port 22\n"
         (BANNER + CLOSED, LoginTimeout, "the connection ended during the login"),
         (
             BANNER + "u@198.18.0.11: Permission denied (publickey,password).\n",
-            LoginError,
+            LoginDenied,
             "permission denied (publickey,password); keys with a passphrase",
         ),
         (

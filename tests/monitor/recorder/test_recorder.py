@@ -78,9 +78,9 @@ async def test_an_outage_of_the_source_is_recorded(tmp_path: Path, monkeypatch: 
     await field.slot(3)
     with monkeypatch.context() as patch:
         patch.setattr(field, "status", lambda name: unknown)
-        recorder.add_event(MessageLogged(field.now, None, "this machine: cannot query Prometheus", alarm=True))
+        recorder.add_event(MessageLogged(field.now, None, "cannot query Prometheus", is_controller_verdict=True))
         await field.slot(3)
-    recorder.add_event(MessageLogged(field.now, None, "this machine: resolved"))
+    recorder.add_event(MessageLogged(field.now, None, "resolved", is_controller_verdict=True))
     await field.slot(3)
     await recorder.close()
     with Recording.open(tmp_path / "a.db") as recording:
