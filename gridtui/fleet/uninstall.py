@@ -395,8 +395,6 @@ def _list_steps(removal: Removal) -> list[str]:
         steps.append(f"undoes the playbooks: {', '.join(removal.playbooks)}")
     if removal.packages:
         steps.append(f"removes the packages that they have installed: {', '.join(removal.packages)}")
-    if names := removal.removed_accounts:
-        steps.append(f"removes the account {', '.join(names)}; if its home has other files, they are kept as a backup")
     if removal.has_own_files or removal.playbooks:
         steps.append("removes gridtui's files in /var/lib and /etc")
     return steps
@@ -404,6 +402,8 @@ def _list_steps(removal: Removal) -> list[str]:
 
 def _list_warnings(removal: Removal) -> list[str]:
     warnings = [f"loses {protection}" for protection in removal.losses]
+    if accounts := ", ".join(removal.removed_accounts):
+        warnings.append(f"loses the account {accounts}; if its home has other files, they are kept as a backup")
     with_key = [account.name for account in removal.accounts if account.has_key]
     if with_key:
         warnings.append(f"loses the dedicated key of {', '.join(with_key)}: your cron and watch can no longer log in")

@@ -65,7 +65,6 @@ class JobView:
         self._selector = selector
         self._get_executor = get_executor
         self.hold_connections = access.hold_connections
-        self.require_writable = access.require_writable
         self.candidates = selector.candidates
         self.judges_health = False
         """Whether `monitoring` also starts the fleet's own monitor if placement does not need it."""

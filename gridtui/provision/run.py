@@ -198,8 +198,8 @@ class ProvisionRun:
 
     async def _confirm(self) -> None:
         losses = [loss for node_run in self._unfinished() for loss in node_run.losses]
-        should_ask = bool(losses) and not self._stop.count
-        if should_ask and self._confirm_losses and not await self._confirm_losses(losses):
+        is_stopped = self._stop.count > 0
+        if losses and not is_stopped and self._confirm_losses and not await self._confirm_losses(losses):
             cause = Cause.STOPPED if self._stop.count else Cause.DECLINED  # Ctrl-C also ends the question
             for node_run in self._unfinished():
                 node_run.finish(ProvisionStatus.SKIPPED, DECLINED, cause=cause)

@@ -129,7 +129,7 @@ def test_a_dry_run_lists_a_dangerous_deletion_and_fails_like_the_real_run(
     done = program.run("-i", inventory, *words)
     assert done.status == 2, done
     assert "*deleting old" in done.json["results"][0]["changes"]
-    assert done.stderr.endswith("add --yes-delete to confirm\ndry run: nothing was changed\n")
+    assert done.stderr.endswith("needs a confirmation, or --yes-delete\ndry run: nothing was changed\n")
 
 
 @pytest.mark.invariant

@@ -174,11 +174,7 @@ def _confirm_delete(plan: TransferPlan, dangers: Sequence[str]) -> None:
     from .. import prompts
 
     if not (prompts.has_terminal() and prompts.confirm_by_typing("\n".join(dangers), plan.destination)):
-        raise _refuse_delete(dangers)
-
-
-def _refuse_delete(dangers: Sequence[str]) -> UsageError:
-    return UsageError("; ".join(dangers), hint="add --yes-delete to confirm")
+        raise UsageError("; ".join(dangers), hint="add --yes-delete to confirm")
 
 
 async def run_transfer(
@@ -195,7 +191,7 @@ async def run_transfer(
     A dry run reports the `dangers` that the real run would ask about.
     """
     from ...push import Direction, SftpMode
-    from .. import prompts, transfer_output
+    from .. import transfer_output
 
     where, exclude = values["where"], values["exclude"]
     names = await choose_nodes(fleet, where, exclude)
@@ -232,12 +228,8 @@ async def run_transfer(
     results = list(outcomes.values())
     transfer_output.print_summary(results, seconds, fleet.fold, dry_run=plan.options.dry_run)
     transfer_output.print_fixes(context, results, fleet.fold)
-    status = exits.choose_status({result.status for result in results})
-    if dangers and prompts.has_terminal():
-        output.warning(f"{'; '.join(dangers)}; the real run will ask for confirmation")
-    elif dangers:
-        output.error(_refuse_delete(dangers))
-        status = exits.USAGE
+    if dangers:
+        output.warning(f"{'; '.join(dangers)}; the real run needs a confirmation, or --yes-delete")
     if plan.options.dry_run:
         output.note_dry_run()
-    return interrupts.status if interrupts.stop.count else status
+    return interrupts.status if interrupts.stop.count else exits.choose_status({result.status for result in results})

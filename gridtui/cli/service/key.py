@@ -19,6 +19,7 @@ from ...model import Node, clean
 from ...ops import service_key
 from ...settings import SERVICE_VARIABLE, get_service_key
 from ...ssh import portable
+from ...ssh.errors import HostKeyMissing
 from .. import output, prompts
 from ..base import CliContext, run
 from .trial import JUMP_HOST, TIMEOUT, list_logins
@@ -32,8 +33,16 @@ _STORED_OPTIONS = ("config", "proxyjump", "userknownhostsfile", "hostkeyalias", 
 """Others, such as ProxyCommand, may contain secrets."""
 
 
-def offer_key(fleet: FleetCore, logins: Mapping[str, Node], interactive: bool) -> dict[str, str]:
-    """Add the key to these logins, if the user agrees or has agreed for this inventory's nodes. Return each one's error, or ''."""
+def offer_key(
+    fleet: FleetCore,
+    logins: Mapping[str, Node],
+    interactive: bool,
+    on_untrusted: Callable[[Node], None] = lambda node: None,
+) -> dict[str, str]:
+    """Add the key to these logins, if the user agrees or has agreed for this inventory's nodes. Return each one's error, or ''.
+
+    `on_untrusted` gets each login whose host key is unknown.
+    """
     if fleet.settings.guard.read_only:
         output.note("no dedicated key is offered in read-only mode")
         return {}
@@ -55,7 +64,7 @@ def offer_key(fleet: FleetCore, logins: Mapping[str, Node], interactive: bool) -
             record["logins"] += [entry for entry in map(_describe_login, nodes) if entry not in record["logins"]]
             store.write_json(path.with_suffix(".json"), record)
 
-        errors = run(_change_logins(fleet, list(logins.values()), True, on_connected))
+        errors = run(_change_logins(fleet, list(logins.values()), True, on_connected, on_untrusted))
         if is_new and not record["logins"]:  # the service would offer a key that no node accepts
             path.unlink()
             path.with_suffix(".json").unlink(missing_ok=True)
@@ -98,6 +107,7 @@ async def _change_logins(
     nodes: Sequence[Node],
     add: bool,
     on_connected: Callable[[Sequence[Node]], None] = lambda nodes: None,
+    on_untrusted: Callable[[Node], None] = lambda node: None,
 ) -> list[str]:
     """Add or remove the key, print the result, and return each login's error, or ''."""
     public_key = service_key.read_public_key()
@@ -109,6 +119,8 @@ async def _change_logins(
         try:
             await pool.connect(node)
         except SshError as error:
+            if isinstance(error, HostKeyMissing):
+                on_untrusted(node)
             return error.message
         return ""
 

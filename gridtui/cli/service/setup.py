@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING
 
 from ...errors import UsageError
 from ...inventory import fold
+from ...model import Node
 from ...monitor.notify import services
 from ...settings import NotifySettings
 from .. import exits, output, prompts
 from ..base import run
-from .trial import JUMP_HOST, UNKNOWN_HOST, Service, TrialLogin, list_logins, run_trial
+from .trial import JUMP_HOST, Service, TrialLogin, list_logins, run_trial
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
@@ -51,10 +52,11 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
         if any(login.is_forwarding_refused for login in result.logins.values()):
             keyless |= {name for name in result.logins if name.startswith(JUMP_HOST)}
         logins = {name: node for name, node in list_logins(fleet, service.jobs).items() if name in keyless}
-        errors = offer_key(fleet, logins, interactive)
-        result.logins |= {
-            name: TrialLogin("untrusted", error) for name, error in errors.items() if UNKNOWN_HOST in error
-        }
+        untrusted: list[Node] = []
+        errors = offer_key(fleet, logins, interactive, untrusted.append)
+        for name, node in logins.items():
+            if node in untrusted:
+                result.logins[name] = TrialLogin("untrusted", errors[name])
         if changed := [name for name, error in errors.items() if not error]:
             second = run_trial(service, only=changed)  # the others would be rejected again
             result.logins, result.error = result.logins | second.logins, second.error

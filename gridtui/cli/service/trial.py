@@ -30,7 +30,6 @@ TIMEOUT = 60.0
 MAX_RUNTIME = 300
 JUMP_HOST = "jump host "
 """How the name of a jump host begins. The names of nodes have no spaces."""
-UNKNOWN_HOST = "is not in known_hosts"
 
 
 @dataclass(frozen=True, slots=True)

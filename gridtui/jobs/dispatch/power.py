@@ -18,7 +18,7 @@ from ...monitor.network import Machine
 from ...ops.network.power import Sleep, Wake, read_period
 from ...ops.outcome import Status
 from ..model import Needs, ReadyJobs
-from ..placement import PENDING_REASONS, limit_obstacle
+from ..placement import limit_obstacle
 from ..placement.offers import configured_slots
 from ..placement.rules import array_allowance, find_obstacles, hours_obstacle
 from .context import DispatchContext, loop_time
@@ -119,7 +119,7 @@ class PowerStep:
             if self._is_off(node) and not (node.name in restrictions and restrictions[node.name].closed(now))
         }
         # A node that is about to offer its resources counts like one that is being woken.
-        coming = {name for name, offer in offers.items() if offer.closed in PENDING_REASONS} | self._waking
+        coming = {name for name, offer in offers.items() if offer.is_pending} | self._waking
         for submission in sorted(waiting, key=lambda other: (-other.priority, other.submitted))[:_MAX_SUBMISSIONS]:
             spec, allowed = submission.spec, array_allowance(submission)
             if limit_obstacle(submission, self._place_step.licences()) or (
