@@ -17,7 +17,7 @@ from ..errors import Cause, GridtuiError
 from ..exec.scripts import read_script
 from ..jobs.cleaning import build_cleanup, find_awaited_nodes
 from ..jobs.jobs import Jobs
-from ..model import clean
+from ..model import Node, clean
 from ..ops import service_key
 from ..ops.handles import NodeBatch, NodeHandle
 from ..ops.operation import LineKind, Operation, PlanLine
@@ -47,6 +47,8 @@ _SCRIPT = Path(__file__).with_suffix(".sh")
 _ACCOUNT = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 """Names from a node become variables of Ansible, which would evaluate a template in them."""
 _JOB_USES = ("job", "backlog", "result")
+_FALSE = ("false", "no", "off", "0")
+"""As in Ansible."""
 _MAX_REASONS = 3
 _REFUSED = 75
 """The exit status with which the cleanup says that jobs need its files."""
@@ -78,6 +80,9 @@ class Removal:
     playbooks: tuple[str, ...] = ()
     """In the order of their undo."""
     packages: tuple[str, ...] = ()
+    """Those that the playbooks have installed."""
+    dependencies: frozenset[str] = frozenset()
+    """Those of `packages` that only came with the others."""
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
     shared_homes: tuple[str, ...] = ()
@@ -163,7 +168,7 @@ class Uninstall(Operation[Removal]):
         needs_root = bool(login["needs_root"])
         system = await _ask(node, "inspect_system", root=True) if needs_root else _parse_reply(b"")
         _require_no_change(system)
-        removal = _build_removal(login, system)
+        removal = _build_removal(node.entry, login, system)
         accounts = [await self._inspect_account(node, account) for account in removal.accounts]
         removal = replace(removal, accounts=tuple(accounts))
         if removal.has_work:
@@ -313,8 +318,8 @@ async def _add_leftovers(node: NodeHandle, removal: Removal) -> Removal:
 
 
 def _require_no_change(system: _Reply) -> None:
-    if system["upgrading"]:
-        raise SkipError("an upgrade is running; fix: wait for its end", cause=Cause.IN_USE)
+    if system["running"]:
+        raise SkipError(f"{system['running'][0]} is running; fix: wait for its end", cause=Cause.IN_USE)
     if system["armed"]:
         message = f"the change {system['armed'][0]} is not confirmed; fix: gridtui playbook confirm, or rollback"
         raise SkipError(message, cause=Cause.IN_USE)
@@ -333,7 +338,7 @@ async def _require_no_jobs(node: NodeHandle, removal: Removal) -> None:
         raise SkipError(message, cause=Cause.IN_USE)
 
 
-def _build_removal(login: _Reply, system: _Reply) -> Removal:
+def _build_removal(node: Node, login: _Reply, system: _Reply) -> Removal:
     """Raises GridtuiError for a reply that makes no sense."""
     names = [*login["login"], *system["account"], *system["grid_user"]]
     if len(login["login"]) != 1 or not all(map(_ACCOUNT.fullmatch, names[1:])):
@@ -356,7 +361,10 @@ def _build_removal(login: _Reply, system: _Reply) -> Removal:
         removal = removal.keep_playbook("base", f"it has set up the account of the person {min(people)}")
     if set(login["interface"]).intersection(system["mesh_interface"]):
         removal = removal.keep_playbook("mesh", "this login comes through it; fix: uninstall over another address")
-    return replace(removal, packages=_list_packages(system, removal.playbooks))
+    if node.job_user in removal.removed_accounts:
+        advice = f"gridtui_job_user in your inventory; remove it, because jobs cannot log in as {node.job_user}"
+        removal = replace(removal, keeps=(*removal.keeps, advice))
+    return _add_packages(removal, node, system)
 
 
 def _list_accounts(login: str, job_logins: Sequence[str], created: Sequence[str]) -> tuple[Account, ...]:
@@ -365,22 +373,24 @@ def _list_accounts(login: str, job_logins: Sequence[str], created: Sequence[str]
     return (*accounts, Account(login))
 
 
-def _list_packages(system: _Reply, playbooks: Sequence[str]) -> tuple[str, ...]:
-    """Return the packages that these playbooks have installed."""
-    packages = set()
+def _add_packages(removal: Removal, node: Node, system: _Reply) -> Removal:
+    installed = set()
     for line in system["package"]:
         playbook, _, package = line.partition(" ")
-        if playbook in playbooks:
-            packages.add(package)
-    return tuple(sorted(packages - {"sudo"}))
+        if playbook in removal.playbooks:
+            installed.add(package)
+    if installed and str(node.vars.get("gridtui_remove_packages")).lower() in _FALSE:
+        return replace(removal, keeps=(*removal.keeps, "the packages, because gridtui_remove_packages is false"))
+    if "sudo" in installed:
+        installed.remove("sudo")
+        removal = replace(removal, keeps=(*removal.keeps, "the package sudo"))
+    return replace(removal, packages=tuple(sorted(installed)), dependencies=frozenset(installed - {*system["wanted"]}))
 
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:
     keeps = [f"the login {login}, with your keys"]
     if people := system["person"]:
         keeps.append(f"the accounts, homes, keys, rights and locks of the playbook users: {', '.join(people)}")
-    if any(line.endswith(" sudo") for line in system["package"]):
-        keeps.append("the package sudo")
     others = {*system["playbook"], *system["own_playbook"]} - {*UNDO_ORDER, "users"}
     if others:
         keeps.append(f"the changes of your own playbooks: {', '.join(sorted(others))}")
@@ -394,10 +404,18 @@ def _list_steps(removal: Removal) -> list[str]:
     if removal.playbooks:
         steps.append(f"undoes the playbooks: {', '.join(removal.playbooks)}")
     if removal.packages:
-        steps.append(f"removes the packages that they have installed: {', '.join(removal.packages)}")
+        steps.append(_describe_packages(removal))
     if removal.has_own_files or removal.playbooks:
         steps.append("removes gridtui's files in /var/lib and /etc")
     return steps
+
+
+def _describe_packages(removal: Removal) -> str:
+    names = [name for name in removal.packages if name not in removal.dependencies]
+    if removal.dependencies:
+        names.append(f"{len(removal.dependencies)} that came with them")
+    escape = "to keep them, set gridtui_remove_packages: false"
+    return f"removes the packages that they have installed: {', '.join(names)}; {escape}"
 
 
 def _list_warnings(removal: Removal) -> list[str]:

@@ -17,6 +17,7 @@ export LC_ALL PATH
 STATE=/var/lib/gridtui
 RECORDS=$STATE/record
 UPGRADE=/var/lib/gridtui-upgrade
+PROVISION_LOCK=/run/gridtui-provision.lock
 
 fail() {
     echo "$1" >&2
@@ -29,7 +30,7 @@ list_own_files() {
     for path in \
         "$STATE/applied" "$STATE/changes" "$STATE/count" "$STATE"/guard "$STATE"/guard.* "$STATE"/proof.* \
         "$STATE/firewall" "$STATE/hold-kernels" "$STATE/ids" "$STATE/reboot-window" \
-        "$UPGRADE" /var/lib/apt/lists/gridtui-refreshed /run/gridtui-upgrade /run/gridtui-provision.lock; do
+        "$UPGRADE" /var/lib/apt/lists/gridtui-refreshed /run/gridtui-upgrade "$PROVISION_LOCK"; do
         if [ -e "$path" ]; then
             echo "$path"
         fi
@@ -85,6 +86,7 @@ inspect_records() {
             record=${record%/}
             echo "playbook ${record##*/}"
             print_file "package ${record##*/}" "$record/packages"
+            print_file wanted "$record/wanted"
         fi
     done
 }
@@ -121,13 +123,20 @@ is_upgrading() {
     kill -0 "$pid" 2>/dev/null
 }
 
+is_provisioning() {
+    [ -e "$PROVISION_LOCK" ] && command -v flock >/dev/null && ! flock -n "$PROVISION_LOCK" true
+}
+
 inspect_system() {
     local path
     inspect_records
     inspect_accounts
     find_armed_change
     if is_upgrading; then
-        echo 'upgrading yes'
+        echo 'running an upgrade'
+    fi
+    if is_provisioning; then
+        echo 'running gridtui provision'
     fi
     # The names are the keys on the second level of the file.
     sed -n 's/^  "\(.*\)": {.*/person \1/p' "$STATE/users.json" 2>/dev/null
@@ -164,7 +173,7 @@ prepare() {
 }
 
 remove() {
-    if [ -n "$(find_armed_change)" ] || is_upgrading; then
+    if [ -n "$(find_armed_change)" ] || is_upgrading || is_provisioning; then
         fail 'another change has started on it; fix: repeat this command when that has ended'
     fi
     list_own_files | xargs -r rm -rf -- || exit

@@ -1,0 +1,118 @@
+"""`gridtui uninstall` on a hardened node whose sudo asks for a password. The tests of this module build on each other."""
+
+import json
+import signal
+import subprocess
+
+import pytest
+
+from tests.waiting import until
+
+from ..program import Program
+from .chores import PASSWORD, sh
+
+pytestmark = [pytest.mark.invariant, pytest.mark.timeout(200)]
+
+_DESCRIBE = """
+find /etc /home /usr/local /usr/libexec /dev/shm -xdev
+find /var/lib -path "*gridtui*"
+getent passwd
+getent group
+dpkg-query -W
+cat /home/*/.ssh/authorized_keys
+sshd -T
+"""
+
+
+class Site:
+    def __init__(self, lab, program):
+        self.lab = lab
+        self.program = program
+        self.before = set()
+
+    def start(self, *words, sudo=True):
+        options = ("--become-password-fd", "0") if sudo else ()
+        password = self.program.folder / "password"
+        password.write_text(PASSWORD)
+        with password.open() as stdin:
+            sources = "-i", self.lab.inventory, "-i", self.program.folder / "variables.yaml"
+            return self.program.start(*sources, *words, *options, stdin=stdin, cwd=self.program.home)
+
+    def run(self, *words, sudo=True, status=0):
+        done = self.start(*words, sudo=sudo).wait()
+        assert done.status == status, done
+        return done
+
+    def describe(self):
+        return set(sh(self.lab, "node1", _DESCRIBE).splitlines())
+
+
+def create_key(path):
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "", "-f", path], check=True)
+    return path.with_name(f"{path.name}.pub").read_text().strip()
+
+
+@pytest.fixture(scope="module")
+def site(lab, tmp_path_factory):
+    with Program(tmp_path_factory.mktemp("uninstall")) as program:
+        site = Site(lab, program)
+        own_key = sh(lab, "node1", "cat /home/lab/.ssh/authorized_keys").strip()
+        sh(lab, "node1", f"echo lab:{PASSWORD} | chpasswd; echo 'lab ALL=(ALL) ALL' >/etc/sudoers.d/lab")
+        sh(lab, "node1", "userdel -r grid")
+        variables = {
+            "gridtui_job_user": "grid",
+            "base_authorized_keys": [own_key],
+            "gridtui_users": [{"name": "ada", "keys": [create_key(program.folder / "ada")]}],
+            "ssh_state": "present",  # it would turn an undo into a normal run
+        }
+        (program.folder / "variables.yaml").write_text(json.dumps({"all": {"vars": variables}}))
+        site.run("playbook", "run", "users", "-w", "node1", "--yes")
+        site.run("clean", "node1", sudo=False)
+        site.before = site.describe()
+        site.run("playbook", "run", "base", "ssh", "-w", "node1", "--yes")
+        yield site
+
+
+def test_it_refuses_while_a_result_is_not_fetched(site):
+    site.run("job", "submit", "-w", "node1", "--wait", "--", "echo 42 >answer", sudo=False)
+    assert "gridtui job fetch 1" in site.run("uninstall", "node1", "--yes", status=1).stdout
+    assert "/etc/ssh/sshd_config.d/00-gridtui.conf" in site.describe()
+    site.run("job", "fetch", "1", sudo=False)
+    assert (site.program.home / "job-1/answer").read_text() == "42\n"
+
+
+def test_it_refuses_while_a_job_waits_or_someone_works_in_the_account(site):
+    site.run("job", "submit", "-w", "node1", "--", "true", sudo=False)
+    assert "job 2 waits" in site.run("uninstall", "node1", "--yes", status=1).stdout
+    site.run("job", "cancel", "2", sudo=False)
+    sh(site.lab, "node1", "systemd-run --unit=work --uid=grid sh -c 'while :; do :; done'")
+    try:
+        assert "in use: grid runs" in site.run("uninstall", "node1", "--yes", status=1).stdout
+    finally:
+        sh(site.lab, "node1", "systemctl stop work")
+
+
+def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
+    key = site.program.state / "gridtui/service-key"
+    public_key = create_key(key)
+    login = {"name": "node1", "address": site.lab.node("node1").address, "user": "lab"}
+    key.with_suffix(".json").write_text(json.dumps({"schema": 1, "inventories": [], "logins": [login]}))
+    sh(site.lab, "node1", f"echo 'restrict {public_key} gridtui-service' >>/home/lab/.ssh/authorized_keys")
+
+    (plan,) = site.run("uninstall", "node1", "--dry-run", "--json").json["nodes"]
+    assert (plan["playbooks"], plan["accounts"]) == (["ssh", "base"], ["grid"])
+    assert "SSH hardening" in plan["loses"][0]
+
+    running = site.start("uninstall", "node1", "--yes")
+    until(lambda: "witness" not in sh(site.lab, "node1", "ls /home/lab/.local/state/gridtui || :"))
+    running.send(signal.SIGINT)
+    assert running.wait().status == 130
+
+    assert "node1: uninstalled; left: /var/lib/gridtui/users.json\n" in site.run("uninstall", "node1", "--yes").stdout
+    assert {line for line in site.describe() ^ site.before if not line.endswith("-")} == set()  # shadow's backups
+    assert json.loads(key.with_suffix(".json").read_text())["logins"] == []
+
+
+def test_a_second_run_and_clean_find_nothing(site):
+    assert site.run("uninstall", "node1", "--yes").stdout.startswith("node1: nothing to remove")
+    assert "nothing to remove" in site.run("clean", "node1", sudo=False).stdout
