@@ -111,6 +111,7 @@ class _Run(Generic[Value]):
         if not self._operation.changes:
             return self._outcomes
 
+        plans = self._operation.sort_plans(plans)
         due = self._operation.list_due(plans)
         if confirm and not await confirm(plans):
             for plan in due:

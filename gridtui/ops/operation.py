@@ -64,8 +64,12 @@ class Operation(Generic[Value]):
         """Return the plans of all nodes, in the order of the results. A GridtuiError refuses the whole run."""
         return await batch.inspect(self.inspect)
 
+    def sort_plans(self, plans: Sequence[Outcome[Value]]) -> Sequence[Outcome[Value]]:
+        """Return the plans in the order in which the user reads them, and in which their nodes start."""
+        return plans
+
     def list_due(self, plans: Sequence[Outcome[Value]]) -> list[Outcome[Value]]:
-        """Return the plans that have work, in the order in which they start."""
+        """Return the plans that have work."""
         return [plan for plan in plans if plan.status is Status.PLANNED]
 
     async def apply_all(self, batch: NodeBatch[Value]) -> None:

@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from .._base.fanout import Fold
 from ..errors import Cause, GridtuiError
 from ..playbooks import invocation
 from . import audit
@@ -85,14 +84,15 @@ class InstallUpdates(Operation[UpgradeState]):
         is_due = plan.has_work or state.may_reboot
         return _build_outcome(node, Status.PLANNED if is_due else Status.OK, state)
 
-    def list_due(self, plans: Sequence[UpgradeOutcome]) -> list[UpgradeOutcome]:
+    def sort_plans(self, plans: Sequence[UpgradeOutcome]) -> list[UpgradeOutcome]:
         """Nodes on which the last upgrade went wrong come first, so that a fault does not spread. Gateways come last."""
 
         def rank(outcome: UpgradeOutcome) -> tuple[bool, int, bool]:
             plan = outcome.require_value().plan
             return not _has_gone_wrong(plan.before), len(self._dependents[outcome.node]), not plan.has_work
 
-        return sorted(super().list_due(plans), key=rank)
+        others = [plan for plan in plans if plan.status is not Status.PLANNED]
+        return sorted(self.list_due(plans), key=rank) + others
 
     # The upgrade
 
@@ -154,10 +154,6 @@ class InstallUpdates(Operation[UpgradeState]):
 
     def summarize(self, outcome: UpgradeOutcome) -> str:
         return UpgradeResult.from_outcome(outcome).summarize()
-
-    def describe_plans(self, plans: Sequence[UpgradeOutcome], fold: Fold) -> list[PlanLine]:
-        others = [plan for plan in plans if plan.status is not Status.PLANNED]
-        return super().describe_plans([*self.list_due(plans), *others], fold)
 
     def list_details(self, plan: UpgradeOutcome) -> list[PlanLine]:
         return list_plan_lines(UpgradeResult.from_outcome(plan))
