@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     _Class = TypeVar("_Class", bound=type)
 
 MOVED = {
+    "fleet.reboots": "fleet.chores", "fleet.upgrades": "fleet.chores",
     "amounts": "model.amounts", "attestation": "monitor.attestation", "audit": "ops.audit",
     "browser": "servers.browser", "descriptors": "_base.descriptors", "discovery": "inventory.discovery",
     "executor": "fleet.executor", "exporter": "servers.exporter", "fanout": "_base.fanout", "files": "ops.files",

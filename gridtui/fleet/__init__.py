@@ -5,7 +5,7 @@ queries, changes              what has an engine of its own; `check` and `gpus` 
 upkeep                        health checks, drains and playbooks, for the operations of `ops`
 uninstall                     the one operation that needs both the job queue and the playbooks
 grid, job, results            `connect_async`; `blocking` makes `connect` of it, with the thread of `loop`
-interface, sync               `Fleet` and `SyncFleet`, the adapters for programs of the first releases
+interface, sync, chores       `Fleet` and `SyncFleet`, the adapters for programs of the first releases
 executor, joblib              Python functions as jobs
 """
 

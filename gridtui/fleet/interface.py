@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from ..inventory import Inventory
     from ..jobs.functions import Environment, JobFuture
     from ..jobs.model import Spec
+    from .chores import Reboots, Updates
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -126,6 +127,18 @@ class Fleet(FleetCore):
     provision = _method(
         "changes", Changes.provision, leave="exclude", told="on_progress", ended="on_result", vouch="confirm_host_keys"
     )
+
+    @property
+    def updates(self) -> Updates:
+        from .chores import Updates
+
+        return Updates(self.operations)
+
+    @property
+    def reboots(self) -> Reboots:
+        from .chores import Reboots
+
+        return Reboots(self.operations)
 
     async def events(self, *, statuses: bool = True) -> AsyncIterator[Event]:
         """Yield new events until `close`. Each caller has its own bounded queue; updates of `statuses` coalesce per node."""

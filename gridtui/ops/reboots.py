@@ -77,6 +77,9 @@ class RebootResult:
     def ok(self) -> bool:
         return self.status in ("planned", "rebooted")
 
+    def is_due(self, when_free: bool) -> bool:
+        return self.ok or (when_free and self.status == "in-use")
+
     def describe(self) -> str:
         outcome = self._describe_outcome()
         return f"{outcome}; {self.warning}" if self.warning else outcome

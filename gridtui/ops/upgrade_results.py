@@ -12,6 +12,8 @@ from .outcome import Outcome, Status
 from .reboots import RebootOutcome, RebootResult
 from .updates import NodeUpdates, PackageChange, Upgrade, UpgradePlan, describe_held_kernels, describe_missing_module
 
+_MAX_NAMES = 5
+
 
 @dataclass(frozen=True, slots=True)
 class UpgradeState:
@@ -36,6 +38,8 @@ UpgradeOutcome = Outcome[UpgradeState]
 
 @dataclass(frozen=True, slots=True)
 class UpgradeResult:
+    """The outcome on one node, as `updates --apply --json` prints it."""
+
     node: str
     status: str
     """`ok` (nothing to install), `planned`, `upgraded`, `running`, `skipped`, `failed` or `unreachable`."""
@@ -73,6 +77,11 @@ class UpgradeResult:
     def may_reboot(self) -> bool:
         return self.reboot is not None and self.reboot.status != "skipped"
 
+    @property
+    def is_due(self) -> bool:
+        """Whether a plan has something to do."""
+        return self.status == "planned" or (self.status == "ok" and self.may_reboot)
+
     def summarize(self) -> str:
         """Return the status for a count of nodes. It is `ok` or `upgraded` only if nothing is left undone."""
         if self.ok or self.status not in ("ok", "upgraded"):
@@ -83,37 +92,64 @@ class UpgradeResult:
     def describe(self) -> str:
         if self.status == "planned" and self.plan:
             return _count_packages(self.plan.install, "upgrade", "install") or "finish the last upgrade"
-        outcome, changes = self.outcome, self.outcome.changes
+        parts = [self._describe_status(), *self._list_surprises(), self._describe_reboot()]
+        return "; ".join(filter(None, parts))
+
+    def _describe_status(self) -> str:
         if self.status in ("ok", "upgraded") and self.plan:
-            nothing = "nothing installed" if self.plan.install else "nothing to install"
-            head = _count_packages(changes, "upgraded", "installed")
-            head = head or ("finished the last upgrade" if self.plan.is_repair else nothing)
-            parts = [head + f", but {self.error}" * bool(self.error)]
-        else:
-            names = ", ".join(change.name for change in changes[:5]) + ", …" * (len(changes) > 5)
-            parts = [": ".join(filter(None, (self.status, self.error))), *[f"changed {names}"] * bool(names)]
+            installed = _describe_installation(self.plan, self.outcome.changes)
+            return f"{installed}, but {self.error}" if self.error else installed
+        status = f"{self.status}: {self.error}" if self.error else self.status
+        names = [change.name for change in self.outcome.changes]
+        if len(names) > _MAX_NAMES:
+            names[_MAX_NAMES:] = ["…"]
+        return f"{status}; changed {', '.join(names)}" if names else status
+
+    def _list_surprises(self) -> Iterable[str]:
+        outcome = self.outcome
         planned = {package.name: package.new for package in self.plan.install} if self.plan else {}
-        parts += [
-            f"got {change.name} {change.new}, not the planned {planned[change.name]}"
-            for change in changes
-            if change.new and planned.get(change.name, change.new) != change.new
-        ]
-        parts += [f"kept your {path.rpartition('.')[0]} (new: {path})" for path in outcome.kept_files]
+        for change in outcome.changes:
+            if change.new and planned.get(change.name, change.new) != change.new:
+                yield f"got {change.name} {change.new}, not the planned {planned[change.name]}"
+        for path in outcome.kept_files:
+            yield f"kept your {path.rpartition('.')[0]} (new: {path})"
         if outcome.stopped_units:
-            parts.append(f"no longer running: {', '.join(outcome.stopped_units)}")
-        parts += [f"removed {change.name}" for change in changes if not change.new]
-        if self.reboot and self.status != "failed":
-            parts.append(self.reboot.describe() if self.reboot.ok else f"not rebooted: {self.reboot.describe()}")
-        elif self.needs_reboot and self.status != "failed":
-            parts.append("needs a reboot")
-        return "; ".join(parts)
+            yield f"no longer running: {', '.join(outcome.stopped_units)}"
+        for change in outcome.changes:
+            if not change.new:
+                yield f"removed {change.name}"
+
+    def _describe_reboot(self) -> str:
+        if self.status == "failed":
+            return ""
+        if self.reboot is None:
+            return "needs a reboot" if self.needs_reboot else ""
+        return self.reboot.describe() if self.reboot.ok else f"not rebooted: {self.reboot.describe()}"
+
+
+def _describe_installation(plan: UpgradePlan, changes: Sequence[PackageChange]) -> str:
+    if counts := _count_packages(changes, "upgraded", "installed"):
+        return counts
+    if plan.is_repair:
+        return "finished the last upgrade"
+    return "nothing installed" if plan.install else "nothing to install"
 
 
 def _count_packages(packages: Sequence[PackageUpdate | PackageChange], upgrade: str, install: str) -> str:
     """Return `upgrade 12 packages, install 1 new`."""
+    upgraded = sum(bool(package.old and package.new) for package in packages)
     new = sum(not package.old for package in packages)
-    old = sum(bool(package.old and package.new) for package in packages)
-    return ", ".join([f"{upgrade} {old} package{'s' * (old > 1)}"] * bool(old) + [f"{install} {new} new"] * bool(new))
+    parts = []
+    if upgraded:
+        noun = "package" if upgraded == 1 else "packages"
+        parts.append(f"{upgrade} {upgraded} {noun}")
+    if new:
+        parts.append(f"{install} {new} new")
+    return ", ".join(parts)
+
+
+def name_package(package: PackageUpdate) -> str:
+    return f"{package.name} (security)" if package.security else package.name
 
 
 def group_packages(reports: Iterable[NodeUpdates]) -> list[tuple[PackageUpdate, list[str]]]:
@@ -164,9 +200,7 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
         "pending": "GPU drivers and what needs them change only with --reboot",
     }
     for state, title in titles.items():
-        if names := [
-            package.name + " (security)" * package.security for package in plan.left if package.state == state
-        ]:
+        if names := [name_package(package) for package in plan.left if package.state == state]:
             yield f"not upgraded ({title}): {', '.join(names)}"
     if plan.driver_hold:
         yield f"the GPU driver is held: {plan.driver_hold}"
@@ -179,11 +213,17 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
         yield f"there may be more: the package lists are {'missing' if before.pending.system.age is None else 'old'}"
     if result.error and result.status == "planned":
         yield result.error
-    if result.reboot and result.reboot.ok:
-        yield f"reboots{' if needed' * (not before.reboot)}" + f", and {result.reboot.warning}" * bool(
-            result.reboot.warning
-        )
-    elif result.reboot and result.status == "planned" and is_reboot_refused:
-        yield f"no reboot: it {result.reboot.error}"
-    elif result.reboot and result.status == "planned":
-        yield f"no reboot{' and no GPU driver' * bool(plan.drivers)} while it is {result.reboot.describe()}"
+    if result.reboot and (note := _describe_planned_reboot(result, result.reboot, plan)):
+        yield note
+
+
+def _describe_planned_reboot(result: UpgradeResult, reboot: RebootResult, plan: UpgradePlan) -> str:
+    if reboot.ok:
+        text = "reboots" if plan.before.reboot else "reboots if needed"
+        return f"{text}, and {reboot.warning}" if reboot.warning else text
+    if result.status != "planned":
+        return ""
+    if not result.may_reboot:
+        return f"no reboot: it {reboot.error}"
+    missing = "no reboot and no GPU driver" if plan.drivers else "no reboot"
+    return f"{missing} while it is {reboot.describe()}"

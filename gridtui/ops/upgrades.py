@@ -15,7 +15,7 @@ from .operation import Operation, PlanLine
 from .outcome import Outcome, Status, choose_status
 from .reboots import Reboot, RebootNotes, RebootOutcome, select_new_problems
 from .updates import NodeUpdates, RefreshUpdates, Updater, Upgrade, UpgradePlan, describe_missing_module
-from .upgrade_results import UpgradeOutcome, UpgradeResult, UpgradeState, list_plan_lines
+from .upgrade_results import UpgradeOutcome, UpgradeResult, UpgradeState, list_plan_lines, name_package
 
 BATCHES = ("1", "25%")
 SETTLE = (2.0, 5.0, 10.0)
@@ -275,6 +275,5 @@ def _warn_of_drivers(reboot: RebootOutcome, state: UpgradeState) -> RebootOutcom
     if changed.intersection(state.plan.drivers):
         warning = "the GPU drivers changed, so GPU programs may fail until the reboot"
     else:
-        names = (f"{package.name} (security)" if package.security else package.name for package in left)
-        warning = f"not upgraded: {', '.join(names)}"
+        warning = f"not upgraded: {', '.join(map(name_package, left))}"
     return replace(reboot, value=replace(reboot.value or RebootNotes(), warning=warning))
