@@ -120,14 +120,12 @@ def test_yes_delete_confirms(program: Program, inventory: Path, tmp_path: Path) 
     assert os.listdir(tmp_path / "there") == []
 
 
-def test_a_dry_run_lists_a_dangerous_deletion_and_fails_like_the_real_run(
-    program: Program, inventory: Path, tmp_path: Path
-) -> None:
+def test_a_dry_run_lists_a_dangerous_deletion_and_warns(program: Program, inventory: Path, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     fill(tmp_path / "there" / "old", 10)
     words = ("push", "-n", "--json", "-w", "web1", "--delete", f"{tmp_path}/empty/", f"{tmp_path}/there")
     done = program.run("-i", inventory, *words)
-    assert done.status == 2, done
+    assert done.status == 0, done
     assert "*deleting old" in done.json["results"][0]["changes"]
     assert done.stderr.endswith("needs a confirmation, or --yes-delete\ndry run: nothing was changed\n")
 

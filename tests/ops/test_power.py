@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from gridtui.errors import GridtuiError
 from gridtui.model import Node
 from gridtui.monitor.network import MachineStore
 from gridtui.monitor.probes.facts import INTERFACES, parse_facts
@@ -17,14 +18,17 @@ MAC = "02:00:00:00:00:0"
 
 
 @pytest.fixture
-def switch(tmp_path, monkeypatch):
+def node(tmp_path, monkeypatch):
+    """The handle of a node that does not answer, and that has a neighbour."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    switch = power.PowerSwitch(AsyncMock(), AsyncMock(), AsyncMock(), Mock(connect=AsyncMock()))
-    switch._find_senders = AsyncMock(return_value=[Node("neighbour", "198.18.0.6")])
-    switch._answers = AsyncMock(return_value=False)
+    monkeypatch.setattr(power, "_find_senders", AsyncMock(return_value=[Node("neighbour", "198.18.0.6")]))
     # A failure to send ends `wake` at once.
-    switch._run = AsyncMock(return_value=SimpleNamespace(stdout=b"deaf eth1\ndeaf eth2", stderr=b"no", exit_status=1))
-    return switch
+    reply = SimpleNamespace(stdout=b"deaf eth1\ndeaf eth2", stderr=b"no", exit_status=1)
+    monkeypatch.setattr(power, "_run_as_login", AsyncMock(return_value=reply))
+    monkeypatch.setattr(power, "_list_uses", AsyncMock(return_value=[]))
+    node = AsyncMock(entry=NODE, answers=AsyncMock(return_value=False))
+    node.reach = Mock(return_value=node)
+    return node
 
 
 def list_network(root, links):
@@ -44,9 +48,11 @@ def list_network(root, links):
     return output.replace(bytes(root), b"/sys/class/net")
 
 
-async def list_woken(switch):
-    await switch.wake(NODE)
-    return "".join(sorted({mac[-1] for mac in switch._run.call_args.args[2::2]}))
+async def list_woken(node):
+    wake = power.Wake()
+    with pytest.raises(GridtuiError, match="neighbour cannot send"):
+        await wake.apply(node, await wake.inspect(node))
+    return "".join(sorted({mac[-1] for mac in power._run_as_login.call_args.args[2::2]}))
 
 
 @pytest.mark.parametrize(
@@ -59,15 +65,16 @@ async def list_woken(switch):
         ("br9>vlan8 br9>guest4 vlan8>bond7 bond7>eth1 bond7>eth2", "127"),
     ],
 )
-async def test_the_cards_below_an_interface(switch, tmp_path, links, woken):
+async def test_the_cards_below_an_interface(node, tmp_path, links, woken):
     listing = list_network(tmp_path / "net", links)
     facts = parse_facts("a", b"@gridtui-facts net\n" + listing, 0)
     MachineStore().update([(NODE, {"interfaces": facts.interfaces})])  # as 0.3.0 has stored it
-    assert await list_woken(switch) == links.partition(">")[0][-1]
+    assert await list_woken(node) == links.partition(">")[0][-1]
     MachineStore().remember([(NODE, facts)])
-    assert await list_woken(switch) == woken
-    switch._pool.connect.return_value.run.return_value.stdout = listing + b"end"
-    assert "ethtool -s eth1 wol g" in (await switch.sleep(NODE)).text
+    assert await list_woken(node) == woken
+    node.connect.return_value.run.return_value.stdout = listing + b"end"
+    with pytest.raises(GridtuiError, match="ethtool -s eth1 wol g"):
+        await power.Sleep().inspect(node)
 
 
 def test_a_kernel_without_suspend_statistics_does_not_read_as_never_suspended():

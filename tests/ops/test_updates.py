@@ -7,6 +7,7 @@ import pytest
 
 from gridtui.errors import ProbeError
 from gridtui.monitor.probes.updates import COMMAND, PackageUpdate, build_count_input, parse_updates, split_sections
+from gridtui.ops.outcome import Status
 from gridtui.ops.updates import NodeUpdates, parse_plan, parse_upgrade
 from tests import leftovers
 from tests.waiting import until
@@ -56,12 +57,12 @@ def test_the_kind_and_state_of_an_update(versions, sections, security, state):
     [(1, "", "0", "up to date"), (8, "", "?", "the package lists are old"), (1, "W: cannot read", "?", "cannot read")],
 )
 def test_only_fresh_and_complete_lists_read_as_up_to_date(days, warnings, count, note):
-    report = NodeUpdates("a", "ok", pending=read_ubuntu({}, days, warnings=warnings))
+    report = NodeUpdates("a", Status.OK, pending=read_ubuntu({}, days, warnings=warnings))
     assert (report.format_count("updates"), report.describe()) == (count, note)
 
 
 def test_a_node_without_a_security_source_is_not_up_to_date():
-    report = NodeUpdates("a", "ok", pending=read_ubuntu({}, sources=SOURCES.replace("security", "backports")))
+    report = NodeUpdates("a", Status.OK, pending=read_ubuntu({}, sources=SOURCES.replace("security", "backports")))
     assert report.describe() == "no package source marks its security updates"
 
 

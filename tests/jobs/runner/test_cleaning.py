@@ -15,7 +15,8 @@ async def test_a_job_is_turned_away_while_clean_runs(home, runner):
     (home / "controllers").mkdir()
     os.mkfifo(home / "controllers/queue")
     package = resources.files("gridtui.jobs")
-    script = "".join(package.joinpath(name).read_text() for name in ("runner/common.sh", "cleanup.sh"))
+    files = "".join(package.joinpath(name).read_text() for name in ("runner/common.sh", "cleanup.sh"))
+    script = f"refusal_status=1\n{files}"
     clean = await asyncio.create_subprocess_exec("sh", "-c", script, "sh", "", "", "queue", "0")
     with await asyncio.to_thread((home / "controllers/queue").open, "w") as fifo:
         try:

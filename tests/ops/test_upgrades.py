@@ -2,19 +2,25 @@
 
 import asyncio
 import random
-from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from gridtui.errors import Cause
 from gridtui.exec import Stop
-from gridtui.fleet import Fleet, reboots, upgrades
-from gridtui.fleet.reboots import RebootResult
+from gridtui.fleet import Fleet
+from gridtui.fleet.upkeep import FleetUpkeep
 from gridtui.monitor.probes.containers import Container, Containers
 from gridtui.monitor.probes.packages import Packages
 from gridtui.monitor.probes.updates import PackageUpdate, PendingUpdates
+from gridtui.ops import reboots, updates, upgrades
 from gridtui.ops.audit import AuditRecord
+from gridtui.ops.outcome import Outcome, Status
+from gridtui.ops.reboots import Reboot, RebootNotes, RebootResult
 from gridtui.ops.updates import NodeUpdates, Upgrade, UpgradePlan
+from gridtui.ops.upgrade_results import UpgradeResult
 from gridtui.settings import Settings
 
 NAMES = [f"n{number}" for number in range(1, 10)]
@@ -31,21 +37,25 @@ class World:
         self.pending, self.last = {name: [APP, DRIVER] for name in NAMES}, {}
         self.units, self.down = {}, set()
         self.failing, self.sickening, self.busy, self.log = set(), set(), set(), []
-        monkeypatch.setattr(upgrades, "Updater", lambda runner: self)
-        monkeypatch.setattr(reboots, "SETTLE", ())
+        for module in (updates, upgrades):
+            monkeypatch.setattr(module, "Updater", self.create_updater)
+        monkeypatch.setattr(upgrades, "SETTLE", ())
         monkeypatch.setattr(reboots, "POLL", 0.001)
         monkeypatch.setattr(reboots, "SETTLE_AFTER_BOOT", 0)
         monkeypatch.setattr(reboots, "RECHECK", 0)
-        for module in (upgrades, reboots):
-            monkeypatch.setattr(module, "list_problems", self.list_problems)
-        monkeypatch.setattr(reboots.Rebooter, "inspect", self.inspect)
-        monkeypatch.setattr(reboots.Rebooter, "_run_playbook", self.run_playbook)
+        monkeypatch.setattr(FleetUpkeep, "list_problems", self.list_problems)
+        monkeypatch.setattr(Reboot, "look_at", self.look_at)
+        monkeypatch.setattr(Reboot, "_run_playbook", self.run_playbook)
+
+    def create_updater(self, node):
+        verbs = "list", "plan", "start", "wait"
+        return SimpleNamespace(**{verb: partial(getattr(self, verb), node) for verb in verbs})
 
     async def list(self, node, refresh=False):
         pending = PendingUpdates(Packages("apt", 0, (), ""), tuple(self.pending[node.name]), True)
         if node.name in self.down:
-            return NodeUpdates(node.name, "unreachable", "connection refused")
-        return NodeUpdates(node.name, "ok", pending=pending, last=self.last.get(node.name))
+            return NodeUpdates(node.name, Status.UNREACHABLE, "connection refused", cause=Cause.UNREACHABLE)
+        return NodeUpdates(node.name, Status.OK, pending=pending, last=self.last.get(node.name))
 
     async def plan(self, node, before, *, security, drivers):
         return UpgradePlan(before, tuple(p for p in before.packages if drivers or p != DRIVER), ("driver",))
@@ -58,18 +68,20 @@ class World:
             self.pending[node.name].remove(package := DRIVER if drivers else APP)
             self.last[node.name] = Upgrade(0, "ok", changes=(APP, package), failed_units=self.units.get(node.name, ()))
 
-    async def wait(self, node, on_step):
+    async def wait(self, node):
         return await self.list(node)
 
-    async def list_problems(self, fleet, name, **_):
+    async def list_problems(self, name, **_):
         return {"old": "known"} | ({"new": "sick"} if name in self.sickening and name in self.list_done() else {})
 
-    async def inspect(self, node, **_):
-        return RebootResult(node.name, "in-use" if node.name in self.busy else "planned")
+    async def look_at(self, node, **_):
+        if node.name in self.busy:
+            return Outcome(node.name, Status.SKIPPED, Cause.IN_USE, value=RebootNotes())
+        return Outcome(node.name, Status.PLANNED, value=RebootNotes())
 
-    async def run_playbook(self, node, planned):
+    async def run_playbook(self, node, notes):
         self.log.append(("reboot", node.name))
-        return replace(planned, status="rebooted")
+        return Outcome(node.name, Status.CHANGED, value=notes)
 
     def list_done(self, verb=""):
         return [name for what, name in self.log if verb in what]
@@ -80,8 +92,14 @@ class World:
 
         return {"confirm": confirm, "on_step": lambda *_: None, "on_result": on_result, "stop": self.stop}
 
-    async def upgrade(self, hooks=None, **options):
-        return await self.fleet.updates.apply(NAMES, upgrades.UpgradeOptions(**options), **hooks or self.hooks())
+    async def upgrade(self, hooks=None, dry_run=False, **options):
+        operation = upgrades.InstallUpdates(**options)
+        outcomes = await self.fleet.operations.run(operation, NAMES, dry_run=dry_run, **hooks or self.hooks())
+        return {name: UpgradeResult.from_outcome(outcome) for name, outcome in outcomes.items()}
+
+    async def reboot(self, names, hooks=None, **options):
+        outcomes = await self.fleet.operations.run(Reboot(**options), names, **hooks or self.hooks())
+        return {name: RebootResult.from_outcome(outcome) for name, outcome in outcomes.items()}
 
 
 @pytest.fixture
@@ -133,7 +151,7 @@ async def test_a_service_that_is_still_down_stops_each_run(world, pending):
 
 @pytest.mark.parametrize("is_interrupted", [False, True])
 async def test_only_a_node_that_its_upgrade_has_cut_off_stops_the_next_runs(world, is_interrupted, monkeypatch):
-    async def interrupt(node, on_step):
+    async def interrupt(node):
         world.stop.ask()
         await asyncio.Event().wait()
 
@@ -155,7 +173,8 @@ async def test_only_a_node_that_its_upgrade_has_cut_off_stops_the_next_runs(worl
 
 async def test_nothing_starts_in_a_dry_run_when_declined_or_after_a_stop(world):
     await world.upgrade(dry_run=True)
-    assert await world.upgrade(world.hooks(answer=False)) is None and not world.log
+    declined = await world.upgrade(world.hooks(answer=False))
+    assert {result.describe() for result in declined.values()} == {"skipped: declined"} and not world.log
     await world.upgrade(world.hooks(lambda result: world.stop.count or world.stop.ask()))
     assert world.log == [("upgrade", "n2")]
 
@@ -166,26 +185,26 @@ async def test_a_busy_node_holds_up_only_its_gateway(world):
             world.busy.clear()
 
     world.busy = {"n4"}
-    await asyncio.wait_for(world.fleet.reboots.run(NAMES, when_free=True, **world.hooks(on_result)), 20)
+    await asyncio.wait_for(world.reboot(NAMES, world.hooks(on_result), when_free=True), 20)
     done = world.list_done()
     assert done[-2:] == ["n4", "n3"] and done.index("n2") < done.index("n1") and sorted(done) == NAMES
 
 
 async def test_a_new_problem_stops_the_reboots(world):
     world.busy, world.sickening = {"n2"}, {"n5"}
-    results = await world.fleet.reboots.run(NAMES, **world.hooks())
+    results = await world.reboot(NAMES)
     assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]
 
 
 async def test_a_node_that_its_reboot_has_broken_stops_the_next_runs(world):
     world.sickening = {"n2"}
-    await world.fleet.reboots.run(NAMES, **world.hooks())
-    results = await world.fleet.reboots.run(["n5"], when_free=True, **world.hooks())
+    await world.reboot(NAMES)
+    results = await world.reboot(["n5"], when_free=True)
     assert "n2 has had a problem since its reboot: sick" in results["n5"].error and world.list_done() == ["n2"]
     world.sickening = set()
-    await world.fleet.reboots.run(["n5"], **world.hooks())
+    await world.reboot(["n5"])
     world.sickening = {"n2"}  # it was healthy in between, so this has another cause
-    await world.fleet.reboots.run(["n6"], **world.hooks())
+    await world.reboot(["n6"])
     assert world.list_done() == ["n2", "n5", "n6"]
 
 
@@ -201,27 +220,36 @@ async def test_a_node_that_its_reboot_has_broken_stops_the_next_runs(world):
 async def test_a_reboot_waits_for_a_slow_service(world, monkeypatch, problem, seconds, status):
     now, steps = 0, []
 
-    async def list_problems(queries, name):
+    async def list_problems(upkeep, name, **_):
         nonlocal now
         now += 10
         return {problem: "web is down"} if world.log and now < seconds else {}
 
     monkeypatch.setattr(reboots, "SETTLE_AFTER_BOOT", 120)
     monkeypatch.setattr(reboots, "time", SimpleNamespace(monotonic=lambda: now))
-    monkeypatch.setattr(reboots, "list_problems", list_problems)
+    monkeypatch.setattr(FleetUpkeep, "list_problems", list_problems)
     hooks = world.hooks() | {"on_step": lambda node, text: steps.append(text)}
-    results = await world.fleet.reboots.run(["n5"], **hooks)
+    results = await world.reboot(["n5"], hooks)
     assert results["n5"].status == status
     assert "waiting up to" in steps[0] and "web is down" in steps[0]
 
 
-async def test_a_node_that_was_put_to_sleep_is_not_cut_off(world):
+@pytest.mark.parametrize("status", ["ok", "requested"])  # release 0.4 has logged the latter
+async def test_a_node_that_was_put_to_sleep_is_not_cut_off(world, status):
     world.sickening = {"n2"}
     await world.upgrade()
-    await world.fleet.updates.audit.add([AuditRecord("sleep", "systemctl poweroff", {"requested": ["n2"]})], [])
+    await world.fleet.audit.add([AuditRecord("sleep", "systemctl poweroff", {status: ["n2"]})], [])
     world.down = {"n2"}
     await world.upgrade()
     assert sorted(world.list_done()) == NAMES
+
+
+async def test_the_released_members_of_fleet_still_work(world):
+    options = SimpleNamespace(security=False, reboot=False, batches=("1",), dry_run=False, refresh=False)
+    assert (await world.fleet.updates.list(["n5"]))["n5"].packages == (APP, DRIVER)
+    assert await world.fleet.updates.apply(["n5"], options, **world.hooks(answer=False)) is None
+    assert (await world.fleet.updates.apply(["n5"], options, **world.hooks()))["n5"].status == "upgraded"
+    assert (await world.fleet.reboots.run(["n5"], **world.hooks()))["n5"].status == "rebooted"
 
 
 async def test_a_plan_says_that_it_cannot_see_the_containers(monkeypatch):
@@ -229,7 +257,7 @@ async def test_a_plan_says_that_it_cannot_see_the_containers(monkeypatch):
         return Containers(errors=("docker does not answer",))
 
     monkeypatch.setattr(reboots, "add_root_containers", list_containers)
-    assert "docker does not answer" in await reboots.Rebooter(None, None, None, Stop())._describe_containers(None)
+    assert "docker does not answer" in await reboots._describe_containers(Mock())
 
 
 async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):
@@ -237,6 +265,6 @@ async def test_a_plan_names_every_container_that_a_reboot_removes(monkeypatch):
         return Containers(tuple(Container("podman", "", f"c{n}", "", "Up", is_temporary=n >= 7) for n in range(14)))
 
     monkeypatch.setattr(reboots, "add_root_containers", list_containers)
-    warning = await reboots.Rebooter(None, None, None, Stop())._describe_containers(None)
+    warning = await reboots._describe_containers(Mock())
     assert all(f"removes the container c{n} " in warning for n in range(7, 14))
     assert warning.count("stops the container") == 5 and warning.endswith("stops 2 more")
