@@ -58,11 +58,12 @@ Scope = Literal[
     "updates",
     "space",
     "users",
+    "rollout",
 ]
 """The screen, dialog or kind of widget in which an action works."""
 
 
-_CHORES: tuple[Scope, ...] = ("updates", "space", "users")
+_CHORES: tuple[Scope, ...] = ("updates", "space", "users", "rollout")
 ADDED_SCOPES = frozenset(
     {
         *("custom", "services", "unit", "processes", "logs", "forwards", "form", "menu", "nodes", "gpus", "network"),
@@ -255,7 +256,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("reboot", "B", "reboot", "Reboot nodes in turn, except those in use",
            ("fleet", "node", "updates"), CHANGES, added=AFTER_CUSTOM),
     Action("reboot_when_free", "W", "when free", "Reboot each node as soon as it is free", ("updates",), CHANGES),
-    Action("stop_rollout", "K", "stop", "Start no further upgrade or reboot", ("updates",), LOOKS, footer=True),
+    Action("stop_rollout", "K", "stop", "Start no further node or step", ("updates", "rollout"), LOOKS, footer=True),
     Action("apply_users", "b", "playbooks", "Start a dry run of the playbook `users`",
            ("users",), USES_RIGHTS, live=True, footer=True),
     Action("restart_unit", "r", "restart", "Restart the unit", _UNITS, CHANGES, footer=True),
@@ -267,7 +268,7 @@ REGISTRY: tuple[Action, ...] = (
     Action("disable_unit", "d", "disable", "Do not start the unit at boot", _UNITS, CHANGES, footer=True),
     Action("undo_change", "u", "undo", "Undo the unit's last change", ("unit",), CHANGES, footer=True),
     Action("refresh_list", "R", "refresh", "Query the nodes again now",
-           (*_UNITS, "processes", *_CHORES), LOOKS, footer=True),
+           (*_UNITS, "processes", "updates", "space", "users"), LOOKS, footer=True),
     Action("send", "enter", "send", "Send the selected signal", ("signals",), CHANGES, palette=False),
     Action("next_node", "right_square_bracket", "next", "Go to the next node", ("node", "posture"), LOOKS, footer=True),
     Action("previous_node", "left_square_bracket", "previous", "Go to the previous node", ("node", "posture"), LOOKS),
@@ -390,7 +391,7 @@ REGISTRY: tuple[Action, ...] = (
            ("push",), USES_RIGHTS, footer=True, added=BEFORE_CUSTOM),
     Action("via", "f2", "via peers", "Toggle sending through peers", ("push",), LOOKS, footer=True),
     Action("sudo", "f2", "sudo", "Toggle running as root with sudo",
-           ("exec", "files", "file", "file_review", "file_versions", *_UNITS, "space"), LOOKS, footer=True),
+           ("exec", "files", "file", "file_review", "file_versions", *_UNITS, "space"), USES_RIGHTS, footer=True),
     Action("timeout", "f3", "timeout", "Cycle the timeout per node", ("exec",), LOOKS, footer=True),
     Action("older", "up", "older", "Recall the previous input", ("prompt", "line"), LOOKS, palette=False),
     Action("newer", "down", "newer", "Recall the next input", ("prompt", "line"), LOOKS, palette=False),
@@ -459,6 +460,8 @@ REGISTRY: tuple[Action, ...] = (
            ("fleet", "node"), CHANGES, prompt=True, added=BEFORE_CUSTOM),
     Action("delete_node", "delete", "remove node", "Remove the target nodes from the inventory",
            ("fleet", "node"), CHANGES, added=BEFORE_CUSTOM),
+    Action("uninstall", "ctrl+delete", "uninstall", "Plan to take gridtui's changes off the nodes",
+           ("fleet", "node"), CHANGES, added=AFTER_CUSTOM),
     Action("undo_inventory", "ctrl+u", "undo", "Undo the last inventory change",
            ("fleet", "node"), CHANGES, added=BEFORE_CUSTOM),
     Action("edit_inventory", "ctrl+e", "inventory", "Open the inventory in your editor",
@@ -573,6 +576,7 @@ TITLES: Mapping[Scope, str] = {
     "nodes": "Nodes of job engines",
     "gpus": "GPUs",
     "updates": "Updates",
+    "rollout": "Rollout",
     "space": "Disk usage",
     "users": "Users",
     "network": "Network",

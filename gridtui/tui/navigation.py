@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from textual.screen import Screen
 
@@ -18,6 +18,7 @@ from .page import Page
 if TYPE_CHECKING:
     from ..jobs.model import JobId
     from ..ops.logs import LogQuery
+    from ..ops.operation import Operation as NodeOperation
     from ..playbooks.artefacts import StoredRun
     from ..playbooks.model import PlaybookPlan
     from .maintenance.rollout import Rollout
@@ -53,7 +54,7 @@ LAZY_SCREENS = (
     "jobs.forms",
     "jobs.nodes_screen",
     "gpus",
-    *("maintenance.updates", "maintenance.space", "maintenance.users"),
+    *("maintenance.updates", "maintenance.space", "maintenance.users", "maintenance.rollout_screen"),
 )
 
 
@@ -194,14 +195,28 @@ class Navigator:
 
     def open_updates(self, nodes: Sequence[str], reboot: bool = False) -> None:
         """With `reboot`, also propose to reboot these nodes. The screen shows the progress."""
-        from .maintenance.rollout import Rollout
         from .maintenance.updates import UpdatesScreen
 
-        self._rollout = self._rollout or Rollout(self._context)
         if nodes := self._keep_logins(nodes):
-            self._app.push_screen(UpdatesScreen(nodes, self._rollout))
+            self._app.push_screen(UpdatesScreen(nodes, self._get_rollout()))
             if reboot:
-                self._rollout.reboot(nodes)
+                self._get_rollout().reboot(nodes)
+
+    def open_rollout(self, operation: NodeOperation[Any], nodes: Sequence[str], title: str = "") -> None:
+        """Plan an operation, ask, and show its progress. While one of its kind runs, show that one instead."""
+        from .maintenance.rollout_screen import RolloutScreen
+
+        rollout = self._get_rollout()
+        if rollout.name != operation.name:
+            rollout.start(operation, self._keep_logins(nodes), title=title)
+        if rollout.name == operation.name:  # otherwise it has not started
+            self._app.push_screen(RolloutScreen(rollout))
+
+    def _get_rollout(self) -> Rollout:
+        from .maintenance.rollout import Rollout
+
+        self._rollout = self._rollout or Rollout(self._context)
+        return self._rollout
 
     def open_space(self, node: str, path: str = "", by_files: bool = False) -> None:
         from .maintenance.space import SpaceScreen

@@ -374,6 +374,12 @@ class NodeActions:
     def action_reboot(self) -> None:
         self._context.navigator.open_updates(self._targets(), reboot=True)
 
+    def action_uninstall(self) -> None:
+        from ..fleet.uninstall import Uninstall
+
+        operation = Uninstall(lambda: self._context.fleet.jobs)
+        self._context.navigator.open_rollout(operation, self._targets(), title="Uninstall gridtui")
+
     def action_forwards(self) -> None:
         self.command_forwards("")
 

@@ -34,6 +34,7 @@ def record_changes(fleet: FakeFleet) -> list[str]:
         spy(fleet.jobs, name)
     spy(fleet.files, "write")
     spy(fleet.services, "change")
+    spy(fleet.audit, "record")  # the executor calls it before any operation changes a node
     return called
 
 

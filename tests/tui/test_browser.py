@@ -12,7 +12,7 @@ from gridtui.tui.app import Dashboard
 from gridtui.tui.context import GUEST_REFUSAL
 from gridtui.tui.shells import NEEDS_TERMINAL
 
-from .gallery import gallery_app, gallery_fleet
+from .gallery import gallery_app, gallery_fleet, open_scene
 from .screens import WIDE, notifications, screen_text, until, wait_for_start
 from .spy import read_only
 
@@ -39,6 +39,13 @@ async def test_a_guest_is_refused_every_restricted_action(guest: Dashboard) -> N
             await until(pilot, lambda: GUEST_REFUSAL in notifications(guest))
             assert guest.screen is guest.fleet_screen, action.name
             assert not guest.fleet_screen.offers(action)
+
+
+async def test_a_guest_cannot_use_the_sudo_password(guest: Dashboard) -> None:
+    async with guest.run_test(size=WIDE) as pilot:
+        await open_scene(guest, pilot, "services")
+        await pilot.press("f2")
+        await until(pilot, lambda: GUEST_REFUSAL in notifications(guest))
 
 
 async def test_a_guest_cannot_start_a_dry_run_with_the_mouse(guest: Dashboard) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import groupby
-from typing import Any
+from typing import Any, Protocol, runtime_checkable
 
 from ..._base.fanout import Fold, Stop
 from ...errors import GridtuiError
@@ -25,18 +25,28 @@ Preview = Callable[[Sequence[Outcome[Any]]], list[Span]]
 """Returns the lines of the confirmation for some plans. Warnings come first, because a long plan is cut."""
 
 
+@runtime_checkable
+class RolloutViewer(Protocol):
+    """A screen that follows the rollout while it is open."""
+
+    def show_progress(self, node: str, has_ended: bool) -> None: ...
+
+
 class Rollout:
-    """One at a time. `on_change` gets each node whose step has changed, and whether it has ended."""
+    """One at a time."""
 
     def __init__(self, context: DashboardContext) -> None:
         self._context = context
         self.name = ""
         """Of the run in progress, or empty."""
+        self.operation: Operation[Any] | None = None
+        """Of the latest run."""
         self.waiting: set[str] = set()
         self.steps: dict[str, Span] = {}
         """What happens on each node, or how it ended."""
+        self.outcomes: dict[str, Span] = {}
+        """The plan or the result of each node, also if nothing is done there."""
         self.stop = Stop()
-        self.on_change: Callable[[str, bool], object] = lambda node, has_ended: None
 
     def upgrade(self, names: Sequence[str], *, security: bool = False, reboot: bool = False) -> None:
         operation = InstallUpdates(security=security, reboot=reboot)
@@ -64,6 +74,8 @@ class Rollout:
             self._context.app.warn(f"the {self.name} is still running: stop it or wait")
         elif nodes:
             self.name = name or operation.name
+            self.operation = operation
+            self.outcomes = {}
             self.stop = Stop()
             self.waiting = set(nodes)
             self.steps = dict.fromkeys(nodes, ("planning", "dim"))
@@ -75,13 +87,14 @@ class Rollout:
 
         async def confirm(plans: Sequence[Outcome[Any]]) -> bool:
             nonlocal is_confirmed
+            self.outcomes = {plan.node: _describe(operation, plan) for plan in plans}
             due = [plan.node for plan in operation.list_due(plans)]
             is_confirmed = await self._confirm(title or operation.describe_action(plans), due, preview(plans))
             return is_confirmed
 
         name = self.name
         outcomes: Mapping[str, Outcome[Any]] = {}
-        self.on_change(nodes[0], False)
+        self._announce(nodes[0], False)
         try:
             outcomes = await self._context.feed.fleet.operations.run(
                 operation,
@@ -93,6 +106,9 @@ class Rollout:
             )
         except GridtuiError as error:
             self._context.app.warn(error)
+            self.outcomes = dict.fromkeys(nodes, (str(error), "critical"))
+        else:
+            self.outcomes = {node: _describe(operation, outcome) for node, outcome in outcomes.items()}
         finally:
             self.name = ""
             self.waiting = set()
@@ -101,7 +117,7 @@ class Rollout:
             return
         self.steps = {}
         for node in nodes:
-            self.on_change(node, isinstance(operation, InstallUpdates))  # its plan has refreshed the lists
+            self._announce(node, isinstance(operation, InstallUpdates))  # its plan has refreshed the lists
 
     async def _confirm(self, title: str, due: Sequence[str], lines: list[Span]) -> bool:
         context = self._context
@@ -115,20 +131,19 @@ class Rollout:
             return False
         return await context.prompter.confirm(f"{title}: {context.marks.describe(due)}?", lines)
 
+    def _announce(self, node: str, has_ended: bool) -> None:
+        for screen in self._context.app.screen_stack:
+            if screen.is_mounted and isinstance(screen, RolloutViewer):
+                screen.show_progress(node, has_ended)
+
     def _show_step(self, node: str, step: str) -> None:
         self.steps[node] = step, "accent"
-        self.on_change(node, False)
+        self._announce(node, False)
 
     def _show_result(self, operation: Operation[Any], outcome: Outcome[Any]) -> None:
-        if outcome.ok:
-            role = "ok"
-        elif outcome.status is Status.FAILED:
-            role = "critical"
-        else:
-            role = "warning"
         self.waiting.discard(outcome.node)
-        self.steps[outcome.node] = operation.describe(outcome), role
-        self.on_change(outcome.node, True)
+        self.steps[outcome.node] = _describe(operation, outcome)
+        self._announce(outcome.node, True)
 
     def _report(self, operation: Operation[Any], name: str, outcomes: Mapping[str, Outcome[Any]]) -> None:
         context = self._context
@@ -142,6 +157,16 @@ class Rollout:
         head = f"{name}: not done on {len(errors)} of {nodes}" if errors else f"{name}: done on {nodes}"
         lines = [head, *group_nodes(errors, context.fleet.fold, 2)]
         context.app.notify("; ".join(lines), severity="error" if errors else "information")
+
+
+def _describe(operation: Operation[Any], outcome: Outcome[Any]) -> Span:
+    if outcome.ok:
+        role = "ok"
+    elif outcome.status is Status.FAILED:
+        role = "critical"
+    else:
+        role = "warning"
+    return operation.describe(outcome), role
 
 
 def _preview_plans(operation: Operation[Any], fold: Fold, plans: Sequence[Outcome[Any]]) -> list[Span]:

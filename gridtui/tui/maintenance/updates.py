@@ -10,8 +10,10 @@ from textual.binding import BindingType
 from ...errors import GridtuiError
 from ...monitor.probes.updates import PackageUpdate
 from ...ops.outcome import Status
+from ...ops.reboots import Reboot
 from ...ops.updates import ListUpdates, NodeUpdates, RefreshUpdates
 from ...ops.upgrade_results import group_packages
+from ...ops.upgrades import InstallUpdates
 from ..actions import bindings
 from ..kit import text
 from ..kit.table import TableColumn
@@ -67,11 +69,16 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             TableColumn("NOTE", self._describe, min_width=24),
         ]
 
+    @property
+    def _steps(self) -> Mapping[str, Span]:
+        """Other operations than upgrades and reboots have a screen of their own."""
+        return self._rollout.steps if isinstance(self._rollout.operation, InstallUpdates | Reboot) else {}
+
     def _describe(self, row: UpdateRow) -> Span:
         report = row.report
         note = report.describe()
         role = "critical" if report.broken else "dim" if report.is_up_to_date else "warning"
-        return self._rollout.steps.get(row.nodes[0], (note, role))
+        return self._steps.get(row.nodes[0], (note, role))
 
     @property
     def selected_nodes(self) -> Sequence[str]:
@@ -89,14 +96,10 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
             return not self._rollout.name
         return action != "open_packages" or not self._by_package
 
-    def on_screen_resume(self) -> None:
-        def on_change(node: str, has_ended: bool) -> None:
-            for screen in self.context.app.screen_stack:
-                if isinstance(screen, UpdatesScreen) and node in screen.nodes:
-                    screen.reload([node] * has_ended)
-                    screen.rebuild()
-
-        self._rollout.on_change = on_change
+    def show_progress(self, node: str, has_ended: bool) -> None:
+        if node in self.nodes:
+            self.reload([node] if has_ended else [])
+            self.rebuild()
 
     async def fetch(self, node: str) -> NodeUpdates:
         outcomes = await self.context.fleet.operations.run(ListUpdates(), [node])
@@ -116,7 +119,7 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         if not self._by_package:
             return {}
         notes = {node: report.describe() for node, report in self.replies.items() if not report.is_up_to_date}
-        steps = {node: step for node, (step, _) in self._rollout.steps.items() if node in self.replies}
+        steps = {node: step for node, (step, _) in self._steps.items() if node in self.replies}
         return {node: note for node, note in (notes | steps).items() if note}
 
     def summary(self) -> list[StyledText]:

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any
 
-from gridtui.exec import ExecResult, ExecStatus, Task
-from gridtui.exec.sudo import NoPasswordError, SudoPassword
-from gridtui.model import Node
+from gridtui.exec import Task
 from gridtui.ops.files.access import NodeFiles
-from gridtui.sim.file_tree import HOME, answer_request, parse_request
+from gridtui.sim.file_tree import HOME, answer_request
 
 CONFIG = f"{HOME}/app.conf"
 SECRET = "/etc/shadow"
@@ -27,14 +24,7 @@ class FakeFiles(NodeFiles):
         configs = [{CONFIG: f"workers = {count}\n{peers}".encode()} for count in (4, 4, 4, 8, 4, 4)]
         return {name: common | [*configs, {}][at % 7] for at, name in enumerate(self._access.nodes)}
 
-    async def _execute(self, node: Node, task: Task, password: SudoPassword | None) -> ExecResult:
-        arguments: Any = parse_request(task.command)
-        if password:
-            try:
-                await password.get(node.name)
-            except NoPasswordError as error:
-                return ExecResult(node.name, ExecStatus.FAILED, error=str(error))
-            password.mark_accepted()
-        elif arguments[1] == SECRET:
-            return ExecResult(node.name, ExecStatus.OK, 0, b"error\0denied\0")
-        return ExecResult(node.name, ExecStatus.OK, 0, answer_request(self.trees[node.name], arguments, task.stdin))
+    def answer(self, node: str, request: list[str], task: Task) -> bytes:
+        if request[1] == SECRET and not task.sudo:
+            return b"error\0denied\0"
+        return answer_request(self.trees[node], request, task.stdin)

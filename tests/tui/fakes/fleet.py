@@ -11,6 +11,7 @@ import random
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from gridtui import push
 from gridtui.errors import GridtuiError, SelectionError, ShellError, StateError, UsageError
 from gridtui.events import Event, MessageLogged, StatusUpdated, VerdictChanged
 from gridtui.exec import ExecResult, ExecStatus, OnLines, Stop, Task
+from gridtui.exec.scripts import SudoSession
 from gridtui.exec.signals import SignalResult
 from gridtui.exec.signals import SignalStatus as SignalFate
 from gridtui.inventory.reload import describe_changes, load_again
@@ -53,6 +55,8 @@ from gridtui.monitor.probes.reboot import Reboot
 from gridtui.monitor.probes.temperatures import Temperature
 from gridtui.monitor.probes.units import Unit
 from gridtui.monitor.probes.users import LoginSession
+from gridtui.ops.executor import OperationExecutor
+from gridtui.ops.gate import ChangeGate
 from gridtui.playbooks.artefacts import StoredRun
 from gridtui.playbooks.catalogue import Catalogue
 from gridtui.playbooks.guard import GuardResult, GuardVerdict
@@ -69,10 +73,10 @@ from gridtui.playbooks.model import (
 from gridtui.settings import Settings
 
 from ...ops.audit.offline import OfflineTrail
-from .chores import FakeChores
 from .files import FakeFiles
 from .jobs import FakeJobs
 from .logs import FakeLogs
+from .nodes import FakeMachine, FakeRunner, FakeUpkeep
 from .playbooks import PLAYBOOKS, mixed_run, posture_report
 from .services import FakeServices
 
@@ -277,10 +281,12 @@ class ForwardList(list):
         super().remove(forward)
 
 
-class FakeFleet(FakeChores):
-    """Stands for a `FleetCore` and its objects; `extra` nodes come first."""
+class FakeFleet:
+    """Stands for a `FleetCore` and its objects; `extra` nodes come first. The executor and the operations are real."""
 
     attached, prometheus = False, None
+    ask_sudo = None
+    hostile_text = ""
 
     def __init__(
         self, count: int = 12, extra: Sequence[Node] = (), live: bool = False, settings: Settings | None = None
@@ -290,6 +296,8 @@ class FakeFleet(FakeChores):
         self.nodes: Mapping[str, Node] = {name: fake.node for name, fake in self.fakes.items()}
         self.settings = settings or Settings()
         self.audit = OfflineTrail(self)
+        self.operations = OperationExecutor(self, self, ChangeGate(self, lambda: self.audit), FakeUpkeep(self))
+        self._machines: dict[str, FakeMachine] = {}
         self.inventory = inventories.localhost()
         self.losses = []
         self.ran: list[tuple[Task, tuple[str, ...]]] = []
@@ -304,7 +312,7 @@ class FakeFleet(FakeChores):
         self.stored_runs: list[StoredRun] = []
         self.posture_checks: list[str] = []
         self.known: dict[str, PostureReport] = {}
-        self.files = FakeFiles(self, self, self.audit)
+        self.files = FakeFiles(self, self, self.operations)
         self.jobs = FakeJobs(lambda: self.now, self.require_writable)
         self.logs = FakeLogs(self.status, START)
         self.mutes_by_node: dict[str, Sequence[Mute]] = {}
@@ -562,6 +570,16 @@ class FakeFleet(FakeChores):
         if self.settings.guard.read_only:
             raise UsageError("cannot change nodes in read-only mode")
 
+    def create_runner(self, sudo: SudoSession) -> FakeRunner:
+        return FakeRunner(self, sudo)
+
+    @asynccontextmanager
+    async def run_scripts(self, nodes: Sequence[Node], sudo: SudoSession) -> AsyncIterator[FakeRunner]:
+        yield self.create_runner(sudo)
+
+    async def find_sudo_password(self, nodes: Sequence[Node]) -> None:
+        return None
+
     def shell(self, name: str, command: str = "") -> list[str]:
         self.require_writable()
         return ["/bin/sh", "-c", command or f"echo 'a shell on {name}'; exec /bin/sh -i"]
@@ -723,7 +741,17 @@ class FakeFleet(FakeChores):
         """Commands on held nodes end now."""
         self._released.set()
 
+    async def wait_until_let_go(self) -> None:
+        self._released.clear()
+        await self._released.wait()
+
     # ---- test controls ----
+
+    def get_machine(self, name: str) -> FakeMachine:
+        """What the scripts of operations find on a node."""
+        if name not in self._machines:
+            self._machines[name] = FakeMachine(name, self.now)
+        return self._machines[name]
 
     def emit(self, event: Event) -> None:
         if isinstance(event, StatusUpdated):

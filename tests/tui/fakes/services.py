@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 from typing import Any
 
-from gridtui.exec import ExecResult, ExecStatus, Task
-from gridtui.exec.sudo import Ask
 from gridtui.ops.services import Services
 from gridtui.sim.services import SimUnit, simulate_systemctl
 from gridtui.ssh.connection import Completed
@@ -18,7 +15,7 @@ from gridtui.ssh.connection import Completed
 
 class FakeServices(Services):
     def __init__(self, fleet: Any) -> None:
-        super().__init__(self, self._open, self.exec)
+        super().__init__(fleet, self._open, fleet.operations)
         self.fleet = fleet
         self.description = "A [b]web[/] server"
         self.states: dict[str, dict[str, SimUnit]] = defaultdict(self._create_units)
@@ -35,20 +32,7 @@ class FakeServices(Services):
             "certbot.service": SimUnit("Certbot", since, "inactive", "static"),
         }
 
-    @property
-    def nodes(self) -> Any:
-        return self.fleet.nodes
-
-    ask_sudo = None
-
-    @property
-    def settings(self) -> Any:
-        return self.fleet.settings
-
-    def require_writable(self) -> None:
-        self.fleet.require_writable()
-
-    async def _answer(self, node: str, command: str, sudo: bool = False) -> Completed:
+    async def answer(self, node: str, command: str, sudo: bool = False) -> Completed:
         if node in self.frozen:
             await asyncio.Event().wait()
         if nonce := re.search(r"@(\w{16}) end", command):
@@ -64,19 +48,7 @@ class FakeServices(Services):
         return Completed(0, output.replace("Uid=0", f"Uid={0 if sudo else self.uid}").encode(), b"")
 
     async def _open(self, node: str) -> Any:
-        return SimpleNamespace(run=lambda command, **limits: self._answer(node, command))
-
-    async def exec(
-        self, task: Task, *, names: Iterable[str], on_result: Callable[[ExecResult], None], ask: Ask | None
-    ) -> None:
-        refused = task.sudo and ask and await ask("[sudo] password for all nodes") != "right"
-        for node in names:
-            if refused:
-                on_result(ExecResult(node, ExecStatus.FAILED, 1, error="sudo: the password was refused"))
-            else:
-                on_result(
-                    ExecResult(node, ExecStatus.OK, 0, (await self._answer(node, task.command, task.sudo)).stdout)
-                )
+        return SimpleNamespace(run=lambda command, **limits: self.answer(node, command))
 
 
 async def wait_for_replies(pilot: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from textual.pilot import Pilot
@@ -11,7 +12,7 @@ from textual.pilot import Pilot
 from gridtui.exec import ExecResult, ExecStatus
 from gridtui.model import Layer
 from gridtui.monitor.probes.services import Service
-from gridtui.ops.services import _parse_result
+from gridtui.ops.services import ChangeUnit
 from gridtui.tui.kit.dialogs import SecretScreen
 from gridtui.tui.services import unit_screen
 from gridtui.tui.services.changes import preview_change
@@ -73,7 +74,7 @@ async def test_the_selected_node_is_changed_with_sudo(fleet: FakeFleet) -> None:
         await pilot.press("K", "u")
         await until(pilot, lambda: f"cannot stop {UNIT}: failed\nnothing to undo" in notices(app))
         for password, outcome, state in (
-            ("x", "sudo: the password was refused", "failed"),
+            ("w r o n g", "sudo: the password was refused", "failed"),
             ("r i g h t", "done", "active"),
         ):
             await press(pilot, "r", f"Restart {UNIT} on web03?", "sudo systemctl restart")
@@ -139,12 +140,19 @@ def test_warnings(verb: str, fields: dict[str, Any], warning: str) -> None:
     assert warning in str(preview_change(verb, {"a": plain, "b": replace(plain, **fields)}, {}, ",".join))
 
 
-def test_success_is_reported_only_if_observed() -> None:
+async def test_success_is_reported_only_if_observed() -> None:
+    async def change(verb: str, reply: ExecResult) -> str:
+        node = Mock(execute=AsyncMock(return_value=reply))
+        node.name = "a"
+        outcome = await ChangeUnit(verb, {"a": Service("a.service", "active")}).apply(node, Mock())
+        assert not outcome.ok
+        return outcome.message
+
     show = b"Id=a.service\nActiveState=activating\nSubState=auto-restart\n"
     crashed = ExecResult("a", ExecStatus.OK, 0, show + b"@\n0\n@\n" + show + b"@end\n")
-    assert _parse_result("start", crashed).error == "the unit exited after the start (auto-restart)"
+    assert await change("start", crashed) == "the unit exited after the start (auto-restart)"
     lost = ExecResult("a", ExecStatus.UNREACHABLE, stdout=show + b"@\n", error="connection lost")
-    assert _parse_result("stop", lost).error == "result unknown: connection lost"
+    assert await change("stop", lost) == "result unknown: connection lost"
 
 
 async def test_containers_are_listed_and_a_stop_warns_of_removal(fleet):

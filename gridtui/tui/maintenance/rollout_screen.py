@@ -1,0 +1,95 @@
+"""The progress of any operation that has a plan, such as an uninstall: one row for each node."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import ClassVar, NamedTuple
+
+from textual.binding import BindingType
+
+from ..actions import bindings
+from ..kit import text
+from ..kit.bars import TextLine
+from ..kit.table import TableColumn
+from ..kit.text import Span, StyledText
+from ..page import TablePage
+from .rollout import Rollout
+
+
+class StepRow(NamedTuple):
+    node: str
+    step: Span
+
+
+COLUMNS: tuple[TableColumn[StepRow], ...] = (
+    TableColumn("NODE", lambda row: (row.node, "strong")),
+    TableColumn("STEP", lambda row: row.step, min_width=24),
+)
+
+
+class RolloutScreen(TablePage[StepRow]):
+    """It only shows the rollout, which goes on when the screen is closed."""
+
+    BINDINGS: ClassVar[list[BindingType]] = [*bindings("rollout")]
+
+    def __init__(self, rollout: Rollout) -> None:
+        super().__init__(COLUMNS, lambda row: row.node)
+        self._rollout = rollout
+
+    @property
+    def breadcrumb(self) -> str:
+        operation = self._rollout.operation
+        return operation.name if operation else "rollout"
+
+    @property
+    def selected_nodes(self) -> Sequence[str]:
+        row = self.table.selected
+        return [row.node] if row else []
+
+    def applies(self, action: str) -> bool:
+        return action != "stop_rollout" or bool(self._rollout.name)
+
+    def show_progress(self, node: str, has_ended: bool) -> None:
+        self.show()
+
+    def on_screen_resume(self) -> None:
+        self.show()
+
+    def on_resize(self) -> None:
+        self.show_detail()
+
+    def show(self) -> None:
+        steps = self._rollout.outcomes | self._rollout.steps
+        self.fill([StepRow(node, step) for node, step in steps.items()])
+        super().show()
+
+    def summary(self) -> list[StyledText]:
+        nodes = text.plural(len(self.rows), "node")
+        return [((self.breadcrumb, "title"),), ((nodes, "text"),), (self._describe_state(),)]
+
+    def _describe_state(self) -> Span:
+        rollout = self._rollout
+        if not rollout.name:
+            return "ended", "dim"
+        if rollout.stop.count:
+            return "stopping: no further step is started", "warning"
+        return f"{len(rollout.waiting)} left", "accent"
+
+    def show_detail(self) -> None:
+        """The table cuts a long step, whose end often has the fix. So this line grows, up to half of the screen."""
+        row = self.table.selected
+        step, role = row.step if row else ("", "text")
+        lines = text.wrap(text.plain(step), max(self.size.width - 2, 8))[: self.size.height // 2]
+        detail = self.query_one("#detail", TextLine)
+        detail.styles.height = max(len(lines), 1)
+        detail.show(*(([((line, role),)], ()) for line in lines))
+
+    def action_show_node(self) -> None:
+        row = self.table.selected
+        if row and row.node in self.context.fleet.nodes:
+            self.context.navigator.open_node(row.node)
+
+    def action_stop_rollout(self) -> None:
+        if self._rollout.name:
+            self._rollout.stop.ask()
+            self.show()
