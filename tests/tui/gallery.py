@@ -15,6 +15,7 @@ from textual.screen import Screen
 from textual.widgets import Input
 
 from gridtui._base.store import files
+from gridtui.jobs.model import Closure
 from gridtui.jobs.placement import NodeOffer
 from gridtui.model import MuteKind, State
 from gridtui.monitor.probes.gpus import Gpu, GpuProcess
@@ -495,7 +496,8 @@ async def _engine_nodes(app: Dashboard, pilot: Pilot[int]) -> None:
     fleet = app.context.fleet
     assert isinstance(fleet, FakeFleet)
     fleet.jobs.clusters = {**CLUSTERS}
-    fleet.jobs.offered = [NodeOffer("db02", cpus=8, cpus_placed=2), NodeOffer(list(fleet.nodes)[-1], "down: tcp")]
+    down = NodeOffer(list(fleet.nodes)[-1], "down: tcp", closure=Closure.DOWN)
+    fleet.jobs.offered = [NodeOffer("db02", cpus=8, cpus_placed=2), down]
     await act(pilot, "nodes")
     await until(pilot, lambda: isinstance(app.screen, EngineNodesScreen) and len(app.screen.rows) == 7)
 
