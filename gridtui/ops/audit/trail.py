@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -138,8 +139,15 @@ class AuditTrail:
             warning = f"change missing from the audit log: {error}"
         if warning and warning != self._warning:
             self._warning = warning
-            self._access.alarm(None, warning)
+            self._warn(warning)
         return head
+
+    def _warn(self, text: str) -> None:
+        """A script has neither a monitor nor a terminal that would show an alarm."""
+        if self._access.on_alarm or self._access.note:
+            self._access.alarm(None, text)
+        else:
+            logging.getLogger("gridtui").warning("%s", text)
 
     async def _connect_witnesses(
         self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack, masters: ControlMasters | None
