@@ -167,7 +167,9 @@ class FleetCore:
         from ..ops.audit import AuditTrail
 
         access = self.access
-        return AuditTrail(access, lambda: access.pool.keys.list_login_keys() if access.pool else {})
+        return AuditTrail(
+            access, lambda: access.pool.keys.list_login_keys() if access.pool else {}, on_warning=access.warn
+        )
 
     @cached_property
     def services(self) -> Services:

@@ -46,6 +46,8 @@ class NodeAccess:
         """Called with (node, text) for connection notices, such as a pinned host key, while no monitor runs."""
         self.on_alarm: Callable[[str | None, str], None] | None = None
         """Takes the place of `note` while a monitor runs."""
+        self.on_warning: Callable[[str], None] | None = None
+        """Set by a front end whose user would miss a warning that is only in the event log."""
         self.pool: Pool | None = None
         self.holders = 0
         """The `hold_connections` contexts and the running monitor."""
@@ -123,6 +125,17 @@ class NodeAccess:
             self.on_alarm(node, text)
         elif self.note:
             self.note(node or "", text)
+
+    def warn(self, text: str) -> None:
+        """Raise an alarm that the user must see. A script has no monitor or terminal, and gets it through `logging`."""
+        if self.on_warning:
+            self.on_warning(text)
+        if self.on_alarm or self.note:
+            self.alarm(None, text)
+        else:
+            import logging
+
+            logging.getLogger("gridtui").warning("%s", text)
 
     def identify_check(self, where: str = "", exclude: str = "") -> list[str]:
         """Return what the stored state of a check is named after."""

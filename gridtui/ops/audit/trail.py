@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -32,7 +31,14 @@ class AuditTrail:
     for_agent = False
     """Mark entries as an AI agent's, and refuse a change that cannot be recorded."""
 
-    def __init__(self, access: NodeAccess, list_login_keys: Callable[[], Mapping[str, bool]] = dict) -> None:
+    def __init__(
+        self,
+        access: NodeAccess,
+        list_login_keys: Callable[[], Mapping[str, bool]] = dict,
+        *,
+        on_warning: Callable[[str], None] | None = None,
+    ) -> None:
+        self._on_warning = on_warning or (lambda text: access.alarm(None, text))
         self._access, self._list_login_keys = access, list_login_keys
         identities = (node.identity for node in access.nodes.values() if "identity" not in node.encrypted)
         self._signer = SshSigner(access.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
@@ -139,15 +145,8 @@ class AuditTrail:
             warning = f"change missing from the audit log: {error}"
         if warning and warning != self._warning:
             self._warning = warning
-            self._warn(warning)
+            self._on_warning(warning)
         return head
-
-    def _warn(self, text: str) -> None:
-        """A script has neither a monitor nor a terminal that would show an alarm."""
-        if self._access.on_alarm or self._access.note:
-            self._access.alarm(None, text)
-        else:
-            logging.getLogger("gridtui").warning("%s", text)
 
     async def _connect_witnesses(
         self, nodes: Sequence[Node], stack: contextlib.AsyncExitStack, masters: ControlMasters | None
