@@ -124,6 +124,7 @@ class Dashboard(BaseApp):
             CustomControls(context),
             self,
         )
+        fleet.access.on_warning = self.warn
         if fleet.access.ask is None:
             fleet.access.ask = context.prompter.ask_secret
         if not context.is_guest:

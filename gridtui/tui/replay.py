@@ -38,6 +38,7 @@ class Replay:
     attached, prometheus = False, None
     ask: Any = None
     ask_sudo: Any = None
+    on_warning: Any = None
     on_members_changed: Any = None
 
     def __init__(self, path: Path, settings: Settings, nodes: Mapping[str, Node] | None = None) -> None:

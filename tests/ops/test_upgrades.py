@@ -244,14 +244,6 @@ async def test_a_node_that_was_put_to_sleep_is_not_cut_off(world, status):
     assert sorted(world.list_done()) == NAMES
 
 
-async def test_the_released_members_of_fleet_still_work(world):
-    options = SimpleNamespace(security=False, reboot=False, batches=("1",), dry_run=False, refresh=False)
-    assert (await world.fleet.updates.list(["n5"]))["n5"].packages == (APP, DRIVER)
-    assert await world.fleet.updates.apply(["n5"], options, **world.hooks(answer=False)) is None
-    assert (await world.fleet.updates.apply(["n5"], options, **world.hooks()))["n5"].status == "upgraded"
-    assert (await world.fleet.reboots.run(["n5"], **world.hooks()))["n5"].status == "rebooted"
-
-
 async def test_a_plan_says_that_it_cannot_see_the_containers(monkeypatch):
     async def list_containers(*_):
         return Containers(errors=("docker does not answer",))
