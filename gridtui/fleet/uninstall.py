@@ -206,6 +206,7 @@ class Uninstall(Operation[Removal]):
         removal = plan.require_value()
         await _require_no_jobs(node, removal)  # the question may have been open for long
         node.raise_if_stopped()
+        node.report("removing the files of jobs")
         for account in removal.accounts:
             await self._clean(node, account)
             if account.has_key and account.name in removal.removed_accounts:
@@ -218,6 +219,7 @@ class Uninstall(Operation[Removal]):
 
     async def _remove_own_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
         removal = plan.require_value()
+        node.report("removing gridtui's files and keys")
         if removal.needs_root:
             remaining = set(removal.playbooks).intersection((await _ask(node, "inspect_system", root=True))["playbook"])
             if remaining:

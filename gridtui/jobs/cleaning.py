@@ -58,7 +58,11 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
     jobs = get_jobs()
     queue = jobs._queue
     awaited: dict[str, int] = {}
-    for number in {job.id.number for job in jobs.list(states=(JobState.QUEUED, JobState.HELD))}:
+    for submission in queue.active_submissions():
+        number = submission.number
+        is_waiting = JobState.QUEUED in submission.counts or JobState.HELD in submission.counts
+        if not is_waiting or queue.inventories.find_owner(number) != queue.id:
+            continue
         with suppress(SelectionError):  # such a job never starts
             awaited |= dict.fromkeys(find_candidates(jobs._fleet, queue.spec(number).where), number)
     drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
