@@ -207,7 +207,7 @@ PACKAGE = Path(gridtui.__file__).parent
 FRONT_ENDS = {
     "cli": sorted(PACKAGE.glob("cli/**/*.py")),
     "python": [PACKAGE / "fleet" / f"{name}.py" for name in ("grid", "blocking")],
-    "fleet": [PACKAGE / "fleet" / f"{name}.py" for name in ("interface", "sync", "maintenance")],
+    "fleet": [PACKAGE / "fleet" / f"{name}.py" for name in ("interface", "sync", "chores")],
     "dashboard": sorted(PACKAGE.glob("tui/**/*.py")),
     "mcp": sorted(PACKAGE.glob("servers/mcp/*.py")),
 }
