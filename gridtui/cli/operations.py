@@ -117,8 +117,7 @@ def run_with_plan(
         print_document([encode(outcome) for outcome in outcomes], dry_run=options["dry_run"])
     dialogue.show_totals(outcomes)
     if options["dry_run"]:
-        output.flush()
-        output.note(dry_run_note)
+        output.note_dry_run(dry_run_note)
     return ending.choose_status()
 
 

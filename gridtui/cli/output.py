@@ -114,10 +114,10 @@ def note(text: str) -> None:
     sys.stderr.write(text + "\n")
 
 
-def note_dry_run() -> None:
+def note_dry_run(text: str = DRY_RUN_NOTE) -> None:
     """Print the last line of a dry run."""
     flush()  # where both streams go to one file, buffered data would follow it
-    note(DRY_RUN_NOTE)
+    note(text)
 
 
 def warning(text: str) -> None:

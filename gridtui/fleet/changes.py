@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -11,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 from .. import inventory as inventories
 from ..errors import UsageError
 from ..events import MessageLogged
-from ..model import Node
+from ..model import Node, clean
 from ..nodes.access import NodeAccess, SecretPrompt
 from ..nodes.live import LiveState
 from ..nodes.selector import NodeSelector
@@ -218,12 +219,16 @@ class Changes:
 
         Raises SelectionError, UsageError, LockedError or StateError.
         """
-        from ..playbooks import PlaybookRun
+        from ..playbooks import PlaybookNotice, PlaybookRun
 
         if self._access.prometheus and not self._access.inventory.sources:
             fix = f"fix: gridtui --source prometheus={self._access.prometheus.url} inventory import > inventory.yaml"
             raise UsageError("cannot run playbooks without an inventory file", hint=fix)
-        permit = self._gate.admit(is_change=not plan.check, ask=ask)
+        forced_task = await _find_forced_task(plan)
+        permit = self._admit_playbook(plan, forced_task, ask)
+        if forced_task and on_progress:
+            text = f"tasks with `check_mode: false` run for real, also in a dry run: {forced_task}"
+            on_progress(PlaybookNotice(clean(text), alarm=True))
         if not plan.check:
             on_result = self._with_refresh(on_result)
         nodes = await self._selector.resolve_nodes(names, where, exclude)
@@ -251,10 +256,22 @@ class Changes:
             *["--undo"] * plan.undo,
             *(f"-e {name}" for name in plan.extra),
         ]
-        async with permit.record("playbook", " ".join(words), nodes) as statuses:
+        if forced_task:
+            words.append("--dry-run (has check_mode: false)")
+        async with permit.record("playbook", " ".join(words), nodes, witness=not plan.check) as statuses:
             result = await run.finish()
             statuses.update((name, outcome.status) for name, outcome in result.outcomes.items())
-            return result
+            return replace(result, forced_task=forced_task)
+
+    def _admit_playbook(self, plan: PlaybookPlan, forced_task: str, ask: SecretPrompt | None) -> Permit:
+        """A dry run counts as a change if some of its tasks run for real."""
+        if not forced_task:
+            return self._gate.admit(is_change=not plan.check, ask=ask)
+        try:
+            return self._gate.admit(ask=ask)
+        except UsageError as refusal:
+            reason = f"{forced_task} has `check_mode: false`, so it runs for real even in a dry run"
+            raise UsageError(clean(f"{refusal.message}: {reason}"), hint=refusal.hint) from None
 
     def _get_drain_hook(self, plan: PlaybookPlan) -> BatchWrapper | None:
         """Return a hook that lets jobs finish before a reboot, if one is needed."""
@@ -389,6 +406,14 @@ async def _audit(
         results = await change()
         statuses.update((name, result.status) for name, result in results.items())
         return results
+
+
+async def _find_forced_task(plan: PlaybookPlan) -> str:
+    from ..playbooks import analysis, catalogue
+
+    if not plan.check:
+        return ""
+    return await asyncio.to_thread(analysis.find_forced_task, plan.playbooks, catalogue.shipped())
 
 
 def _apply_login(node: Node, plan: PlaybookPlan) -> Node:

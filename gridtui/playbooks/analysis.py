@@ -16,6 +16,7 @@ _NEIGHBOURS = ("tasks", "handlers", "vars", "templates", "files", "group_vars", 
 _IGNORED = ("molecule", "tests", ".git", "__pycache__")
 _MAX_FILE_BYTES = 4 << 20
 """Bytes of each file that are searched."""
+_FORCES_TASK = re.compile(r"""\bcheck_mode["']? *:(?! *["']?(true|yes)\b)""", re.I)
 
 
 def find_files(playbooks: Sequence[Path]) -> Iterator[Path]:
@@ -91,6 +92,21 @@ def may_become(playbooks: Sequence[Playbook]) -> bool:
         return True
     wanted = re.compile(r"^[^#\n]*become: *+(?!(false|no)\b)", re.M | re.I)
     return any(wanted.search(read_start(path)) for path in find_files([playbook.path for playbook in playbooks]))
+
+
+def find_forced_task(playbooks: Sequence[Playbook], shipped_folder: Path) -> str:
+    """Return `FILE:LINE` of a task that Ansible may run for real in a dry run, because it sets `check_mode`, or "".
+
+    The shipped roles have such tasks too, but tell their scripts to change nothing.
+    """
+    own_playbooks = [playbook.path for playbook in playbooks if not playbook.shipped]
+    for path in find_files(own_playbooks):
+        if path.resolve().is_relative_to(shipped_folder.resolve()):
+            continue
+        for number, line in enumerate(read_start(path).splitlines(), start=1):
+            if _FORCES_TASK.search(line) and not line.lstrip().startswith("#"):
+                return f"{path}:{number}"
+    return ""
 
 
 SSH_CONNECTIONS = (None, "ssh", "smart", "ansible.builtin.ssh")

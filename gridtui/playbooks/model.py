@@ -242,3 +242,5 @@ class PlaybookResult:
     losses: tuple[PlaybookLoss, ...] = ()
     declined: bool = field(default=False, kw_only=True)
     """Whether the user did not accept the losses, so that nothing ran."""
+    forced_task: str = field(default="", kw_only=True)
+    """After a dry run: `FILE:LINE` of a task with `check_mode: false`, which may have changed the nodes."""

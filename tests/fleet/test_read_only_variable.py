@@ -79,3 +79,11 @@ def test_another_spelling_is_an_error(hosts, monkeypatch):
     monkeypatch.setenv("GRIDTUI_READ_ONLY", "ja")
     with pytest.raises(SettingsError, match="invalid GRIDTUI_READ_ONLY"):
         gridtui.connect(hosts)
+
+
+def test_a_dry_run_whose_tasks_run_for_real_is_a_change(hosts):
+    (hosts.parent / "site.yml").write_text(
+        "- hosts: all\n  tasks:\n    - command: touch made\n      check_mode: false\n"
+    )
+    with gridtui.connect(hosts) as fleet, pytest.raises(UsageError, match=r"read-only mode: \S*site.yml:4 has"):
+        fleet.playbook("./site.yml", dry_run=True)

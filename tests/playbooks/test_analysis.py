@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from gridtui.playbooks import analysis, drift
+import pytest
+
+from gridtui.playbooks import analysis, catalogue, drift
 
 
 def test_files_and_manifest(tmp_path: Path) -> None:
@@ -23,3 +25,24 @@ def test_files_and_manifest(tmp_path: Path) -> None:
     assert role / "files" / "x" in list(analysis.find_files([play]))
     assert list(analysis.find_files([other])) == [other]
     assert drift.list_managed_files(play) == ["/etc/web.conf"]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_forced"),
+    [
+        ("check_mode: false", True),
+        ("check_mode: No", True),
+        ('check_mode: "{{ careful }}"', True),
+        ('{"command": "id", "check_mode": false}', True),
+        ("check_mode: true", False),
+        ("# check_mode: false", False),
+        ("when: not ansible_check_mode", False),
+    ],
+)
+def test_tasks_that_run_in_a_dry_run_are_found_in_roles(tmp_path, line, is_forced):
+    tasks = tmp_path / "roles/web/tasks/main.yml"
+    tasks.parent.mkdir(parents=True)
+    tasks.write_text(f"- command: id\n  {line}\n")
+    (tmp_path / "site.yml").write_text("- hosts: all\n  roles: [web]\n")
+    playbooks = [catalogue.read().find(name) for name in ("base", str(tmp_path / "site.yml"))]
+    assert analysis.find_forced_task(playbooks, catalogue.shipped()) == (f"{tasks}:2" if is_forced else "")

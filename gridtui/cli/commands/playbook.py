@@ -247,7 +247,9 @@ async def _run(
         output.note(f"{output.styled('error', 'red', sys.stderr)}: {result.error}")
     if not values["as_json"] or not result.error:
         playbook_output.print_summary(result, seconds, fleet.fold, verbosity, dry_run=plan.check)
-    if plan.check:
+    if result.forced_task:
+        output.note_dry_run("dry run: only tasks with `check_mode: false` can have changed something")
+    elif plan.check:
         output.note_dry_run()
     if stop.count:
         return interrupts.status
