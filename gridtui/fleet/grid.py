@@ -21,7 +21,7 @@ from ..errors import Cause, SelectionError, UsageError
 from ..exec import LIMIT, ExecPlan, ExecResult, Stream, Task, parse_batches, sanitise_line
 from ..exec.summary import describe_failure
 from ..inventory import combine_selections
-from ..inventory.become import answer_with
+from ..inventory.become import answer_with, take_first_line
 from ..jobs import JobId
 from ..model import Mute, MuteKind, State, amounts, clean, find_nodes, list_names
 from ..nodes.access import SecretPrompt
@@ -374,8 +374,8 @@ class AsyncNodeGroup:
         plan = ProvisionPlan(
             user,
             Path(_expand(key)) if key else None,
-            Password(password),
-            Password(sudo_password) if sudo_password else None,
+            Password(password and take_first_line(password)),
+            Password(take_first_line(sudo_password)) if sudo_password else None,
             fingerprints=Path(_expand(fingerprints)) if fingerprints else None,
             profile=Path(_expand(profile)) if profile else None,
             dry_run=dry_run,

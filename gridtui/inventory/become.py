@@ -207,9 +207,14 @@ def answer_with(secret: str) -> Ask:
     """Return a prompt that needs no terminal."""
 
     async def answer(_: str) -> str:
-        return secret
+        return take_first_line(secret)
 
     return answer
+
+
+def take_first_line(secret: str) -> str:
+    """sudo would count each further line as another attempt, or pass it on to the command."""
+    return secret.partition("\n")[0].removesuffix("\r")
 
 
 def build_root_shell(name: str, sudo: str = "sudo -S -p :") -> str:
@@ -227,8 +232,10 @@ def find_password(node: Node) -> str | None:
     """Return the node's password, unless it has none or `unlock_passwords` has not evaluated it."""
     value = _find_value(node)
     if isinstance(value, VaultValue):
-        return value.plain if isinstance(value.plain, str) else None
-    return str(value) if isinstance(value, str | int) and value != "" and not templates.has_template(value) else None
+        return take_first_line(value.plain) if isinstance(value.plain, str) else None
+    if not isinstance(value, str | int) or value == "" or templates.has_template(value):
+        return None
+    return take_first_line(str(value))
 
 
 def explain_missing(node: Node) -> str:

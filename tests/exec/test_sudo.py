@@ -14,7 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gridtui.exec.sudo import NoPasswordError, SudoHandshake, SudoPassword, SudoStage
-from gridtui.inventory.become import SudoPrompt
+from gridtui.inventory.become import SudoPrompt, answer_with, find_password
+from gridtui.model import Node
 
 
 def markers(handshake: SudoHandshake) -> tuple[bytes, bytes]:
@@ -167,3 +168,9 @@ async def test_the_next_operation_repeats_an_accepted_password_for_a_while(monke
     later = time.time() + 3600 * hours
     monkeypatch.setattr(time, "time", lambda: later)
     assert (await SudoPassword(prompt).get("b"), typed.asked) == ("secret", asked)
+
+
+@pytest.mark.parametrize("saved", ["secret\n", "secret\r\n", "secret\nlogin: ann\n"])
+async def test_only_the_first_line_of_a_password_reaches_sudo(saved):
+    assert await answer_with(saved)("") == "secret"
+    assert find_password(Node("a", "a", vars={"ansible_become_password": saved})) == "secret"
