@@ -243,7 +243,7 @@ class Reboot(Operation[RebootNotes]):
         outcome = await self._run_playbook(node, notes)
         if outcome.ok and (problem := await _wait_until_healthy(node, before)):
             outcome = replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
-        if not outcome.has_failed:
+        if outcome.status in (Status.CHANGED, Status.SKIPPED):
             return outcome
         try:
             await asyncio.to_thread(failed_reboots.remember, node.entry, before)
@@ -327,7 +327,7 @@ def _read_playbook_result(name: str, result: PlaybookResult, notes: RebootNotes)
     played = result.outcomes[name]
     cause = played.cause or Cause.FAILED
     if played.status is PlaybookStatus.CANCELLED:
-        return Outcome(name, Status.FAILED, cause, "stopped; the node may be rebooting, and was not checked", notes)
+        return Outcome(name, Status.RUNNING, cause, "stopped; the node may be rebooting, and was not checked", notes)
     if result.error:
         return Outcome(name, Status.FAILED, cause, result.error, notes)
     if played.status is PlaybookStatus.CHANGED:

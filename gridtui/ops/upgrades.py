@@ -132,7 +132,7 @@ class InstallUpdates(Operation[UpgradeState]):
         if plan.has_drivers and not reboot.ok:
             reboot = _warn_of_drivers(reboot, state)
         state = replace(state, reboot=reboot, needs_reboot=state.needs_reboot and not reboot.ok)
-        if reboot.has_failed:
+        if reboot.has_failed or reboot.status is Status.RUNNING:
             with suppress(GridtuiError):  # the outcome already says that it is unreachable
                 await Updater(node).blame(plan.before)
             return Outcome(node.name, reboot.status, reboot.cause, reboot.message, state)

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING
 from ... import ping
 from ..._base.cancellation import time_limit
 from ...errors import Cause, GridtuiError, LoginError, SshError
-from ...exec.model import ExecStatus
-from ...exec.scripts import read_script
+from ...exec.model import ExecResult, ExecStatus
+from ...exec.scripts import is_sudo_failure, read_script
 from ...model import MuteKind, Node, clean, duration
 from ...monitor.network import Interface, Machine, MachineStore, read_listing, split_interfaces
 from ...ssh import portable
@@ -282,14 +282,17 @@ async def _require_unused(node: NodeHandle, state: Sequence[bytes]) -> str:
 async def _list_uses(node: NodeHandle) -> list[NodeUse]:
     from ...playbooks.uses import build_script, parse_uses, read_uses
 
-    output = await _try_as_root(node, build_script())
-    if output is None:
+    done = await _try_as_root(node, build_script())
+    if done is None or done.status is ExecStatus.FAILED:
         return await read_uses(await node.connect(), sudo=True)
-    return parse_uses(output)
+    return parse_uses(done.stdout.decode(errors="replace"))
 
 
 async def _call_systemctl(node: NodeHandle, plan: SleepPlan) -> None:
-    if await _try_as_root(node, read_script(_SCRIPT), "sleep", plan.verb) is not None:
+    as_root = await _try_as_root(node, read_script(_SCRIPT), "sleep", plan.verb)
+    if as_root is not None:
+        if as_root.exit == 1 and as_root.stderr:  # any other end may be that of the node
+            raise GridtuiError(f"{plan.method}: {as_root.error}")
         return
     with contextlib.suppress(SshError):  # it may go down before it replies
         done = await _run_as_login(await node.connect(), "sleep", plan.verb, timeout=10)
@@ -299,16 +302,14 @@ async def _call_systemctl(node: NodeHandle, plan: SleepPlan) -> None:
             raise GridtuiError(message, hint=hint, cause=Cause.SUDO_REFUSED)
 
 
-async def _try_as_root(node: NodeHandle, script: str, *arguments: str) -> str | None:
-    """Return the output, or None if the login must try by itself. Raises ScriptError for a wrong password."""
+async def _try_as_root(node: NodeHandle, script: str, *arguments: str) -> ExecResult | None:
+    """Return None if the login cannot become root, and must try by itself. Raises ScriptError for a wrong password."""
     if not node.has_sudo_password:
         return None
     done = await node.run(script, *arguments, root=True, check=False, timeout=50)
     if done.cause is Cause.WRONG_SUDO_PASSWORD:
         raise ScriptError(done)
-    if done.status is ExecStatus.FAILED:
-        return None
-    return done.stdout.decode(errors="replace")
+    return None if is_sudo_failure(done) else done
 
 
 async def _clear_asleep(node: NodeHandle) -> None:
