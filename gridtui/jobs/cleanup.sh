@@ -32,6 +32,10 @@ find_other_feeder() { # backlog: sets other_host, and fails unless its feeder ma
     [ "$other_host" != "$host" ] && [ -d "$jobs/run/$other_host@$feeder_boot" ]
 }
 
+find_mount_below() { # directory without links. The kernel writes a space as \040
+    TOP="$1/" awk '{ gsub(/\\040/, " ", $2) } index($2, ENVIRON["TOP"]) == 1 { print $2; exit }' /proc/mounts
+}
+
 # A feeder outlives its last job by a moment. Wait for it before all checks, because a job may start meanwhile.
 for backlog in "$jobs"/backlog/*@*; do
     pauses=0
@@ -91,6 +95,14 @@ for file in "$jobs"/replicas/*/*/queue.db; do
         "$jobs/replicas/$queue"/*) refuse "it has a superseded copy of the queue in ${file%/*}; $force_option deletes it" ;;
         *) refuse "it has a copy of another controller's queue; $force_option deletes it" ;;
     esac
+done
+
+# rm would empty a file system that someone has mounted in a workspace, or among a job's files.
+for path in "$jobs"/*/ "$own/workspaces/" "$shared/slurm/" "$shared/htcondor/"; do
+    real_path=$(cd -P "$path" 2>/dev/null && pwd) || continue
+    [ ! -L "${path%/}" ] || continue
+    mount=$(find_mount_below "$real_path")
+    [ -z "$mount" ] || refuse "a file system is mounted at $mount; fix: unmount it"
 done
 
 if [ -z "$dry" ]; then

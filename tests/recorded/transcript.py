@@ -56,6 +56,8 @@ MASKS = {
     r'("bytes": )\d+(?=,\n +"size")': r"\1<number>",
     # A node samples the step of an upgrade once a second, so it may miss these.
     r"^node\d: (installing|reading the versions back)\n": "",
+    # Only a job on a busy node leaves this directory.
+    r"(would remove|removed) \S+/jobs/yielding(\n|\\n)": "",
 }
 """Regular expressions and their replacements."""
 
