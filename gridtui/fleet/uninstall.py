@@ -85,6 +85,8 @@ class Removal:
     """Those of `packages` that only came with the others."""
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
+    homes: tuple[str, ...] = ()
+    """Those of the accounts that `base` has created."""
     shared_homes: tuple[str, ...] = ()
     keeps: tuple[str, ...] = ()
     """What stays on purpose, in words."""
@@ -173,6 +175,7 @@ class Uninstall(Operation[Removal]):
         removal = replace(removal, accounts=tuple(accounts))
         if removal.has_work:
             await _require_no_jobs(node, removal)
+            await _require_no_login(node, removal)
             return Outcome(node.name, Status.PLANNED, message="will uninstall", value=removal)
         removal = await _add_leftovers(node, removal)
         return Outcome(node.name, Status.OK, message="nothing to remove", value=removal)
@@ -205,16 +208,18 @@ class Uninstall(Operation[Removal]):
     async def _remove_job_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
         removal = plan.require_value()
         await _require_no_jobs(node, removal)  # the question may have been open for long
+        await _require_no_login(node, removal)
         node.raise_if_stopped()
         node.report("removing the files of jobs")
         for account in removal.accounts:
             await self._clean(node, account)
             if account.has_key and account.name in removal.removed_accounts:
                 await self._remove_key(node, account)
+        for name in removal.removed_accounts:  # now, while the node still has its protections
+            if processes := await _list_processes(node, name, "."):
+                raise SkipError(f"in use: {name} runs {processes}; fix: end that", cause=Cause.IN_USE)
         if removal.playbooks:
             await _ask(node, "prepare", root=True)
-        if removal.removed_accounts and node.entry.job_user in removal.removed_accounts:
-            await node.reach(node.entry.for_jobs()).disconnect()  # an account that is logged in cannot be removed
         return plan
 
     async def _remove_own_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
@@ -312,7 +317,10 @@ async def _run_script_as(node: NodeHandle, account: Account, script: str, timeou
 
 
 async def _add_leftovers(node: NodeHandle, removal: Removal) -> Removal:
-    reply = await _ask(node, "list_leftovers", root=removal.needs_root)
+    homes = list(removal.homes)
+    if node.entry.job_user:  # an earlier run may have removed the account
+        homes.append(f"/home/{node.entry.job_user}")
+    reply = await _ask(node, "list_leftovers", *homes, root=removal.needs_root)
     return replace(removal, left=tuple(reply["left"]))
 
 
@@ -340,6 +348,21 @@ async def _require_no_jobs(node: NodeHandle, removal: Removal) -> None:
         raise SkipError(message, cause=Cause.IN_USE)
 
 
+async def _require_no_login(node: NodeHandle, removal: Removal) -> None:
+    """An account that is logged in cannot be removed. Our own connection to it is closed first."""
+    for name in removal.removed_accounts:
+        if name == node.entry.job_user:
+            await node.reach(node.entry.for_jobs()).disconnect()
+        if await _list_processes(node, name, "^sshd"):
+            fix = "end that login; it may belong to a dashboard, to `watch --jobs` or to a dispatcher"
+            raise SkipError(f"in use: {name} is logged in; fix: {fix}", cause=Cause.IN_USE)
+
+
+async def _list_processes(node: NodeHandle, account: str, pattern: str) -> str:
+    reply = await _ask(node, "list_processes", account, pattern, root=True)
+    return ", ".join(reply["process"][:_MAX_REASONS])
+
+
 def _build_removal(node: Node, login: _Reply, system: _Reply) -> Removal:
     """Raises GridtuiError for a reply that makes no sense."""
     names = [*login["login"], *system["account"], *system["grid_user"]]
@@ -354,6 +377,7 @@ def _build_removal(node: Node, login: _Reply, system: _Reply) -> Removal:
         has_own_files=bool(system["file"]),
         playbooks=tuple(name for name in UNDO_ORDER if name in system["playbook"]),
         grid_user=grid_user,
+        homes=tuple(system["home"]),
         shared_homes=(*login["shared_home"], *system["shared_home"]),
         keeps=tuple(_list_keeps(own, system)),
     )
@@ -386,6 +410,9 @@ def _add_packages(removal: Removal, node: Node, system: _Reply) -> Removal:
     if "sudo" in installed:
         installed.remove("sudo")
         removal = replace(removal, keeps=(*removal.keeps, "the package sudo"))
+    if installed and system["edited"]:
+        backup = f"a backup of the packages' edited configuration: {', '.join(system['edited'])}"
+        removal = replace(removal, keeps=(*removal.keeps, backup))
     return replace(removal, packages=tuple(sorted(installed)), dependencies=frozenset(installed - {*system["wanted"]}))
 
 
@@ -423,7 +450,7 @@ def _describe_packages(removal: Removal) -> str:
 def _list_warnings(removal: Removal) -> list[str]:
     warnings = [f"loses {protection}" for protection in removal.losses]
     if accounts := ", ".join(removal.removed_accounts):
-        warnings.append(f"loses the account {accounts}; if its home has other files, they are kept as a backup")
+        warnings.append(f"loses the account {accounts}; other files in its home are kept, as a backup or in place")
     with_key = [account.name for account in removal.accounts if account.has_key]
     if with_key:
         warnings.append(f"loses the dedicated key of {', '.join(with_key)}: your cron and watch can no longer log in")

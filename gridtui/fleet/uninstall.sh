@@ -5,9 +5,10 @@
 #   inspect_system           as root: print what the playbooks have recorded
 #   has_key KEY              print `key` if this account accepts the dedicated key
 #   run_as ACCOUNT           as root: run the script in $payload for another account
-#   prepare                  as root: keep the undo from removing sudo
+#   list_processes ACCOUNT PATTERN   print those of an account whose names match, unless they end within seconds
+#   prepare                  as root: keep the undo from removing sudo, or configuration that people have edited
 #   remove                   as root: remove gridtui's own files, after the playbooks are undone
-#   list_leftovers           print what remains of gridtui, as far as this account can see
+#   list_leftovers HOME...   print what remains of gridtui, and those of the homes that have lost their account
 #
 # Each line of output is a word and a value. uninstall.py reads them.
 LC_ALL=C
@@ -16,6 +17,7 @@ export LC_ALL PATH
 
 STATE=/var/lib/gridtui
 RECORDS=$STATE/record
+BACKUPS=/var/backups/gridtui
 UPGRADE=/var/lib/gridtui-upgrade
 PROVISION_LOCK=/run/gridtui-provision.lock
 
@@ -101,6 +103,7 @@ inspect_accounts() {
     while read -r account; do
         if id -u -- "$account" >/dev/null 2>&1; then
             echo "account $account"
+            echo "home $(find_home "$account")"
             if is_home_shared "$(find_home "$account")"; then
                 echo "shared_home $account"
             fi
@@ -127,6 +130,55 @@ is_provisioning() {
     [ -e "$PROVISION_LOCK" ] && command -v flock >/dev/null && ! flock -n "$PROVISION_LOCK" true
 }
 
+# dpkg's purge deletes the configuration of a package, and some packages delete their whole directory. rpm keeps both.
+list_configuration() { # packages
+    local directory
+    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $1 }'
+    PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
+    dpkg-query -L "$@" | grep '^/etc/' | sort -u | while read -r directory; do
+        if [ -d "$directory" ] && belongs_only_to "$directory" "$@"; then
+            find "$directory" -type f
+        fi
+    done
+}
+
+belongs_only_to() { # directory, packages
+    local directory="$1"
+    local owner
+    shift
+    for owner in $(dpkg-query -S "$directory" | sed 's/: .*//; s/,/ /g'); do
+        case " $* " in
+            *" ${owner%%:*} "*) ;;
+            *) return 1 ;;
+        esac
+    done
+}
+
+list_original_sums() { # packages. Prints SUM PATH
+    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $2, $1 }'
+    awk '{ print $1, $2 }' /var/lib/ucf/hashfile
+}
+
+# Prints the files that would go with the playbooks' packages, and that are neither as installed nor a playbook's own.
+list_edited_configuration() {
+    local path
+    local sums
+    # shellcheck disable=SC2046 # one word for each package
+    set -- $(cat "$RECORDS"/*/packages)
+    if [ $# = 0 ] || ! command -v dpkg-query >/dev/null; then
+        return
+    fi
+    sums=$(list_original_sums "$@")
+    list_configuration "$@" | grep -v gridtui | sort -u | while IFS= read -r path; do
+        if [ ! -f "$path" ] || [ ! -s "$path" ] || grep -qxF "absent $path" "$RECORDS"/*/files; then
+            continue
+        fi
+        if ! echo "$sums" | grep -qxF "$(md5sum <"$path" | cut -d ' ' -f 1) $path"; then
+            printf '%s\n' "$path"
+        fi
+    done
+} 2>/dev/null
+
 inspect_system() {
     local path
     inspect_records
@@ -146,6 +198,7 @@ inspect_system() {
             echo "own_playbook ${path##*/}"
         fi
     done
+    list_edited_configuration | sed 's/^/edited /'
     { list_own_files; list_empty_directories; } | sed 's/^/file /'
 }
 
@@ -162,14 +215,50 @@ run_as() {
     printf '%s\n' "$payload" | runuser -u "$account" -- env -i "HOME=$(find_home "$account")" "PATH=$PATH" /bin/sh
 }
 
+# The processes that `base` tolerates when it removes an account are left out.
+list_processes() {
+    local account="$1"
+    local pattern="$2"
+    local processes
+    for _ in 1 2 3 4 5; do
+        # shellcheck disable=SC2009 # pgrep cannot leave out zombies everywhere
+        processes=$(
+            ps -u "$account" -o stat=,pid=,comm= |
+                grep -vE '^ *Z| (systemd|\(sd-pam\)|dbus-daemon|dbus-broker.*|catatonit|podman pause)$' |
+                awk -v pattern="$pattern" '$3 ~ pattern { print "process", $3, "(" $2 ")" }'
+        )
+        if [ -z "$processes" ]; then
+            return
+        fi
+        sleep 1
+    done
+    echo "$processes"
+}
+
 # `base` installs sudo where it is missing. People may rely on it by now, and so may this login.
-prepare() {
+keep_sudo() {
     local list
     for list in "$RECORDS"/*/packages; do
         if grep -qsx sudo "$list"; then
-            sed -i '/^sudo$/d' "$list" || exit
+            sed -i '/^sudo$/d' "$list" || return
         fi
     done
+}
+
+back_up_configuration() {
+    local backup
+    local path
+    backup=$BACKUPS/configuration-$(date +%Y%m%d-%H%M%S)
+    list_edited_configuration | while IFS= read -r path; do
+        install -d -m 700 "$BACKUPS" "$backup" || exit
+        mkdir -p "$backup${path%/*}" || exit
+        cp -a "$path" "$backup$path" || exit
+    done
+}
+
+prepare() {
+    keep_sudo || exit
+    back_up_configuration
 }
 
 remove() {
@@ -201,18 +290,23 @@ list_home_leftovers() {
 list_leftovers() {
     local home
     {
-        find "$STATE" "$RECORDS" /etc/gridtui /var/backups/gridtui /home/gridtui-backups -mindepth 1 -maxdepth 1 ! -path "$RECORDS"
+        find "$STATE" "$RECORDS" /etc/gridtui "$BACKUPS" /home/gridtui-backups -mindepth 1 -maxdepth 1 ! -path "$RECORDS"
+        for home; do
+            timeout 5 find "$home" -maxdepth 0 -nouser
+        done
         find /var/lib -maxdepth 1 -name 'gridtui-*'
         find /etc /usr/libexec /usr/local/sbin -xdev -path /etc/gridtui -prune -o -name '*gridtui*' -print -prune
         list_homes | sort -u | while read -r home; do
             list_home_leftovers "$home"
         done
-    } 2>/dev/null | sort | sed 's/^/left /'
+    } 2>/dev/null | sort -u | sed 's/^/left /'
 }
 
 verb=$2
 shift 2
 case $verb in
-    inspect_login | inspect_system | has_key | run_as | prepare | remove | list_leftovers) "$verb" "$@" ;;
+    inspect_login | inspect_system | has_key | run_as | list_processes | prepare | remove | list_leftovers)
+        "$verb" "$@"
+        ;;
     *) fail "unknown verb $verb" ;;
 esac

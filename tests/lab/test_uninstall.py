@@ -92,12 +92,37 @@ def test_it_refuses_while_a_job_waits_or_someone_works_in_the_account(site):
         sh(site.lab, "node1", "systemctl stop work")
 
 
+def test_it_refuses_before_any_change_while_the_account_is_logged_in(site):
+    command = ["ssh", "-F", site.lab.ssh_config, "-l", "grid", "node1", "exec sh -s gridtui-logs"]  # as a dashboard has
+    login = subprocess.Popen(command, stdin=subprocess.PIPE)
+    try:
+        until(lambda: sh(site.lab, "node1", "pgrep -u grid sshd || :"))
+        assert "grid is logged in" in site.run("uninstall", "node1", "--dry-run", status=1).stdout
+    finally:
+        login.communicate()
+
+
+def test_nothing_is_deleted_through_a_mount(site):
+    mount = "/home/grid/.local/state/gridtui/workspaces/my data"
+    sh(site.lab, "node1", f"runuser -u grid -- mkdir -p '{mount}'; install -d -o grid /srv/data; touch /srv/data/kept")
+    sh(site.lab, "node1", f"mount --bind /srv/data '{mount}'")
+    try:
+        assert f"mounted at {mount};" in site.run("uninstall", "node1", "--yes", status=1).stdout
+        assert f"mounted at {mount};" in site.run("clean", "node1", "--force", sudo=False, status=1).stdout
+        assert sh(site.lab, "node1", "ls /srv/data") == "kept\n"
+    finally:
+        sh(site.lab, "node1", f"umount '{mount}'")
+
+
 def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
     key = site.program.state / "gridtui/service-key"
     public_key = create_key(key)
     login = {"name": "node1", "address": site.lab.node("node1").address, "user": "lab"}
     key.with_suffix(".json").write_text(json.dumps({"schema": 1, "inventories": [], "logins": [login]}))
     sh(site.lab, "node1", f"echo 'restrict {public_key} gridtui-service' >>/home/lab/.ssh/authorized_keys")
+
+    assert "backup" not in site.run("uninstall", "node1", "--dry-run").stdout.partition("keeps")[2]
+    sh(site.lab, "node1", "echo '# mine' | tee -a /etc/chrony/chrony.conf /etc/chrony/sources.d/own.sources")
 
     (plan,) = site.run("uninstall", "node1", "--dry-run", "--json").json["nodes"]
     assert (plan["playbooks"], plan["accounts"]) == (["ssh", "base"], ["grid"])
@@ -108,7 +133,11 @@ def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
     running.send(signal.SIGINT)
     assert running.wait().status == 130
 
-    assert "node1: uninstalled; left: /var/lib/gridtui/users.json\n" in site.run("uninstall", "node1", "--yes").stdout
+    (done,) = site.run("uninstall", "node1", "--yes", "--json").json["nodes"]
+    *backups, record = done["left"]
+    assert record == "/var/lib/gridtui/users.json"
+    saved = sh(site.lab, "node1", f"cd {backups[0]}; grep -rlx '# mine' . | sort").split()
+    assert saved == ["./etc/chrony/chrony.conf", "./etc/chrony/sources.d/own.sources"]
     assert {line for line in site.describe() ^ site.before if not line.endswith("-")} == set()  # shadow's backups
     assert json.loads(key.with_suffix(".json").read_text())["logins"] == []
 
