@@ -171,6 +171,9 @@ class Uninstall(Operation[Removal]):
         system = await _ask(node, "inspect_system", root=True) if needs_root else _parse_reply(b"")
         _require_no_change(system)
         removal = _build_removal(node.entry, login, system)
+        if removal.playbooks:
+            undo = await _ask(node, "inspect_undo", *removal.playbooks, root=True)
+            removal = _add_undo(removal, node.entry, undo)
         accounts = [await self._inspect_account(node, account) for account in removal.accounts]
         removal = replace(removal, accounts=tuple(accounts))
         if removal.has_work:
@@ -219,7 +222,7 @@ class Uninstall(Operation[Removal]):
             if processes := await _list_processes(node, name, "."):
                 raise SkipError(f"in use: {name} runs {processes}; fix: end that", cause=Cause.IN_USE)
         if removal.playbooks:
-            await _ask(node, "prepare", root=True)
+            await _ask(node, "prepare", *removal.playbooks, root=True)
         return plan
 
     async def _remove_own_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
@@ -390,7 +393,7 @@ def _build_removal(node: Node, login: _Reply, system: _Reply) -> Removal:
     if node.job_user in removal.removed_accounts:
         advice = f"gridtui_job_user in your inventory; remove it, because jobs cannot log in as {node.job_user}"
         removal = replace(removal, keeps=(*removal.keeps, advice))
-    return _add_packages(removal, node, system)
+    return removal
 
 
 def _list_accounts(login: str, job_logins: Sequence[str], created: Sequence[str]) -> tuple[Account, ...]:
@@ -399,21 +402,21 @@ def _list_accounts(login: str, job_logins: Sequence[str], created: Sequence[str]
     return (*accounts, Account(login))
 
 
-def _add_packages(removal: Removal, node: Node, system: _Reply) -> Removal:
-    installed = set()
-    for line in system["package"]:
-        playbook, _, package = line.partition(" ")
-        if playbook in removal.playbooks:
-            installed.add(package)
-    if installed and str(node.vars.get("gridtui_remove_packages")).lower() in _FALSE:
-        return replace(removal, keeps=(*removal.keeps, "the packages, because gridtui_remove_packages is false"))
-    if "sudo" in installed:
-        installed.remove("sudo")
-        removal = replace(removal, keeps=(*removal.keeps, "the package sudo"))
-    if installed and system["edited"]:
-        backup = f"a backup of the packages' edited configuration: {', '.join(system['edited'])}"
-        removal = replace(removal, keeps=(*removal.keeps, backup))
-    return replace(removal, packages=tuple(sorted(installed)), dependencies=frozenset(installed - {*system["wanted"]}))
+def _add_undo(removal: Removal, node: Node, undo: _Reply) -> Removal:
+    """Add what the undo of the playbooks removes, and what it leaves because people have come to rely on it."""
+    keeps = list(removal.keeps)
+    packages = sorted(undo["removable"])
+    if packages and str(node.vars.get("gridtui_remove_packages")).lower() in _FALSE:
+        keeps.append("the packages, because gridtui_remove_packages is false")
+        packages = []
+    elif undo["needed"]:
+        keeps.append(f"the packages that people or other packages need: {', '.join(undo['needed'])}")
+    if undo["edited"]:
+        keeps.append(f"a backup of edited configuration: {', '.join(undo['edited'])}")
+    if undo["group"]:
+        keeps.append(f"the group {', '.join(undo['group'])} with its members, because the node's own rules name it")
+    dependencies = frozenset(packages).difference(undo["wanted"])
+    return replace(removal, packages=tuple(packages), dependencies=dependencies, keeps=tuple(keeps))
 
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:

@@ -3,10 +3,11 @@
 #
 #   inspect_login JOB_USER   as the login: print who it is, and whether root has anything to remove
 #   inspect_system           as root: print what the playbooks have recorded
+#   inspect_undo PLAYBOOK... as root: print what their undo removes, and what people have come to rely on
 #   has_key KEY              print `key` if this account accepts the dedicated key
 #   run_as ACCOUNT           as root: run the script in $payload for another account
 #   list_processes ACCOUNT PATTERN   print those of an account whose names match, unless they end within seconds
-#   prepare                  as root: keep the undo from removing sudo, or configuration that people have edited
+#   prepare PLAYBOOK...      as root: save the latter from the undo
 #   remove                   as root: remove gridtui's own files, after the playbooks are undone
 #   list_leftovers HOME...   print what remains of gridtui, and those of the homes that have lost their account
 #
@@ -18,6 +19,7 @@ export LC_ALL PATH
 STATE=/var/lib/gridtui
 RECORDS=$STATE/record
 BACKUPS=/var/backups/gridtui
+WRITE_SECONDS=20
 UPGRADE=/var/lib/gridtui-upgrade
 PROVISION_LOCK=/run/gridtui-provision.lock
 
@@ -75,20 +77,12 @@ find_home() {
     getent passwd "$1" | cut -d : -f 6
 }
 
-print_file() { # word, file
-    if [ -f "$2" ]; then
-        sed "s/^/$1 /" "$2"
-    fi
-}
-
 inspect_records() {
     local record
     for record in "$RECORDS"/*/; do
         if [ -d "$record" ]; then
             record=${record%/}
             echo "playbook ${record##*/}"
-            print_file "package ${record##*/}" "$record/packages"
-            print_file wanted "$record/wanted"
         fi
     done
 }
@@ -130,55 +124,6 @@ is_provisioning() {
     [ -e "$PROVISION_LOCK" ] && command -v flock >/dev/null && ! flock -n "$PROVISION_LOCK" true
 }
 
-# dpkg's purge deletes the configuration of a package, and some packages delete their whole directory. rpm keeps both.
-list_configuration() { # packages
-    local directory
-    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $1 }'
-    PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
-    dpkg-query -L "$@" | grep '^/etc/' | sort -u | while read -r directory; do
-        if [ -d "$directory" ] && belongs_only_to "$directory" "$@"; then
-            find "$directory" -type f
-        fi
-    done
-}
-
-belongs_only_to() { # directory, packages
-    local directory="$1"
-    local owner
-    shift
-    for owner in $(dpkg-query -S "$directory" | sed 's/: .*//; s/,/ /g'); do
-        case " $* " in
-            *" ${owner%%:*} "*) ;;
-            *) return 1 ;;
-        esac
-    done
-}
-
-list_original_sums() { # packages. Prints SUM PATH
-    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $2, $1 }'
-    awk '{ print $1, $2 }' /var/lib/ucf/hashfile
-}
-
-# Prints the files that would go with the playbooks' packages, and that are neither as installed nor a playbook's own.
-list_edited_configuration() {
-    local path
-    local sums
-    # shellcheck disable=SC2046 # one word for each package
-    set -- $(cat "$RECORDS"/*/packages)
-    if [ $# = 0 ] || ! command -v dpkg-query >/dev/null; then
-        return
-    fi
-    sums=$(list_original_sums "$@")
-    list_configuration "$@" | grep -v gridtui | sort -u | while IFS= read -r path; do
-        if [ ! -f "$path" ] || [ ! -s "$path" ] || grep -qxF "absent $path" "$RECORDS"/*/files; then
-            continue
-        fi
-        if ! echo "$sums" | grep -qxF "$(md5sum <"$path" | cut -d ' ' -f 1) $path"; then
-            printf '%s\n' "$path"
-        fi
-    done
-} 2>/dev/null
-
 inspect_system() {
     local path
     inspect_records
@@ -198,7 +143,6 @@ inspect_system() {
             echo "own_playbook ${path##*/}"
         fi
     done
-    list_edited_configuration | sed 's/^/edited /'
     { list_own_files; list_empty_directories; } | sed 's/^/file /'
 }
 
@@ -235,30 +179,198 @@ list_processes() {
     echo "$processes"
 }
 
+read_records() { # file name, playbooks
+    local name="$1"
+    local playbook
+    shift
+    for playbook; do
+        cat "$RECORDS/$playbook/$name"
+    done 2>/dev/null | sort -u
+}
+
+has_apt() {
+    command -v apt-get >/dev/null && command -v dpkg-query >/dev/null
+}
+
+# Copies the lines of the input that are not in a list.
+leave_out() {
+    LIST="$1" awk 'BEGIN { split(ENVIRON["LIST"], names, "\n"); for (i in names) listed[names[i]] } !($0 in listed)'
+}
+
+# The packages that only came with a playbook's, and that a person has then asked apt for.
+list_adopted_packages() {
+    if has_apt; then
+        apt-mark showmanual | leave_out "$(cat "$RECORDS"/*/wanted 2>/dev/null)"
+    fi
+}
+
+# Those that the playbooks which stay have asked for.
+list_wanted_by_others() { # playbooks
+    local record
+    for record in "$RECORDS"/*; do
+        case " $* " in
+            *" ${record##*/} "*) ;;
+            *) cat "$record/wanted" 2>/dev/null ;;
+        esac
+    done
+}
+
+# Copies those packages of the input that no other one needs: apt would remove them, if only they were marked as automatic.
+select_unneeded() {
+    local states
+    if ! has_apt; then
+        cat # rpm refuses to remove the others
+        return
+    fi
+    states=$(mktemp -p /run) || return
+    awk '{ print "Package: " $0 "\nAuto-Installed: 1\n" }' >"$states"
+    apt-get --simulate autoremove -o "Dir::State::extended_states=$states" \
+        -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache= -o Dir::Log::Planner=/dev/null \
+        -o APT::AutoRemove::RecommendsImportant=false -o APT::AutoRemove::SuggestsImportant=false 2>/dev/null |
+        awk '$1 == "Remv" { sub(/:.*/, "", $2); print $2 }'
+    rm -f "$states"
+}
+
 # `base` installs sudo where it is missing. People may rely on it by now, and so may this login.
-keep_sudo() {
-    local list
-    for list in "$RECORDS"/*/packages; do
-        if grep -qsx sudo "$list"; then
-            sed -i '/^sudo$/d' "$list" || return
+list_removable_packages() { # playbooks
+    read_records packages "$@" |
+        leave_out sudo |
+        leave_out "$(list_adopted_packages)" |
+        leave_out "$(list_wanted_by_others "$@")" |
+        select_unneeded
+}
+
+# dpkg's purge deletes the configuration of a package, and some packages delete their whole directory. rpm keeps both.
+list_configuration() { # packages
+    local directory
+    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $1 }'
+    PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
+    dpkg-query -L "$@" | grep '^/etc/' | sort -u | while read -r directory; do
+        if [ -d "$directory" ] && belongs_only_to "$directory" "$@"; then
+            find "$directory" -type f
         fi
     done
 }
 
-back_up_configuration() {
-    local backup
-    local path
-    backup=$BACKUPS/configuration-$(date +%Y%m%d-%H%M%S)
-    list_edited_configuration | while IFS= read -r path; do
-        install -d -m 700 "$BACKUPS" "$backup" || exit
-        mkdir -p "$backup${path%/*}" || exit
-        cp -a "$path" "$backup$path" || exit
+belongs_only_to() { # directory, packages
+    local directory="$1"
+    local owner
+    shift
+    for owner in $(dpkg-query -S "$directory" | sed 's/: .*//; s/,/ /g'); do
+        case " $* " in
+            *" ${owner%%:*} "*) ;;
+            *) return 1 ;;
+        esac
     done
 }
 
+list_original_sums() { # packages. Prints SUM PATH
+    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $2, $1 }'
+    awk '{ print $1, $2 }' /var/lib/ucf/hashfile
+}
+
+# Prints the files that go with these packages, and that are neither as installed nor a playbook's own.
+list_edited_package_files() { # packages
+    local path
+    local sums
+    if [ $# = 0 ] || ! has_apt; then
+        return
+    fi
+    sums=$(list_original_sums "$@")
+    list_configuration "$@" | grep -v gridtui | sort -u | while IFS= read -r path; do
+        if [ ! -f "$path" ] || [ ! -s "$path" ] || grep -qxF "absent $path" "$RECORDS"/*/files; then
+            continue
+        fi
+        if ! echo "$sums" | grep -qxF "$(md5sum <"$path" | cut -d ' ' -f 1) $path"; then
+            printf '%s\n' "$path"
+        fi
+    done
+} 2>/dev/null
+
+# Prints the files that a playbook has written, and that have changed since. No checksums are recorded, but a playbook
+# writes its files just after its record. If it was slower, the backup has a file too many.
+list_edited_playbook_files() { # playbook
+    local record="$RECORDS/$1"
+    local path
+    local recorded
+    recorded=$(stat -c %Y "$record"/* | sort -n | tail -n 1)
+    sed -n 's,^[a-z]* \(/etc/.*\),\1,p' "$record/files" | while IFS= read -r path; do
+        if [ -f "$path" ] && [ "$(stat -c %Y "$path")" -gt $((recorded + WRITE_SECONDS)) ]; then
+            printf '%s\n' "$path"
+        fi
+    done
+} 2>/dev/null
+
+list_edited_files() { # the removable packages, playbooks
+    local packages="$1"
+    local playbook
+    shift
+    # shellcheck disable=SC2086 # one word for each package
+    list_edited_package_files $packages
+    for playbook; do
+        list_edited_playbook_files "$playbook"
+    done
+}
+
+# Prints the playbooks' groups that the node's own rules name, such as AllowGroups. Without them, people are locked out.
+list_adopted_groups() { # playbooks
+    local group
+    local rules
+    rules=$(
+        find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d /etc/security /etc/pam.d \
+            -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null
+    )
+    read_records manages "$@" | sed -n 's/^group //p' | while read -r group; do
+        if printf '%s\n' "$rules" | grep -qwF -- "$group"; then
+            echo "$group"
+        fi
+    done
+}
+
+inspect_undo() {
+    local removable
+    removable=$(list_removable_packages "$@")
+    echo "$removable" | sed -n 's/^./removable &/p'
+    read_records packages "$@" | leave_out "$removable" | sed 's/^/needed /'
+    read_records wanted "$@" | sed 's/^/wanted /'
+    list_edited_files "$removable" "$@" | sed 's/^/edited /'
+    list_adopted_groups "$@" | sed 's/^/group /'
+}
+
+back_up_files() { # reads their paths
+    local backup
+    local path
+    backup=$BACKUPS/configuration-$(date +%Y%m%d-%H%M%S)
+    while IFS= read -r path; do
+        install -d -m 700 "$BACKUPS" "$backup" || return
+        mkdir -p "$backup${path%/*}" || return
+        cp -a "$path" "$backup$path" || return
+    done
+}
+
+forget_lines() { # file of a record, lines
+    if [ -f "$1" ] && [ -n "$2" ]; then
+        leave_out "$2" <"$1" >"$1.new" && mv "$1.new" "$1"
+    fi
+}
+
+# The undo removes only what its record lists.
 prepare() {
-    keep_sudo || exit
-    back_up_configuration
+    local groups
+    local needed
+    local playbook
+    local removable
+    removable=$(list_removable_packages "$@")
+    needed=$(read_records packages "$@" | leave_out "$removable")
+    list_edited_files "$removable" "$@" | back_up_files || exit
+    for playbook; do
+        forget_lines "$RECORDS/$playbook/packages" "$needed" || exit
+        groups=$(list_adopted_groups "$playbook")
+        forget_lines "$RECORDS/$playbook/groups" "$groups" || exit
+        if [ -n "$groups" ]; then
+            rm -f "$RECORDS/$playbook/members" || exit
+        fi
+    done
 }
 
 remove() {
@@ -305,7 +417,7 @@ list_leftovers() {
 verb=$2
 shift 2
 case $verb in
-    inspect_login | inspect_system | has_key | run_as | list_processes | prepare | remove | list_leftovers)
+    inspect_login | inspect_system | inspect_undo | has_key | run_as | list_processes | prepare | remove | list_leftovers)
         "$verb" "$@"
         ;;
     *) fail "unknown verb $verb" ;;

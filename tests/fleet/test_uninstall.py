@@ -9,13 +9,7 @@ from gridtui.playbooks import catalogue
 
 SYSTEM = """\
 playbook base
-package base sudo
-package base chrony
-package base libedit2
-wanted chrony
 playbook mesh
-package mesh wireguard-tools
-wanted wireguard-tools
 playbook ssh
 grid_user grid
 account grid
@@ -23,9 +17,9 @@ mesh_interface gridtui0
 """
 
 
-def plan(login="login ann", system="", **variables):
+def plan(login="login ann", system=""):
     replies = (uninstall._parse_reply(text.encode()) for text in (login, SYSTEM + system))
-    return uninstall._build_removal(Node("a", "a", vars=variables), *replies)
+    return uninstall._build_removal(Node("a", "a"), *replies)
 
 
 def test_each_shipped_playbook_is_undone_except_that_for_people():
@@ -36,7 +30,7 @@ def test_each_shipped_playbook_is_undone_except_that_for_people():
 @pytest.mark.parametrize(
     ("login", "system", "playbooks", "accounts", "kept"),
     [
-        ("login ann\ninterface eth0", "", "mesh ssh base", ["grid"], "the package sudo"),
+        ("login ann\ninterface eth0", "", "mesh ssh base", ["grid"], "the login ann"),
         ("login grid", "", "mesh ssh", [], "base, because it has set up the login grid"),
         ("login ann", "person grid", "mesh ssh", [], "the account of the person grid"),
         ("login ann", "person bob", "mesh ssh base", ["grid"], "of the playbook users: bob"),
@@ -51,11 +45,11 @@ def test_it_keeps_what_the_login_and_people_need(login, system, playbooks, accou
     assert any(kept in text for text in removal.keeps)
 
 
-def test_the_plan_names_only_packages_that_go():
-    assert plan().packages == ("chrony", "libedit2", "wireguard-tools")
-    assert plan().dependencies == {"libedit2"}
-    assert plan("login grid").packages == ("wireguard-tools",)
-    assert plan(gridtui_remove_packages=False).packages == ()
+@pytest.mark.parametrize(("setting", "packages"), [(None, ("chrony", "libedit2")), (False, ()), ("no", ())])
+def test_the_inventory_can_keep_the_packages(setting, packages):
+    node = Node("a", "a", vars={"gridtui_remove_packages": setting})
+    undo = uninstall._parse_reply(b"removable chrony\nremovable libedit2\nwanted chrony")
+    assert uninstall._add_undo(plan(), node, undo).packages == packages
 
 
 def test_a_node_cannot_hand_ansible_a_template():

@@ -18,9 +18,16 @@ find /etc /home /usr/local /usr/libexec /dev/shm -xdev
 find /var/lib -path "*gridtui*"
 getent passwd
 getent group
-dpkg-query -W
+dpkg-query -W -f '${db:Status-Abbrev} ${Package}\\n'
 cat /home/*/.ssh/authorized_keys
 sshd -T
+"""
+# What an administrator may do in the meantime. `updates` has brought xz-utils and perl.
+_ADOPT = """
+echo '# mine' | tee -a /etc/chrony/chrony.conf /etc/chrony/sources.d/own.sources /etc/sudoers.d/90-gridtui
+touch -d '1 minute' /etc/sudoers.d/90-gridtui
+echo 'AllowGroups ssh-login' >/etc/ssh/sshd_config.d/50-site.conf
+apt-get -qq install xz-utils liberror-perl
 """
 
 
@@ -69,7 +76,7 @@ def site(lab, tmp_path_factory):
         site.run("playbook", "run", "users", "-w", "node1", "--yes")
         site.run("clean", "node1", sudo=False)
         site.before = site.describe()
-        site.run("playbook", "run", "base", "ssh", "-w", "node1", "--yes")
+        site.run("playbook", "run", "base", "ssh", "updates", "-w", "node1", "--yes")
         yield site
 
 
@@ -121,12 +128,12 @@ def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
     key.with_suffix(".json").write_text(json.dumps({"schema": 1, "inventories": [], "logins": [login]}))
     sh(site.lab, "node1", f"echo 'restrict {public_key} gridtui-service' >>/home/lab/.ssh/authorized_keys")
 
-    assert "backup" not in site.run("uninstall", "node1", "--dry-run").stdout.partition("keeps")[2]
-    sh(site.lab, "node1", "echo '# mine' | tee -a /etc/chrony/chrony.conf /etc/chrony/sources.d/own.sources")
+    assert "/etc/chrony" not in site.run("uninstall", "node1", "--dry-run").stdout
+    sh(site.lab, "node1", _ADOPT)
 
     (plan,) = site.run("uninstall", "node1", "--dry-run", "--json").json["nodes"]
-    assert (plan["playbooks"], plan["accounts"]) == (["ssh", "base"], ["grid"])
-    assert "SSH hardening" in plan["loses"][0]
+    assert (plan["playbooks"], plan["accounts"]) == (["updates", "ssh", "base"], ["grid"])
+    assert "SSH hardening" in plan["loses"][1]
 
     running = site.start("uninstall", "node1", "--yes")
     until(lambda: "witness" not in sh(site.lab, "node1", "ls /home/lab/.local/state/gridtui || :"))
@@ -137,8 +144,14 @@ def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
     *backups, record = done["left"]
     assert record == "/var/lib/gridtui/users.json"
     saved = sh(site.lab, "node1", f"cd {backups[0]}; grep -rlx '# mine' . | sort").split()
-    assert saved == ["./etc/chrony/chrony.conf", "./etc/chrony/sources.d/own.sources"]
-    assert {line for line in site.describe() ^ site.before if not line.endswith("-")} == set()  # shadow's backups
+    assert saved == ["./etc/chrony/chrony.conf", "./etc/chrony/sources.d/own.sources", "./etc/sudoers.d/90-gridtui"]
+    after = site.describe()
+    assert {line for line in site.before - after if not line.endswith("-")} == set()  # not shadow's backups
+    packages = {line.split()[1] for line in after - site.before if line.startswith("ii ")}
+    assert {"xz-utils", "liberror-perl", "perl"} <= packages
+    assert packages.isdisjoint(plan["packages"]) and "chrony" in plan["packages"]
+    assert not any(line.startswith(("pi ", "rc ", "grid:")) or "gridtui" in line for line in after - site.before)
+    assert "ssh-login" in sh(site.lab, "node1", "id ada")
     assert json.loads(key.with_suffix(".json").read_text())["logins"] == []
 
 

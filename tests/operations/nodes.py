@@ -53,6 +53,7 @@ READS = {
     "plan clean": r"^refusal_status=\d+\nset -- dry",
     "inspect login": r"set -- gridtui-uninstall inspect_login",
     "inspect system": r"set -- gridtui-uninstall inspect_system",
+    "inspect undo": r"set -- gridtui-uninstall inspect_undo",
     "list leftovers": r"set -- gridtui-uninstall list_leftovers",
     "plan sleep": r"set -- inspect ",
     "list uses": r"list_uses \"\$\{1-\}\"; echo end",
