@@ -72,7 +72,7 @@ REPLIES = {
     "plan sleep": "suspends\n",
     "list uses": "end\n",
     "kill": "sent\n",
-    **dict.fromkeys(("prepare", "uninstall", "list leftovers", "suspend", "touch", "witness"), ""),
+    **dict.fromkeys(("inspect undo", "prepare", "uninstall", "list leftovers", "suspend", "touch", "witness"), ""),
 }
 """For what the simulator does not know, or would refuse."""
 
