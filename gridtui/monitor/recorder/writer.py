@@ -111,6 +111,8 @@ class RecordingWriter:
 
     def find_lost_file(self) -> Path | None:
         """Return a file of the recording that was deleted or replaced since it was opened. Writing to it would still succeed."""
+        if self.path not in self._open_files:  # it was deleted while it was being opened
+            return self.path
         for path, identity in self._open_files.items():
             if files.identify_file(path) != identity:
                 return path
