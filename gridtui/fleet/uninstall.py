@@ -11,6 +11,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from pathlib import Path
 
 from ..errors import Cause, GridtuiError
@@ -57,14 +58,23 @@ _Reply = Mapping[str, list[str]]
 """The values that uninstall.sh has printed, by the first word of their lines."""
 
 
+class Access(Enum):
+    """How we run a script for an account."""
+
+    LOGIN = auto()
+    JOB_LOGIN = auto()
+    ROOT = auto()
+    """Root acts for it, because we may have no key there."""
+
+
 @dataclass(frozen=True, slots=True)
 class Account:
     """An account in which gridtui may have left the files of jobs, or its dedicated key."""
 
     name: str
-    is_created: bool = False
-    """Whether the playbook `base` has created it. Root then acts for it, because we may have no key there."""
-    is_job_login: bool = False
+    access: Access
+    goes_with_base: bool = False
+    """Whether the undo of the playbook `base` removes it."""
     has_files: bool = False
     has_key: bool = False
 
@@ -85,8 +95,6 @@ class Removal:
     """Those of `packages` that only came with the others."""
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
-    homes: tuple[str, ...] = ()
-    """Those of the accounts that `base` has created."""
     shared_homes: tuple[str, ...] = ()
     keeps: tuple[str, ...] = ()
     """What stays on purpose, in words."""
@@ -102,7 +110,7 @@ class Removal:
     def removed_accounts(self) -> list[str]:
         if "base" not in self.playbooks:
             return []
-        return [account.name for account in self.accounts if account.is_created]
+        return [account.name for account in self.accounts if account.goes_with_base]
 
     @property
     def losses(self) -> list[str]:
@@ -184,7 +192,13 @@ class Uninstall(Operation[Removal]):
         return Outcome(node.name, Status.OK, message="nothing to remove", value=removal)
 
     async def _inspect_account(self, node: NodeHandle, account: Account) -> Account:
-        has_files = bool(await self._clean(node, account))
+        try:
+            has_files = bool(await self._clean(node, account))
+        except ScriptError as error:
+            if account.access is not Access.JOB_LOGIN or error.cause is not Cause.LOGIN_REJECTED:
+                raise
+            # An earlier undo may have removed our key.
+            return await self._inspect_account(node, replace(account, access=Access.ROOT))
         has_key = False
         if self._key:
             has_key = bool(await _run_as(node, account, _SCRIPT, "gridtui-uninstall", "has_key", self._key))
@@ -216,7 +230,7 @@ class Uninstall(Operation[Removal]):
         node.report("removing the files of jobs")
         for account in removal.accounts:
             await self._clean(node, account)
-            if account.has_key and account.name in removal.removed_accounts:
+            if account.has_key and account.access is not Access.LOGIN:  # later, it may be gone or closed to us
                 await self._remove_key(node, account)
         for name in removal.removed_accounts:  # now, while the node still has its protections
             if processes := await _list_processes(node, name, "."):
@@ -235,9 +249,8 @@ class Uninstall(Operation[Removal]):
             await _ask(node, "remove", root=True)
         login = removal.accounts[-1]
         await self._clean(node, login)  # the undo's entries in the audit log have new witnesses
-        for account in removal.accounts:
-            if account.has_key and account.name not in removal.removed_accounts:
-                await self._remove_key(node, account)
+        if login.has_key:
+            await self._remove_key(node, login)
         if self._key:
             await asyncio.to_thread(service_key.forget_node, node.entry)
         return Outcome(node.name, Status.CHANGED, message="uninstalled", value=await _add_leftovers(node, removal))
@@ -309,10 +322,10 @@ async def _run_as(node: NodeHandle, account: Account, script: Path, *arguments: 
 
 
 async def _run_script_as(node: NodeHandle, account: Account, script: str, timeout: float) -> bytes:
-    if account.is_created:
+    if account.access is Access.ROOT:
         wrapper = f"payload={quote(script)}\n{read_script(_SCRIPT)}"
         done = await node.run(wrapper, "gridtui-uninstall", "run_as", account.name, root=True, timeout=timeout)
-    elif account.is_job_login:
+    elif account.access is Access.JOB_LOGIN:
         done = await node.reach(node.entry.for_jobs()).run(script, timeout=timeout)
     else:
         done = await node.run(script, timeout=timeout)
@@ -320,10 +333,7 @@ async def _run_script_as(node: NodeHandle, account: Account, script: str, timeou
 
 
 async def _add_leftovers(node: NodeHandle, removal: Removal) -> Removal:
-    homes = list(removal.homes)
-    if node.entry.job_user:  # an earlier run may have removed the account
-        homes.append(f"/home/{node.entry.job_user}")
-    reply = await _ask(node, "list_leftovers", *homes, root=removal.needs_root)
+    reply = await _ask(node, "list_leftovers", root=removal.needs_root)
     return replace(removal, left=tuple(reply["left"]))
 
 
@@ -375,12 +385,11 @@ def _build_removal(node: Node, login: _Reply, system: _Reply) -> Removal:
     grid_user = system["grid_user"][0] if system["grid_user"] else ""
     base_accounts = {grid_user, *system["account"]}
     removal = Removal(
-        _list_accounts(own, login["job_user"], system["account"]),
+        _list_accounts(own, login["job_user"], system),
         needs_root=bool(login["needs_root"]),
         has_own_files=bool(system["file"]),
         playbooks=tuple(name for name in UNDO_ORDER if name in system["playbook"]),
         grid_user=grid_user,
-        homes=tuple(system["home"]),
         shared_homes=(*login["shared_home"], *system["shared_home"]),
         keeps=tuple(_list_keeps(own, system)),
     )
@@ -390,16 +399,33 @@ def _build_removal(node: Node, login: _Reply, system: _Reply) -> Removal:
         removal = removal.keep_playbook("base", f"it has set up the account of the person {min(people)}")
     if set(login["interface"]).intersection(system["mesh_interface"]):
         removal = removal.keep_playbook("mesh", "this login comes through it; fix: uninstall over another address")
-    if node.job_user in removal.removed_accounts:
-        advice = f"gridtui_job_user in your inventory; remove it, because jobs cannot log in as {node.job_user}"
-        removal = replace(removal, keeps=(*removal.keeps, advice))
+    if "base" in removal.playbooks:
+        removal = replace(removal, keeps=(*removal.keeps, *_list_keeps_of_base(node, system)))
     return removal
 
 
-def _list_accounts(login: str, job_logins: Sequence[str], created: Sequence[str]) -> tuple[Account, ...]:
-    accounts = [Account(name, is_created=True) for name in created if name != login]
-    accounts += [Account(name, is_job_login=True) for name in job_logins if name not in (login, *created)]
-    return (*accounts, Account(login))
+def _list_accounts(login: str, job_logins: Sequence[str], system: _Reply) -> tuple[Account, ...]:
+    created = [name for name in system["account"] if name != login]
+    needed = {*system["fixed_home"], *system["shared_group"]}
+    accounts = [Account(name, Access.ROOT, goes_with_base=name not in needed) for name in created]
+    accounts += [Account(name, Access.JOB_LOGIN) for name in job_logins if name not in (login, *created)]
+    return (*accounts, Account(login, Access.LOGIN))
+
+
+def _list_keeps_of_base(node: Node, system: _Reply) -> list[str]:
+    """Return what remains after the undo of `base`."""
+    reasons = {
+        "fixed_home": "its home is shared, or has a file system mounted in it",
+        "shared_group": "other accounts are in its group",
+    }
+    keeps = [
+        f"the account {name} without gridtui's keys, because {reason}"
+        for word, reason in reasons.items()
+        for name in system[word]
+    ]
+    if node.job_user in (*system["grid_user"], *system["account"]):
+        keeps.append(f"gridtui_job_user in your inventory; remove it, because jobs cannot log in as {node.job_user}")
+    return keeps
 
 
 def _add_undo(removal: Removal, node: Node, undo: _Reply) -> Removal:
@@ -453,7 +479,7 @@ def _describe_packages(removal: Removal) -> str:
 def _list_warnings(removal: Removal) -> list[str]:
     warnings = [f"loses {protection}" for protection in removal.losses]
     if accounts := ", ".join(removal.removed_accounts):
-        warnings.append(f"loses the account {accounts}; other files in its home are kept, as a backup or in place")
+        warnings.append(f"loses the account {accounts}; if its home has other files, they are kept as a backup")
     with_key = [account.name for account in removal.accounts if account.has_key]
     if with_key:
         warnings.append(f"loses the dedicated key of {', '.join(with_key)}: your cron and watch can no longer log in")

@@ -9,7 +9,7 @@
 #   list_processes ACCOUNT PATTERN   print those of an account whose names match, unless they end within seconds
 #   prepare PLAYBOOK...      as root: save the latter from the undo
 #   remove                   as root: remove gridtui's own files, after the playbooks are undone
-#   list_leftovers HOME...   print what remains of gridtui, and those of the homes that have lost their account
+#   list_leftovers           print what remains of gridtui, as far as this account can see
 #
 # Each line of output is a word and a value. uninstall.py reads them.
 LC_ALL=C
@@ -34,7 +34,8 @@ list_own_files() {
     for path in \
         "$STATE/applied" "$STATE/changes" "$STATE/count" "$STATE"/guard "$STATE"/guard.* "$STATE"/proof.* \
         "$STATE/firewall" "$STATE/hold-kernels" "$STATE/ids" "$STATE/reboot-window" \
-        "$UPGRADE" /var/lib/apt/lists/gridtui-refreshed /run/gridtui-upgrade "$PROVISION_LOCK"; do
+        "$UPGRADE" /var/lib/apt/lists/gridtui-refreshed /run/gridtui-upgrade "$PROVISION_LOCK" \
+        /var/lib/systemd/timers/stamp-gridtui-*; do
         if [ -e "$path" ]; then
             echo "$path"
         fi
@@ -87,6 +88,36 @@ inspect_records() {
     done
 }
 
+# As in the role `record`: can the home move to the backups?
+is_home_movable() { # account, home
+    if [ -L "$2" ] || [ "$(timeout 5 stat -c %U -- "$2")" != "$1" ]; then
+        return 1
+    fi
+    if grep -qF -e " $2 " -e " $2/" /proc/mounts; then
+        return 1
+    fi
+    stat -f -c %T -- "$2" | grep -qE '^(ext[234]|xfs|btrfs|bcachefs|zfs|f2fs|tmpfs|overlay)'
+}
+
+# Prints why an account must stay, if it must. The next new user would get its uid, and with it a home that remains.
+explain_needed_account() {
+    local account="$1"
+    local home
+    home=$(find_home "$account")
+    if [ -e "$home" ] && ! is_home_movable "$account" "$home"; then
+        echo "fixed_home $account"
+    elif [ -n "$(getent group "$account" | cut -d : -f 4)" ]; then
+        echo "shared_group $account"
+    fi
+} 2>/dev/null
+
+list_needed_accounts() { # playbook
+    local account
+    read_records users "$1" | while read -r account; do
+        explain_needed_account "$account"
+    done | cut -d ' ' -f 2
+}
+
 # The account that the playbook `base` has set up for jobs, and those that it has created.
 inspect_accounts() {
     local account
@@ -97,7 +128,7 @@ inspect_accounts() {
     while read -r account; do
         if id -u -- "$account" >/dev/null 2>&1; then
             echo "account $account"
-            echo "home $(find_home "$account")"
+            explain_needed_account "$account"
             if is_home_shared "$(find_home "$account")"; then
                 echo "shared_home $account"
             fi
@@ -365,6 +396,7 @@ prepare() {
     list_edited_files "$removable" "$@" | back_up_files || exit
     for playbook; do
         forget_lines "$RECORDS/$playbook/packages" "$needed" || exit
+        forget_lines "$RECORDS/$playbook/users" "$(list_needed_accounts "$playbook")" || exit
         groups=$(list_adopted_groups "$playbook")
         forget_lines "$RECORDS/$playbook/groups" "$groups" || exit
         if [ -n "$groups" ]; then
@@ -403,9 +435,6 @@ list_leftovers() {
     local home
     {
         find "$STATE" "$RECORDS" /etc/gridtui "$BACKUPS" /home/gridtui-backups -mindepth 1 -maxdepth 1 ! -path "$RECORDS"
-        for home; do
-            timeout 5 find "$home" -maxdepth 0 -nouser
-        done
         find /var/lib -maxdepth 1 -name 'gridtui-*'
         find /etc /usr/libexec /usr/local/sbin -xdev -path /etc/gridtui -prune -o -name '*gridtui*' -print -prune
         list_homes | sort -u | while read -r home; do

@@ -33,6 +33,7 @@ def test_each_shipped_playbook_is_undone_except_that_for_people():
         ("login ann\ninterface eth0", "", "mesh ssh base", ["grid"], "the login ann"),
         ("login grid", "", "mesh ssh", [], "base, because it has set up the login grid"),
         ("login ann", "person grid", "mesh ssh", [], "the account of the person grid"),
+        ("login ann", "fixed_home grid", "mesh ssh base", [], "the account grid without gridtui's keys"),
         ("login ann", "person bob", "mesh ssh base", ["grid"], "of the playbook users: bob"),
         ("login ann\ninterface gridtui0", "", "ssh base", ["grid"], "mesh, because this login comes through it"),
         ("login ann", "playbook web\nown_playbook db", "mesh ssh base", ["grid"], "your own playbooks: db, web"),

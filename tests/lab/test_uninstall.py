@@ -158,3 +158,22 @@ def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
 def test_a_second_run_and_clean_find_nothing(site):
     assert site.run("uninstall", "node1", "--yes").stdout.startswith("node1: nothing to remove")
     assert "nothing to remove" in site.run("clean", "node1", sudo=False).stdout
+
+
+@pytest.mark.parametrize(
+    ("adopt", "release"),
+    [
+        ("mkdir -p /home/grid/mnt; mount --bind /srv /home/grid/mnt", "umount /home/grid/mnt"),
+        ("gpasswd -a ada grid", "gpasswd -d ada grid"),
+    ],
+)
+def test_an_account_whose_home_or_group_would_remain_stays_without_our_keys(site, adopt, release):
+    sh(site.lab, "node1", "userdel -r grid || :")
+    site.run("playbook", "run", "base", "-w", "node1", "--yes", "-e", '{"base_time_packages": []}')
+    identity = sh(site.lab, "node1", f"{adopt} >/dev/null; id grid")
+    try:
+        assert "keeps the account grid" in site.run("uninstall", "node1", "--yes").stdout
+        assert sh(site.lab, "node1", "id grid; cat /home/grid/.ssh/authorized_keys || :") == identity
+        assert site.run("uninstall", "node1", "--yes").stdout.startswith("node1: nothing to remove")
+    finally:
+        sh(site.lab, "node1", release)
