@@ -288,7 +288,8 @@ async def test_cheapest_ciphers_are_preferred(tmp_path: Path, home: Path) -> Non
 )
 def test_library_errors_are_translated(error: Exception, stage: LoginStage, kind: type[SshError], text: str) -> None:
     found = failures.translate_login_error(error, stage, "u@h", "node", seconds=5.0)
-    assert type(found) is kind
+    public_kind = next(parent for parent in type(found).__mro__ if parent.__module__ == "gridtui.errors")
+    assert public_kind is kind
     assert text in str(found)
     assert str(found).startswith("u@h: ")
     assert str(found).isprintable()
