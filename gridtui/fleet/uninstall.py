@@ -150,7 +150,7 @@ class Uninstall(Operation[Removal]):
             invocation.find_ansible()
         busy = [plan.node for plan in plans if plan.cause is Cause.IN_USE]
         if not busy:
-            return plans
+            return await _rehearse_ssh_undo(batch, plans)
         # Nodes may share a home, an account's keys or a scheduler with the busy one.
         message = f"{busy[0]} is in use; fix: wait for it, or leave it out with -x"
 
@@ -186,7 +186,7 @@ class Uninstall(Operation[Removal]):
         removal = replace(removal, accounts=tuple(accounts))
         if removal.has_work:
             await _require_no_jobs(node, removal)
-            await _require_no_login(node, removal)
+            await _require_idle_accounts(node, removal)
             return Outcome(node.name, Status.PLANNED, message="will uninstall", value=removal)
         removal = await _add_leftovers(node, removal)
         return Outcome(node.name, Status.OK, message="nothing to remove", value=removal)
@@ -225,16 +225,13 @@ class Uninstall(Operation[Removal]):
     async def _remove_job_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
         removal = plan.require_value()
         await _require_no_jobs(node, removal)  # the question may have been open for long
-        await _require_no_login(node, removal)
+        await _require_idle_accounts(node, removal)
         node.raise_if_stopped()
         node.report("removing the files of jobs")
         for account in removal.accounts:
             await self._clean(node, account)
             if account.has_key and account.access is not Access.LOGIN:  # later, it may be gone or closed to us
                 await self._remove_key(node, account)
-        for name in removal.removed_accounts:  # now, while the node still has its protections
-            if processes := await _list_processes(node, name, "."):
-                raise SkipError(f"in use: {name} runs {processes}; fix: end that", cause=Cause.IN_USE)
         if removal.playbooks:
             await _ask(node, "prepare", *removal.playbooks, root=True)
         return plan
@@ -361,19 +358,32 @@ async def _require_no_jobs(node: NodeHandle, removal: Removal) -> None:
         raise SkipError(message, cause=Cause.IN_USE)
 
 
-async def _require_no_login(node: NodeHandle, removal: Removal) -> None:
-    """An account that is logged in cannot be removed. Our own connection to it is closed first."""
+async def _require_idle_accounts(node: NodeHandle, removal: Removal) -> None:
+    """An account that runs something cannot be removed. Our own connection to it is closed first."""
     for name in removal.removed_accounts:
         if name == node.entry.job_user:
             await node.reach(node.entry.for_jobs()).disconnect()
-        if await _list_processes(node, name, "^sshd"):
+        reply = await _ask(node, "list_processes", name, root=True)
+        if reply["login"]:
             fix = "end that login; it may belong to a dashboard, to `watch --jobs` or to a dispatcher"
             raise SkipError(f"in use: {name} is logged in; fix: {fix}", cause=Cause.IN_USE)
+        if reply["process"]:
+            programs = ", ".join(reply["process"][:_MAX_REASONS])
+            raise SkipError(f"in use: {name} runs {programs}; fix: end that", cause=Cause.IN_USE)
 
 
-async def _list_processes(node: NodeHandle, account: str, pattern: str) -> str:
-    reply = await _ask(node, "list_processes", account, pattern, root=True)
-    return ", ".join(reply["process"][:_MAX_REASONS])
+async def _rehearse_ssh_undo(batch: NodeBatch[Removal], plans: Sequence[Outcome[Removal]]) -> list[Outcome[Removal]]:
+    """Return the plans, without those whose undo of `ssh` would be refused, as when it closes our port.
+
+    A real run would learn that only after the node has lost its other protections.
+    """
+    due = [plan for plan in plans if plan.status is Status.PLANNED and "ssh" in plan.require_value().playbooks]
+    failures = await _run_undo(batch, "ssh", [plan.node for plan in due], check=True) if due else {}
+
+    def refuse(name: str, error: GridtuiError) -> Outcome[Removal]:
+        return Outcome(name, choose_status(error.cause), error.cause, f"cannot undo ssh: {error}")
+
+    return [refuse(plan.node, failures[plan.node]) if plan.node in failures else plan for plan in plans]
 
 
 def _build_removal(node: Node, login: _Reply, system: _Reply) -> Removal:
@@ -500,7 +510,13 @@ async def _undo_playbook(batch: NodeBatch[Removal], playbook: str) -> None:
         if playbook in removal.playbooks:
             groups[removal.grid_user].append(node)
     for grid_user, nodes in groups.items():
-        failures = await _run_undo(batch, playbook, grid_user, nodes)
+        names = [node.name for node in nodes]
+        if nodes[0].is_stopped:
+            failures = dict.fromkeys(names, GridtuiError("stopped", cause=Cause.STOPPED))
+        else:
+            for node in nodes:
+                node.report(f"undoing {playbook}")
+            failures = await _run_undo(batch, playbook, names, grid_user=grid_user)
         for name, error in failures.items():
             status = Status.PARTIAL if error.cause is Cause.STOPPED else choose_status(error.cause)
             message = f"cannot undo {playbook}: {error}; the same command goes on from here"
@@ -508,20 +524,15 @@ async def _undo_playbook(batch: NodeBatch[Removal], playbook: str) -> None:
 
 
 async def _run_undo(
-    batch: NodeBatch[Removal], playbook: str, grid_user: str, nodes: Sequence[NodeHandle]
+    batch: NodeBatch[Removal], playbook: str, names: Sequence[str], *, grid_user: str = "", check: bool = False
 ) -> dict[str, GridtuiError]:
-    """Return why it has failed, for each node on which it has."""
-    names = [node.name for node in nodes]
-    if nodes[0].is_stopped:
-        return dict.fromkeys(names, GridtuiError("stopped", cause=Cause.STOPPED))
+    """Return why it has failed, for each node on which it has. With `check`, it is a dry run."""
     # These win over the inventory, which may ask for the playbook to be present.
     variables = {f"{playbook}_state": "absent"}
     if grid_user:
         variables |= {"gridtui_grid_user": grid_user, "base_user": grid_user}
-    for node in nodes:
-        node.report(f"undoing {playbook}")
     try:
-        plan = PlaybookPlan((catalogue.read().find(playbook),), undo=True, extra=variables)
+        plan = PlaybookPlan((catalogue.read().find(playbook),), check=check, undo=True, extra=variables)
         result = await batch.run_playbook(plan, names)
     except GridtuiError as error:
         return dict.fromkeys(names, error)

@@ -6,7 +6,7 @@
 #   inspect_undo PLAYBOOK... as root: print what their undo removes, and what people have come to rely on
 #   has_key KEY              print `key` if this account accepts the dedicated key
 #   run_as ACCOUNT           as root: run the script in $payload for another account
-#   list_processes ACCOUNT PATTERN   print those of an account whose names match, unless they end within seconds
+#   list_processes ACCOUNT   as root: print the logins and programs of an account that is to be removed
 #   prepare PLAYBOOK...      as root: save the latter from the undo
 #   remove                   as root: remove gridtui's own files, after the playbooks are undone
 #   list_leftovers           print what remains of gridtui, as far as this account can see
@@ -190,17 +190,28 @@ run_as() {
     printf '%s\n' "$payload" | runuser -u "$account" -- env -i "HOME=$(find_home "$account")" "PATH=$PATH" /bin/sh
 }
 
-# The processes that `base` tolerates when it removes an account are left out.
+# Prints the sessions of the job runner's helpers, which the cleanup ends.
+list_runner_sessions() { # account
+    local arguments
+    local pid
+    local session
+    ps -ww -u "$1" -o pid=,sid=,args= | while read -r pid session arguments; do
+        case "$arguments $(readlink "/proc/$pid/cwd")" in
+            */gridtui/jobs/runner-* | */gridtui/jobs/run/*) echo "$session" ;;
+        esac
+    done
+} 2>/dev/null
+
+# Prints the processes that would keep `base` from removing an account, unless they end within seconds.
 list_processes() {
     local account="$1"
-    local pattern="$2"
     local processes
     for _ in 1 2 3 4 5; do
-        # shellcheck disable=SC2009 # pgrep cannot leave out zombies everywhere
         processes=$(
-            ps -u "$account" -o stat=,pid=,comm= |
-                grep -vE '^ *Z| (systemd|\(sd-pam\)|dbus-daemon|dbus-broker.*|catatonit|podman pause)$' |
-                awk -v pattern="$pattern" '$3 ~ pattern { print "process", $3, "(" $2 ")" }'
+            ps -u "$account" -o stat=,sid=,pid=,comm= | awk -v ours=" $(list_runner_sessions "$account" | xargs) " '
+                $1 ~ /^Z/ || index(ours, " " $2 " ") { next }
+                / (systemd|\(sd-pam\)|dbus-daemon|dbus-broker.*|catatonit|podman pause)$/ { next }
+                { print ($4 ~ /^sshd/ ? "login" : "process"), $4, "(" $3 ")" }'
         )
         if [ -z "$processes" ]; then
             return

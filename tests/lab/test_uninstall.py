@@ -92,9 +92,9 @@ def test_it_refuses_while_a_job_waits_or_someone_works_in_the_account(site):
     site.run("job", "submit", "-w", "node1", "--", "true", sudo=False)
     assert "job 2 waits" in site.run("uninstall", "node1", "--yes", status=1).stdout
     site.run("job", "cancel", "2", sudo=False)
-    sh(site.lab, "node1", "systemd-run --unit=work --uid=grid sh -c 'while :; do :; done'")
+    sh(site.lab, "node1", "systemd-run --unit=work --uid=grid sleep 9999")
     try:
-        assert "in use: grid runs" in site.run("uninstall", "node1", "--yes", status=1).stdout
+        assert "in use: grid runs sleep" in site.run("uninstall", "node1", "--dry-run", status=1).stdout
     finally:
         sh(site.lab, "node1", "systemctl stop work")
 
@@ -107,6 +107,18 @@ def test_it_refuses_before_any_change_while_the_account_is_logged_in(site):
         assert "grid is logged in" in site.run("uninstall", "node1", "--dry-run", status=1).stdout
     finally:
         login.communicate()
+
+
+def test_it_refuses_before_any_change_if_the_undo_would_close_our_port(site):
+    rule = "/etc/ssh/sshd_config.d/00-gridtui.conf"
+    other_port = "/etc/ssh/sshd_config.d/60-port.conf"
+    sh(site.lab, "node1", f"cp -p {rule} /root/rule; sed -i '1i Port 22' {rule}; echo 'Port 2222' >{other_port}")
+    try:
+        done = site.run("uninstall", "node1", "--yes", status=1)
+        assert "cannot undo ssh" in done.stdout and "port 22" in done.stdout
+        assert "removing" not in done.stderr
+    finally:
+        sh(site.lab, "node1", f"cp -p /root/rule {rule}; rm {other_port}")
 
 
 def test_nothing_is_deleted_through_a_mount(site):

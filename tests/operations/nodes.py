@@ -175,6 +175,9 @@ class Nodes:
             if self.needs_password and not self.accepts(name, await ask("sudo password")):
                 outcomes[name] = PlaybookOutcome(name, PlaybookStatus.FAILED, cause=Cause.WRONG_SUDO_PASSWORD)
                 continue
+            if plan.check:
+                outcomes[name] = PlaybookOutcome(name, PlaybookStatus.CHANGED)
+                continue
             done: Future[None] = Future()
             request = Request(name, f"playbook {plan.playbooks[0].name}", repr(plan), is_root=True)
             self._loop.call_soon_threadsafe(self.work, request, partial(done.set_result, None))

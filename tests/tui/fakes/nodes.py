@@ -115,6 +115,8 @@ class FakeUpkeep:
 
     async def run_playbook(self, plan, names, **options):
         fleet = self._fleet
+        if plan.check:
+            return PlaybookResult("", Path(), {name: PlaybookOutcome(name, PlaybookStatus.CHANGED) for name in names})
         fleet.played.append((plan, tuple(names)))
         if fleet.held.intersection(names):
             await fleet.wait_until_let_go()
