@@ -87,7 +87,7 @@ CASES = {
     "inventory in UTF-16": Case(EXEC, "must be UTF-8", "iconv -t UTF-16 hosts >new; mv new hosts"),
     "inventory from a web page": Case("inventory validate", "U+00A0", "sed -i 's/ /\N{NO-BREAK SPACE}/' hosts"),
     "no rsync": Case(f"{PUSH} --sftp never", "rsync is not installed", there="dpkg -r rsync"),
-    "journal is closed": Case("logs -n 1", "permission denied"),
+    "journal is closed": Case("logs node1 -n 1", "permission denied"),
     "journal is volatile": Case("logs node1 --boot -1", "only in memory", status=1, there="gpasswd -a lab adm; rm -r /var/log/journal; "
                                 "echo Storage=volatile >>/etc/systemd/journald.conf; systemctl restart systemd-journald"),
     "posture needs root": Case("posture -w node1", "needs root", replaces=True),
