@@ -164,6 +164,23 @@ def test_undo_refuses_a_user_with_running_work(node: FakeNode) -> None:
     assert "nothing was changed: it runs povray (9);" in node.run("base/base.sh", "undo", "0", "grid", status=1)
 
 
+def test_an_undo_on_a_full_disk_keeps_the_original_for_the_next_run(node: FakeNode) -> None:
+    changed = node.file("etc/a.conf", "changed")
+    node.file("var/lib/gridtui/record/role/files", f"kept {changed}\nkept {node.root}/gone/b.conf")
+    node.file(f"var/lib/gridtui/record/role/copies{changed}", "original")
+    for tool in ("cmp", "dirname", "tail"):
+        (node.root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
+    undo = "record/record.sh", "undo", "role", "0", "1", "0"
+
+    node.program("cp", 'echo orig >"$3"; echo "No space left on device" >&2; exit 1')
+    assert "cannot restore /etc/a.conf: No space left" in node.run(*undo, status=1)
+    assert list(changed.parent.iterdir()) == [changed]
+
+    node.program("cp", f'exec {shutil.which("cp")} "$@"')
+    assert "b.conf is not restored, because its directory is gone" in node.run(*undo)
+    assert changed.read_text() == "original\n"
+
+
 def test_htcondor_reports_text_as_it_is(node: FakeNode) -> None:
     node.file("run/systemd/system/unit")
     node.file("etc/condor/config.d/50-gridtui.conf", '# head: "a" {{ b }}')

@@ -211,18 +211,34 @@ keep() {
 
 # -- undo
 
+# A failure ends the undo, because the record has the only copy of the original.
+restore_file() {
+    if [ ! -d "$(dirname "$1")" ]; then
+        echo "note: $1 is not restored, because its directory is gone"
+        return
+    fi
+    echo "restored $1"
+    [ "$CHECK" = 0 ] || return 0
+    {
+        rm -rf "$1.gridtui" &&
+            cp -a "$record/copies$1" "$1.gridtui" &&
+            mv -f "$1.gridtui" "$1"
+    } 2>"$LOG" && return
+    rm -f "$1.gridtui"
+    die "cannot restore $1: $(tail -n 1 "$LOG")"
+}
+
 undo_files() {
     [ -f "$record/files" ] || return
     while read -r state path; do
         if [ "$state" = kept ]; then
             if [ -f "$path" ] && [ ! -L "$path" ] && cmp -s "$path" "$record/copies$path"; then continue; fi
-            echo "restored $path"
-            [ "$CHECK" = 1 ] || { rm -rf "$path.gridtui" && cp -a "$record/copies$path" "$path.gridtui" && mv -f "$path.gridtui" "$path"; }
+            restore_file "$path"
         elif [ -d "$path" ] && [ ! -L "$path" ]; then
             continue # see undo_folders
         elif [ -e "$path" ] || [ -L "$path" ]; then
             echo "removed $path"
-            [ "$CHECK" = 1 ] || rm -f "$path"
+            [ "$CHECK" = 1 ] || rm -f "$path" 2>"$LOG" || die "cannot remove $path: $(tail -n 1 "$LOG")"
         fi
     done <"$record/files"
 }
@@ -306,12 +322,17 @@ undo_names() {
     fi
 }
 
+# The account goes last: after a failure, the next undo finds its home through it, and no new user can get its uid.
 remove_user() {
-    home=$(getent passwd "$1" | cut -d: -f6) uid=$(id -u "$1")
-    if [ "$CHECK" = 0 ]; then
-        userdel "$1" >"$LOG" 2>&1 || ! id "$1" >/dev/null 2>&1 || die "cannot remove the user $1: $(tail -n 1 "$LOG")"
-        [ -s "/var/mail/$1" ] || rm -f "/var/mail/$1"
-    fi
+    home=$(getent passwd "$1" | cut -d: -f6)
+    uid=$(id -u "$1")
+    remove_home "$1"
+    [ "$CHECK" = 0 ] || return 0
+    userdel "$1" >"$LOG" 2>&1 || ! id "$1" >/dev/null 2>&1 || die "cannot remove the user $1: $(tail -n 1 "$LOG")"
+    [ -s "/var/mail/$1" ] || rm -f "/var/mail/$1"
+}
+
+remove_home() {
     [ -d "$home" ] || return 0
     if ! movable_home; then
         echo "note: $home stays, because it is shared, mounted or not owned by $1; do not reuse the uid $uid"
@@ -333,16 +354,33 @@ unused_home() {
     own=$(cd "$home" && find . ! -type d ! \( -type f -exec cmp -s {} /etc/skel/{} \; \) -print -quit) && [ -z "$own" ]
 }
 
+# Prints the device and the mount point of a directory, or of the one in which it would be created.
+find_file_system() {
+    existing=$1
+    until [ -e "$existing" ]; do
+        existing=$(dirname "$existing")
+    done
+    stat -L -c %d "$existing"
+    findmnt -n -o TARGET -T "$existing" 2>/dev/null
+}
+
 # The next new user gets the same uid, so the files go to root. They stay on their file system: a home can be large.
 save_home() {
     saved=/var/backups/gridtui
-    [ "$(stat -c %d /var)" = "$(stat -c %d "$home")" ] || saved=${home%/*}/gridtui-backups
+    if [ "$(find_file_system $saved)" != "$(find_file_system "$home")" ]; then
+        saved=${home%/*}/gridtui-backups
+    fi
     if [ "$CHECK" = 1 ]; then
         echo "note: files of $1 in $home would be moved to $saved"
         return
     fi
     target=$saved/$1-$(date +%Y%m%d-%H%M%S)
-    { install -d -m 700 -o 0 -g 0 "$saved" && mv -T "$home" "$target"; } || die "cannot move $home to $target; fix: chown -hR root: $home"
+    # mv may have to copy even here, as between project quotas. A part must not look like the whole.
+    {
+        install -d -m 700 -o 0 -g 0 "$saved" &&
+            mv -T "$home" "$target.incomplete" &&
+            mv -T "$target.incomplete" "$target"
+    } 2>"$LOG" || die "cannot move $home to $saved, so the user $1 stays: $(tail -n 1 "$LOG")"
     chown -hR "--from=$uid" 0:0 "$target"
     echo "note: the files of $1 were moved from $home to $target; only root can read them"
 }

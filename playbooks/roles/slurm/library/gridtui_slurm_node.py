@@ -252,8 +252,10 @@ class SlurmMember:
         dump = BACKUPS / time.strftime("slurm-%Y%m%d-%H%M%S.sql")
         if self.succeeds("mariadb", DATABASE, "-e", "DO 1") and self.change(f"save the accounting history in {dump}"):
             BACKUPS.mkdir(0o700, parents=True, exist_ok=True)
-            dump.touch(0o600)
-            self.run("mariadb-dump", f"--result-file={dump}", DATABASE)
+            incomplete = dump.with_suffix(".incomplete")  # a part must not look like the whole
+            incomplete.touch(0o600)
+            self.run("mariadb-dump", f"--result-file={incomplete}", DATABASE)
+            incomplete.rename(dump)
             self.run("mariadb", "-e", f"DROP DATABASE {DATABASE}; DROP USER IF EXISTS slurm@localhost")
         if HOME.exists() and self.change(f"remove {HOME}"):
             shutil.rmtree(HOME)
