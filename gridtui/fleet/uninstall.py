@@ -356,6 +356,10 @@ async def _require_no_jobs(node: NodeHandle, removal: Removal) -> None:
     if reasons:
         message = f"in use: {'; '.join(reasons[:_MAX_REASONS])}; fix: let that end, and have the results fetched"
         raise SkipError(message, cause=Cause.IN_USE)
+    results = (await _ask(node, "list_results", root=removal.needs_root))["result"]
+    if results:
+        fix = "its owner runs gridtui job fetch, or deletes that directory"
+        raise SkipError(f"a job has left files in {results[0]}; fix: {fix}", cause=Cause.IN_USE)
 
 
 async def _require_idle_accounts(node: NodeHandle, removal: Removal) -> None:
@@ -433,8 +437,10 @@ def _list_keeps_of_base(node: Node, system: _Reply) -> list[str]:
         for word, reason in reasons.items()
         for name in system[word]
     ]
-    if node.job_user in (*system["grid_user"], *system["account"]):
+    if node.job_user in system["account"]:
         keeps.append(f"gridtui_job_user in your inventory; remove it, because jobs cannot log in as {node.job_user}")
+    elif node.job_user in system["grid_user"]:
+        keeps.append(f"gridtui_job_user in your inventory, although {node.job_user} loses the keys that base has added")
     return keeps
 
 

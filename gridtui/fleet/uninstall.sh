@@ -7,6 +7,7 @@
 #   has_key KEY              print `key` if this account accepts the dedicated key
 #   run_as ACCOUNT           as root: run the script in $payload for another account
 #   list_processes ACCOUNT   as root: print the logins and programs of an account that is to be removed
+#   list_results             print the results of jobs that nobody has fetched, as far as this account can see
 #   prepare PLAYBOOK...      as root: save the latter from the undo
 #   remove                   as root: remove gridtui's own files, after the playbooks are undone
 #   list_leftovers           print what remains of gridtui, as far as this account can see
@@ -273,6 +274,16 @@ select_unneeded() {
     rm -f "$states"
 }
 
+# Copies those packages of the input that are still there. An undo that has failed may have removed others.
+select_installed() {
+    if has_apt; then
+        # shellcheck disable=SC2016 # a format of dpkg
+        xargs -r dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null | sed -n 's/^installed //p' | sort -u
+    else
+        cat
+    fi
+}
+
 # `base` installs sudo where it is missing. People may rely on it by now, and so may this login.
 list_removable_packages() { # playbooks
     read_records packages "$@" |
@@ -373,10 +384,16 @@ inspect_undo() {
     local removable
     removable=$(list_removable_packages "$@")
     echo "$removable" | sed -n 's/^./removable &/p'
-    read_records packages "$@" | leave_out "$removable" | sed 's/^/needed /'
+    read_records packages "$@" | leave_out "$removable" | select_installed | sed 's/^/needed /'
     read_records wanted "$@" | sed 's/^/wanted /'
     list_edited_files "$removable" "$@" | sed 's/^/edited /'
     list_adopted_groups "$@" | sed 's/^/group /'
+}
+
+back_up_file() { # path, directory of the backup
+    install -d -m 700 "$BACKUPS" "$2" &&
+        mkdir -p "$2${1%/*}" &&
+        cp -a "$1" "$2$1"
 }
 
 back_up_files() { # reads their paths
@@ -384,9 +401,10 @@ back_up_files() { # reads their paths
     local path
     backup=$BACKUPS/configuration-$(date +%Y%m%d-%H%M%S)
     while IFS= read -r path; do
-        install -d -m 700 "$BACKUPS" "$backup" || return
-        mkdir -p "$backup${path%/*}" || return
-        cp -a "$path" "$backup$path" || return
+        if ! back_up_file "$path" "$backup"; then
+            rm -rf "$backup" # a part must not look like the whole; the originals are still there
+            return 1
+        fi
     done
 }
 
@@ -432,6 +450,15 @@ list_homes() {
     echo "$HOME"
 }
 
+# Prints the files that ended jobs have left, in any home.
+list_results() {
+    local home
+    list_homes | sort -u | while read -r home; do
+        timeout 5 find "$home/.local/state/gridtui/jobs/kept" -mindepth 1 -maxdepth 1 -type d -name '*.*.*.*' \
+            ! -exec test -e '{}/forgotten' ';' -print
+    done 2>/dev/null | sed 's/^/result /'
+}
+
 list_home_leftovers() {
     local home="$1"
     if timeout 5 test -e "$home/.local/state/gridtui"; then
@@ -457,7 +484,8 @@ list_leftovers() {
 verb=$2
 shift 2
 case $verb in
-    inspect_login | inspect_system | inspect_undo | has_key | run_as | list_processes | prepare | remove | list_leftovers)
+    inspect_login | inspect_system | inspect_undo | has_key | run_as | list_processes | list_results | \
+        prepare | remove | list_leftovers)
         "$verb" "$@"
         ;;
     *) fail "unknown verb $verb" ;;

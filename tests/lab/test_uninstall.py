@@ -88,10 +88,18 @@ def test_it_refuses_while_a_result_is_not_fetched(site):
     assert (site.program.home / "job-1/answer").read_text() == "42\n"
 
 
+def test_it_refuses_while_a_result_is_in_another_account(site):
+    site.run("job", "submit", "-w", "node1", "--user", "root", "--wait", "--", "echo 43 >answer", sudo=False)
+    assert "a job has left files in /root/" in site.run("uninstall", "node1", "--yes", status=1).stdout
+    site.run("job", "fetch", "2", sudo=False)
+    site.run("uninstall", "node1", "--dry-run")
+    sh(site.lab, "node1", "rm -r /root/.local/state/gridtui")
+
+
 def test_it_refuses_while_a_job_waits_or_someone_works_in_the_account(site):
     site.run("job", "submit", "-w", "node1", "--", "true", sudo=False)
-    assert "job 2 waits" in site.run("uninstall", "node1", "--yes", status=1).stdout
-    site.run("job", "cancel", "2", sudo=False)
+    assert "job 3 waits" in site.run("uninstall", "node1", "--yes", status=1).stdout
+    site.run("job", "cancel", "3", sudo=False)
     sh(site.lab, "node1", "systemd-run --unit=work --uid=grid sleep 9999")
     try:
         assert "in use: grid runs sleep" in site.run("uninstall", "node1", "--dry-run", status=1).stdout
@@ -189,3 +197,19 @@ def test_an_account_whose_home_or_group_would_remain_stays_without_our_keys(site
         assert site.run("uninstall", "node1", "--yes").stdout.startswith("node1: nothing to remove")
     finally:
         sh(site.lab, "node1", release)
+
+
+def test_a_failed_backup_keeps_the_account_and_the_next_run_saves_all(site):
+    sh(site.lab, "node1", "userdel -r grid || :")
+    site.run("playbook", "run", "base", "-w", "node1", "--yes", "-e", '{"base_time_packages": ["chrony"]}')
+    checksum = sh(site.lab, "node1", "runuser -l grid -c 'head -c 3000000 /dev/urandom | tee model | md5sum'")
+    sh(site.lab, "node1", "mount -t tmpfs -o size=256k small /var/backups; touch /home/gridtui-backups")
+    try:
+        assert "the user grid stays" in site.run("uninstall", "node1", "--yes", status=1).stdout
+        assert sh(site.lab, "node1", "runuser -l grid -c 'md5sum <model'; rm /home/gridtui-backups") == checksum
+        done = site.run("uninstall", "node1", "--yes")
+        assert "/home/gridtui-backups/grid-" in done.stdout and "chrony" not in done.stdout
+        assert sh(site.lab, "node1", "cat /home/gridtui-backups/grid-*[0-9]/model | md5sum") == checksum
+        assert sh(site.lab, "node1", "getent passwd grid || :; find /home -nouser") == ""
+    finally:
+        sh(site.lab, "node1", "umount /var/backups")
