@@ -71,7 +71,8 @@ def test_a_dry_run_predicts_the_real_run(server, top, setup, destination, option
 
     subprocess.run(f"mkdir source target; echo new >source/a; {setup}", shell=True, cwd=top, check=True, umask=0o022)
     before = list_target()
-    dry, real = push(dry_run=True), push(dry_run=False)
+    dry = push(dry_run=True)
+    real = push(dry_run=False)
     assert (dry.cause, real.cause) == (cause, cause), (dry, real)
     if cause is not DENIED:
         listed = {change.split()[1].rstrip("/") for change in dry.changes if change.startswith("*deleting")}

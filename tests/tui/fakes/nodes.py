@@ -20,7 +20,9 @@ WRONG_PASSWORD = "wrong"
 
 
 class FakeMachine:
-    uptime, full, io300 = 7200, False, 0.0
+    uptime = 7200
+    full = False
+    io300 = 0.0
 
     def __init__(self, name, now):
         self.now = now
