@@ -81,6 +81,7 @@ def kernel_lab(_lab: Lab, request: pytest.FixtureRequest) -> Iterator[Lab]:
     lab = kernel.KernelLab(
         recipe=getattr(request.module, "IMAGES", kernel.IMAGES)[getattr(request, "param", 12)], say=narrate
     )
+    lab.start_daemon()
     lab.remove_nodes()
     try:
         lab.up(1)

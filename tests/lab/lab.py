@@ -122,9 +122,7 @@ class Lab:
         if not 1 <= count <= MOST:
             raise LabError(f"{count} nodes: the lab has 1 to {MOST}")
         with self.daemon.lock(shared=True):
-            with self.daemon.lock("start"):
-                if self.daemon.ensure():
-                    self._say("started dockerd")
+            self.start_daemon()
             self.build(self.recipe)
             if not self.key.exists():
                 if self.nodes:  # perhaps another folder's lab, with tests running on it
@@ -142,6 +140,12 @@ class Lab:
         self._write_files(wanted)
         self._say(f"{count} nodes run: {self.inventory}")
 
+    def start_daemon(self) -> None:
+        """Start Docker unless it runs. Until then, the nodes that an interrupted run has left cannot be seen."""
+        with self.daemon.lock("start"):
+            if self.daemon.ensure():
+                self._say("started dockerd")
+
     def build(self, recipe: image.Recipe) -> None:
         """Build the image and its bases, unless Docker has them. Only labs that need the same image wait. Raises LabError."""
         if image.exists(recipe):
@@ -155,6 +159,7 @@ class Lab:
 
     def remake(self, at_least: int = 1) -> None:
         """Replace all nodes with new ones, which is faster than undoing changes. Raises LabError."""
+        self.start_daemon()
         nodes = self.nodes
         self._remove(nodes)
         self.up(max(at_least, len(nodes)))
