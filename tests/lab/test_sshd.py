@@ -222,6 +222,18 @@ def test_host_certificates_and_a_lockout(lab: Lab, tmp_path: Path) -> None:
     assert sh(lab, "node2", "getent group ssh-login", check=False) == ""
 
 
+def test_people_can_log_in_after_an_undo_that_failed(lab: Lab) -> None:
+    """The drop-in cannot be removed, so sshd goes on demanding the login group."""
+    play(lab, "ssh", hosts="node1", ssh_users=["grid"])
+    sh(lab, "node1", f"mount --bind {FOLDER} {FOLDER}; mount -o remount,ro,bind {FOLDER}")
+    try:
+        undone = play(lab, "ssh", hosts="node1", must_succeed=False, gridtui_undo=True, gridtui_window=600)
+        assert undone.failed["node1"] == 1
+        assert lab.ssh("node1", "id -Gn", user="grid").split() == ["grid", "ssh-login"]
+    finally:
+        lab.remake()
+
+
 def test_root_logins_can_be_disabled_by_another_user(lab: Lab) -> None:
     """A login that becomes root by sudo is put in the group; root is refused then, and undoing lets it in again."""
     sh(

@@ -3,6 +3,7 @@
 #   keep ROLE CHECK CACHE LOCK [--package NAME...] [--file PATH...] [--unit NAME...] [--user NAME...] [--group NAME...]
 #        [--look COMMAND...] [--source PATH...] [--host NAME...] [--always yes]
 #   undo ROLE CHECK PACKAGES LOCK
+#   restore ROLE CHECK    only the first step of undo: it restores the files, and keeps the record
 #
 # CHECK 1: dry run. CACHE: maximum age of the package lists, in seconds. LOCK: seconds to wait for the package manager.
 # PACKAGES 0: do not remove packages. Prints one line per change. A package NAME may be `a|b` (the first that is installed
@@ -229,7 +230,7 @@ restore_file() {
 }
 
 undo_files() {
-    [ -f "$record/files" ] || return
+    [ -f "$record/files" ] || return 0
     while read -r state path; do
         if [ "$state" = kept ]; then
             if [ -f "$path" ] && [ ! -L "$path" ] && cmp -s "$path" "$record/copies$path"; then continue; fi
@@ -408,11 +409,15 @@ elif has rpm; then
 else
     MANAGER=none
 fi
-if [ "$verb" = keep ]; then
-    CACHE=$4 LOCK=$5
-    shift 5
-    keep "$@"
-else
-    PACKAGES=$4 LOCK=$5
-    undo
-fi
+case $verb in
+    keep)
+        CACHE=$4 LOCK=$5
+        shift 5
+        keep "$@"
+        ;;
+    restore) undo_files ;;
+    *)
+        PACKAGES=$4 LOCK=$5
+        undo
+        ;;
+esac

@@ -24,6 +24,43 @@
     guard_checks: "{{ ssh_guard_checks }}"
   when: ssh_plan.differs
 
+- name: Restore sshd's configuration, with rollback on failure
+  when: ssh_plan.differs
+  block:
+    - name: Remove gridtui's configuration lines
+      ansible.builtin.import_tasks: blocks.yml
+
+    - name: Remove the drop-ins and certificates
+      ansible.builtin.command:
+        argv:
+          - sh
+          - -c
+          - "{{ lookup('ansible.builtin.file', role_path ~ '/../record/files/record.sh') }}"
+          - record
+          - restore
+          - ssh
+          - "0"
+        expand_argument_vars: false
+      register: ssh_restored
+      changed_when: ssh_restored.stdout | length > 0
+      when: not ansible_check_mode
+
+    # Only while the guard is armed: nothing would roll back a change made after the window.
+    - name: Test the configuration and reload sshd
+      ansible.builtin.command:
+        argv: [/var/lib/gridtui/guard, during, "{{ guard_id }}", sh, -c, "{{ ssh_apply_script }}"]
+        expand_argument_vars: false
+      changed_when: true
+      when: not ansible_check_mode
+  rescue:
+    - name: Roll back after a failure
+      ansible.builtin.include_role:
+        name: guard
+        tasks_from: rollback
+      vars:
+        guard_name: ssh
+
+# Not before the reload: until then, sshd lets only the members of this group log in.
 - name: Remove the members that this role added
   ansible.builtin.command:
     argv: [sh, -c, "{{ ssh_out }}", members, /var/lib/gridtui/record/ssh/members, "{{ ssh_group }}"]
@@ -33,32 +70,12 @@
   vars:
     ssh_out: while read -r user; do gpasswd -d "$user" "$2" || true; done <"$1"; rm -f "$1"
 
-- name: Remove gridtui's configuration lines
-  ansible.builtin.import_tasks: blocks.yml
-
 - name: Restore the original state
   ansible.builtin.import_role:
     name: record
     tasks_from: undo
   vars:
     record_for: ssh
-
-# Only while the guard is armed: nothing would roll back a change made after the window.
-- name: Reload sshd, with rollback on failure
-  when: ssh_plan.differs and not ansible_check_mode
-  block:
-    - name: Test the configuration and reload sshd
-      ansible.builtin.command:
-        argv: [/var/lib/gridtui/guard, during, "{{ guard_id }}", sh, -c, "{{ ssh_apply_script }}"]
-        expand_argument_vars: false
-      changed_when: true
-  rescue:
-    - name: Roll back after a failure
-      ansible.builtin.include_role:
-        name: guard
-        tasks_from: rollback
-      vars:
-        guard_name: ssh
 
 - name: Confirm the change
   ansible.builtin.include_role:
