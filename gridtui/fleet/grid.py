@@ -315,6 +315,7 @@ class AsyncNodeGroup:
         """Measure a directory, by default each node's fullest file system, like `gridtui du`.
 
         The text of a result has one line for each of the largest entries: bytes, a tab and the path.
+        If some directories cannot be read, the status is `partial`.
         """
         from ..ops.space import MeasureSpace
 
@@ -719,11 +720,16 @@ def _describe_accounts(outcome: Outcome[NodeAccounts]) -> Result:
 
 
 def _describe_space(outcome: Outcome[SpaceReport]) -> Result:
+    from ..ops.outcome import Status
+
     report = outcome.value
     lines = []
     if report:
         entries = report.top.list_entries()
         lines = [f"{entry.bytes}\t{clean(posixpath.join(report.path, entry.name))}" for entry in entries]
+    if report and report.unreadable_count and outcome.ok:
+        message = report.describe_unreadable()
+        outcome = replace(outcome, status=Status.PARTIAL, cause=Cause.PERMISSION_DENIED, message=message)
     return _build_result(outcome, outcome.status.value, outcome.ok, outcome.message, lines, report)
 
 

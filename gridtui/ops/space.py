@@ -175,6 +175,13 @@ class SpaceReport:
         reserved = f", {size(self.reserved)} reserved for root" * (self.reserved > self.used / 100)
         return f"{clean(self.mount)} {inodes}is {self.percent:.0f} % full: {size(self.used)} used, {size(self.available)} free{reserved}"
 
+    def describe_unreadable(self) -> str:
+        names = [clean(path) for path in self.unreadable[:3]]
+        if self.unreadable_count > 3:
+            names.append("…")
+        noun = "directory" if self.unreadable_count == 1 else "directories"
+        return f"not seen: {self.unreadable_count} unreadable {noun} ({', '.join(names)})"
+
     def explain_difference(self) -> list[tuple[int | None, str]]:
         """Return the bytes and the description of each part of the file system that is not among the files."""
         parts: list[tuple[int | None, str]] = []
@@ -185,9 +192,7 @@ class SpaceReport:
             )
         rest = self.unexplained
         if self.unreadable_count:
-            count = self.unreadable_count
-            names = ", ".join(map(clean, self.unreadable[:3])) + ", …" * (count > 3)
-            text = f"not seen: {count} unreadable director{'ies' if count > 1 else 'y'} ({names})"
+            text = self.describe_unreadable()
             parts.append((rest if rest and rest > 0 else None, text + ", deleted files and metadata" * bool(rest)))
         elif rest is not None and abs(rest) > self.used / 100:
             if rest < 0:

@@ -247,6 +247,10 @@ def test_a_full_disk_and_files_of_root(lab, admin, tmp_path):
     fill_disk(lab)
     (report,) = admin.run("du", "-w", "node1", "/data", "--json").json["nodes"]
     assert (report["unreadable"], report["unexplained"] >> 20) == (["/data/secret"], 19)
+    with gridtui.connect(admin.inventory) as grid:
+        result = grid.on("node1").du("/data")["node1"]
+    assert (result.status, result.ok) == ("partial", False)
+    assert result.error == "not seen: 1 unreadable directory (/data/secret)"
     (report,) = admin.sudo("du", "-w", "node1", "/data", "--sudo", "--json").json["nodes"]
     assert report["bytes"] == int(sh(lab, "node1", "du -sxB1 /data").split()[0]) and report["unexplained"] == 0
     assert [(owner["user"], owner["bytes"] >> 20) for owner in report["owners"]] == [("grid", 20), ("root", 10)]
