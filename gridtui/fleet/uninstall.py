@@ -91,8 +91,6 @@ class Removal:
     """In the order of their undo."""
     packages: tuple[str, ...] = ()
     """Those that the playbooks have installed."""
-    dependencies: frozenset[str] = frozenset()
-    """Those of `packages` that only came with the others."""
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
     shared_homes: tuple[str, ...] = ()
@@ -457,8 +455,7 @@ def _add_undo(removal: Removal, node: Node, undo: _Reply) -> Removal:
         keeps.append(f"a backup of edited configuration: {', '.join(undo['edited'])}")
     if undo["group"]:
         keeps.append(f"the group {', '.join(undo['group'])} with its members, because the node's own rules name it")
-    dependencies = frozenset(packages).difference(undo["wanted"])
-    return replace(removal, packages=tuple(packages), dependencies=dependencies, keeps=tuple(keeps))
+    return replace(removal, packages=tuple(packages), keeps=tuple(keeps))
 
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:
@@ -485,11 +482,8 @@ def _list_steps(removal: Removal) -> list[str]:
 
 
 def _describe_packages(removal: Removal) -> str:
-    names = [name for name in removal.packages if name not in removal.dependencies]
-    if removal.dependencies:
-        names.append(f"{len(removal.dependencies)} that came with them")
     escape = "to keep them, set gridtui_remove_packages: false"
-    return f"removes the packages that they have installed: {', '.join(names)}; {escape}"
+    return f"removes the packages that they have installed: {', '.join(removal.packages)}; {escape}"
 
 
 def _list_warnings(removal: Removal) -> list[str]:

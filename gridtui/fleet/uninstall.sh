@@ -385,7 +385,6 @@ inspect_undo() {
     removable=$(list_removable_packages "$@")
     echo "$removable" | sed -n 's/^./removable &/p'
     read_records packages "$@" | leave_out "$removable" | select_installed | sed 's/^/needed /'
-    read_records wanted "$@" | sed 's/^/wanted /'
     list_edited_files "$removable" "$@" | sed 's/^/edited /'
     list_adopted_groups "$@" | sed 's/^/group /'
 }

@@ -49,7 +49,7 @@ def test_it_keeps_what_the_login_and_people_need(login, system, playbooks, accou
 @pytest.mark.parametrize(("setting", "packages"), [(None, ("chrony", "libedit2")), (False, ()), ("no", ())])
 def test_the_inventory_can_keep_the_packages(setting, packages):
     node = Node("a", "a", vars={"gridtui_remove_packages": setting})
-    undo = uninstall._parse_reply(b"removable chrony\nremovable libedit2\nwanted chrony")
+    undo = uninstall._parse_reply(b"removable chrony\nremovable libedit2")
     assert uninstall._add_undo(plan(), node, undo).packages == packages
 
 
