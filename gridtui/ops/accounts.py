@@ -170,6 +170,8 @@ def _judge_login(
         return False, f"sshd has PermitRootLogin {root_login}"
     if shadow == "locked" and sshd["usepam"] == ["no"]:
         return False, "its password is locked, and sshd has UsePAM no"
+    if fields["inactive"] and sshd["usepam"] == ["yes"]:
+        return False, "its password expired too long ago"
     unsafe = fields["unsafe"] if sshd["strictmodes"] == ["yes"] else ()
     takes_password = "yes" in (*sshd["passwordauthentication"], *sshd["kbdinteractiveauthentication"])
     ways = {

@@ -42,6 +42,15 @@ is_root=$([ "$(id -u)" != 0 ] || echo 1)
 : "${SSH_CONNECTION:=127.0.0.1}"
 first=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
 has_match=$(grep -riE '^[[:space:]]*Match[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d)
+# PAM refuses an account, even with a key, once its password's maximum age and inactivity period have passed: shadow(5).
+describe_password() {
+    getent shadow "$1" | awk -F : -v today="$today" '
+        { print "shadow", ($2 ~ /^!/ ? "locked" : $2 ~ /^([*]|$)/ ? "none" : "set"), $8 }
+        { changed = $3; maximum_age = $5; inactivity = $7 }
+        changed > 0 && maximum_age != "" && inactivity != "" && today > changed + maximum_age + inactivity { print "inactive" }'
+}
+
+today=$(($(date +%s) / 86400))
 settings=$(read_sshd root)
 echo "node ${is_root:-0} $(date +%s) $(sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis' | sed q)"
 list_logins
@@ -54,7 +63,7 @@ list_logins
         [ -z "$settings" ] || printf '%s\n' "$settings" | sed 's/^/sshd /'
         list_keys "$name" "$uid" "$home"
         [ "$is_root" ] || continue
-        getent shadow "$name" | awk -F : '{ print "shadow", ($2 ~ /^!/ ? "locked" : $2 ~ /^([*]|$)/ ? "none" : "set"), $8 }'
+        describe_password "$name"
         [ "$uid" = 0 ] || COLUMNS=4000 timeout 10 sudo -n -l -U "$name" | sed -n 's/^ *(/sudo (/p'
     done
 echo end

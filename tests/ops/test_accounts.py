@@ -23,6 +23,8 @@ def read(*lines, node="a", uid=1000, shell="/bin/bash", logins="", **sshd):
         ([KEY, "shadow set 1"], {}, "no: locked"),
         ([KEY, "shadow set 20000"], {}, "no: expired on 2024-10-04"),
         ([KEY, "shadow set 30000"], {}, "key"),
+        ([KEY, "shadow set ", "inactive"], {}, "no: its password expired too long ago"),
+        ([KEY, "shadow set ", "inactive"], {"usepam": "no"}, "key"),
         ([KEY], {"shell": "/usr/sbin/nologin"}, "no: its shell is /usr/sbin/nologin"),
         ([KEY, "no_shell"], {}, "no: its shell is /bin/bash, which is missing"),
         ([KEY], {"allowgroups": "sudo"}, "no: not in sshd's AllowGroups (sudo)"),
