@@ -72,7 +72,10 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
 def find_losses(
     node: Node, roles: Sequence[str], variables: Mapping[str, Any], output: bytes, logins: Sequence[str]
 ) -> list[PlaybookLoss]:
-    """Read the script's output. `logins` are the accounts with the controller's key. Raises UsageError if a playbook would refuse."""
+    """Read the script's output. Raises UsageError if a playbook would refuse.
+
+    `logins` are the accounts with the controller's key. The first is the one that runs the playbooks.
+    """
     facts = _parse_sections(output)
     if "end" not in facts:
         return [describe_failure(node, roles, "the node's answer is incomplete")]
@@ -80,7 +83,12 @@ def find_losses(
     for role in roles:
         settings = _read_settings(role, variables)
         try:
-            warnings = list(_check_ssh(settings, facts, logins) if role == "ssh" else _CHECKS[role](settings, facts))
+            if role == "ssh":
+                warnings = list(_check_ssh(settings, facts, logins))
+            elif role == "users":
+                warnings = list(_check_users(facts, logins[0]))
+            else:
+                warnings = list(_CHECKS[role](settings, facts))
         except UsageError as error:
             raise UsageError(clean(f"{role}: {error}; nothing was changed")) from None
         except (ValueError, TypeError, KeyError, AttributeError):
@@ -317,8 +325,10 @@ def _check_updates(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Ite
 # ---- users
 
 
-def _check_users(settings: Mapping[str, Any], facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    records, keep = json.loads(facts["people"] or "{}").get("people", {}), "change gridtui_users, and run it again"
+def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, str]]:
+    keep = "change gridtui_users, and run it again"
+    records = json.loads(facts["people"] or "{}").get("people", {})
+    records.pop(login, None)  # the undo leaves this account as it is
     created = [name for name, record in records.items() if record.get("created")]
     if created:
         yield f"removes {', '.join(created)}; their homes stay, and pass to whoever gets the same uid", keep
@@ -363,4 +373,4 @@ def find_passphrase_warning(output: str) -> str:
     )
 
 
-_CHECKS = {"firewall": _check_firewall, "updates": _check_updates, "users": _check_users, "reboot": _check_reboot}
+_CHECKS = {"firewall": _check_firewall, "updates": _check_updates, "reboot": _check_reboot}

@@ -82,6 +82,11 @@ def test_closed_ports(socket, variables, expected):
     assert expected in found and bool(found) == bool(expected)
 
 
+def test_an_undo_of_users_does_not_threaten_the_login():
+    people = '{"people": {"me": {"created": true}, "bob": {"created": true}}}'
+    assert describe("users", {}, people=people).startswith("removes bob;")
+
+
 def test_the_owners_automatic_conf_is_kept():
     merge = runpy.run_path(str(shipped() / "roles/updates/filter_plugins/gridtui_updates.py"))["merge_automatic"]
     owner = "[commands]\napply_updates = no\n# mine\n[emitters]\nemit_via = email\n[base]\nexclude = kernel*,\n  zfs"

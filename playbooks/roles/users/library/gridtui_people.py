@@ -448,7 +448,7 @@ class Person:
 
     def undo(self):
         if self.is_admin:
-            self.note("not restored, because this playbook logs in with it")
+            self.note("stays as it is, because this playbook logs in with it")
             return
         if self.account and self.record.get("created") and list_processes(self.account.pw_uid):
             raise Problem(f"not removed, because it still runs programs; to end them: pkill -u {self.name}")
