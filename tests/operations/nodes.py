@@ -54,6 +54,7 @@ READS = {
     "inspect login": r"set -- gridtui-uninstall inspect_login",
     "inspect system": r"set -- gridtui-uninstall inspect_system",
     "inspect undo": r"set -- gridtui-uninstall inspect_undo",
+    "list results": r"set -- gridtui-uninstall list_results",
     "list leftovers": r"set -- gridtui-uninstall list_leftovers",
     "plan sleep": r"set -- inspect ",
     "list uses": r"list_uses \"\$\{1-\}\"; echo end",
@@ -72,7 +73,8 @@ REPLIES = {
     "plan sleep": "suspends\n",
     "list uses": "end\n",
     "kill": "sent\n",
-    **dict.fromkeys(("inspect undo", "prepare", "uninstall", "list leftovers", "suspend", "touch", "witness"), ""),
+    **dict.fromkeys(("inspect undo", "list results", "prepare", "uninstall", "list leftovers"), ""),
+    **dict.fromkeys(("suspend", "touch", "witness"), ""),
 }
 """For what the simulator does not know, or would refuse."""
 
