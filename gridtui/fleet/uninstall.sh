@@ -365,7 +365,7 @@ list_edited_files() { # the removable packages, playbooks
     done
 }
 
-# Prints the playbooks' groups that the node's own rules name, such as AllowGroups. Without them, people are locked out.
+# Prints the playbooks' groups that the node's own rules name, such as AllowGroups. The role `record` keeps them.
 list_adopted_groups() { # playbooks
     local group
     local rules
@@ -373,7 +373,10 @@ list_adopted_groups() { # playbooks
         find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d /etc/security /etc/pam.d \
             -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null
     )
-    read_records manages "$@" | sed -n 's/^group //p' | while read -r group; do
+    {
+        read_records groups "$@"
+        read_records manages "$@" | sed -n 's/^group //p'
+    } | sort -u | while read -r group; do
         if printf '%s\n' "$rules" | grep -qwF -- "$group"; then
             echo "$group"
         fi
@@ -415,7 +418,6 @@ forget_lines() { # file of a record, lines
 
 # The undo removes only what its record lists.
 prepare() {
-    local groups
     local needed
     local playbook
     local removable
@@ -425,11 +427,6 @@ prepare() {
     for playbook; do
         forget_lines "$RECORDS/$playbook/packages" "$needed" || exit
         forget_lines "$RECORDS/$playbook/users" "$(list_needed_accounts "$playbook")" || exit
-        groups=$(list_adopted_groups "$playbook")
-        forget_lines "$RECORDS/$playbook/groups" "$groups" || exit
-        if [ -n "$groups" ]; then
-            rm -f "$RECORDS/$playbook/members" || exit
-        fi
     done
 }
 

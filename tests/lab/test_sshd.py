@@ -234,6 +234,17 @@ def test_people_can_log_in_after_an_undo_that_failed(lab: Lab) -> None:
         lab.remake()
 
 
+def test_an_undo_keeps_the_group_that_an_own_rule_names(lab: Lab) -> None:
+    play(lab, "ssh", hosts="node1", ssh_users=["grid"])
+    sh(lab, "node1", f"echo 'AllowGroups ssh-login root' >{FOLDER}/50-site.conf")
+    try:
+        undone = play(lab, "ssh", hosts="node1", gridtui_undo=True)
+        assert "the group ssh-login stays with its members" in undone.output
+        assert lab.ssh("node1", "id -Gn", user="grid").split() == ["grid", "ssh-login"]
+    finally:
+        lab.remake()
+
+
 def test_root_logins_can_be_disabled_by_another_user(lab: Lab) -> None:
     """A login that becomes root by sudo is put in the group; root is refused then, and undoing lets it in again."""
     sh(

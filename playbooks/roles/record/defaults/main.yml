@@ -5,6 +5,7 @@ record_files: []
 record_units: []
 record_users: []
 record_groups: []
+record_members_of: ""
 record_looks: []
 record_sources: []
 record_hosts: []

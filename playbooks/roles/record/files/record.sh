@@ -2,7 +2,7 @@
 #
 #   keep ROLE CHECK CACHE LOCK [--package NAME...] [--file PATH...] [--unit NAME...] [--user NAME...] [--group NAME...]
 #        [--look COMMAND...] [--source PATH...] [--host NAME...] [--always yes]
-#   undo ROLE CHECK PACKAGES LOCK
+#   undo ROLE CHECK PACKAGES LOCK [GROUP]
 #   restore ROLE CHECK    only the first step of undo: it restores the files, and keeps the record
 #
 # CHECK 1: dry run. CACHE: maximum age of the package lists, in seconds. LOCK: seconds to wait for the package manager.
@@ -11,6 +11,7 @@
 #
 # In /var/lib/gridtui/record/ROLE: `wanted` (requested packages), `packages` (installed by the role, with dependencies),
 # `files` (kept|absent PATH) with their copies below `copies`, `units` (UNIT ENABLED ACTIVE), `users`, `groups` (created by the role),
+# `members` (whom the role has added to GROUP),
 # `manages` (KIND WORD: all that the last `keep` named, from which gridtui reads the role's state).
 set -u
 umask 077
@@ -306,21 +307,51 @@ undo_packages() {
     [ -z "$other" ] || list_packages | comm -12 - "$record/packages" | merge packages "$other"
 }
 
-undo_names() {
-    if [ -f "$record/users" ]; then
-        while read -r name; do
-            id "$name" >/dev/null 2>&1 || continue
-            echo "removed user $name"
-            remove_user "$name"
-        done <"$record/users"
+undo_users() {
+    [ -f "$record/users" ] || return 0
+    while read -r name; do
+        id "$name" >/dev/null 2>&1 || continue
+        echo "removed user $name"
+        remove_user "$name"
+    done <"$record/users"
+}
+
+# True if the node's own rules name a group, as in AllowGroups. Without that group, people would be locked out.
+is_adopted() {
+    find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d /etc/security /etc/pam.d \
+        -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null |
+        grep -qwF -- "$1"
+}
+
+report_adopted() {
+    echo "note: the group $1 stays with its members, because the node's own rules name it"
+}
+
+undo_members() {
+    [ -n "$GROUP" ] && [ -s "$record/members" ] || return 0
+    if is_adopted "$GROUP"; then
+        recorded groups "$GROUP" || report_adopted "$GROUP" # else undo_groups says it
+        return
     fi
-    if [ -f "$record/groups" ]; then
-        while read -r name; do
-            grep -q "^$name:" /etc/group || continue
-            echo "removed group $name"
-            [ "$CHECK" = 1 ] || groupdel "$name" 2>"$LOG" || die "cannot remove the group $name: $(tail -n 1 "$LOG")"
-        done <"$record/groups"
-    fi
+    while read -r name; do
+        getent group "$GROUP" | cut -d: -f4 | tr , '\n' | grep -qxF -- "$name" || continue
+        echo "removed $name from the group $GROUP"
+        [ "$CHECK" = 0 ] || continue
+        gpasswd -d "$name" "$GROUP" >"$LOG" 2>&1 || die "cannot remove $name from the group $GROUP: $(tail -n 1 "$LOG")"
+    done <"$record/members"
+}
+
+undo_groups() {
+    [ -f "$record/groups" ] || return 0
+    while read -r name; do
+        grep -q "^$name:" /etc/group || continue
+        if is_adopted "$name"; then
+            report_adopted "$name"
+            continue
+        fi
+        echo "removed group $name"
+        [ "$CHECK" = 1 ] || groupdel "$name" 2>"$LOG" || die "cannot remove the group $name: $(tail -n 1 "$LOG")"
+    done <"$record/groups"
 }
 
 # The account goes last: after a failure, the next undo finds its home through it, and no new user can get its uid.
@@ -394,7 +425,9 @@ undo() {
     undo_packages
     undo_folders
     clear_removed_units "$loaded"
-    undo_names
+    undo_users
+    undo_members
+    undo_groups
     [ "$CHECK" = 1 ] || rm -rf "$record"
 }
 
@@ -417,7 +450,7 @@ case $verb in
         ;;
     restore) undo_files ;;
     *)
-        PACKAGES=$4 LOCK=$5
+        PACKAGES=$4 LOCK=$5 GROUP=${6-}
         undo
         ;;
 esac

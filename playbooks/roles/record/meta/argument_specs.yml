@@ -77,6 +77,9 @@ argument_specs:
       record_remove_packages:
         description: Remove the packages too (`gridtui_remove_packages` for all roles).
         type: bool
+      record_members_of:
+        description: The group to which the role has added the users in its record's file `members`.
+        type: str
       record_lock_seconds:
         description: How long to wait while another program holds the package manager.
         type: int

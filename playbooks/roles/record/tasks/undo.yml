@@ -11,6 +11,7 @@
       - "{{ ansible_check_mode | ternary('1', '0') }}"
       - "{{ record_remove_packages | bool | ternary('1', '0') }}"
       - "{{ record_lock_seconds }}"
+      - "{{ record_members_of }}"
     expand_argument_vars: false
   register: record_undone
   changed_when: record_undone.stdout | length > 0

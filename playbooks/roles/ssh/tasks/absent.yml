@@ -60,22 +60,14 @@
       vars:
         guard_name: ssh
 
-# Not before the reload: until then, sshd lets only the members of this group log in.
-- name: Remove the members that this role added
-  ansible.builtin.command:
-    argv: [sh, -c, "{{ ssh_out }}", members, /var/lib/gridtui/record/ssh/members, "{{ ssh_group }}"]
-    removes: /var/lib/gridtui/record/ssh/members
-  register: ssh_left
-  changed_when: ssh_left.stdout is search('Removing')
-  vars:
-    ssh_out: while read -r user; do gpasswd -d "$user" "$2" || true; done <"$1"; rm -f "$1"
-
+# Not before the reload: until then, sshd lets only the members of the login group in.
 - name: Restore the original state
   ansible.builtin.import_role:
     name: record
     tasks_from: undo
   vars:
     record_for: ssh
+    record_members_of: "{{ ssh_group }}"
 
 - name: Confirm the change
   ansible.builtin.include_role:
