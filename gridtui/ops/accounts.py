@@ -131,8 +131,9 @@ def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool
     listed = (Key(clean(key[4]), clean(key[2]), clean(key[3].removeprefix("no comment"), 100)) for key in matches)
     keys = tuple(dict.fromkeys(listed))
     shadow, _, days = "".join(fields["shadow"][:1]).partition(" ")
-    expiry = int(days) * 86400 if re.fullmatch(r"[1-9]\d{0,5}", days) else None
-    expires = "" if expiry in (None, 86400) else time.strftime("%Y-%m-%d", time.gmtime(expiry))
+    expiry = int(days) * 86400 if re.fullmatch(r"\d{1,6}", days) else None
+    # The days 0 and 1 are no real dates, but the usual ways to lock an account.
+    expires = "" if expiry in (None, 0, 86400) else time.strftime("%Y-%m-%d", time.gmtime(expiry))
     if expiry is not None and expiry <= now:
         can_log_in, login = False, f"expired on {expires}" if expires else "locked"
     elif fields["no_shell"]:

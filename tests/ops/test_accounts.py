@@ -20,6 +20,7 @@ def read(*lines, node="a", uid=1000, shell="/bin/bash", logins="", **sshd):
         ([KEY, "shadow set "], {"passwordauthentication": "yes"}, "key, password"),
         ([KEY, "shadow locked "], {}, "key"),
         ([KEY, "shadow locked "], {"usepam": "no"}, "no: its password is locked, and sshd has UsePAM no"),
+        ([KEY, "shadow set 0"], {}, "no: locked"),
         ([KEY, "shadow set 1"], {}, "no: locked"),
         ([KEY, "shadow set 20000"], {}, "no: expired on 2024-10-04"),
         ([KEY, "shadow set 30000"], {}, "key"),
