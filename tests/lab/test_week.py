@@ -312,6 +312,19 @@ def test_people(lab, admin, tmp_path):
     assert sh(lab, "node2", "id -nG ann; chage -l ann | grep -c 'Account expires.*never'") == "ann\n1\n"
 
 
+def test_an_undo_keeps_what_people_have_changed_since(lab, admin):
+    state = "getent shadow grid | cut -d: -f2; getent passwd grid | cut -d: -f7"
+    before = sh(lab, "node1", state)
+    admin.list_people({"name": "grid", "password": "$6$salt$" + "a" * 86, "shell": "/bin/dash"})
+    admin.sudo("playbook", "run", "users", "-w", "node[1-2]")
+    assert sh(lab, "node1", state) == f"$6$salt${'a' * 86}\n/bin/dash\n"
+    changed = sh(lab, "node2", f"echo grid:my-own | chpasswd; usermod -s /usr/sbin/nologin grid; {state}")
+
+    undone = admin.sudo("playbook", "run", "users", "--undo", "-w", "node[1-2]")
+    assert "removes the first password of grid" in undone.stderr
+    assert (sh(lab, "node1", state), sh(lab, "node2", state)) == (before, changed)
+
+
 def test_an_account_that_was_made_by_hand(lab, admin):
     key = lab.key.with_suffix(".pub").read_text().strip()
     state = "id -nG grid; cat ~grid/.ssh/authorized_keys*"

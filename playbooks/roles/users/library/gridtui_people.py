@@ -5,6 +5,7 @@ import datetime
 import fnmatch
 import glob
 import grp
+import hashlib
 import json
 import os
 import pwd
@@ -33,7 +34,7 @@ options:
 
 RECORD = "/var/lib/gridtui/users.json"
 """By name, what this module has changed: `created`, `joined` and `left` (groups), `keys`, `revoked`, the earlier `expiry` and `shell`,
-`locked`, `password`."""
+`locked`, `password`. `new_shell` and `new_password` (a digest of the hash) tell an undo whether someone has changed them since."""
 BEGIN, END = "# Keys from gridtui_users", "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
 LEAVERS_KEYS = "/var/lib/gridtui/leavers-keys"
@@ -214,12 +215,14 @@ class Person:
                 "-s",
                 wanted["shell"],
                 shell=self.record.get("shell", self.account.pw_shell),
+                new_shell=wanted["shell"],
             )
         if wanted["password"] and not self.hash.strip("!*"):  # people change their own
             self.change(
                 "set the first password",
                 lambda: run("chpasswd", "-e", text=f"{self.name}:{wanted['password']}\n"),
                 password=self.hash,
+                new_password=digest(wanted["password"]),
             )
             self.hash = wanted["password"]
         self.review(wanted, sshd, other_keys)
@@ -403,7 +406,7 @@ class Person:
             )
             if (denied or not allowed) and not self.is_admin:
                 self.note(f"cannot log in, because of sshd's {'Deny' if denied else 'Allow'}{kind.title()}")
-        if self.expiry and self.expiry * 86400 <= time.time():
+        if self.expiry is not None and self.expiry * 86400 <= time.time():
             self.note("cannot log in, because the account has expired")
         if self.account and 0 < self.account.pw_uid < 1000:
             self.note("is an account of the system, not of a person")
@@ -460,11 +463,30 @@ class Person:
             else:
                 self.set_groups(set(self.record.get("left", ())))
                 self.unlock(None)
-                if self.record.get("shell", self.account.pw_shell) != self.account.pw_shell:
-                    self.modify("restore the shell", "-s", self.record["shell"])
-                if "password" in self.record:
-                    self.modify("remove the password", "-p", self.record["password"])
+                self.restore_shell()
+                self.remove_first_password()
         self.site.records.pop(self.name)
+
+    def restore_shell(self):
+        shell = self.account.pw_shell
+        if self.record.get("shell", shell) == shell:
+            return
+        if self.record.get("new_shell", shell) == shell:
+            self.modify("restore the shell", "-s", self.record["shell"])
+        else:
+            self.note(f"keeps the shell {shell}, which someone has set since")
+
+    def remove_first_password(self):
+        if "password" not in self.record or not self.hash.strip("!*"):
+            return
+        if self.record.get("new_password") == digest(self.hash.lstrip("!")):
+            self.modify("remove the password", "-p", self.record["password"])
+        else:
+            self.note(f"keeps the password, which may be their own; to lock it: passwd -l {self.name}")
+
+
+def digest(text):
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def is_shared(pattern):
