@@ -264,7 +264,10 @@ def _check_ssh(
     )
     root_login = {"False": "no", "True": "yes"}.get(str(settings["permit_root_login"]), settings["permit_root_login"])
 
-    outside, password_only, weak = [], [], []
+    wanted = {name.lower(): str(value).lower() for name, value in settings["settings"].items()}
+    loses_pam = sshd["usepam"] == ["yes"] and wanted.get("usepam") in ("no", "false")
+
+    outside, password_only, weak, locked = [], [], [], []
     for name, uid, shell, usable, groups, keys in (line.split(":") for line in facts["accounts"].splitlines()):
         has_key = bool(keys.strip()) or name in logins
         has_password = usable == "yes" and takes_passwords and Path(shell).name not in NO_SHELLS
@@ -283,6 +286,8 @@ def _check_ssh(
             outside.append(name)
         if not has_key and loses_passwords:
             password_only.append(name)
+        if usable == "locked" and loses_pam:
+            locked.append(name)
         sizes = [
             int(bits) if kind == "RSA" else 0 if kind == "DSA" else 2048
             for bits, kind in re.findall(r"(\d+)\((\S+)\)", keys)
@@ -301,6 +306,11 @@ def _check_ssh(
         yield (
             f"locks out {', '.join(weak)} (only DSA or short RSA keys)",
             "a new key, or ssh_settings: {RequiredRSASize: 1024}",
+        )
+    if locked:
+        yield (
+            f"locks out {', '.join(locked)} (without PAM, a locked password also stops keys)",
+            "ssh_settings: {UsePAM: true}",
         )
     if facts["directory"] and (restricts or loses_passwords):
         keep = ", ".join(['ssh_group: ""'] * bool(restricts) + ["ssh_password_authentication: true"] * loses_passwords)
@@ -341,6 +351,9 @@ def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, st
     for name, record in others.items():
         if record.get("left"):
             yield f"puts {name} back into the group {', '.join(record['left'])}", keep
+    with_password = [name for name, record in others.items() if "new_password" in record]
+    if with_password:
+        yield f"removes the first password of {', '.join(with_password)}, unless they have changed it", keep
     if others:
         yield f"restores the earlier keys and rights of {', '.join(others)}", keep
 

@@ -36,14 +36,19 @@ inspect_ssh() {
     section directory
     sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis'
     section accounts
-    # NAME, UID, SHELL, whether it has a password, its groups, and its keys as BITS-TYPE.
+    # NAME, UID, SHELL, whether it has a password (yes, no or locked), its groups, and its keys as BITS-TYPE.
     { cat /etc/passwd && timeout 10 stat -c %u /home/*/ | xargs -r timeout 10 getent passwd; } | sort -u | while IFS=: read -r name _ uid _ _ home shell; do
-        case $(getent shadow "$name" | cut -d: -f2) in '' | '!'* | '*'*) password=no ;; *) password=yes ;; esac
+        case $(getent shadow "$name" | cut -d: -f2) in
+            '!'*) password=locked ;;
+            '' | '*'*) password=no ;;
+            *) password=yes ;;
+        esac
         keys=$(echo "$settings" | sed -n 's/^authorizedkeysfile //p' | tr ' ' '\n' | sed "s|%h|$home|g; s|%u|$name|g; s|%U|$uid|g" | while read -r file; do
             case $file in /*) ;; *) file=$home/$file ;; esac
             [ ! -f "$file" ] || timeout 5 ssh-keygen -lf "$file" | awk '{ printf "%s%s ", $1, $NF }'
         done)
-        [ "$password$keys" = no ] || [ "$(getent shadow "$name" | cut -d: -f8)" = 1 ] || echo "$name:$uid:$shell:$password:$(id -Gn "$name"):$keys"
+        [ "$password" = yes ] || [ -n "$keys" ] || continue
+        [ "$(getent shadow "$name" | cut -d: -f8)" = 1 ] || echo "$name:$uid:$shell:$password:$(id -Gn "$name"):$keys"
     done
 }
 
