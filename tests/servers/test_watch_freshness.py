@@ -20,11 +20,12 @@ pytestmark = pytest.mark.slow
 
 async def test_a_repair_counts_at_once_and_the_age_of_the_rest_is_named(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    (who := tmp_path / "who").write_text("#!/bin/sh\necho 'ada pts/0'\n")
+    # The probe also finds this machine's real sessions, so the limit is well above them.
+    (who := tmp_path / "who").write_text("#!/bin/sh\nseq -f 'user%g pts/0' 30\n")
     who.chmod(0o755)
     monkeypatch.setattr(loop, "_PATH", f"{tmp_path}:{os.defpath}")
     (inventory := tmp_path / "inventory.yaml").write_text("all: {hosts: {here: {ansible_connection: local}}}")
-    settings = Settings(thresholds=CALM | {"users": "0/"}, intervals=Intervals(fast=0.5, slow=3600))
+    settings = Settings(thresholds=CALM | {"users": "20/"}, intervals=Intervals(fast=0.5, slow=3600))
     fleet, stop = Fleet.open(inventory, settings), asyncio.Future()
     watch = server.WatchServer(fleet, None, lambda text: None)
     running = asyncio.create_task(watch.run(stop))
