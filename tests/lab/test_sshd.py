@@ -234,10 +234,14 @@ def test_people_can_log_in_after_an_undo_that_failed(lab: Lab) -> None:
         lab.remake()
 
 
-def test_an_undo_keeps_the_group_that_an_own_rule_names(lab: Lab) -> None:
+def test_an_undo_locks_nobody_out_through_an_own_rule(lab: Lab) -> None:
     play(lab, "ssh", hosts="node1", ssh_users=["grid"])
-    sh(lab, "node1", f"echo 'AllowGroups ssh-login root' >{FOLDER}/50-site.conf")
     try:
+        sh(lab, "node1", f"echo 'AllowGroups root' >{FOLDER}/50-site.conf")
+        refused = play(lab, "ssh", hosts="node1", must_succeed=False, gridtui_undo=True)
+        assert "your own AllowGroups would then lock out grid" in refused.output
+
+        sh(lab, "node1", f"echo 'AllowGroups root ssh-login sudo' >{FOLDER}/50-site.conf")
         undone = play(lab, "ssh", hosts="node1", gridtui_undo=True)
         assert "the group ssh-login stays with its members" in undone.output
         assert lab.ssh("node1", "id -Gn", user="grid").split() == ["grid", "ssh-login"]

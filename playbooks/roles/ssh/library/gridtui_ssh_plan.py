@@ -1,6 +1,7 @@
 #!/usr/bin/python
 """Return the changes that this node's sshd needs. Runs on the node, and changes nothing."""
 
+import fnmatch
 import glob
 import grp
 import os
@@ -71,6 +72,11 @@ def find_groups_of(user: str) -> set:
                 name = grp.getgrgid(gid).gr_name
             names.add(name)
     return names
+
+
+def is_allowed(user: str, allowed_groups: list) -> bool:
+    groups = find_groups_of(user)
+    return any(fnmatch.filter(groups, pattern) for pattern in allowed_groups)
 
 
 def find_own_logins() -> set:
@@ -191,10 +197,27 @@ class Planner:
         differs = bool(self.plan["blocks"]) or os.path.exists(DROPIN) or os.path.exists(self.socket_file)
         if differs:
             self.require_valid([], "block", "cannot undo: sshd would not start")
+            self.require_same_logins()
         if differs and self.closes_login(ports):
             fix = f"run ssh without Port in ssh_settings, set ansible_port: {''.join(ports[:1])}, then undo"
             raise Refused(f"cannot undo: that closes port {self.login_port}, which this login uses; fix: {fix}")
         return self.finish(ports, differs)
+
+    def require_same_logins(self) -> None:
+        """AllowGroups lines add up. Without ours, one that the administrator has added since is the only one."""
+        our_lines = "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))])
+        ours = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
+        theirs = " ".join(self.before.get("allowgroups", ())).split()
+        if not theirs:
+            return
+        users = list_people()
+        if self.before.get("permitrootlogin") != ["no"] and read("/root/.ssh/authorized_keys").strip():
+            users.append("root")
+        lost = [user for user in users if is_allowed(user, ours) and not is_allowed(user, theirs)]
+        if lost:
+            missing = " ".join(group for group in ours if group not in theirs)
+            problem = f"your own AllowGroups would then lock out {', '.join(lost)}"
+            raise Refused(f"cannot undo: {problem}; fix: add `{missing}` to that line, or remove it")
 
     def finish(self, ports: list, differs: bool) -> dict:
         problem = self.login_port and self.sshd.run("boot_problem")
