@@ -340,15 +340,24 @@ list_edited_package_files() { # packages
     done
 } 2>/dev/null
 
-# Prints the files that a playbook has written, and that have changed since. No checksums are recorded, but a playbook
-# writes its files just after its record. If it was slower, the backup has a file too many.
+# Without a checksum, the time decides: a playbook writes its files just after its record. If it was slower, the backup
+# has a file too many.
+is_edited() { # record, path
+    local recorded
+    if cut -c 67- "$1/checksums" | grep -qxF -- "$2"; then
+        ! grep -qxF -- "$(sha256sum "$2")" "$1/checksums"
+    else
+        recorded=$(stat -c %Y "$1"/* | sort -n | tail -n 1)
+        [ "$(stat -c %Y "$2")" -gt $((recorded + WRITE_SECONDS)) ]
+    fi
+}
+
+# Prints the files that a playbook has written, and that have changed since.
 list_edited_playbook_files() { # playbook
     local record="$RECORDS/$1"
     local path
-    local recorded
-    recorded=$(stat -c %Y "$record"/* | sort -n | tail -n 1)
     sed -n 's,^[a-z]* \(/etc/.*\),\1,p' "$record/files" | while IFS= read -r path; do
-        if [ -f "$path" ] && [ "$(stat -c %Y "$path")" -gt $((recorded + WRITE_SECONDS)) ]; then
+        if [ -f "$path" ] && is_edited "$record" "$path"; then
             printf '%s\n' "$path"
         fi
     done

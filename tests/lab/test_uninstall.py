@@ -25,8 +25,8 @@ sshd -T
 # What an administrator may do in the meantime. `updates` has brought xz-utils and perl.
 _ADOPT = """
 echo '# mine' | tee -a /etc/chrony/chrony.conf /etc/chrony/sources.d/own.sources /etc/sudoers.d/90-gridtui
-touch -d '1 minute' /etc/sudoers.d/90-gridtui
-echo 'AllowGroups ssh-login' >/etc/ssh/sshd_config.d/50-site.conf
+touch -r /var/lib/gridtui/record/base/files /etc/sudoers.d/90-gridtui
+echo 'AllowGroups ssh-login root sudo' >/etc/ssh/sshd_config.d/50-site.conf
 apt-get -qq install xz-utils liberror-perl
 """
 

@@ -11,7 +11,7 @@
 #
 # In /var/lib/gridtui/record/ROLE: `wanted` (requested packages), `packages` (installed by the role, with dependencies),
 # `files` (kept|absent PATH) with their copies below `copies`, `units` (UNIT ENABLED ACTIVE), `users`, `groups` (created by the role),
-# `members` (whom the role has added to GROUP),
+# `members` (whom the role has added to GROUP), `checksums` (of what the module gridtui_files has written),
 # `manages` (KIND WORD: all that the last `keep` named, from which gridtui reads the role's state).
 set -u
 umask 077

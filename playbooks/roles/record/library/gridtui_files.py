@@ -1,6 +1,7 @@
 #!/usr/bin/python
 """Write several files and directories in one task, because each `copy` takes a second. Runs on the node."""
 
+import hashlib
 import os
 import shlex
 import tempfile
@@ -26,6 +27,9 @@ options:
       owner: {description: Its owner., type: str, default: root}
       group: {description: Its group., type: str, default: root}
       validate: {description: A command that has to accept the file before it is replaced; C(%s) is its path., type: str}
+  checksums:
+    description: A file in the role's record. It gets the SHA-256 of what was written, so that later edits can be found.
+    type: path
 """
 
 
@@ -40,7 +44,10 @@ def main():
         "validate": {"type": "str"},
     }
     module = AnsibleModule(
-        argument_spec={"files": {"type": "list", "elements": "dict", "required": True, "options": one}},
+        argument_spec={
+            "files": {"type": "list", "elements": "dict", "required": True, "options": one},
+            "checksums": {"type": "path"},
+        },
         supports_check_mode=True,
     )
     changed, diffs = [], []
@@ -51,6 +58,7 @@ def main():
             write = folder if file["content"] is None and not file["absent"] else replace
             if write(module, file, diffs):
                 changed.append(file["path"])
+            record_checksum(module, file)
     except OSError as error:
         module.fail_json(msg=f"cannot write {file['path']}: {error.strerror}", changed=bool(changed), paths=changed)
     module.exit_json(changed=bool(changed), paths=changed, diff=diffs if module._diff else [])
@@ -127,6 +135,18 @@ def replace(module, file, diffs):
     module.set_context_if_different(temporary, module.selinux_default_context(path), False)
     os.replace(temporary, path)
     return True
+
+
+def record_checksum(module, file):
+    """Append a line in the format of sha256sum, unless it is there. Earlier lines stay valid, as after a rollback."""
+    path = module.params["checksums"]
+    if module.check_mode or file["content"] is None or not path or not os.path.isdir(os.path.dirname(path)):
+        return
+    checksum = hashlib.sha256(file["content"].encode()).hexdigest()
+    line = f"{checksum}  {file['path']}".encode()
+    if line not in (read(path) or b"").splitlines():
+        with open(path, "ab") as stream:
+            stream.write(line + b"\n")
 
 
 def set_permissions(module, file, path, default_mode):
