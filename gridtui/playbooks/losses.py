@@ -351,6 +351,8 @@ def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, st
     for name, record in others.items():
         if record.get("left"):
             yield f"puts {name} back into the group {', '.join(record['left'])}", keep
+        if record.get("joined"):
+            yield f"takes {name} out of the group {', '.join(record['joined'])}, which may end their login", keep
     with_password = [name for name, record in others.items() if "new_password" in record]
     if with_password:
         yield f"removes the first password of {', '.join(with_password)}, unless they have changed it", keep

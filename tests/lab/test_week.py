@@ -313,12 +313,15 @@ def test_people(lab, admin, tmp_path):
 
 
 def test_an_undo_keeps_what_people_have_changed_since(lab, admin):
-    state = "getent shadow grid | cut -d: -f2; getent passwd grid | cut -d: -f7"
+    state = "getent shadow grid | cut -d: -f2,8; getent passwd grid | cut -d: -f7"
     before = sh(lab, "node1", state)
-    admin.list_people({"name": "grid", "password": "$6$salt$" + "a" * 86, "shell": "/bin/dash"})
+    first = "$6$salt$" + "a" * 86
+    admin.list_people({"name": "grid", "password": first, "shell": "/bin/dash", "expires": "2099-01-01"})
     admin.sudo("playbook", "run", "users", "-w", "node[1-2]")
-    assert sh(lab, "node1", state) == f"$6$salt${'a' * 86}\n/bin/dash\n"
-    changed = sh(lab, "node2", f"echo grid:my-own | chpasswd; usermod -s /usr/sbin/nologin grid; {state}")
+    assert sh(lab, "node1", state) == f"{first}:47117\n/bin/dash\n"
+    changed = sh(
+        lab, "node2", f"echo grid:my-own | chpasswd; usermod -s /usr/sbin/nologin grid; chage -E 0 grid; {state}"
+    )
 
     undone = admin.sudo("playbook", "run", "users", "--undo", "-w", "node[1-2]")
     assert "removes the first password of grid" in undone.stderr

@@ -90,6 +90,11 @@ def test_an_undo_of_users_does_not_threaten_the_login():
     assert describe("users", {}, people=people).startswith("removes bob;")
 
 
+def test_an_undo_of_users_names_the_groups_that_people_lose():
+    people = '{"people": {"bob": {"joined": ["research"]}}}'
+    assert describe("users", {}, people=people).startswith("takes bob out of the group research")
+
+
 def test_the_owners_automatic_conf_is_kept():
     merge = runpy.run_path(str(shipped() / "roles/updates/filter_plugins/gridtui_updates.py"))["merge_automatic"]
     owner = "[commands]\napply_updates = no\n# mine\n[emitters]\nemit_via = email\n[base]\nexclude = kernel*,\n  zfs"

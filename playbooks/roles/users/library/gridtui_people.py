@@ -34,7 +34,7 @@ options:
 
 RECORD = "/var/lib/gridtui/users.json"
 """By name, what this module has changed: `created`, `joined` and `left` (groups), `keys`, `revoked`, the earlier `expiry` and `shell`,
-`locked`, `password`. `new_shell` and `new_password` (a digest of the hash) tell an undo whether someone has changed them since."""
+`locked`, `password`. `new_expiry`, `new_shell` and `new_password` (a digest of the hash) tell an undo whether someone has changed them since."""
 BEGIN, END = "# Keys from gridtui_users", "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
 LEAVERS_KEYS = "/var/lib/gridtui/leavers-keys"
@@ -363,9 +363,8 @@ class Person:
 
     def set_expiry(self, days, text):
         if self.expiry != days:
-            self.modify(
-                text, "-e", "" if days is None else format_day(days), expiry=self.record.get("expiry", self.expiry)
-            )
+            date = "" if days is None else format_day(days)
+            self.modify(text, "-e", date, expiry=self.record.get("expiry", self.expiry), new_expiry=days)
             self.expiry = days
 
     def lock(self):
@@ -462,10 +461,16 @@ class Person:
                 self.change(f"remove, but keep {self.account.pw_dir}", lambda: run("userdel", self.name))
             else:
                 self.set_groups(set(self.record.get("left", ())))
-                self.unlock(None)
+                self.restore_expiry()
                 self.restore_shell()
                 self.remove_first_password()
         self.site.records.pop(self.name)
+
+    def restore_expiry(self):
+        if self.record.get("new_expiry", self.expiry) != self.expiry:
+            self.note("keeps the expiry date, which someone has set since")
+            self.record.pop("expiry", None)
+        self.unlock(None)
 
     def restore_shell(self):
         shell = self.account.pw_shell
