@@ -31,11 +31,10 @@ try() {
         (launch) >"$job/out" 2>&1 </dev/null &
         pid=$!
         (
-            nap=''
-            trap 'kill "$nap"; exit' TERM
+            # A variable may not be set yet, and a child that has only just forked can lose a TERM.
+            trap '[ $! = "$pid" ] || kill -s KILL $!; exit' TERM
             sleep $seconds &
-            nap=$!
-            wait "$nap"
+            wait $!
             kill -s KILL "$pid"
         ) >/dev/null 2>&1 &
         alarm=$!
