@@ -377,9 +377,12 @@ list_edited_files() { # the removable packages, playbooks
 # Prints the playbooks' groups that the node's own rules name, such as AllowGroups. The role `record` keeps them.
 list_adopted_groups() { # playbooks
     local group
+    local included
     local rules
+    included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
+    # shellcheck disable=SC2086 # one word for each file
     rules=$(
-        find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d /etc/security /etc/pam.d \
+        find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d $included /etc/security /etc/pam.d \
             -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null
     )
     {

@@ -237,7 +237,7 @@ def test_people_can_log_in_after_an_undo_that_failed(lab: Lab) -> None:
 def test_an_undo_locks_nobody_out_through_an_own_rule(lab: Lab) -> None:
     play(lab, "ssh", hosts="node1", ssh_users=["grid"])
     try:
-        sh(lab, "node1", f"echo 'AllowGroups root' >{FOLDER}/50-site.conf")
+        sh(lab, "node1", f"echo 'AllowGroups root ssh-*' >{FOLDER}/50-site.conf")
         refused = play(lab, "ssh", hosts="node1", must_succeed=False, gridtui_undo=True)
         assert "your own AllowGroups would then lock out grid" in refused.output
 

@@ -318,7 +318,9 @@ undo_users() {
 
 # True if the node's own rules name a group, as in AllowGroups. Without that group, people would be locked out.
 is_adopted() {
-    find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d /etc/security /etc/pam.d \
+    included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
+    # shellcheck disable=SC2086 # one word for each file
+    find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d $included /etc/security /etc/pam.d \
         -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null |
         grep -qwF -- "$1"
 }

@@ -74,8 +74,7 @@ def find_groups_of(user: str) -> set:
     return names
 
 
-def is_allowed(user: str, allowed_groups: list) -> bool:
-    groups = find_groups_of(user)
+def is_allowed(groups: set, allowed_groups: list) -> bool:
     return any(fnmatch.filter(groups, pattern) for pattern in allowed_groups)
 
 
@@ -197,13 +196,13 @@ class Planner:
         differs = bool(self.plan["blocks"]) or os.path.exists(DROPIN) or os.path.exists(self.socket_file)
         if differs:
             self.require_valid([], "block", "cannot undo: sshd would not start")
-            self.require_same_logins()
+            self.require_same_logins(group)
         if differs and self.closes_login(ports):
             fix = f"run ssh without Port in ssh_settings, set ansible_port: {''.join(ports[:1])}, then undo"
             raise Refused(f"cannot undo: that closes port {self.login_port}, which this login uses; fix: {fix}")
         return self.finish(ports, differs)
 
-    def require_same_logins(self) -> None:
+    def require_same_logins(self, login_group: str) -> None:
         """AllowGroups lines add up. Without ours, one that the administrator has added since is the only one."""
         our_lines = "\n".join([read(DROPIN), *BLOCK.findall(read(MAIN))])
         ours = " ".join(re.findall(r"(?mi)^AllowGroups (.*)", our_lines)).split()
@@ -213,7 +212,13 @@ class Planner:
         users = list_people()
         if self.before.get("permitrootlogin") != ["no"] and read("/root/.ssh/authorized_keys").strip():
             users.append("root")
-        lost = [user for user in users if is_allowed(user, ours) and not is_allowed(user, theirs)]
+        # The login group stays only if a rule names it. A pattern does not keep it.
+        removed = set() if login_group in theirs else {login_group}
+        lost = []
+        for user in users:
+            groups = find_groups_of(user)
+            if is_allowed(groups, ours) and not is_allowed(groups - removed, theirs):
+                lost.append(user)
         if lost:
             missing = " ".join(group for group in ours if group not in theirs)
             problem = f"your own AllowGroups would then lock out {', '.join(lost)}"
