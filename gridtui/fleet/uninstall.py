@@ -91,6 +91,8 @@ class Removal:
     """In the order of their undo."""
     packages: tuple[str, ...] = ()
     """Those that the playbooks have installed."""
+    edited: tuple[str, ...] = ()
+    """The configuration files that people have edited, and that the undo removes."""
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
     shared_homes: tuple[str, ...] = ()
@@ -112,7 +114,10 @@ class Removal:
 
     @property
     def losses(self) -> list[str]:
-        return [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
+        losses = [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
+        if self.edited:
+            losses.append(f"the edits in {', '.join(self.edited)}, and any login that depends on them")
+        return losses
 
     def keep_playbook(self, name: str, reason: str) -> Removal:
         if name not in self.playbooks:
@@ -122,7 +127,7 @@ class Removal:
 
 
 class Uninstall(Operation[Removal]):
-    """It changes no node while one of them has jobs, or results that nobody has fetched."""
+    """It does not begin while one of the nodes has jobs, or results that nobody has fetched."""
 
     name = "uninstall"
     changes = True
@@ -444,6 +449,7 @@ def _list_keeps_of_base(node: Node, system: _Reply) -> list[str]:
 
 def _add_undo(removal: Removal, node: Node, undo: _Reply) -> Removal:
     """Add what the undo of the playbooks removes, and what it leaves because people have come to rely on it."""
+    _require_no_own_sudo_rules(undo["edited"])
     keeps = list(removal.keeps)
     packages = sorted(undo["removable"])
     if packages and str(node.vars.get("gridtui_remove_packages")).lower() in _FALSE:
@@ -452,10 +458,18 @@ def _add_undo(removal: Removal, node: Node, undo: _Reply) -> Removal:
     elif undo["needed"]:
         keeps.append(f"the packages that people or other packages need: {', '.join(undo['needed'])}")
     if undo["edited"]:
-        keeps.append(f"a backup of edited configuration: {', '.join(undo['edited'])}")
+        keeps.append("a backup of the edited files")
     if undo["group"]:
         keeps.append(f"the group {', '.join(undo['group'])} with its members, because the node's own rules name it")
-    return replace(removal, packages=tuple(packages), keeps=tuple(keeps))
+    return replace(removal, packages=tuple(packages), edited=tuple(undo["edited"]), keeps=tuple(keeps))
+
+
+def _require_no_own_sudo_rules(edited: Sequence[str]) -> None:
+    """A backup that only root can read does not help an administrator who has lost sudo."""
+    for path in edited:
+        if path.startswith("/etc/sudoers"):
+            fix = "move your own rules to another file, and delete this one"
+            raise SkipError(f"{path} has been edited, and the undo would remove it; fix: {fix}", cause=Cause.IN_USE)
 
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:
@@ -483,7 +497,7 @@ def _list_steps(removal: Removal) -> list[str]:
 
 def _describe_packages(removal: Removal) -> str:
     escape = "to keep them, set gridtui_remove_packages: false"
-    return f"removes the packages that they have installed: {', '.join(removal.packages)}; {escape}"
+    return f"removes the packages that they have installed, with their data and logs: {', '.join(removal.packages)}; {escape}"
 
 
 def _list_warnings(removal: Removal) -> list[str]:

@@ -53,6 +53,12 @@ def test_the_inventory_can_keep_the_packages(setting, packages):
     assert uninstall._add_undo(plan(), node, undo).packages == packages
 
 
+def test_it_refuses_to_remove_edited_sudo_rules():
+    undo = uninstall._parse_reply(b"edited /etc/sudoers.d/90-gridtui")
+    with pytest.raises(GridtuiError, match="move your own rules"):
+        uninstall._add_undo(plan(), Node("a", "a"), undo)
+
+
 def test_a_node_cannot_hand_ansible_a_template():
     with pytest.raises(GridtuiError, match="unexpected reply"):
         plan(system="grid_user {{ lookup('pipe', 'id') }}")

@@ -24,8 +24,8 @@ sshd -T
 """
 # What an administrator may do in the meantime. `updates` has brought xz-utils and perl.
 _ADOPT = """
-echo '# mine' | tee -a /etc/chrony/chrony.conf /etc/chrony/sources.d/own.sources /etc/sudoers.d/90-gridtui
-touch -r /var/lib/gridtui/record/base/files /etc/sudoers.d/90-gridtui
+echo '# mine' | tee -a /etc/chrony/chrony.conf /etc/chrony/sources.d/own.sources /etc/sysctl.d/90-gridtui-base.conf
+touch -r /var/lib/gridtui/record/base/files /etc/sysctl.d/90-gridtui-base.conf
 echo 'AllowGroups ssh-login root sudo' >/etc/ssh/sshd_config.d/50-site.conf
 apt-get -qq install xz-utils liberror-perl
 """
@@ -154,6 +154,7 @@ def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
     (plan,) = site.run("uninstall", "node1", "--dry-run", "--json").json["nodes"]
     assert (plan["playbooks"], plan["accounts"]) == (["updates", "ssh", "base"], ["grid"])
     assert "SSH hardening" in plan["loses"][1]
+    assert plan["loses"][-1].startswith("the edits in /etc/chrony/")
 
     running = site.start("uninstall", "node1", "--yes")
     until(lambda: "witness" not in sh(site.lab, "node1", "ls /home/lab/.local/state/gridtui || :"))
@@ -164,7 +165,11 @@ def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
     *backups, record = done["left"]
     assert record == "/var/lib/gridtui/users.json"
     saved = sh(site.lab, "node1", f"cd {backups[0]}; grep -rlx '# mine' . | sort").split()
-    assert saved == ["./etc/chrony/chrony.conf", "./etc/chrony/sources.d/own.sources", "./etc/sudoers.d/90-gridtui"]
+    assert saved == [
+        "./etc/chrony/chrony.conf",
+        "./etc/chrony/sources.d/own.sources",
+        "./etc/sysctl.d/90-gridtui-base.conf",
+    ]
     after = site.describe()
     assert {line for line in site.before - after if not line.endswith("-")} == set()  # not shadow's backups
     packages = {line.split()[1] for line in after - site.before if line.startswith("ii ")}
