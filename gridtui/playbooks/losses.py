@@ -267,7 +267,10 @@ def _check_ssh(
     wanted = {name.lower(): str(value).lower() for name, value in settings["settings"].items()}
     loses_pam = sshd["usepam"] == ["yes"] and wanted.get("usepam") in ("no", "false")
 
-    outside, password_only, weak, locked = [], [], [], []
+    outside = []
+    password_only = []
+    weak = []
+    locked = []
     for name, uid, shell, usable, groups, keys in (line.split(":") for line in facts["accounts"].splitlines()):
         has_key = bool(keys.strip()) or name in logins
         has_password = usable == "yes" and takes_passwords and Path(shell).name not in NO_SHELLS
