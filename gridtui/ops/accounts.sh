@@ -38,10 +38,6 @@ list_logins() {
     grep -L -e ^STATE=closing -e ^CLASS=manager -e ^CLASS=background /run/systemd/sessions/*[0-9] | xargs -r sed -n 's/^USER=\(.*\)/login \1 now/p'
 }
 
-is_root=$([ "$(id -u)" != 0 ] || echo 1)
-: "${SSH_CONNECTION:=127.0.0.1}"
-first=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
-has_match=$(grep -riE '^[[:space:]]*Match[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d)
 # PAM refuses an account, even with a key, once its password's maximum age and inactivity period have passed: shadow(5).
 describe_password() {
     getent shadow "$1" | awk -F : -v today="$today" '
@@ -50,6 +46,10 @@ describe_password() {
         changed > 0 && maximum_age != "" && inactivity != "" && today > changed + maximum_age + inactivity { print "inactive" }'
 }
 
+is_root=$([ "$(id -u)" != 0 ] || echo 1)
+: "${SSH_CONNECTION:=127.0.0.1}"
+first=$(awk '$1 == "UID_MIN" { print $2 }' /etc/login.defs)
+has_match=$(grep -riE '^[[:space:]]*Match[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d)
 today=$(($(date +%s) / 86400))
 settings=$(read_sshd root)
 echo "node ${is_root:-0} $(date +%s) $(sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis' | sed q)"

@@ -31,7 +31,7 @@ try() {
         (launch) >"$job/out" 2>&1 </dev/null &
         pid=$!
         (
-            # A variable may not be set yet, and a child that has only just forked can lose a TERM.
+            # $! is the sleep as soon as that has started, and the job before. A new child can lose a TERM, so KILL it.
             trap '[ $! = "$pid" ] || kill -s KILL $!; exit' TERM
             sleep $seconds &
             wait $!

@@ -317,6 +317,7 @@ undo_users() {
 }
 
 # True if the node's own rules name a group, as in AllowGroups. Without that group, people would be locked out.
+# gridtui/fleet/uninstall.sh searches the same files for its plan.
 is_adopted() {
     included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
     # shellcheck disable=SC2086 # one word for each file
