@@ -161,6 +161,7 @@ class Person:
         self.groups = {group.gr_name for group in grp.getgrall() if name in group.gr_mem}
         self.is_admin = bool(self.account) and self.account.pw_uid in site.admins
         self.rule = "/etc/sudoers.d/gridtui-user-" + name.replace(".", "+")  # sudo skips names with a dot
+        self.rule_text = f"# Written by the playbook users.\n{name} ALL=(ALL:ALL) NOPASSWD: ALL\n"
         self.changes = []
 
     def note(self, text):
@@ -281,7 +282,7 @@ class Person:
         self.groups |= wanted
 
     def set_rule(self, is_wanted):
-        text = f"# Written by the playbook users.\n{self.name} ALL=(ALL:ALL) NOPASSWD: ALL\n"
+        text = self.rule_text
 
         def install():
             with tempfile.NamedTemporaryFile("w") as file:
@@ -454,6 +455,9 @@ class Person:
             return
         if self.account and self.record.get("created") and list_processes(self.account.pw_uid):
             raise Problem(f"not removed, because it still runs programs; to end them: pkill -u {self.name}")
+        if read(self.rule) not in ("", self.rule_text):
+            fix = "move your own rules to another file, and delete this one"
+            raise Problem(f"not changed, because {self.rule} has been edited; fix: {fix}")
         if self.account:
             self.set_rule(False)
             self.set_keys([], read_sshd(self.name))
