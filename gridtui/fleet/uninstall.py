@@ -23,7 +23,7 @@ from ..ops import service_key
 from ..ops.handles import NodeBatch, NodeHandle
 from ..ops.operation import LineKind, Operation, PlanLine
 from ..ops.outcome import Outcome, ScriptError, SkipError, Status, choose_status
-from ..playbooks import PlaybookPlan, catalogue, invocation, uses
+from ..playbooks import PlaybookPlan, catalogue, invocation, undo_preview, uses
 from ..settings import get_service_key
 from ..ssh import quote
 
@@ -48,8 +48,6 @@ _SCRIPT = Path(__file__).with_suffix(".sh")
 _ACCOUNT = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 """Names from a node become variables of Ansible, which would evaluate a template in them."""
 _JOB_USES = ("job", "backlog", "result")
-_FALSE = ("false", "no", "off", "0")
-"""As in Ansible."""
 _MAX_REASONS = 3
 _REFUSED = 75
 """The exit status with which the cleanup says that jobs need its files."""
@@ -93,6 +91,7 @@ class Removal:
     """Those that the playbooks have installed."""
     edited: tuple[str, ...] = ()
     """The configuration files that people have edited, and that the undo removes."""
+    login_changes: tuple[undo_preview.LoginChange, ...] = ()
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
     shared_homes: tuple[str, ...] = ()
@@ -117,6 +116,7 @@ class Removal:
         losses = [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
         if self.edited:
             losses.append(f"the edits in {', '.join(self.edited)}, and any login that depends on them")
+        losses += [f"{change.describe()}; to keep it, {change.describe_remedy()}" for change in self.login_changes]
         return losses
 
     def keep_playbook(self, name: str, reason: str) -> Removal:
@@ -183,8 +183,7 @@ class Uninstall(Operation[Removal]):
         _require_no_change(system)
         removal = _build_removal(node.entry, login, system)
         if removal.playbooks:
-            undo = await _ask(node, "inspect_undo", *removal.playbooks, root=True)
-            removal = _add_undo(removal, node.entry, undo)
+            removal = await _add_undo(node, removal)
         accounts = [await self._inspect_account(node, account) for account in removal.accounts]
         removal = replace(removal, accounts=tuple(accounts))
         if removal.has_work:
@@ -235,8 +234,8 @@ class Uninstall(Operation[Removal]):
             await self._clean(node, account)
             if account.has_key and account.access is not Access.LOGIN:  # later, it may be gone or closed to us
                 await self._remove_key(node, account)
-        if removal.playbooks:
-            await _ask(node, "prepare", *removal.playbooks, root=True)
+        if "base" in removal.playbooks:
+            await _ask(node, "prepare", root=True)
         return plan
 
     async def _remove_own_files(self, node: NodeHandle, plan: Outcome[Removal]) -> Outcome[Removal]:
@@ -447,29 +446,29 @@ def _list_keeps_of_base(node: Node, system: _Reply) -> list[str]:
     return keeps
 
 
-def _add_undo(removal: Removal, node: Node, undo: _Reply) -> Removal:
+async def _add_undo(node: NodeHandle, removal: Removal) -> Removal:
     """Add what the undo of the playbooks removes, and what it leaves because people have come to rely on it."""
-    _require_no_own_sudo_rules(undo["edited"])
+    script = undo_preview.build_script(removal.playbooks, node.entry.vars)
+    done = await node.run(script, root=True, timeout=300)
+    preview = undo_preview.parse_preview(done.stdout.decode("utf-8", "replace"))
+    if preview.refusal:
+        raise SkipError(preview.refusal, cause=Cause.IN_USE)
     keeps = list(removal.keeps)
-    packages = sorted(undo["removable"])
-    if packages and str(node.vars.get("gridtui_remove_packages")).lower() in _FALSE:
+    if preview.kept_packages and undo_preview.removes_packages(node.entry.vars):
+        keeps.append(f"the packages that people or other packages need: {', '.join(preview.kept_packages)}")
+    elif preview.kept_packages:
         keeps.append("the packages, because gridtui_remove_packages is false")
-        packages = []
-    elif undo["needed"]:
-        keeps.append(f"the packages that people or other packages need: {', '.join(undo['needed'])}")
-    if undo["edited"]:
+    if preview.edited:
         keeps.append("a backup of the edited files")
-    if undo["group"]:
-        keeps.append(f"the group {', '.join(undo['group'])} with its members, because the node's own rules name it")
-    return replace(removal, packages=tuple(packages), edited=tuple(undo["edited"]), keeps=tuple(keeps))
-
-
-def _require_no_own_sudo_rules(edited: Sequence[str]) -> None:
-    """A backup that only root can read does not help an administrator who has lost sudo."""
-    for path in edited:
-        if path.startswith("/etc/sudoers"):
-            fix = "move your own rules to another file, and delete this one"
-            raise SkipError(f"{path} has been edited, and the undo would remove it; fix: {fix}", cause=Cause.IN_USE)
+    if groups := ", ".join(preview.kept_groups):
+        keeps.append(f"the group {groups} with its members, because the node's own rules name it")
+    return replace(
+        removal,
+        packages=preview.removed_packages,
+        edited=preview.edited,
+        login_changes=preview.login_changes,
+        keeps=tuple(keeps),
+    )
 
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:

@@ -3,12 +3,11 @@
 #
 #   inspect_login JOB_USER   as the login: print who it is, and whether root has anything to remove
 #   inspect_system           as root: print what the playbooks have recorded
-#   inspect_undo PLAYBOOK... as root: print what their undo removes, and what people have come to rely on
 #   has_key KEY              print `key` if this account accepts the dedicated key
 #   run_as ACCOUNT           as root: run the script in $payload for another account
 #   list_processes ACCOUNT   as root: print the logins and programs of an account that is to be removed
 #   list_results             print the results of jobs that nobody has fetched, as far as this account can see
-#   prepare PLAYBOOK...      as root: save the latter from the undo
+#   prepare                  as root: save the accounts that must stay from the undo of `base`
 #   remove                   as root: remove gridtui's own files, after the playbooks are undone
 #   list_leftovers           print what remains of gridtui, as far as this account can see
 #
@@ -20,7 +19,6 @@ export LC_ALL PATH
 STATE=/var/lib/gridtui
 RECORDS=$STATE/record
 BACKUPS=/var/backups/gridtui
-WRITE_SECONDS=20
 UPGRADE=/var/lib/gridtui-upgrade
 PROVISION_LOCK=/run/gridtui-provision.lock
 
@@ -111,13 +109,6 @@ explain_needed_account() {
         echo "shared_group $account"
     fi
 } 2>/dev/null
-
-list_needed_accounts() { # playbook
-    local account
-    read_records users "$1" | while read -r account; do
-        explain_needed_account "$account"
-    done | cut -d ' ' -f 2
-}
 
 # The account that the playbook `base` has set up for jobs, and those that it has created.
 inspect_accounts() {
@@ -222,224 +213,20 @@ list_processes() {
     echo "$processes"
 }
 
-read_records() { # file name, playbooks
-    local name="$1"
-    local playbook
-    shift
-    for playbook; do
-        cat "$RECORDS/$playbook/$name"
-    done 2>/dev/null | sort -u
-}
-
-has_apt() {
-    command -v apt-get >/dev/null && command -v dpkg-query >/dev/null
-}
-
-# Copies the lines of the input that are not in a list.
-leave_out() {
-    LIST="$1" awk 'BEGIN { split(ENVIRON["LIST"], names, "\n"); for (i in names) listed[names[i]] } !($0 in listed)'
-}
-
-# The packages that only came with a playbook's, and that a person has then asked apt for.
-list_adopted_packages() {
-    if has_apt; then
-        apt-mark showmanual | leave_out "$(cat "$RECORDS"/*/wanted 2>/dev/null)"
-    fi
-}
-
-# Those that the playbooks which stay have asked for.
-list_wanted_by_others() { # playbooks
-    local record
-    for record in "$RECORDS"/*; do
-        case " $* " in
-            *" ${record##*/} "*) ;;
-            *) cat "$record/wanted" 2>/dev/null ;;
-        esac
-    done
-}
-
-# Copies those packages of the input that no other one needs: apt would remove them, if only they were marked as automatic.
-select_unneeded() {
-    local states
-    if ! has_apt; then
-        cat # rpm refuses to remove the others
-        return
-    fi
-    states=$(mktemp -p /run) || return
-    awk '{ print "Package: " $0 "\nAuto-Installed: 1\n" }' >"$states"
-    apt-get --simulate autoremove -o "Dir::State::extended_states=$states" \
-        -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache= -o Dir::Log::Planner=/dev/null \
-        -o APT::AutoRemove::RecommendsImportant=false -o APT::AutoRemove::SuggestsImportant=false 2>/dev/null |
-        awk '$1 == "Remv" { sub(/:.*/, "", $2); print $2 }'
-    rm -f "$states"
-}
-
-# Copies those packages of the input that are still there. An undo that has failed may have removed others.
-select_installed() {
-    if has_apt; then
-        # shellcheck disable=SC2016 # a format of dpkg
-        xargs -r dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null | sed -n 's/^installed //p' | sort -u
-    else
-        cat
-    fi
-}
-
-# `base` installs sudo where it is missing. People may rely on it by now, and so may this login.
-list_removable_packages() { # playbooks
-    read_records packages "$@" |
-        leave_out sudo |
-        leave_out "$(list_adopted_packages)" |
-        leave_out "$(list_wanted_by_others "$@")" |
-        select_unneeded
-}
-
-# dpkg's purge deletes the configuration of a package, and some packages delete their whole directory. rpm keeps both.
-list_configuration() { # packages
-    local directory
-    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $1 }'
-    PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
-    dpkg-query -L "$@" | grep '^/etc/' | sort -u | while read -r directory; do
-        if [ -d "$directory" ] && belongs_only_to "$directory" "$@"; then
-            find "$directory" -type f
-        fi
-    done
-}
-
-belongs_only_to() { # directory, packages
-    local directory="$1"
-    local owner
-    shift
-    for owner in $(dpkg-query -S "$directory" | sed 's/: .*//; s/,/ /g'); do
-        case " $* " in
-            *" ${owner%%:*} "*) ;;
-            *) return 1 ;;
-        esac
-    done
-}
-
-list_original_sums() { # packages. Prints SUM PATH
-    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $2, $1 }'
-    awk '{ print $1, $2 }' /var/lib/ucf/hashfile
-}
-
-# Prints the files that go with these packages, and that are neither as installed nor a playbook's own.
-list_edited_package_files() { # packages
-    local path
-    local sums
-    if [ $# = 0 ] || ! has_apt; then
-        return
-    fi
-    sums=$(list_original_sums "$@")
-    list_configuration "$@" | grep -v gridtui | sort -u | while IFS= read -r path; do
-        if [ ! -f "$path" ] || [ ! -s "$path" ] || grep -qxF "absent $path" "$RECORDS"/*/files; then
-            continue
-        fi
-        if ! echo "$sums" | grep -qxF "$(md5sum <"$path" | cut -d ' ' -f 1) $path"; then
-            printf '%s\n' "$path"
-        fi
-    done
-} 2>/dev/null
-
-# Without a checksum, the time decides: a playbook writes its files just after its record. If it was slower, the backup
-# has a file too many.
-is_edited() { # record, path
-    local recorded
-    if cut -c 67- "$1/checksums" | grep -qxF -- "$2"; then
-        ! grep -qxF -- "$(sha256sum "$2")" "$1/checksums"
-    else
-        recorded=$(stat -c %Y "$1"/* | sort -n | tail -n 1)
-        [ "$(stat -c %Y "$2")" -gt $((recorded + WRITE_SECONDS)) ]
-    fi
-}
-
-# Prints the files that a playbook has written, and that have changed since.
-list_edited_playbook_files() { # playbook
-    local record="$RECORDS/$1"
-    local path
-    sed -n 's,^[a-z]* \(/etc/.*\),\1,p' "$record/files" | while IFS= read -r path; do
-        if [ -f "$path" ] && is_edited "$record" "$path"; then
-            printf '%s\n' "$path"
-        fi
-    done
-} 2>/dev/null
-
-list_edited_files() { # the removable packages, playbooks
-    local packages="$1"
-    local playbook
-    shift
-    # shellcheck disable=SC2086 # one word for each package
-    list_edited_package_files $packages
-    for playbook; do
-        list_edited_playbook_files "$playbook"
-    done
-}
-
-# Prints the playbooks' groups that the node's own rules name, such as AllowGroups. The role `record` keeps them.
-list_adopted_groups() { # playbooks
-    local group
-    local included
-    local rules
-    included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
-    # shellcheck disable=SC2086 # one word for each file
-    rules=$(
-        find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d $included /etc/security /etc/pam.d \
-            -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null
-    )
-    {
-        read_records groups "$@"
-        read_records manages "$@" | sed -n 's/^group //p'
-    } | sort -u | while read -r group; do
-        if printf '%s\n' "$rules" | grep -qwF -- "$group"; then
-            echo "$group"
-        fi
-    done
-}
-
-inspect_undo() {
-    local removable
-    removable=$(list_removable_packages "$@")
-    echo "$removable" | sed -n 's/^./removable &/p'
-    read_records packages "$@" | leave_out "$removable" | select_installed | sed 's/^/needed /'
-    list_edited_files "$removable" "$@" | sed 's/^/edited /'
-    list_adopted_groups "$@" | sed 's/^/group /'
-}
-
-back_up_file() { # path, directory of the backup
-    install -d -m 700 "$BACKUPS" "$2" &&
-        mkdir -p "$2${1%/*}" &&
-        cp -a "$1" "$2$1"
-}
-
-back_up_files() { # reads their paths
-    local backup
-    local path
-    backup=$BACKUPS/configuration-$(date +%Y%m%d-%H%M%S)
-    while IFS= read -r path; do
-        if ! back_up_file "$path" "$backup"; then
-            rm -rf "$backup" # a part must not look like the whole; the originals are still there
-            return 1
-        fi
-    done
-}
-
-forget_lines() { # file of a record, lines
-    if [ -f "$1" ] && [ -n "$2" ]; then
-        leave_out "$2" <"$1" >"$1.new" && mv "$1.new" "$1"
-    fi
-}
-
-# The undo removes only what its record lists.
+# The undo removes only the accounts that its record lists.
 prepare() {
-    local needed
-    local playbook
-    local removable
-    removable=$(list_removable_packages "$@")
-    needed=$(read_records packages "$@" | leave_out "$removable")
-    list_edited_files "$removable" "$@" | back_up_files || exit
-    for playbook; do
-        forget_lines "$RECORDS/$playbook/packages" "$needed" || exit
-        forget_lines "$RECORDS/$playbook/users" "$(list_needed_accounts "$playbook")" || exit
-    done
+    local account
+    local users="$RECORDS/base/users"
+    if [ ! -f "$users" ]; then
+        return
+    fi
+    while read -r account; do
+        if [ -z "$(explain_needed_account "$account")" ]; then
+            echo "$account" || exit
+        fi
+    done <"$users" >"$users.new" || exit
+    # The time of the record tells which files have been edited since.
+    touch -r "$users" "$users.new" && mv "$users.new" "$users"
 }
 
 remove() {
@@ -492,7 +279,7 @@ list_leftovers() {
 verb=$2
 shift 2
 case $verb in
-    inspect_login | inspect_system | inspect_undo | has_key | run_as | list_processes | list_results | \
+    inspect_login | inspect_system | has_key | run_as | list_processes | list_results | \
         prepare | remove | list_leftovers)
         "$verb" "$@"
         ;;

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ..monitor import Examination
     from ..nodes.access import NodeAccess
     from ..nodes.live import LiveState
-    from ..playbooks import PlaybookPlan, PlaybookResult
+    from ..playbooks import PlaybookLoss, PlaybookPlan, PlaybookResult
     from ..playbooks.model import ConfirmLosses
     from ..ssh import Connection
 
@@ -304,12 +304,19 @@ class NodeBatch(Generic[Value]):
         return await self._state.upkeep.find_dependents([self._state.access.nodes[name] for name in names])
 
     async def run_playbook(self, plan: PlaybookPlan, names: Sequence[str]) -> PlaybookResult:
-        """Run a playbook on some nodes together, with the run's sudo password. Raises LockedError while another one runs."""
-        return await _run_playbook(self._state, plan, names, None)
+        """Run a playbook on some nodes together, with the run's sudo password. Raises LockedError while another one runs.
+
+        It does not show what the nodes will lose: the operation's own plan must say that.
+        """
+
+        async def accept(_: Sequence[PlaybookLoss]) -> bool:
+            return True
+
+        return await _run_playbook(self._state, plan, names, accept)
 
 
 async def _run_playbook(
-    state: RunState, plan: PlaybookPlan, names: Sequence[str], confirm_losses: ConfirmLosses | None
+    state: RunState, plan: PlaybookPlan, names: Sequence[str], confirm_losses: ConfirmLosses
 ) -> PlaybookResult:
     from ..playbooks import PlaybookNotice
 

@@ -22,11 +22,13 @@ from .._base.fanout import Fold
 from ..errors import UsageError
 from ..model import Node, clean
 from ..ssh import quote
-from . import uses
+from . import undo_preview, uses
 from .catalogue import shipped
 from .model import Playbook, PlaybookLoss
 
 _ROLES = ("ssh", "firewall", "updates", "users")
+_UNDO = "undo "
+"""In front of a role's name, it stands for the undo of that role."""
 NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
 _ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
 _SSHD_KEYS = (
@@ -45,16 +47,26 @@ _SERVICES = {("udp", 5353): " (NAME.local)"}
 
 
 def select_roles(playbooks: Sequence[Playbook], variables: Mapping[str, Any]) -> list[str]:
-    """Return the roles to examine: those of the shipped playbooks that can take something away, and `reboot` for any that reboots."""
+    """Return what to examine: the shipped playbooks that can take something away, their undo, and `reboot` for any that reboots."""
     names = [path.stem for playbook in playbooks if (path := playbook.path.resolve()).parent == shipped().resolve()]
     is_undo = bool(variables.get("gridtui_undo"))
-    # `users` takes accounts away when it is undone.
-    roles = [
-        name
-        for name in names
-        if name in _ROLES and (is_undo or variables.get(f"{name}_state") == "absent") == (name == "users")
-    ]
-    return roles + ["reboot"] * any(playbook.reboots and not is_undo for playbook in playbooks)
+    roles = []
+    for name in names:
+        is_absent = is_undo or variables.get(f"{name}_state") == "absent"
+        if name == "users":
+            if is_absent:  # it takes accounts away only then, and has a record of its own
+                roles.append(name)
+        elif is_absent:
+            roles.append(_UNDO + name)
+        elif name in _ROLES:
+            roles.append(name)
+    if not is_undo and any(playbook.reboots for playbook in playbooks):
+        roles.append("reboot")
+    return roles
+
+
+def _list_undone(roles: Sequence[str]) -> list[str]:
+    return [role.removeprefix(_UNDO) for role in roles if role.startswith(_UNDO)]
 
 
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
@@ -66,6 +78,8 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
     if "reboot" in roles:
         look = (shipped() / "roles/reboot/files/reboot.sh").read_text("utf-8")
         lines += ["section reboot", "(", "set -- look", look, ")", "section uses", uses.build_script()]
+    if undone := _list_undone(roles):
+        lines += ["section undo", "(", undo_preview.build_script(undone, variables), ") || exit"]
     return "\n".join([*lines, *(f"inspect_{role}" for role in roles if role in _ROLES), "section end"])
 
 
@@ -79,8 +93,10 @@ def find_losses(
     facts = _parse_sections(output)
     if "end" not in facts:
         return [describe_failure(node, roles, "the node's answer is incomplete")]
-    losses = []
+    losses = _find_undo_losses(node, _list_undone(roles), facts["undo"])
     for role in roles:
+        if role.startswith(_UNDO):
+            continue
         settings = _read_settings(role, variables)
         try:
             if role == "ssh":
@@ -148,6 +164,27 @@ def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
             value = [str(variables.get("gridtui_grid_user", "grid"))]
         settings[short] = value
     return settings
+
+
+# ---- undo
+
+
+def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[PlaybookLoss]:
+    preview = undo_preview.parse_preview(output)
+    if preview.refusal:
+        raise UsageError(f"cannot undo: {preview.refusal}; nothing was changed")
+    names = ", ".join(roles)
+    losses = []
+    if packages := ", ".join(preview.removed_packages):
+        what = f"removes the packages {packages}, with their data and logs"
+        losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
+    if edited := ", ".join(preview.edited):
+        what = f"removes the edits in {edited}, and any login that depends on them; a copy goes to /var/backups/gridtui"
+        losses.append(PlaybookLoss(node.name, names, what))
+    for change in preview.login_changes:
+        what = f"changes {change.describe()}"
+        losses.append(PlaybookLoss(node.name, "ssh", what, change.describe_remedy()))
+    return losses
 
 
 # ---- firewall

@@ -164,7 +164,8 @@ def test_after_an_interruption_it_goes_on_and_restores_the_node(site):
     (done,) = site.run("uninstall", "node1", "--yes", "--json").json["nodes"]
     *backups, record = done["left"]
     assert record == "/var/lib/gridtui/users.json"
-    saved = sh(site.lab, "node1", f"cd {backups[0]}; grep -rlx '# mine' . | sort").split()
+    (backup,) = [path for path in backups if "/base-configuration-" in path]
+    saved = sh(site.lab, "node1", f"cd {backup}; grep -rlx '# mine' . | sort").split()
     assert saved == [
         "./etc/chrony/chrony.conf",
         "./etc/chrony/sources.d/own.sources",
@@ -218,3 +219,39 @@ def test_a_failed_backup_keeps_the_account_and_the_next_run_saves_all(site):
         assert sh(site.lab, "node1", "getent passwd grid || :; find /home -nouser") == ""
     finally:
         sh(site.lab, "node1", "umount /var/backups")
+
+
+def test_a_plain_undo_warns_of_edits_and_saves_them(site):
+    dropin = "/etc/ssh/sshd_config.d/00-gridtui.conf"
+    sh(site.lab, "node1", "rm /etc/ssh/sshd_config.d/50-site.conf; rm -r /var/backups/gridtui")
+    site.run("playbook", "run", "base", "ssh", "-w", "node1", "--yes", "-e", '{"base_time_packages": ["chrony"]}')
+    undo = "playbook", "run", "base", "ssh", "--undo", "-w", "node1", "--yes", "-e", "ssh_state=absent"
+    warnings = site.run(*undo, "--dry-run").stderr
+    assert "removes the packages chrony" in warnings
+    assert "edits" not in warnings and "lock out" not in warnings
+
+    sh(site.lab, "node1", f"echo 'AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u' >>{dropin}")
+    sh(site.lab, "node1", "echo 'PermitRootLogin no' >/etc/ssh/sshd_config.d/60-own.conf")
+    sh(site.lab, "node1", "echo '# mine' >/etc/chrony/conf.d/own.conf")
+    plan = site.run("uninstall", "node1", "--dry-run").stdout
+    assert "`PermitRootLogin prohibit-password`, which becomes `no`; that may lock out root" in plan
+    sh(site.lab, "node1", "rm /etc/ssh/sshd_config.d/60-own.conf")
+
+    sh(site.lab, "node1", "echo 'ada ALL=(ALL) ALL' >>/etc/sudoers.d/90-gridtui")
+    refused = site.run(*undo, status=1)
+    assert "/etc/sudoers.d/90-gridtui has been edited" in refused.stdout + refused.stderr
+    sh(site.lab, "node1", f"test -f {dropin}; rm /etc/sudoers.d/90-gridtui")
+
+    warnings = site.run(*undo).stderr
+    assert f"removes the edits in /etc/chrony/conf.d/own.conf, {dropin}" in warnings
+    assert "changes sshd's `AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u`" in warnings
+    saved = sh(site.lab, "node1", "cd /var/backups/gridtui; cat base-*/etc/chrony/*/* ssh-*/etc/ssh/*/*")
+    assert "# mine" in saved and "/etc/keys/%u" in saved
+
+
+def test_an_undo_of_users_leaves_a_person_whose_sudo_rule_has_been_edited(site):
+    rule = "/etc/sudoers.d/gridtui-user-ada"
+    sh(site.lab, "node1", f"echo '%staff ALL=(ALL) ALL' >{rule}")
+    refused = site.run("playbook", "run", "users", "--undo", "-w", "node1", "--yes", status=1)
+    assert f"{rule} has been edited" in refused.stdout + refused.stderr
+    assert "%staff" in sh(site.lab, "node1", f"id ada; cat {rule}")

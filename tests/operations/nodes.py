@@ -53,7 +53,7 @@ READS = {
     "plan clean": r"^refusal_status=\d+\nset -- dry",
     "inspect login": r"set -- gridtui-uninstall inspect_login",
     "inspect system": r"set -- gridtui-uninstall inspect_system",
-    "inspect undo": r"set -- gridtui-uninstall inspect_undo",
+    "inspect undo": r"preview_undo \"\$@\"",
     "list results": r"set -- gridtui-uninstall list_results",
     "list leftovers": r"set -- gridtui-uninstall list_leftovers",
     "plan sleep": r"set -- inspect ",

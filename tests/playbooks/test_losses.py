@@ -85,6 +85,38 @@ def test_closed_ports(socket, variables, expected):
     assert expected in found and bool(found) == bool(expected)
 
 
+@pytest.mark.parametrize(
+    ("keyword", "now", "after", "warns"),
+    [
+        ("PermitRootLogin", "without-password", "no", True),
+        ("PermitRootLogin", "yes", "prohibit-password", True),
+        ("PermitRootLogin", "no", "without-password", False),
+        ("PermitRootLogin", "without-password", "prohibit-password", False),
+        ("PasswordAuthentication", "yes", "no", True),
+        ("PasswordAuthentication", "no", "yes", False),
+        ("AuthorizedKeysFile", ".ssh/authorized_keys /etc/keys/%u", ".ssh/authorized_keys", True),
+        ("AuthorizedKeysFile", ".ssh/authorized_keys", ".ssh/authorized_keys .ssh/authorized_keys2", False),
+        ("TrustedUserCAKeys", "/etc/ssh/ca.pub", "none", True),
+        ("TrustedUserCAKeys", "none", "/etc/ssh/ca.pub", False),
+        ("PubkeyAcceptedAlgorithms", "ssh-ed25519,rsa-sha2-512", "ssh-ed25519", True),
+        ("PubkeyAcceptedAlgorithms", "ssh-ed25519", "rsa-sha2-512,ssh-ed25519", False),
+        ("AllowUsers", "ann bob", "bob", True),
+        ("AllowUsers", "ann bob", "a* bob", False),
+        ("AllowGroups", "ssh-login root sudo", "", False),
+        ("AuthenticationMethods", "any", "publickey,password", True),
+        ("AuthenticationMethods", "publickey", "any", False),
+        ("RequiredRSASize", "2048", "3072", True),
+        ("RequiredRSASize", "2048", "1024", False),
+        ("ListenAddress", "192.0.2.1:22 127.0.0.1:22", "127.0.0.1:22", True),
+        ("ListenAddress", "192.0.2.1:22", "[::]:22 0.0.0.0:22", False),
+        ("X11Forwarding", "no", "yes", False),
+    ],
+)
+def test_an_undo_of_ssh_names_the_settings_that_may_end_a_login(keyword, now, after, warns):
+    lines = f"sshd_now {keyword.lower()} {now}\nsshd_after usedns no\nsshd_after {keyword.lower()} {after}"
+    assert (f"changes sshd's `{keyword} " in describe("undo ssh", {}, undo=lines)) == warns
+
+
 def test_an_undo_of_users_does_not_threaten_the_login():
     people = '{"people": {"me": {"created": true}, "bob": {"created": true}}}'
     assert describe("users", {}, people=people).startswith("removes bob;")

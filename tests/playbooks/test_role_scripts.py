@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 import runpy
@@ -15,6 +16,7 @@ import pytest
 
 ROLES = Path(__file__).parents[2] / "playbooks" / "roles"
 TOOLS = ("sh", "awk", "cat", "chmod", "cut", "date", "getconf", "grep", "head", "install", "mkdir", "mktemp", "mv")
+UNDO_SCRIPT = "record/adopted.sh record/record.sh"
 BPF = "kernel.unprivileged_bpf_disabled"
 
 
@@ -170,7 +172,7 @@ def test_an_undo_on_a_full_disk_keeps_the_original_for_the_next_run(node: FakeNo
     node.file(f"var/lib/gridtui/record/role/copies{changed}", "original")
     for tool in ("cmp", "dirname", "tail"):
         (node.root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
-    undo = "record/record.sh", "undo", "role", "0", "1", "0"
+    undo = UNDO_SCRIPT, "undo", "role", "0", "1", "0"
 
     node.program("cp", 'echo orig >"$3"; echo "No space left on device" >&2; exit 1')
     assert "cannot restore /etc/a.conf: No space left" in node.run(*undo, status=1)
@@ -179,6 +181,39 @@ def test_an_undo_on_a_full_disk_keeps_the_original_for_the_next_run(node: FakeNo
     node.program("cp", f'exec {shutil.which("cp")} "$@"')
     assert "b.conf is not restored, because its directory is gone" in node.run(*undo)
     assert changed.read_text() == "original\n"
+
+
+def prepare_undo(node: FakeNode, name: str, text: str) -> Path:
+    """A file that a role has written as `ours`, and that now has this text."""
+    for tool in ("cmp", "cp", "dirname", "stat", "tail"):
+        (node.root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
+    path = node.file(name, "ours")
+    node.file("var/lib/gridtui/record/role/files", f"absent {path}")
+    node.file("var/lib/gridtui/record/role/checksums", f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path}")
+    return node.file(name, text)
+
+
+@pytest.mark.parametrize("verb", ["undo", "restore"])
+@pytest.mark.parametrize(("text", "saved"), [("ours", []), ("mine", ["mine\n"])])
+def test_an_undo_saves_edits(node: FakeNode, verb: str, text: str, saved: list[str]) -> None:
+    path = prepare_undo(node, "etc/my a.conf", text)
+    assert ("would be saved" in node.run(UNDO_SCRIPT, verb, "role", "1", "1", "0")) == bool(saved)
+    assert not (node.root / "var/backups").exists()
+
+    assert ("are saved in /var/backups/gridtui/role-" in node.run(UNDO_SCRIPT, verb, "role", "0", "1", "0")) == bool(
+        saved
+    )
+    assert [copy.read_text() for copy in node.root.glob("var/backups/gridtui/**/my a.conf")] == saved
+    assert not path.exists()
+
+
+def test_an_edit_stays_if_it_cannot_be_saved(node: FakeNode) -> None:
+    path = prepare_undo(node, "etc/a.conf", "mine")
+    (node.root / "bin/cp").unlink()
+    node.program("cp", 'echo mi >"$3"; echo "No space left on device" >&2; exit 1')
+    assert "so they stay: No space left" in node.run(UNDO_SCRIPT, "undo", "role", "0", "1", "0", status=1)
+    assert path.read_text() == "mine\n"
+    assert list((node.root / "var/backups/gridtui").iterdir()) == []
 
 
 def test_htcondor_reports_text_as_it_is(node: FakeNode) -> None:

@@ -5,6 +5,8 @@
 #   undo ROLE CHECK PACKAGES LOCK [GROUP]
 #   restore ROLE CHECK    only the first step of undo: it restores the files, and keeps the record
 #
+# `undo` and `restore` need the functions of adopted.sh.
+#
 # CHECK 1: dry run. CACHE: maximum age of the package lists, in seconds. LOCK: seconds to wait for the package manager.
 # PACKAGES 0: do not remove packages. Prints one line per change. A package NAME may be `a|b` (the first that is installed
 # or available), and may end in `?` (optional).
@@ -12,6 +14,7 @@
 # In /var/lib/gridtui/record/ROLE: `wanted` (requested packages), `packages` (installed by the role, with dependencies),
 # `files` (kept|absent PATH) with their copies below `copies`, `units` (UNIT ENABLED ACTIVE), `users`, `groups` (created by the role),
 # `members` (whom the role has added to GROUP), `checksums` (of what the module gridtui_files has written),
+# `inherited` (requested by a role that is undone, and still needed),
 # `manages` (KIND WORD: all that the last `keep` named, from which gridtui reads the role's state).
 set -u
 umask 077
@@ -20,6 +23,7 @@ DEBIAN_FRONTEND=noninteractive
 NEEDRESTART_SUSPEND=1
 export LC_ALL DEBIAN_FRONTEND NEEDRESTART_SUSPEND
 RECORDS=/var/lib/gridtui/record
+BACKUPS=/var/backups/gridtui
 
 die() {
     echo "$*" >&2
@@ -213,6 +217,42 @@ keep() {
 
 # -- undo
 
+copy_files() { # into a directory; reads their paths
+    while IFS= read -r path; do
+        mkdir -p "$1${path%/*}" && cp -pL "$path" "$1$path" || return
+    done
+}
+
+# Saves the configuration that people have edited or added, before the undo removes it.
+back_up_edits() { # the packages that are removed
+    edited=$(list_edited_files "$1" "$ROLE")
+    [ -n "$edited" ] || return 0
+    refusal=$(explain_refusal "$edited")
+    [ -z "$refusal" ] || die "$refusal"
+    listed=$(printf '%s\n' "$edited" | sed '$!s/$/,/' | tr '\n' ' ')
+    if [ "$CHECK" = 1 ]; then
+        echo "note: the edits in ${listed}would be saved in $BACKUPS"
+        return
+    fi
+    backup=$BACKUPS/$ROLE-configuration-$(date +%Y%m%d-%H%M%S)
+    # A part must not look like the whole.
+    {
+        install -d -m 700 "$BACKUPS" &&
+            printf '%s\n' "$edited" | copy_files "$backup.incomplete" &&
+            mv -T "$backup.incomplete" "$backup"
+    } 2>"$LOG" || {
+        rm -rf "$backup.incomplete"
+        die "cannot save the edits in ${listed}in $BACKUPS, so they stay: $(tail -n 1 "$LOG")"
+    }
+    echo "note: the edits in ${listed}are saved in $backup"
+}
+
+# Adds the lines of the input to a file of another role's record. Its time must stay that of the role's last run.
+hand_over() { # the other record, file name
+    last_run=$(find_last_run "$1")
+    merge "$2" "$1" && touch -d "@$last_run" "$1/$2"
+}
+
 # A failure ends the undo, because the record has the only copy of the original.
 restore_file() {
     if [ ! -d "$(dirname "$1")" ]; then
@@ -253,7 +293,9 @@ undo_folders() {
         if [ "$CHECK" = 1 ] || rmdir "$path" 2>/dev/null; then
             echo "removed $path"
         else
-            grep -lF " $path/" "$RECORDS"/*/files | while read -r other; do echo "absent $path" >>"$other"; done
+            grep -lF " $path/" "$RECORDS"/*/files | while read -r other; do
+                echo "absent $path" | hand_over "${other%/files}" files
+            done
         fi
     done
 }
@@ -290,21 +332,32 @@ undo_units() {
     done <"$record/units"
 }
 
-# Packages that another role wants, or that cannot be removed, move to that role's record.
-undo_packages() {
-    [ -s "$record/packages" ] && [ "$PACKAGES" = 1 ] || return 0
-    left=$(cat "$record/packages") other=''
+# Prints the record of another role that has packages, if there is one.
+find_heir() {
     for wanted in "$RECORDS"/*/wanted; do
-        if [ ! -f "$wanted" ] || [ "$wanted" = "$record/wanted" ]; then continue; fi
-        other=${wanted%/wanted}
-        left=$(echo "$left" | grep -vxF -f "$wanted")
-    done
-    # shellcheck disable=SC2086
-    [ -z "$left" ] || echo removed packages $left
+        if [ -f "$wanted" ] && [ "$wanted" != "$record/wanted" ]; then
+            echo "${wanted%/wanted}"
+        fi
+    done | tail -n 1
+}
+
+# The packages that stay move to another role's record: its undo may be able to remove them.
+undo_packages() { # the removable ones
+    [ -s "$record/packages" ] && [ "$PACKAGES" = 1 ] || return 0
+    heir=$(find_heir)
+    needed=$(list_needed_packages "$1" "$ROLE")
+    # shellcheck disable=SC2086 # one word for each package
+    [ -z "$1" ] || echo removed packages $1
+    if [ -n "$needed" ] && [ -z "$heir" ]; then
+        # shellcheck disable=SC2086
+        echo 'note: people or other packages need these packages, so they stay:' $needed
+    fi
     [ "$CHECK" = 0 ] || return 0
     # shellcheck disable=SC2086
-    [ -z "$left" ] || remove_packages $left
-    [ -z "$other" ] || list_packages | comm -12 - "$record/packages" | merge packages "$other"
+    [ -z "$1" ] || remove_packages $1
+    [ -n "$heir" ] || return 0
+    list_packages | comm -12 - "$record/packages" | hand_over "$heir" packages
+    cat "$record/wanted" "$record/inherited" 2>/dev/null | grep -xF -f "$heir/packages" | hand_over "$heir" inherited
 }
 
 undo_users() {
@@ -316,23 +369,13 @@ undo_users() {
     done <"$record/users"
 }
 
-# True if the node's own rules name a group, as in AllowGroups. Without that group, people would be locked out.
-# gridtui/fleet/uninstall.sh searches the same files for its plan.
-is_adopted() {
-    included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
-    # shellcheck disable=SC2086 # one word for each file
-    find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d $included /etc/security /etc/pam.d \
-        -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null |
-        grep -qwF -- "$1"
-}
-
 report_adopted() {
     echo "note: the group $1 stays with its members, because the node's own rules name it"
 }
 
 undo_members() {
     [ -n "$GROUP" ] && [ -s "$record/members" ] || return 0
-    if is_adopted "$GROUP"; then
+    if is_adopted_group "$GROUP"; then
         recorded groups "$GROUP" || report_adopted "$GROUP" # else undo_groups says it
         return
     fi
@@ -348,7 +391,7 @@ undo_groups() {
     [ -f "$record/groups" ] || return 0
     while read -r name; do
         grep -q "^$name:" /etc/group || continue
-        if is_adopted "$name"; then
+        if is_adopted_group "$name"; then
             report_adopted "$name"
             continue
         fi
@@ -401,7 +444,7 @@ find_file_system() {
 
 # The next new user gets the same uid, so the files go to root. They stay on their file system: a home can be large.
 save_home() {
-    saved=/var/backups/gridtui
+    saved=$BACKUPS
     if [ "$(find_file_system $saved)" != "$(find_file_system "$home")" ]; then
         saved=${home%/*}/gridtui-backups
     fi
@@ -423,9 +466,14 @@ save_home() {
 undo() {
     [ -d "$record" ] || return 0
     loaded=$(units_in_state loaded)
+    removable=''
+    if [ "$PACKAGES" = 1 ]; then
+        removable=$(list_removable_packages "$ROLE") || exit
+    fi
+    back_up_edits "$removable"
     undo_files
     undo_units
-    undo_packages
+    undo_packages "$removable"
     undo_folders
     clear_removed_units "$loaded"
     undo_users
@@ -434,8 +482,8 @@ undo() {
     [ "$CHECK" = 1 ] || rm -rf "$record"
 }
 
-verb=$1 CHECK=$3
-record=$RECORDS/$2
+verb=$1 ROLE=$2 CHECK=$3
+record=$RECORDS/$ROLE
 LOG=$(mktemp -p /run 2>/dev/null || mktemp 2>/dev/null || echo /dev/null)
 trap 'rm -f "${LOG#/dev/null}"' EXIT
 if has apt-get && has dpkg-query; then
@@ -451,7 +499,10 @@ case $verb in
         shift 5
         keep "$@"
         ;;
-    restore) undo_files ;;
+    restore)
+        back_up_edits ''
+        undo_files
+        ;;
     *)
         PACKAGES=$4 LOCK=$5 GROUP=${6-}
         undo

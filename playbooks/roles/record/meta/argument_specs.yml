@@ -67,6 +67,13 @@ argument_specs:
         type: list
         elements: dict
         required: true
+  restore:
+    short_description: Does the first step of `undo`. It restores the files, and keeps the record.
+    options:
+      record_for:
+        description: The role's name.
+        type: str
+        required: true
   undo:
     short_description: Restores the state before a role, and removes the packages that the role installed.
     options:

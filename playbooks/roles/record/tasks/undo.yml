@@ -4,7 +4,7 @@
     argv:
       - sh
       - -c
-      - "{{ lookup('ansible.builtin.file', 'record.sh') }}"
+      - "{{ record_undo_script }}"
       - record
       - undo
       - "{{ record_for }}"

@@ -31,19 +31,11 @@
       ansible.builtin.import_tasks: blocks.yml
 
     - name: Remove the drop-ins and certificates
-      ansible.builtin.command:
-        argv:
-          - sh
-          - -c
-          - "{{ lookup('ansible.builtin.file', role_path ~ '/../record/files/record.sh') }}"
-          - record
-          - restore
-          - ssh
-          - "0"
-        expand_argument_vars: false
-      register: ssh_restored
-      changed_when: ssh_restored.stdout | length > 0
-      when: not ansible_check_mode
+      ansible.builtin.import_role:
+        name: record
+        tasks_from: restore
+      vars:
+        record_for: ssh
 
     # Only while the guard is armed: nothing would roll back a change made after the window.
     - name: Test the configuration and reload sshd

@@ -1,0 +1,71 @@
+# shellcheck shell=sh disable=SC3043 # dash, bash and busybox have `local`
+# Prints what an undo of shipped playbooks would take away. Runs as root, after adopted.sh of the role `record`, and changes nothing.
+# The arguments: 1 if the undo removes packages, or 0; then the playbooks. Each line of output is a word and a value.
+LC_ALL=C
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
+export LC_ALL PATH
+SSHD_CONFIG=/etc/ssh/sshd_config
+SSHD_FOLDER=/etc/ssh/sshd_config.d
+
+list_adopted_groups() { # playbooks
+    local group
+    {
+        read_records groups "$@"
+        read_records manages "$@" | sed -n 's/^group //p'
+    } | sort -u | while read -r group; do
+        if is_adopted_group "$group"; then
+            echo "$group"
+        fi
+    done
+}
+
+# Prints the settings that hold without a Match block. Those blocks win before and after the undo.
+read_sshd_settings() { # file
+    sshd -T -f "$1" || sshd -T -f "$1" -C user=root,host=localhost,addr=127.0.0.1
+} 2>/dev/null
+
+copy_own_sshd_config() { # to a directory
+    local path
+    mkdir "$1/sshd_config.d"
+    for path in "$SSHD_FOLDER"/*; do
+        if [ -e "$path" ] && [ "${path##*/}" != 00-gridtui.conf ]; then
+            ln -s "$path" "$1/sshd_config.d/"
+        fi
+    done
+    sed -E -e '/^# begin gridtui$/,/^# end gridtui$/d' \
+        -e "/^[[:space:]]*include[[:space:]=]/I s,([[:space:]=\"'])(/etc/ssh/|\./)?sshd_config\.d/,\1$1/sshd_config.d/,g" \
+        "$SSHD_CONFIG" >"$1/sshd_config"
+}
+
+compare_sshd_settings() {
+    local copy
+    copy=$(mktemp -d -p /run) || exit
+    copy_own_sshd_config "$copy"
+    # `sshd -T` needs it, and a socket may not have started the service that creates it.
+    [ -d /run/sshd ] || mkdir -m 0755 /run/sshd
+    read_sshd_settings "$SSHD_CONFIG" | sed 's/^/sshd_now /'
+    read_sshd_settings "$copy/sshd_config" | sed 's/^/sshd_after /'
+    rm -rf "$copy"
+}
+
+preview_undo() {
+    local edited
+    local removable=''
+    local removes_packages="$1"
+    shift
+    if [ "$removes_packages" = 1 ] && ! removable=$(list_removable_packages "$@" 2>&1); then
+        echo "refusal $removable"
+        return
+    fi
+    echo "$removable" | sed -n 's/^./removable &/p'
+    list_needed_packages "$removable" "$@" | sed 's/^/kept /'
+    edited=$(list_edited_files "$removable" "$@")
+    printf '%s\n' "$edited" | sed -n 's/^./edited &/p'
+    explain_refusal "$edited" | sed 's/^/refusal /'
+    list_adopted_groups "$@" | sed 's/^/group /'
+    case " $* " in
+        *' ssh '*) compare_sshd_settings ;;
+    esac
+}
+
+preview_undo "$@"

@@ -1,0 +1,227 @@
+# shellcheck shell=sh disable=SC3043 # dash, bash and busybox have `local`
+# Finds what people have made their own since a role ran: packages that they need, files that they have edited, and groups
+# that their rules name. It only reads. It is put in front of record.sh for an undo, and of gridtui's preview of an undo.
+RECORDS=/var/lib/gridtui/record
+WRITE_SECONDS=20
+
+read_records() { # file name, roles
+    local name="$1"
+    local role
+    shift
+    for role; do
+        cat "$RECORDS/$role/$name"
+    done 2>/dev/null | sort -u
+}
+
+# Copies the lines of the input that are not in a list.
+leave_out() {
+    LIST="$1" awk 'BEGIN { split(ENVIRON["LIST"], names, "\n"); for (i in names) listed[names[i]] } !($0 in listed)'
+}
+
+# -- packages
+
+has_apt() {
+    command -v apt-get >/dev/null && command -v dpkg-query >/dev/null
+}
+
+# The packages that only came with a role's, and that a person has then asked apt for.
+list_adopted_packages() {
+    if has_apt; then
+        apt-mark showmanual | leave_out "$(cat "$RECORDS"/*/wanted "$RECORDS"/*/inherited 2>/dev/null)"
+    fi
+}
+
+# Those that the roles which stay have asked for.
+list_wanted_by_others() { # roles
+    local other
+    for other in "$RECORDS"/*; do
+        case " $* " in
+            *" ${other##*/} "*) ;;
+            *) cat "$other/wanted" 2>/dev/null ;;
+        esac
+    done
+}
+
+# Copies those packages of the input that are still there. An undo that has failed may have removed others.
+select_installed() {
+    if has_apt; then
+        # shellcheck disable=SC2016 # a format of dpkg
+        xargs -r dpkg-query -W -f '${db:Status-Status} ${Package}\n' 2>/dev/null | sed -n 's/^installed //p' | sort -u
+    else
+        cat
+    fi
+}
+
+# Copies those packages of the input that no other one needs: apt would remove them, if only they were marked as automatic.
+select_unneeded() {
+    local plan
+    local states
+    local status=0
+    if ! has_apt; then
+        cat # rpm refuses to remove the others
+        return
+    fi
+    states=$(mktemp -p /run) || return
+    awk '{ print "Package: " $0 "\nAuto-Installed: 1\n" }' >"$states"
+    if [ -s "$states" ]; then
+        plan=$(simulate_autoremove "$states" 2>&1)
+        status=$?
+    fi
+    rm -f "$states"
+    if [ $status != 0 ]; then
+        echo "cannot tell which packages are still needed: $(echo "$plan" | grep -m 1 '^E:');" \
+            'fix: repair apt, or set gridtui_remove_packages: false' >&2
+        return 1
+    fi
+    echo "${plan-}" | awk '$1 == "Remv" { sub(/:.*/, "", $2); print $2 }'
+}
+
+simulate_autoremove() { # a file that replaces apt's marks
+    apt-get --simulate autoremove -o "Dir::State::extended_states=$1" \
+        -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache= -o Dir::Log::Planner=/dev/null \
+        -o APT::Get::Purge=false \
+        -o APT::AutoRemove::RecommendsImportant=false -o APT::AutoRemove::SuggestsImportant=false
+}
+
+# `base` installs sudo where it is missing. People may rely on it by now, and so may this login.
+list_removable_packages() { # roles
+    local candidates
+    candidates=$(read_records packages "$@")
+    if [ -z "$candidates" ]; then
+        return
+    fi
+    echo "$candidates" |
+        leave_out sudo |
+        leave_out "$(list_adopted_packages)" |
+        leave_out "$(list_wanted_by_others "$@")" |
+        select_unneeded
+}
+
+list_needed_packages() { # the removable packages, roles
+    local removable="$1"
+    shift
+    read_records packages "$@" | leave_out "$removable" | select_installed
+}
+
+# -- the configuration of packages
+
+# dpkg's purge deletes the configuration of a package, and some packages delete their whole directory. rpm keeps both.
+list_configuration() { # packages
+    local directory
+    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $1 }'
+    PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
+    dpkg-query -L "$@" | grep '^/etc/' | sort -u | while read -r directory; do
+        if [ -d "$directory" ] && belongs_only_to "$directory" "$@"; then
+            find "$directory" -type f
+        fi
+    done
+}
+
+belongs_only_to() { # directory, packages
+    local directory="$1"
+    local owner
+    shift
+    for owner in $(dpkg-query -S "$directory" | sed 's/: .*//; s/,/ /g'); do
+        case " $* " in
+            *" ${owner%%:*} "*) ;;
+            *) return 1 ;;
+        esac
+    done
+}
+
+list_original_sums() { # packages. Prints SUM PATH
+    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $2, $1 }'
+    awk '{ print $1, $2 }' /var/lib/ucf/hashfile
+}
+
+# Prints the files that go with these packages, and that are neither as installed nor a role's own.
+list_edited_package_files() { # packages
+    local path
+    local sums
+    if [ $# = 0 ] || ! has_apt; then
+        return
+    fi
+    sums=$(list_original_sums "$@")
+    list_configuration "$@" | grep -v gridtui | sort -u | while IFS= read -r path; do
+        if [ ! -f "$path" ] || [ ! -s "$path" ] || grep -qxF "absent $path" "$RECORDS"/*/files; then
+            continue
+        fi
+        if ! echo "$sums" | grep -qxF "$(md5sum <"$path" | cut -d ' ' -f 1) $path"; then
+            printf '%s\n' "$path"
+        fi
+    done
+} 2>/dev/null
+
+# -- the files of roles
+
+# Prints when a role has last run, in seconds since 1970.
+find_last_run() { # record
+    stat -c %Y "$1"/* | sort -n | tail -n 1
+}
+
+has_checksum() { # path, lists in the format of sha256sum
+    local path="$1"
+    shift
+    cut -c 67- "$@" 2>/dev/null | grep -qxF -- "$path"
+}
+
+# Without a checksum, the time decides: a role writes its files just after its record. If it was slower, the backup
+# has a file too many.
+is_edited() { # record, path
+    if cmp -s "$2" "$1/copies$2"; then
+        return 1 # it is the original
+    fi
+    if has_checksum "$2" "$1/checksums"; then
+        ! grep -qxF -- "$(sha256sum "$2")" "$1/checksums"
+    else
+        [ "$(stat -c %Y "$2")" -gt $(($(find_last_run "$1") + WRITE_SECONDS)) ]
+    fi
+}
+
+# Prints the files that a role has written, and that have changed since.
+list_edited_role_files() { # role
+    local path
+    local state='^/var/|/61gridtui-kernel$' # the roles' programs rewrite these
+    cut -d ' ' -f 2- "$RECORDS/$1/files" | grep -vE "$state" | while IFS= read -r path; do
+        if [ -f "$path" ] && is_edited "$RECORDS/$1" "$path"; then
+            printf '%s\n' "$path"
+        fi
+    done
+} 2>/dev/null
+
+list_edited_files() { # the removable packages, roles
+    local packages="$1"
+    local role
+    shift
+    {
+        # shellcheck disable=SC2086 # one word for each package
+        list_edited_package_files $packages
+        for role; do
+            list_edited_role_files "$role"
+        done
+    } | sort -u
+}
+
+# Prints why the undo must not start, if it must not. A backup that only root can read does not help someone who has lost sudo.
+# The time of a file is too weak a proof for that.
+explain_refusal() { # the edited files
+    local fix='move your own rules to another file, and delete this one'
+    local path
+    printf '%s\n' "$1" | grep '^/etc/sudoers' | while IFS= read -r path; do
+        if has_checksum "$path" "$RECORDS"/*/checksums; then
+            echo "$path has been edited, and the undo would remove it; fix: $fix"
+        fi
+    done
+}
+
+# -- groups
+
+# True if the node's own rules name a group, as in AllowGroups. Without that group, people would be locked out.
+is_adopted_group() {
+    local included
+    included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
+    # shellcheck disable=SC2086 # one word for each file
+    find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d $included /etc/security /etc/pam.d \
+        -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null |
+        grep -qwF -- "$1"
+}
