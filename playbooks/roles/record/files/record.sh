@@ -353,8 +353,11 @@ undo_packages() { # the removable ones
         echo 'note: people or other packages need these packages, so they stay:' $needed
     fi
     [ "$CHECK" = 0 ] || return 0
-    # shellcheck disable=SC2086
-    [ -z "$1" ] || remove_packages $1
+    if [ -n "$1" ]; then
+        # shellcheck disable=SC2086
+        remove_packages $1
+        undo_files # again: a service may have written a file while it stopped, and a purge may have deleted an original
+    fi
     [ -n "$heir" ] || return 0
     list_packages | comm -12 - "$record/packages" | hand_over "$heir" packages
     cat "$record/wanted" "$record/inherited" 2>/dev/null | grep -xF -f "$heir/packages" | hand_over "$heir" inherited
