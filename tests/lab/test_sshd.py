@@ -234,6 +234,32 @@ def test_people_can_log_in_after_an_undo_that_failed(lab: Lab) -> None:
         lab.remake()
 
 
+def test_an_interrupted_undo_is_neither_continued_nor_confirmed(lab: Lab) -> None:
+    """The drop-in is gone, but sshd has not reloaded, and goes on demanding the login group."""
+    guard = "/var/lib/gridtui/guard"
+    play(lab, "ssh", hosts="node1", ssh_users=["grid"])
+    try:
+        play(
+            lab,
+            "ssh",
+            hosts="node1",
+            ssh_settings={"MaxAuthTries": 5},
+            gridtui_confirm=False,
+            gridtui_run="first",
+            gridtui_window=600,
+        )
+        sh(lab, "node1", f"rm /var/lib/gridtui/changes/first/1/1/activated {FOLDER}/00-gridtui.conf")
+        refused = play(lab, "ssh", hosts="node1", must_succeed=False, gridtui_undo=True)
+        assert "change first (ssh)" in refused.output
+        assert "interrupted before it took effect" in sh(lab, "node1", f"! {guard} confirm first 2>&1")
+
+        sh(lab, "node1", f"{guard} rollback first; sleep 1; rm {FOLDER}/00-gridtui.conf")
+        play(lab, "ssh", hosts="node1", gridtui_undo=True)
+        assert lab.ssh("node1", "id -Gn", user="grid").split() == ["grid"]
+    finally:
+        lab.remake()
+
+
 def test_an_undo_locks_nobody_out_through_an_own_rule(lab: Lab) -> None:
     play(lab, "ssh", hosts="node1", ssh_users=["grid"])
     try:

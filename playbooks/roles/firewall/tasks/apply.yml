@@ -24,6 +24,7 @@
     guard_saves:
       table: nft list table inet {{ firewall_table }} 2>/dev/null || true
       active: systemctl is-active gridtui-firewall.service 2>/dev/null || true
+    guard_checks: ["{{ guard_is_activated }}"]
     guard_before:
       - "[ ! -d /run/systemd/system ] || systemctl stop gridtui-firewall.service || true"
     guard_after:

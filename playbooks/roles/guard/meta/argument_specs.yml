@@ -35,6 +35,13 @@ argument_specs:
         description: Seconds until the node rolls back the change.
         type: int
         default: 60
+  idle:
+    short_description: Fail while an earlier change of the playbook is neither confirmed nor rolled back
+    options:
+      guard_name:
+        description: The playbook's name in `guard status`.
+        type: str
+        required: true
   confirm:
     short_description: Confirm over a new login
     options:

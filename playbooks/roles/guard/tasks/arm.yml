@@ -14,7 +14,7 @@
           - -c
           - "{{ lookup('ansible.builtin.file', role_path ~ '/files/install.sh') }}"
           - install
-          - "{{ lookup('ansible.builtin.file', role_path ~ '/files/guard') }}"
+          - "{{ guard_script }}"
           - arm
           - "{{ guard_id }}"
           - "{{ guard_window }}"

@@ -163,8 +163,6 @@ down() {
 }
 
 remove() {
-    pending=$(/var/lib/gridtui/guard status 2>/dev/null | awk '$2 == "mesh" && $3 == "armed" { print $1; exit }')
-    [ -z "$pending" ] || die "cannot undo: change $pending is not confirmed; fix: gridtui playbook rollback $pending"
     if [ "$1" = 0 ]; then
         systemctl stop gridtui-mesh.service 2>/dev/null
         down

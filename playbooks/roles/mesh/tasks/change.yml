@@ -8,6 +8,7 @@
     guard_paths: "{{ [mesh_folder, mesh_link] + mesh_written | map(attribute='path') | select('match', '/etc/systemd/') }}"
     guard_saves:
       active: systemctl is-active gridtui-mesh.service 2>/dev/null || true
+    guard_checks: ["{{ guard_is_activated }}"]
     guard_before:
       - systemctl stop gridtui-mesh.service 2>/dev/null || true
     guard_after:

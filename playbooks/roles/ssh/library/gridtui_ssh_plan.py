@@ -37,6 +37,7 @@ DROPIN = f"{FOLDER}/{NAME}"
 SOCKET_NAME = "zz-gridtui.conf"  # the last drop-in wins, and Ubuntu's is addresses.conf
 SYSCONFIG = "/etc/sysconfig/sshd"
 GENERATOR = "systemd/system-generators/sshd-socket-generator"
+RECORD = "/var/lib/gridtui/record/ssh"
 FIREWALL = "/etc/gridtui/firewall.nft"
 HEADER = "# Made by gridtui (playbook ssh)."
 BLOCK = re.compile(r"(?ms)^# begin gridtui\n(.*?)\n*^# end gridtui$\n?")
@@ -194,6 +195,8 @@ class Planner:
         self.want_block(SYSCONFIG, "")
         ports = self.find_ports()
         differs = bool(self.plan["blocks"]) or os.path.exists(DROPIN) or os.path.exists(self.socket_file)
+        # Even if someone has deleted our file, sshd may demand the group until it reloads.
+        differs = differs or (os.path.isdir(RECORD) and bool(self.sshd.read_group(group)))
         if differs:
             self.require_valid([], "block", "cannot undo: sshd would not start")
             self.require_same_logins(group)

@@ -34,7 +34,7 @@ ssh_guard_paths: >-
 ssh_guard_saves:
   daemon: echo {{ ssh_daemon_script | b64encode }} | base64 -d
 ssh_guard_after: ['. "$SAVED/daemon"; apply {{ ssh_plan.listener | quote }}']
-ssh_guard_checks: ['. "$SAVED/daemon"; verify_boot {{ ssh_plan.open | quote }}']
+ssh_guard_checks: ["{{ guard_is_activated }}", '. "$SAVED/daemon"; verify_boot {{ ssh_plan.open | quote }}']
 ssh_apply_script: "{{ ssh_daemon_script }}rm -f {{ ssh_plan.obsolete | default('') | quote }}; apply {{ ssh_plan.listener | quote }} {{ ssh_plan.added }}"
 
 # The state that the plan reads and that is not in the role's own files.
