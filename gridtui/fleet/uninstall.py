@@ -91,6 +91,8 @@ class Removal:
     """Those that the playbooks have installed."""
     edited: tuple[str, ...] = ()
     """The configuration files that people have edited, and that the undo removes."""
+    referring: tuple[str, ...] = ()
+    """People's own files that name one which the undo removes."""
     login_changes: tuple[undo_preview.LoginChange, ...] = ()
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
@@ -116,6 +118,8 @@ class Removal:
         losses = [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
         if self.edited:
             losses.append(f"the edits in {', '.join(self.edited)}, and any login that depends on them")
+        if self.referring:
+            losses.append(f"a file that is named in your own {', '.join(self.referring)}, which may then fail to load")
         losses += [f"{change.describe()}; to keep it, {change.describe_remedy()}" for change in self.login_changes]
         return losses
 
@@ -461,11 +465,12 @@ async def _add_undo(node: NodeHandle, removal: Removal) -> Removal:
     if preview.edited:
         keeps.append("a backup of the edited files")
     if groups := ", ".join(preview.kept_groups):
-        keeps.append(f"the group {groups} with its members, because the node's own rules name it")
+        keeps.append(f"the group {groups} with its members, because the node's own rules or files use it")
     return replace(
         removal,
         packages=preview.removed_packages,
         edited=preview.edited,
+        referring=preview.referring,
         login_changes=preview.login_changes,
         keeps=tuple(keeps),
     )

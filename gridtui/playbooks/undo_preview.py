@@ -77,6 +77,8 @@ class UndoPreview:
     kept_packages: tuple[str, ...]
     edited: tuple[str, ...]
     """The configuration files that people have edited or added, and that go to a backup."""
+    referring: tuple[str, ...]
+    """People's own files that name one which the undo removes."""
     kept_groups: tuple[str, ...]
     login_changes: tuple[LoginChange, ...]
     refusal: str
@@ -103,6 +105,7 @@ def parse_preview(output: str) -> UndoPreview:
         removed_packages=tuple(sorted(reply["removable"])),
         kept_packages=tuple(reply["kept"]),
         edited=tuple(reply["edited"]),
+        referring=tuple(reply["referring"]),
         kept_groups=tuple(reply["group"]),
         login_changes=_compare_logins(_parse_settings(reply["sshd_now"]), _parse_settings(reply["sshd_after"])),
         refusal="; ".join(reply["refusal"]),

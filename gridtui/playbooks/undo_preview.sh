@@ -19,6 +19,22 @@ list_adopted_groups() { # playbooks
     done
 }
 
+# Prints people's own files that name one which the undo removes, as with an `include`.
+list_referring_files() { # playbooks
+    local path
+    local removed
+    removed=$(read_records files "$@" | sed -n 's,^absent \(/etc/.*gridtui.*\.[a-z]*\)$,\1,p' | grep -v '\.d$')
+    if [ -z "$removed" ]; then
+        return
+    fi
+    grep -rlIsF -D skip --exclude='*gridtui*' --exclude-dir=gridtui --exclude-dir=.git -e "$removed" /etc |
+        leave_out "$(cut -d ' ' -f 2- "$RECORDS"/*/files)" | while IFS= read -r path; do
+        if sed '/^# begin gridtui$/,/^# end gridtui$/d; /^[[:space:]]*#/d' "$path" | grep -qF -e "$removed"; then
+            printf '%s\n' "$path"
+        fi
+    done
+}
+
 # Prints the settings that hold without a Match block. Those blocks win before and after the undo.
 read_sshd_settings() { # file
     sshd -T -f "$1" || sshd -T -f "$1" -C user=root,host=localhost,addr=127.0.0.1
@@ -62,6 +78,7 @@ preview_undo() {
     edited=$(list_edited_files "$removable" "$@")
     printf '%s\n' "$edited" | sed -n 's/^./edited &/p'
     explain_refusal "$edited" | sed 's/^/refusal /'
+    list_referring_files "$@" | sed 's/^/referring /'
     list_adopted_groups "$@" | sed 's/^/group /'
     case " $* " in
         *' ssh '*) compare_sshd_settings ;;

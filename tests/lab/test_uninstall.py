@@ -29,6 +29,11 @@ touch -r /var/lib/gridtui/record/base/files /etc/sysctl.d/90-gridtui-base.conf
 echo 'AllowGroups ssh-login root sudo' >/etc/ssh/sshd_config.d/50-site.conf
 apt-get -qq install xz-utils liberror-perl
 """
+_USE_OUR_FILES = """
+echo 'include /etc/sysctl.d/90-gridtui-base.conf' >/etc/own.conf
+echo 'net.ipv4.conf.all.send_redirects = 0' >/etc/sysctl.d/99-site.conf
+install -d -g ssh-login /srv/shared
+"""
 
 
 class Site:
@@ -224,6 +229,11 @@ def test_a_failed_backup_keeps_the_account_and_the_next_run_saves_all(site):
 def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     dropin = "/etc/ssh/sshd_config.d/00-gridtui.conf"
     sh(site.lab, "node1", "rm /etc/ssh/sshd_config.d/50-site.conf; rm -r /var/backups/gridtui")
+    sh(
+        site.lab,
+        "node1",
+        "systemctl restart ssh; groupdel ssh-login; echo 1 >/proc/sys/net/ipv4/conf/all/send_redirects",
+    )
     site.run("playbook", "run", "base", "ssh", "-w", "node1", "--yes", "-e", '{"base_time_packages": ["chrony"]}')
     undo = "playbook", "run", "base", "ssh", "--undo", "-w", "node1", "--yes", "-e", "ssh_state=absent"
     warnings = site.run(*undo, "--dry-run").stderr
@@ -233,7 +243,9 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     sh(site.lab, "node1", f"echo 'AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u' >>{dropin}")
     sh(site.lab, "node1", "echo 'PermitRootLogin no' >/etc/ssh/sshd_config.d/60-own.conf")
     sh(site.lab, "node1", "echo '# mine' >/etc/chrony/conf.d/own.conf")
+    sh(site.lab, "node1", _USE_OUR_FILES)
     plan = site.run("uninstall", "node1", "--dry-run").stdout
+    assert "named in your own /etc/own.conf," in plan and "keeps the group ssh-login" in plan
     assert "`PermitRootLogin prohibit-password`, which becomes `no`; that may lock out root" in plan
     sh(site.lab, "node1", "rm /etc/ssh/sshd_config.d/60-own.conf")
 
@@ -247,6 +259,8 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     assert "changes sshd's `AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u`" in warnings
     saved = sh(site.lab, "node1", "cd /var/backups/gridtui; cat base-*/etc/chrony/*/* ssh-*/etc/ssh/*/*")
     assert "# mine" in saved and "/etc/keys/%u" in saved
+    assert sh(site.lab, "node1", "stat -c %G /srv/shared") == "ssh-login\n"
+    assert sh(site.lab, "node1", "cat /proc/sys/net/ipv4/conf/all/send_redirects") == "0\n"
 
 
 def test_an_undo_of_users_leaves_a_person_whose_sudo_rule_has_been_edited(site):

@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC3043 # dash, bash and busybox have `local`
 # Finds what people have made their own since a role ran: packages that they need, files that they have edited, and groups
-# that their rules name. It only reads. It is put in front of record.sh for an undo, and of gridtui's preview of an undo.
+# that they use. It only reads. It is put in front of record.sh for an undo, and of gridtui's preview of an undo.
 RECORDS=/var/lib/gridtui/record
 WRITE_SECONDS=20
 
@@ -173,16 +173,18 @@ is_edited() { # record, path
     fi
     if has_checksum "$2" "$1/checksums"; then
         ! grep -qxF -- "$(sha256sum "$2")" "$1/checksums"
-    else
-        [ "$(stat -c %Y "$2")" -gt $(($(find_last_run "$1") + WRITE_SECONDS)) ]
+        return
     fi
+    case $2 in
+        /var/* | */61gridtui-kernel) return 1 ;; # the roles' programs rewrite these
+    esac
+    [ "$(stat -c %Y "$2")" -gt $(($(find_last_run "$1") + WRITE_SECONDS)) ]
 }
 
 # Prints the files that a role has written, and that have changed since.
 list_edited_role_files() { # role
     local path
-    local state='^/var/|/61gridtui-kernel$' # the roles' programs rewrite these
-    cut -d ' ' -f 2- "$RECORDS/$1/files" | grep -vE "$state" | while IFS= read -r path; do
+    cut -d ' ' -f 2- "$RECORDS/$1/files" | while IFS= read -r path; do
         if [ -f "$path" ] && is_edited "$RECORDS/$1" "$path"; then
             printf '%s\n' "$path"
         fi
@@ -216,8 +218,19 @@ explain_refusal() { # the edited files
 
 # -- groups
 
-# True if the node's own rules name a group, as in AllowGroups. Without that group, people would be locked out.
+# True if people would lose their logins, their rights or their files with a group.
 is_adopted_group() {
+    is_group_in_rules "$1" || has_group_files "$1"
+}
+
+# Only near the top, where shared directories are: a search of all disks could take hours.
+has_group_files() {
+    timeout -s KILL 10 find / -maxdepth 4 \( -path /proc -o -path /sys -o -path /run -o -path /usr \) -prune \
+        -o -group "$1" -print -quit 2>/dev/null | grep -q .
+}
+
+# As in AllowGroups.
+is_group_in_rules() {
     local included
     included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
     # shellcheck disable=SC2086 # one word for each file

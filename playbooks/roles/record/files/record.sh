@@ -247,6 +247,31 @@ back_up_edits() { # the packages that are removed
     echo "note: the edits in ${listed}are saved in $backup"
 }
 
+# Prints PATH VALUE for each kernel setting in these files, which have the format of sysctl.d(5).
+list_sysctls() {
+    awk 1 "$@" </dev/null 2>/dev/null | sed -n 's/^[[:space:]-]*\([a-z][^=[:space:]]*\)[[:space:]]*=/\1 /p' | while read -r name value; do
+        # shellcheck disable=SC2046 # a name may have a pattern
+        for path in /proc/sys/$(echo "$name" | tr . /); do
+            echo "$path $value"
+        done
+    done
+}
+
+# The role has put back the values that it had found. Where the node's own files set another one by now, that wins, as after a boot.
+apply_own_sysctls() {
+    [ "$CHECK" = 0 ] || return 0
+    ours=$(grep -os '/etc/sysctl\.d/.*' "$record/files") || return 0
+    # shellcheck disable=SC2086 # one word for each file
+    managed=$(list_sysctls $ours | cut -d ' ' -f 1)
+    for file in $(printf '%s\n' /etc/sysctl.d/*.conf /etc/sysctl.conf | leave_out "$ours"); do
+        list_sysctls "$file"
+    done | while read -r path value; do
+        if [ -f "$path" ] && echo "$managed" | grep -qxF -- "$path"; then
+            { echo "$value" >"$path"; } 2>/dev/null || echo "note: cannot set $path to your own value $value"
+        fi
+    done
+}
+
 # Adds the lines of the input to a file of another role's record. Its time must stay that of the role's last run.
 hand_over() { # the other record, file name
     last_run=$(find_last_run "$1")
@@ -373,7 +398,7 @@ undo_users() {
 }
 
 report_adopted() {
-    echo "note: the group $1 stays with its members, because the node's own rules name it"
+    echo "note: the group $1 stays with its members, because the node's own rules or files use it"
 }
 
 undo_members() {
@@ -469,6 +494,7 @@ save_home() {
 undo() {
     [ -d "$record" ] || return 0
     loaded=$(units_in_state loaded)
+    apply_own_sysctls
     removable=''
     if [ "$PACKAGES" = 1 ]; then
         removable=$(list_removable_packages "$ROLE") || exit
