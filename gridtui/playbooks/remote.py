@@ -84,7 +84,8 @@ async def verify_password(
             return (await (await pool.connect(node)).run(command, input=input, timeout=_SUDO_TIMEOUT)).stdout
 
         try:
-            if (taken := await password.verify(node, run)) and password.for_node(node) is password:
+            taken = await password.verify(node, run, "/bin/sh -c true")  # a rule may exempt a plain `true`
+            if taken and password.for_node(node) is password:
                 secret = taken
         except SshError:
             pass
