@@ -89,11 +89,8 @@ class Removal:
     """In the order of their undo."""
     packages: tuple[str, ...] = ()
     """Those that the playbooks have installed."""
-    edited: tuple[str, ...] = ()
-    """The configuration files that people have edited, and that the undo removes."""
-    referring: tuple[str, ...] = ()
-    """People's own files that name one which the undo removes."""
-    login_changes: tuple[undo_preview.LoginChange, ...] = ()
+    own_losses: tuple[str, ...] = ()
+    """What people have built on gridtui's changes, and lose with them, in words."""
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
     shared_homes: tuple[str, ...] = ()
@@ -115,13 +112,8 @@ class Removal:
 
     @property
     def losses(self) -> list[str]:
-        losses = [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
-        if self.edited:
-            losses.append(f"the edits in {', '.join(self.edited)}, and any login that depends on them")
-        if self.referring:
-            losses.append(f"a file that is named in your own {', '.join(self.referring)}, which may then fail to load")
-        losses += [f"{change.describe()}; to keep it, {change.describe_remedy()}" for change in self.login_changes]
-        return losses
+        protections = [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
+        return [*protections, *self.own_losses]
 
     def keep_playbook(self, name: str, reason: str) -> Removal:
         if name not in self.playbooks:
@@ -462,18 +454,10 @@ async def _add_undo(node: NodeHandle, removal: Removal) -> Removal:
         keeps.append(f"the packages that people or other packages need: {', '.join(preview.kept_packages)}")
     elif preview.kept_packages:
         keeps.append("the packages, because gridtui_remove_packages is false")
-    if preview.edited:
-        keeps.append("a backup of the edited files")
     if groups := ", ".join(preview.kept_groups):
         keeps.append(f"the group {groups} with its members, because the node's own rules or files use it")
-    return replace(
-        removal,
-        packages=preview.removed_packages,
-        edited=preview.edited,
-        referring=preview.referring,
-        login_changes=preview.login_changes,
-        keeps=tuple(keeps),
-    )
+    losses = [f"{what}; to keep it, {remedy}" if remedy else what for what, remedy in preview.list_losses()]
+    return replace(removal, packages=preview.removed_packages, own_losses=tuple(losses), keeps=tuple(keeps))
 
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:

@@ -178,16 +178,7 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
     if packages := ", ".join(preview.removed_packages):
         what = f"removes the packages {packages}, with their data and logs"
         losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
-    if edited := ", ".join(preview.edited):
-        what = f"removes the edits in {edited}, and any login that depends on them; a copy goes to /var/backups/gridtui"
-        losses.append(PlaybookLoss(node.name, names, what))
-    if referring := ", ".join(preview.referring):
-        what = f"removes a file that is named in your own {referring}, which may then fail to load"
-        losses.append(PlaybookLoss(node.name, names, what))
-    for change in preview.login_changes:
-        what = f"changes {change.describe()}"
-        losses.append(PlaybookLoss(node.name, "ssh", what, change.describe_remedy()))
-    return losses
+    return losses + [PlaybookLoss(node.name, names, f"removes {what}", keep) for what, keep in preview.list_losses()]
 
 
 # ---- firewall

@@ -13,6 +13,7 @@ from ..model import clean
 from ..ssh import quote
 from .catalogue import shipped
 
+_BACKUPS = "/var/backups/gridtui"
 _FALSE = ("false", "no", "off", "0")
 """As in Ansible."""
 
@@ -80,9 +81,24 @@ class UndoPreview:
     referring: tuple[str, ...]
     """People's own files that name one which the undo removes."""
     kept_groups: tuple[str, ...]
+    left_groups: tuple[str, ...]
+    """Those that lose the members whom a playbook has added."""
     login_changes: tuple[LoginChange, ...]
     refusal: str
     """Why the undo would not start, or ""."""
+
+    def list_losses(self) -> list[tuple[str, str]]:
+        """Return what the node loses besides packages, each with the way to keep it, or with ""."""
+        losses = []
+        if edited := ", ".join(self.edited):
+            losses.append(
+                (f"the edits in {edited} (a copy goes to {_BACKUPS}), and any login that depends on them", "")
+            )
+        if referring := ", ".join(self.referring):
+            losses.append((f"a file that is named in your own {referring}, which may then fail to load", ""))
+        if groups := ", ".join(self.left_groups):
+            losses.append((f"the members of the group {groups}, and any access that you have given to that group", ""))
+        return losses + [(change.describe(), change.describe_remedy()) for change in self.login_changes]
 
 
 def removes_packages(variables: Mapping[str, Any]) -> bool:
@@ -107,6 +123,7 @@ def parse_preview(output: str) -> UndoPreview:
         edited=tuple(reply["edited"]),
         referring=tuple(reply["referring"]),
         kept_groups=tuple(reply["group"]),
+        left_groups=tuple(reply["left_group"]),
         login_changes=_compare_logins(_parse_settings(reply["sshd_now"]), _parse_settings(reply["sshd_after"])),
         refusal="; ".join(reply["refusal"]),
     )

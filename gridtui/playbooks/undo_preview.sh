@@ -7,30 +7,48 @@ export LC_ALL PATH
 SSHD_CONFIG=/etc/ssh/sshd_config
 SSHD_FOLDER=/etc/ssh/sshd_config.d
 
-list_adopted_groups() { # playbooks
+# Prints whether each of the playbooks' groups stays, or goes.
+list_groups() { # playbooks
     local group
     {
         read_records groups "$@"
         read_records manages "$@" | sed -n 's/^group //p'
     } | sort -u | while read -r group; do
         if is_adopted_group "$group"; then
-            echo "$group"
+            echo "group $group"
+        elif [ -n "$(getent group "$group" | cut -d : -f 4)" ]; then
+            echo "left_group $group"
         fi
     done
 }
 
-# Prints people's own files that name one which the undo removes, as with an `include`.
+list_units() { # playbooks
+    read_records files "$@" | sed -nE 's,^absent /etc/systemd/.*/(gridtui[^/]*\.(service|timer))$,\1,p' | sort -u
+}
+
+# Prints people's own files that name a file or unit which the undo removes, as with an `include`.
 list_referring_files() { # playbooks
-    local path
     local removed
-    removed=$(read_records files "$@" | sed -n 's,^absent \(/etc/.*gridtui.*\.[a-z]*\)$,\1,p' | grep -v '\.d$')
-    if [ -z "$removed" ]; then
-        return
+    removed=$(
+        read_records files "$@" | sed -n 's,^absent \(/etc/.*gridtui.*\.[a-z]*\)$,\1,p' | grep -v '\.d$'
+        list_units "$@"
+    )
+    if [ -n "$removed" ]; then
+        list_own_files_with "$removed" /etc
     fi
-    grep -rlIsF -D skip --exclude='*gridtui*' --exclude-dir=gridtui --exclude-dir=.git -e "$removed" /etc |
-        leave_out "$(cut -d ' ' -f 2- "$RECORDS"/*/files)" | while IFS= read -r path; do
-        if sed '/^# begin gridtui$/,/^# end gridtui$/d; /^[[:space:]]*#/d' "$path" | grep -qF -e "$removed"; then
-            printf '%s\n' "$path"
+}
+
+# systemd stops a unit together with one that it requires, and cannot start it without.
+explain_dependent_units() { # playbooks
+    local dependents
+    local unit
+    for unit in $(list_units "$@"); do
+        dependents=$(
+            systemctl show --property=RequiredBy,RequisiteOf,BoundBy,ConsistsOf "$unit" 2>/dev/null |
+                cut -d = -f 2- | tr ' ' '\n' | grep -v -e '^gridtui' -e '^$' | sort -u | tr '\n' ' '
+        )
+        if [ -n "$dependents" ]; then
+            echo "${dependents}would stop with $unit; fix: remove that dependency, and run systemctl daemon-reload"
         fi
     done
 }
@@ -79,7 +97,8 @@ preview_undo() {
     printf '%s\n' "$edited" | sed -n 's/^./edited &/p'
     explain_refusal "$edited" | sed 's/^/refusal /'
     list_referring_files "$@" | sed 's/^/referring /'
-    list_adopted_groups "$@" | sed 's/^/group /'
+    explain_dependent_units "$@" | sed 's/^/refusal /'
+    list_groups "$@"
     case " $* " in
         *' ssh '*) compare_sshd_settings ;;
     esac

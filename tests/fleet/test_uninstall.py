@@ -46,19 +46,6 @@ def test_it_keeps_what_the_login_and_people_need(login, system, playbooks, accou
     assert any(kept in text for text in removal.keeps)
 
 
-@pytest.mark.parametrize(("setting", "packages"), [(None, ("chrony", "libedit2")), (False, ()), ("no", ())])
-def test_the_inventory_can_keep_the_packages(setting, packages):
-    node = Node("a", "a", vars={"gridtui_remove_packages": setting})
-    undo = uninstall._parse_reply(b"removable chrony\nremovable libedit2")
-    assert uninstall._add_undo(plan(), node, undo).packages == packages
-
-
-def test_it_refuses_to_remove_edited_sudo_rules():
-    undo = uninstall._parse_reply(b"edited /etc/sudoers.d/90-gridtui")
-    with pytest.raises(GridtuiError, match="move your own rules"):
-        uninstall._add_undo(plan(), Node("a", "a"), undo)
-
-
 def test_a_node_cannot_hand_ansible_a_template():
     with pytest.raises(GridtuiError, match="unexpected reply"):
         plan(system="grid_user {{ lookup('pipe', 'id') }}")

@@ -13,6 +13,7 @@ from .chores import PASSWORD, sh
 
 pytestmark = [pytest.mark.invariant, pytest.mark.timeout(200)]
 
+_SUDO_RULE = "lab ALL=(ALL) ALL, NOPASSWD: /usr/bin/true"
 _DESCRIBE = """
 find /etc /home /usr/local /usr/libexec /dev/shm -xdev
 find /var/lib -path "*gridtui*"
@@ -69,7 +70,7 @@ def site(lab, tmp_path_factory):
     with Program(tmp_path_factory.mktemp("uninstall")) as program:
         site = Site(lab, program)
         own_key = sh(lab, "node1", "cat /home/lab/.ssh/authorized_keys").strip()
-        sh(lab, "node1", f"echo lab:{PASSWORD} | chpasswd; echo 'lab ALL=(ALL) ALL' >/etc/sudoers.d/lab")
+        sh(lab, "node1", f"echo lab:{PASSWORD} | chpasswd; echo '{_SUDO_RULE}' >/etc/sudoers.d/lab")
         sh(lab, "node1", "userdel -r grid")
         variables = {
             "gridtui_job_user": "grid",
@@ -238,6 +239,7 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     undo = "playbook", "run", "base", "ssh", "--undo", "-w", "node1", "--yes", "-e", "ssh_state=absent"
     warnings = site.run(*undo, "--dry-run").stderr
     assert "removes the packages chrony" in warnings
+    assert "removes the members of the group ssh-login" in warnings
     assert "edits" not in warnings and "lock out" not in warnings
 
     sh(site.lab, "node1", f"echo 'AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u' >>{dropin}")
@@ -256,7 +258,7 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
 
     warnings = site.run(*undo).stderr
     assert f"removes the edits in /etc/chrony/conf.d/own.conf, {dropin}" in warnings
-    assert "changes sshd's `AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u`" in warnings
+    assert "removes sshd's `AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u`" in warnings
     saved = sh(site.lab, "node1", "cd /var/backups/gridtui; cat base-*/etc/chrony/*/* ssh-*/etc/ssh/*/*")
     assert "# mine" in saved and "/etc/keys/%u" in saved
     assert sh(site.lab, "node1", "stat -c %G /srv/shared") == "ssh-login\n"
@@ -269,3 +271,25 @@ def test_an_undo_of_users_leaves_a_person_whose_sudo_rule_has_been_edited(site):
     refused = site.run("playbook", "run", "users", "--undo", "-w", "node1", "--yes", status=1)
     assert f"{rule} has been edited" in refused.stdout + refused.stderr
     assert "%staff" in sh(site.lab, "node1", f"id ada; cat {rule}")
+
+
+def test_a_group_stays_if_a_list_or_an_acl_names_it(site):
+    def plan_after(command):
+        sh(site.lab, "node1", command)
+        return site.run("uninstall", "node1", "--dry-run").stdout
+
+    sh(site.lab, "node1", "rm -r /srv/shared; groupdel ssh-login; apt-get -qq install acl")
+    site.run("playbook", "run", "ssh", "-w", "node1", "--yes")
+    assert "keeps the group ssh-login" in plan_after("echo ssh-login >/etc/login.allowed")
+    assert "keeps the group" not in plan_after("rm /etc/login.allowed; mkdir /srv/shared")
+    assert "keeps the group ssh-login" in plan_after("setfacl -m group:ssh-login:rwx /srv/shared")
+
+
+def test_no_undo_stops_a_service_that_requires_ours(site):
+    site.run("playbook", "run", "firewall", "-w", "node1", "--yes")
+    sh(site.lab, "node1", "systemd-run --unit=work --property=Requires=gridtui-firewall.service sleep 9999")
+    refused = site.run("playbook", "run", "firewall", "--undo", "-w", "node1", "--yes", status=1)
+    assert "work.service would stop with gridtui-firewall.service" in refused.stdout + refused.stderr
+    assert "work.service would stop" in site.run("uninstall", "node1", "--yes", status=1).stdout
+    sh(site.lab, "node1", "systemctl is-active work; systemctl stop work")
+    site.run("playbook", "run", "firewall", "--undo", "-w", "node1", "--yes")

@@ -114,7 +114,18 @@ def test_closed_ports(socket, variables, expected):
 )
 def test_an_undo_of_ssh_names_the_settings_that_may_end_a_login(keyword, now, after, warns):
     lines = f"sshd_now {keyword.lower()} {now}\nsshd_after usedns no\nsshd_after {keyword.lower()} {after}"
-    assert (f"changes sshd's `{keyword} " in describe("undo ssh", {}, undo=lines)) == warns
+    assert (f"removes sshd's `{keyword} " in describe("undo ssh", {}, undo=lines)) == warns
+
+
+@pytest.mark.parametrize(("setting", "removes"), [(None, True), (False, False), ("no", False)])
+def test_the_inventory_can_keep_the_packages(tmp_path, setting, removes):
+    (tmp_path / "base").mkdir()
+    (tmp_path / "base/packages").write_text("chrony\nlibedit2\n")
+    script = build_script(["undo base"], {"gridtui_remove_packages": setting})
+    script = script.replace("/var/lib/gridtui/record", str(tmp_path)).replace("command -v apt-get", "false")
+    output = subprocess.check_output(["sh", "-c", script])
+    losses = [loss.what for loss in find_losses(Node("a", "a"), ["undo base"], {}, output, [])]
+    assert losses == (["removes the packages chrony, libedit2, with their data and logs"] if removes else [])
 
 
 def test_an_undo_of_users_does_not_threaten_the_login():

@@ -207,6 +207,12 @@ def test_an_undo_saves_edits(node: FakeNode, verb: str, text: str, saved: list[s
     assert not path.exists()
 
 
+def test_an_undo_refuses_to_remove_edited_sudo_rules(node: FakeNode) -> None:
+    path = prepare_undo(node, "etc/sudoers.d/90-gridtui", "mine")
+    assert "move your own rules" in node.run(UNDO_SCRIPT, "undo", "role", "0", "1", "0", status=1)
+    assert path.read_text() == "mine\n"
+
+
 def test_an_edit_stays_if_it_cannot_be_saved(node: FakeNode) -> None:
     path = prepare_undo(node, "etc/a.conf", "mine")
     (node.root / "bin/cp").unlink()

@@ -18,6 +18,20 @@ leave_out() {
     LIST="$1" awk 'BEGIN { split(ENVIRON["LIST"], names, "\n"); for (i in names) listed[names[i]] } !($0 in listed)'
 }
 
+# Prints people's own files that have one of these words outside comments. The lists of accounts do not count.
+list_own_files_with() { # the words, one on each line; files and directories
+    local path
+    local words="$1"
+    shift
+    grep -rlIsFw -D skip --exclude='*gridtui*' --exclude-dir=gridtui --exclude-dir=.git --exclude=.etckeeper -e "$words" "$@" |
+        grep -vE '^/etc/(passwd|group|g?shadow|sub[ug]id)[^/]*$' |
+        leave_out "$(cut -d ' ' -f 2- "$RECORDS"/*/files 2>/dev/null)" | while IFS= read -r path; do
+        if sed '/^# begin gridtui$/,/^# end gridtui$/d; /^[[:space:]]*#/d' "$path" | grep -qwF -e "$words"; then
+            printf '%s\n' "$path"
+        fi
+    done
+}
+
 # -- packages
 
 has_apt() {
@@ -223,18 +237,20 @@ is_adopted_group() {
     is_group_in_rules "$1" || has_group_files "$1"
 }
 
-# Only near the top, where shared directories are: a search of all disks could take hours.
+# By its ownership or an ACL. Only near the top, where shared directories are: a search of all disks could take hours.
 has_group_files() {
-    timeout -s KILL 10 find / -maxdepth 4 \( -path /proc -o -path /sys -o -path /run -o -path /usr \) -prune \
-        -o -group "$1" -print -quit 2>/dev/null | grep -q .
+    local group="$1"
+    set -- / -maxdepth 4 \( -path /proc -o -path /sys -o -path /run -o -path /usr \) -prune -o
+    {
+        timeout -s KILL 10 find "$@" -group "$group" -print -quit
+        timeout -s KILL 10 find "$@" -type d -exec getfacl --skip-base --omit-header {} + | grep -F "group:$group:"
+    } 2>/dev/null | grep -q .
 }
 
-# As in AllowGroups.
+# As in AllowGroups, sudoers, or a list that PAM reads.
 is_group_in_rules() {
     local included
     included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
     # shellcheck disable=SC2086 # one word for each file
-    find -L /etc/ssh/sshd_config /etc/ssh/sshd_config.d /etc/sudoers /etc/sudoers.d $included /etc/security /etc/pam.d \
-        -type f ! -name '*gridtui*' -exec sed '/^# begin gridtui$/,/^# end gridtui$/d; /^ *#/d' {} + 2>/dev/null |
-        grep -qwF -- "$1"
+    list_own_files_with "$1" /etc /etc/ssh/sshd_config /etc/ssh/sshd_config.d/* $included | grep -q .
 }
