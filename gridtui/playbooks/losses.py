@@ -178,6 +178,11 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
     if packages := ", ".join(preview.removed_packages):
         what = f"removes the packages {packages}, with their data and logs"
         losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
+    if accounts := ", ".join(preview.removed_accounts):
+        what = (
+            f"removes the account {accounts}, with its logins, cron jobs and services; the files in its home are kept"
+        )
+        losses.append(PlaybookLoss(node.name, names, what))
     return losses + [PlaybookLoss(node.name, names, f"removes {what}", keep) for what, keep in preview.list_losses()]
 
 

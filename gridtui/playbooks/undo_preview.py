@@ -13,7 +13,6 @@ from ..model import clean
 from ..ssh import quote
 from .catalogue import shipped
 
-_BACKUPS = "/var/backups/gridtui"
 _FALSE = ("false", "no", "off", "0")
 """As in Ansible."""
 
@@ -82,22 +81,26 @@ class UndoPreview:
     """People's own files that name one which the undo removes."""
     kept_groups: tuple[str, ...]
     left_groups: tuple[str, ...]
-    """Those that lose the members whom a playbook has added."""
+    """Those that lose the members whom a playbook has added, each as `NAME (MEMBERS)`."""
+    removed_accounts: tuple[str, ...]
+    keyless_accounts: tuple[str, ...]
+    """Those that stay, but lose the keys that `base` has added."""
+    firewall_copies: tuple[str, ...]
+    """People's own files that would load gridtui's firewall again."""
     login_changes: tuple[LoginChange, ...]
     refusal: str
     """Why the undo would not start, or ""."""
 
     def list_losses(self) -> list[tuple[str, str]]:
-        """Return what the node loses besides packages, each with the way to keep it, or with ""."""
-        losses = []
-        if edited := ", ".join(self.edited):
-            losses.append(
-                (f"the edits in {edited} (a copy goes to {_BACKUPS}), and any login that depends on them", "")
-            )
-        if referring := ", ".join(self.referring):
-            losses.append((f"a file that is named in your own {referring}, which may then fail to load", ""))
-        if groups := ", ".join(self.left_groups):
-            losses.append((f"the members of the group {groups}, and any access that you have given to that group", ""))
+        """Return what the node loses besides packages and accounts, each with the way to keep it, or with ""."""
+        texts = (
+            (self.edited, "the edits in {} (a copy goes to /var/backups/gridtui), and any login that depends on them"),
+            (self.referring, "a file that is named in your own {}, which may then fail to load"),
+            (self.left_groups, "the members of the group {}, and any login or access that you have tied to it"),
+            (self.keyless_accounts, "the keys that base has added to the account {}"),
+            (self.firewall_copies, "the firewall only until the next load of your own {}, which has a copy of it"),
+        )
+        losses = [(text.format(", ".join(names)), "") for names, text in texts if names]
         return losses + [(change.describe(), change.describe_remedy()) for change in self.login_changes]
 
 
@@ -124,6 +127,9 @@ def parse_preview(output: str) -> UndoPreview:
         referring=tuple(reply["referring"]),
         kept_groups=tuple(reply["group"]),
         left_groups=tuple(reply["left_group"]),
+        removed_accounts=tuple(reply["account"]),
+        keyless_accounts=tuple(reply["keyless"]),
+        firewall_copies=tuple(reply["firewall_copy"]),
         login_changes=_compare_logins(_parse_settings(reply["sshd_now"]), _parse_settings(reply["sshd_after"])),
         refusal="; ".join(reply["refusal"]),
     )

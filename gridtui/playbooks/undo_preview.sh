@@ -2,24 +2,51 @@
 # Prints what an undo of shipped playbooks would take away. Runs as root, after adopted.sh of the role `record`, and changes nothing.
 # The arguments: 1 if the undo removes packages, or 0; then the playbooks. Each line of output is a word and a value.
 LC_ALL=C
-PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
-export LC_ALL PATH
+export LC_ALL
 SSHD_CONFIG=/etc/ssh/sshd_config
 SSHD_FOLDER=/etc/ssh/sshd_config.d
 
 # Prints whether each of the playbooks' groups stays, or goes.
 list_groups() { # playbooks
     local group
+    local members
     {
         read_records groups "$@"
         read_records manages "$@" | sed -n 's/^group //p'
     } | sort -u | while read -r group; do
+        members=$(getent group "$group" | cut -d : -f 4 | sed 's/,/, /g')
         if is_adopted_group "$group"; then
             echo "group $group"
-        elif [ -n "$(getent group "$group" | cut -d : -f 4)" ]; then
-            echo "left_group $group"
+        elif [ -n "$members" ]; then
+            echo "left_group $group ($members)"
         fi
     done
+}
+
+# Prints whether each of the playbooks' accounts goes, or only loses the keys that `base` has added.
+list_accounts() { # playbooks
+    local account
+    local home
+    read_records manages "$@" | sed -n 's/^user //p' | leave_out "$(read_records users "$@")" | while read -r account; do
+        home=$(getent passwd "$account" | cut -d : -f 6)
+        if timeout 5 grep -qsx '# begin gridtui' "$home/.ssh/authorized_keys"; then
+            echo "keyless $account"
+        fi
+    done
+    read_records users "$@" | while read -r account; do
+        if id -u -- "$account" >/dev/null 2>&1; then
+            echo "account $account"
+        fi
+    done
+}
+
+# As after `nft list ruleset >/etc/nftables.conf`.
+list_firewall_copies() {
+    local table
+    table=$(grep -so -m 1 'table inet [A-Za-z0-9_-]*' /etc/gridtui/firewall.nft)
+    if [ -n "$table" ]; then
+        list_own_files_with "$table {" /etc
+    fi
 }
 
 list_units() { # playbooks
@@ -99,6 +126,10 @@ preview_undo() {
     list_referring_files "$@" | sed 's/^/referring /'
     explain_dependent_units "$@" | sed 's/^/refusal /'
     list_groups "$@"
+    list_accounts "$@"
+    case " $* " in
+        *' firewall '*) list_firewall_copies | sed 's/^/firewall_copy /' ;;
+    esac
     case " $* " in
         *' ssh '*) compare_sshd_settings ;;
     esac

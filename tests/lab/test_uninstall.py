@@ -239,7 +239,8 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     undo = "playbook", "run", "base", "ssh", "--undo", "-w", "node1", "--yes", "-e", "ssh_state=absent"
     warnings = site.run(*undo, "--dry-run").stderr
     assert "removes the packages chrony" in warnings
-    assert "removes the members of the group ssh-login" in warnings
+    assert "removes the members of the group ssh-login (ada, grid, lab)" in warnings
+    assert "removes the account grid" in warnings
     assert "edits" not in warnings and "lock out" not in warnings
 
     sh(site.lab, "node1", f"echo 'AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u' >>{dropin}")
@@ -281,7 +282,11 @@ def test_a_group_stays_if_a_list_or_an_acl_names_it(site):
     sh(site.lab, "node1", "rm -r /srv/shared; groupdel ssh-login; apt-get -qq install acl")
     site.run("playbook", "run", "ssh", "-w", "node1", "--yes")
     assert "keeps the group ssh-login" in plan_after("echo ssh-login >/etc/login.allowed")
-    assert "keeps the group" not in plan_after("rm /etc/login.allowed; mkdir /srv/shared")
+    include = "echo 'Include /opt/site.conf' >/etc/ssh/sshd_config.d/50-site.conf"
+    assert "keeps the group ssh-login" in plan_after(
+        f"rm /etc/login.allowed; echo 'AllowGroups ssh-login root sudo' >/opt/site.conf; {include}"
+    )
+    assert "keeps the group" not in plan_after("rm /etc/ssh/sshd_config.d/50-site.conf; mkdir /srv/shared")
     assert "keeps the group ssh-login" in plan_after("setfacl -m group:ssh-login:rwx /srv/shared")
 
 
@@ -291,5 +296,6 @@ def test_no_undo_stops_a_service_that_requires_ours(site):
     refused = site.run("playbook", "run", "firewall", "--undo", "-w", "node1", "--yes", status=1)
     assert "work.service would stop with gridtui-firewall.service" in refused.stdout + refused.stderr
     assert "work.service would stop" in site.run("uninstall", "node1", "--yes", status=1).stdout
-    sh(site.lab, "node1", "systemctl is-active work; systemctl stop work")
-    site.run("playbook", "run", "firewall", "--undo", "-w", "node1", "--yes")
+    sh(site.lab, "node1", "systemctl is-active work; systemctl stop work; nft list ruleset >/etc/own.nft")
+    undone = site.run("playbook", "run", "firewall", "--undo", "-w", "node1", "--yes")
+    assert "only until the next load of your own /etc/own.nft" in undone.stderr

@@ -1,6 +1,7 @@
 # shellcheck shell=sh disable=SC3043 # dash, bash and busybox have `local`
 # Finds what people have made their own since a role ran: packages that they need, files that they have edited, and groups
 # that they use. It only reads. It is put in front of record.sh for an undo, and of gridtui's preview of an undo.
+PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 RECORDS=/var/lib/gridtui/record
 WRITE_SECONDS=20
 
@@ -247,10 +248,16 @@ has_group_files() {
     } 2>/dev/null | grep -q .
 }
 
+# Prints the files that sudo and sshd read, wherever they are.
+list_included_files() {
+    visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p'
+    sshd -T -dd 2>&1 | tr -d '\r' | sed -n 's/.*load_server_config: filename //p'
+}
+
 # As in AllowGroups, sudoers, or a list that PAM reads.
 is_group_in_rules() {
     local included
-    included=$(visudo -c 2>/dev/null | sed -n 's/: parsed OK$//p')
+    included=$(list_included_files)
     # shellcheck disable=SC2086 # one word for each file
     list_own_files_with "$1" /etc /etc/ssh/sshd_config /etc/ssh/sshd_config.d/* $included | grep -q .
 }
