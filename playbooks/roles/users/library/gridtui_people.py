@@ -195,6 +195,8 @@ class Person:
                 self.lock()
                 if self.name in self.site.active:
                     self.note("stays active on other nodes, whose lists say so")
+            elif os.path.exists(self.rule):
+                self.set_rule(False)
             elif wanted["is_unknown"]:
                 self.note("not locked, because no selected node has an account of that name")
             return
@@ -458,8 +460,8 @@ class Person:
         if read(self.rule) not in ("", self.rule_text):
             fix = "move your own rules to another file, and delete this one"
             raise Problem(f"not changed, because {self.rule} has been edited; fix: {fix}")
+        self.set_rule(False)  # even without the account: the next one of that name would be root
         if self.account:
-            self.set_rule(False)
             self.set_keys([], read_sshd(self.name))
             if self.record.get("created"):
                 self.change(f"remove, but keep {self.account.pw_dir}", lambda: run("userdel", self.name))
