@@ -37,6 +37,11 @@ _OFFERED = (
     "TrustedUserCAKeys",
     "PubkeyAcceptedAlgorithms",
     "PubkeyAcceptedKeyTypes",
+    "CASignatureAlgorithms",
+    "HostKeyAlgorithms",
+    "KexAlgorithms",
+    "Ciphers",
+    "MACs",
     "Port",
 )
 """A value goes."""
@@ -44,6 +49,8 @@ _ALLOWED = ("AllowUsers", "AllowGroups")
 """A value goes, and others remain. Without any, everyone is allowed."""
 _DEMANDED = ("AuthenticationMethods", "AuthorizedPrincipalsFile", "ForceCommand", "ChrootDirectory", "RevokedKeys")
 """A new value applies."""
+_ORDERED = ("PermitRootLogin", "RequiredRSASize", "MaxAuthTries", "ListenAddress")
+"""Each has its own order of strictness."""
 _UNSET = {"none", "any"}
 _ROOT_LOGINS = ("no", "forced-commands-only", "prohibit-password", "yes")
 """From the strictest."""
@@ -79,6 +86,8 @@ class UndoPreview:
     """The configuration files that people have edited or added, and that go to a backup."""
     referring: tuple[str, ...]
     """People's own files that name one which the undo removes."""
+    unit_additions: tuple[str, ...]
+    """People's drop-ins and links that only work through a unit which the undo removes."""
     kept_groups: tuple[str, ...]
     left_groups: tuple[str, ...]
     """Those that lose the members whom a playbook has added, each as `NAME (MEMBERS)`."""
@@ -96,6 +105,7 @@ class UndoPreview:
         texts = (
             (self.edited, "the edits in {} (a copy goes to /var/backups/gridtui), and any login that depends on them"),
             (self.referring, "a file that is named in your own {}, which may then fail to load"),
+            (self.unit_additions, "the service that your own {} extends, and with it all that you have added there"),
             (self.left_groups, "the members of the group {}, and any login or access that you have tied to it"),
             (self.keyless_accounts, "the keys that base has added to the account {}"),
             (self.firewall_copies, "the firewall only until the next load of your own {}, which has a copy of it"),
@@ -125,6 +135,7 @@ def parse_preview(output: str) -> UndoPreview:
         kept_packages=tuple(reply["kept"]),
         edited=tuple(reply["edited"]),
         referring=tuple(reply["referring"]),
+        unit_additions=tuple(reply["unit_addition"]),
         kept_groups=tuple(reply["group"]),
         left_groups=tuple(reply["left_group"]),
         removed_accounts=tuple(reply["account"]),
@@ -146,7 +157,7 @@ def _parse_settings(lines: Sequence[str]) -> _Settings:
 def _compare_logins(now: _Settings, after: _Settings) -> tuple[LoginChange, ...]:
     if not now or not after:
         return ()  # the undo refuses to leave an invalid configuration, and may repair one
-    keywords = ("PermitRootLogin", *_ENABLED, *_OFFERED, *_ALLOWED, *_DEMANDED, "RequiredRSASize", "ListenAddress")
+    keywords = (*_ORDERED, *_ENABLED, *_OFFERED, *_ALLOWED, *_DEMANDED)
     changes = []
     for keyword in dict.fromkeys(keywords):
         old = list(dict.fromkeys(now[keyword.lower()]))
@@ -170,6 +181,8 @@ def _is_stricter(keyword: str, old: Sequence[str], new: Sequence[str]) -> bool:
         return strictest not in old
     if keyword == "RequiredRSASize":
         return _parse_number(new) > _parse_number(old)
+    if keyword == "MaxAuthTries":
+        return _parse_number(new) < _parse_number(old)
     if keyword == "ListenAddress":
         return _list_hosts(new).isdisjoint(_ANY_ADDRESS) and bool(_list_hosts(old) - _list_hosts(new))
     return False

@@ -65,6 +65,14 @@ list_referring_files() { # playbooks
     fi
 }
 
+# Prints people's drop-ins for these units, and the links of units that start with them.
+list_unit_additions() { # playbooks
+    local unit
+    for unit in $(list_units "$@"); do
+        find /etc/systemd/system/"$unit".*/ -mindepth 1 ! -name 'gridtui*' 2>/dev/null
+    done
+}
+
 # systemd stops a unit together with one that it requires, and cannot start it without.
 explain_dependent_units() { # playbooks
     local dependents
@@ -124,6 +132,7 @@ preview_undo() {
     printf '%s\n' "$edited" | sed -n 's/^./edited &/p'
     explain_refusal "$edited" | sed 's/^/refusal /'
     list_referring_files "$@" | sed 's/^/referring /'
+    list_unit_additions "$@" | sed 's/^/unit_addition /'
     explain_dependent_units "$@" | sed 's/^/refusal /'
     list_groups "$@"
     list_accounts "$@"

@@ -274,6 +274,22 @@ def test_an_undo_of_users_leaves_a_person_whose_sudo_rule_has_been_edited(site):
     assert "%staff" in sh(site.lab, "node1", f"id ada; cat {rule}")
 
 
+def test_an_undo_of_users_removes_the_sudo_rule_of_a_deleted_account(site):
+    site.run(
+        "playbook",
+        "run",
+        "users",
+        "-w",
+        "node1",
+        "--yes",
+        "-e",
+        '{"gridtui_users": [{"name": "bo", "sudo": "nopasswd"}]}',
+    )
+    sh(site.lab, "node1", "userdel -r bo; rm /etc/sudoers.d/gridtui-user-ada; test -f /etc/sudoers.d/gridtui-user-bo")
+    site.run("playbook", "run", "users", "--undo", "-w", "node1", "--yes")
+    assert "gridtui" not in sh(site.lab, "node1", "ls /etc/sudoers.d")
+
+
 def test_a_group_stays_if_a_list_or_an_acl_names_it(site):
     def plan_after(command):
         sh(site.lab, "node1", command)
@@ -297,5 +313,8 @@ def test_no_undo_stops_a_service_that_requires_ours(site):
     assert "work.service would stop with gridtui-firewall.service" in refused.stdout + refused.stderr
     assert "work.service would stop" in site.run("uninstall", "node1", "--yes", status=1).stdout
     sh(site.lab, "node1", "systemctl is-active work; systemctl stop work; nft list ruleset >/etc/own.nft")
+    dropin = "/etc/systemd/system/gridtui-firewall.service.d/own.conf"
+    sh(site.lab, "node1", f"install -D /dev/null {dropin}")
     undone = site.run("playbook", "run", "firewall", "--undo", "-w", "node1", "--yes")
     assert "only until the next load of your own /etc/own.nft" in undone.stderr
+    assert f"the service that your own {dropin} extends" in undone.stderr

@@ -109,6 +109,8 @@ def test_closed_ports(socket, variables, expected):
         ("RequiredRSASize", "2048", "1024", False),
         ("ListenAddress", "192.0.2.1:22 127.0.0.1:22", "127.0.0.1:22", True),
         ("ListenAddress", "192.0.2.1:22", "[::]:22 0.0.0.0:22", False),
+        ("Ciphers", "aes256-ctr,aes256-gcm@openssh.com", "aes256-gcm@openssh.com", True),
+        ("MaxAuthTries", "6", "2", True),
         ("X11Forwarding", "no", "yes", False),
     ],
 )
