@@ -245,7 +245,12 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
 
     sh(site.lab, "node1", f"echo 'AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u' >>{dropin}")
     sh(site.lab, "node1", "echo 'PermitRootLogin no' >/etc/ssh/sshd_config.d/60-own.conf")
-    sh(site.lab, "node1", "echo '# mine' >/etc/chrony/conf.d/own.conf")
+    sh(
+        site.lab,
+        "node1",
+        "echo '# mine' >/etc/chrony/conf.d/own.conf; echo '# older' >/etc/logrotate.d/chrony.dpkg-old",
+    )
+    sh(site.lab, "node1", "mv /etc/default/chrony /srv/linked; ln -s /srv/linked /etc/default/chrony")
     sh(site.lab, "node1", _USE_OUR_FILES)
     plan = site.run("uninstall", "node1", "--dry-run").stdout
     assert "named in your own /etc/own.conf," in plan and "keeps the group ssh-login" in plan
@@ -258,10 +263,11 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     sh(site.lab, "node1", f"test -f {dropin}; rm /etc/sudoers.d/90-gridtui")
 
     warnings = site.run(*undo).stderr
-    assert f"removes the edits in /etc/chrony/conf.d/own.conf, {dropin}" in warnings
+    assert f"removes the edits in /etc/chrony/conf.d/own.conf, /etc/logrotate.d/chrony.dpkg-old, {dropin}" in warnings
     assert "removes sshd's `AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u`" in warnings
     saved = sh(site.lab, "node1", "cd /var/backups/gridtui; cat base-*/etc/chrony/*/* ssh-*/etc/ssh/*/*")
     assert "# mine" in saved and "/etc/keys/%u" in saved
+    sh(site.lab, "node1", "test -s /srv/linked; grep older /var/backups/gridtui/base-*/etc/logrotate.d/*")
     assert sh(site.lab, "node1", "stat -c %G /srv/shared") == "ssh-login\n"
     assert sh(site.lab, "node1", "cat /proc/sys/net/ipv4/conf/all/send_redirects") == "0\n"
 

@@ -120,11 +120,19 @@ list_needed_packages() { # the removable packages, roles
 
 # -- the configuration of packages
 
-# dpkg's purge deletes the configuration of a package, and some packages delete their whole directory. rpm keeps both.
+list_conffiles() { # packages
+    dpkg-query -W -f '${Conffiles}\n' "$@" | awk 'NF { print $1 }'
+    PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
+} 2>/dev/null
+
+# dpkg's purge deletes the configuration of a package with the copies beside it, such as NAME.dpkg-old and NAME~.
+# Some packages delete their whole directory. rpm keeps all that.
 list_configuration() { # packages
     local directory
-    dpkg-query -W -f '${Conffiles}\n' "$@" | awk '{ print $1 }'
-    PACKAGES=" $* " awk 'index(ENVIRON["PACKAGES"], " " $1 " ") { print $2 }' /var/lib/ucf/registry
+    local path
+    list_conffiles "$@" | while read -r path; do
+        printf '%s\n' "$path" "$path~" "$path%" "$path.bak" "$path".dpkg-* "$path".ucf-* "${path%/*}/#${path##*/}#"
+    done
     dpkg-query -L "$@" | grep '^/etc/' | sort -u | while read -r directory; do
         if [ -d "$directory" ] && belongs_only_to "$directory" "$@"; then
             find "$directory" -type f

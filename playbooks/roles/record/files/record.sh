@@ -366,6 +366,16 @@ find_heir() {
     done | tail -n 1
 }
 
+# If someone has replaced a configuration file with a link, dpkg's purge would delete the link's target.
+unlink_configuration() { # packages
+    [ "$MANAGER" = apt ] || return 0
+    list_conffiles "$@" | while read -r path; do
+        if [ -L "$path" ]; then
+            rm -f "$path"
+        fi
+    done
+}
+
 # The packages that stay move to another role's record: its undo may be able to remove them.
 undo_packages() { # the removable ones
     [ -s "$record/packages" ] && [ "$PACKAGES" = 1 ] || return 0
@@ -379,6 +389,8 @@ undo_packages() { # the removable ones
     fi
     [ "$CHECK" = 0 ] || return 0
     if [ -n "$1" ]; then
+        # shellcheck disable=SC2086
+        unlink_configuration $1
         # shellcheck disable=SC2086
         remove_packages $1
         undo_files # again: a service may have written a file while it stopped, and a purge may have deleted an original
