@@ -213,6 +213,14 @@ def test_an_undo_refuses_to_remove_edited_sudo_rules(node: FakeNode) -> None:
     assert path.read_text() == "mine\n"
 
 
+def test_an_undo_removes_only_the_certificates_that_the_role_has_written(node: FakeNode) -> None:
+    ours = prepare_undo(node, "etc/ssh/a-cert.pub", "ours")
+    theirs = node.file("etc/ssh/b-cert.pub", "theirs")
+    node.file("var/lib/gridtui/record/role/files", f"absent {ours}\nabsent {theirs}")
+    assert node.run(UNDO_SCRIPT, "undo", "role", "0", "1", "0") == "removed /etc/ssh/a-cert.pub\n"
+    assert list(ours.parent.iterdir()) == [theirs]
+
+
 def test_an_edit_stays_if_it_cannot_be_saved(node: FakeNode) -> None:
     path = prepare_undo(node, "etc/a.conf", "mine")
     (node.root / "bin/cp").unlink()

@@ -188,11 +188,22 @@ has_checksum() { # path, lists in the format of sha256sum
     cut -c 67- "$@" 2>/dev/null | grep -qxF -- "$path"
 }
 
+# The role `ssh` records the paths of all host certificates, even if it writes none.
+is_own_certificate() { # record, path
+    case $2 in
+        *-cert.pub) [ -f "$1/checksums" ] && ! has_checksum "$2" "$1/checksums" ;;
+        *) return 1 ;;
+    esac
+}
+
 # Without a checksum, the time decides: a role writes its files just after its record. If it was slower, the backup
 # has a file too many.
 is_edited() { # record, path
     if cmp -s "$2" "$1/copies$2"; then
         return 1 # it is the original
+    fi
+    if is_own_certificate "$1" "$2"; then
+        return 1 # the undo leaves it
     fi
     if has_checksum "$2" "$1/checksums"; then
         ! grep -qxF -- "$(sha256sum "$2")" "$1/checksums"

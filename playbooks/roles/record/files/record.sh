@@ -298,7 +298,9 @@ restore_file() {
 undo_files() {
     [ -f "$record/files" ] || return 0
     while read -r state path; do
-        if [ "$state" = kept ]; then
+        if is_own_certificate "$record" "$path"; then
+            continue
+        elif [ "$state" = kept ]; then
             if [ -f "$path" ] && [ ! -L "$path" ] && cmp -s "$path" "$record/copies$path"; then continue; fi
             restore_file "$path"
         elif [ -d "$path" ] && [ ! -L "$path" ]; then
