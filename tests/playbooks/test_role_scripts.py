@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import re
 import runpy
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +18,7 @@ import pytest
 
 ROLES = Path(__file__).parents[2] / "playbooks" / "roles"
 TOOLS = ("sh", "awk", "cat", "chmod", "cut", "date", "getconf", "grep", "head", "install", "mkdir", "mktemp", "mv")
-UNDO_SCRIPT = "record/adopted.sh record/record.sh"
+RECORD_SCRIPT = "record/adopted.sh record/record.sh"
 BPF = "kernel.unprivileged_bpf_disabled"
 
 
@@ -172,7 +174,7 @@ def test_an_undo_on_a_full_disk_keeps_the_original_for_the_next_run(node: FakeNo
     node.file(f"var/lib/gridtui/record/role/copies{changed}", "original")
     for tool in ("cmp", "dirname", "tail"):
         (node.root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
-    undo = UNDO_SCRIPT, "undo", "role", "0", "1", "0"
+    undo = RECORD_SCRIPT, "undo", "role", "0", "1", "0"
 
     node.program("cp", 'echo orig >"$3"; echo "No space left on device" >&2; exit 1')
     assert "cannot restore /etc/a.conf: No space left" in node.run(*undo, status=1)
@@ -183,7 +185,7 @@ def test_an_undo_on_a_full_disk_keeps_the_original_for_the_next_run(node: FakeNo
     assert changed.read_text() == "original\n"
 
 
-def prepare_undo(node: FakeNode, name: str, text: str) -> Path:
+def record_file(node: FakeNode, name: str, text: str) -> Path:
     """A file that a role has written as `ours`, and that now has this text."""
     for tool in ("cmp", "cp", "dirname", "stat", "tail"):
         (node.root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
@@ -196,36 +198,66 @@ def prepare_undo(node: FakeNode, name: str, text: str) -> Path:
 @pytest.mark.parametrize("verb", ["undo", "restore"])
 @pytest.mark.parametrize(("text", "saved"), [("ours", []), ("mine", ["mine\n"])])
 def test_an_undo_saves_edits(node: FakeNode, verb: str, text: str, saved: list[str]) -> None:
-    path = prepare_undo(node, "etc/my a.conf", text)
-    assert ("would be saved" in node.run(UNDO_SCRIPT, verb, "role", "1", "1", "0")) == bool(saved)
+    path = record_file(node, "etc/my a.conf", text)
+    assert ("would be saved" in node.run(RECORD_SCRIPT, verb, "role", "1", "1", "0")) == bool(saved)
     assert not (node.root / "var/backups").exists()
 
-    assert ("are saved in /var/backups/gridtui/role-" in node.run(UNDO_SCRIPT, verb, "role", "0", "1", "0")) == bool(
+    assert ("are saved in /var/backups/gridtui/role-" in node.run(RECORD_SCRIPT, verb, "role", "0", "1", "0")) == bool(
         saved
     )
     assert [copy.read_text() for copy in node.root.glob("var/backups/gridtui/**/my a.conf")] == saved
     assert not path.exists()
 
 
+@pytest.mark.parametrize(("text", "saved"), [("ours", []), ("mine", ["mine\n"])])
+def test_a_second_run_saves_edits(node: FakeNode, text: str, saved: list[str]) -> None:
+    path = record_file(node, "etc/sudoers.d/90-gridtui", text)
+    files = "--file", str(path)
+    assert ("would be saved" in node.run(RECORD_SCRIPT, "keep", "role", "1", "0", "0", *files)) == bool(saved)
+    assert not (node.root / "var/backups").exists()
+
+    assert ("are saved in" in node.run(RECORD_SCRIPT, "keep", "role", "0", "0", "0", *files)) == bool(saved)
+    assert [copy.read_text() for copy in node.root.glob("var/backups/gridtui/**/90-gridtui")] == saved
+
+
+def test_a_backup_in_the_same_second_keeps_the_first(node: FakeNode) -> None:
+    (node.root / "bin/sleep").symlink_to(shutil.which("sleep") or "sleep")
+    path = record_file(node, "etc/a.conf", "first")
+    node.run(RECORD_SCRIPT, "save", "role", "0")
+    path.write_text("second\n")
+    node.run(RECORD_SCRIPT, "save", "role", "0")
+    assert {copy.read_text() for copy in node.root.glob("var/backups/gridtui/**/a.conf")} == {"first\n", "second\n"}
+
+
+def test_a_second_run_knows_edits_by_their_time_only_in_an_old_record(node: FakeNode) -> None:
+    record_file(node, "etc/a.conf", "ours")
+    later = node.file("etc/known_hosts", "written by a service")
+    os.utime(later, (time.time() + 60,) * 2)
+    node.file("var/lib/gridtui/record/role/files", f"absent {later}")
+    assert node.run(RECORD_SCRIPT, "save", "role", "1") == ""
+    (node.root / "var/lib/gridtui/record/role/checksums").unlink()
+    assert "/etc/known_hosts would be saved" in node.run(RECORD_SCRIPT, "save", "role", "1")
+
+
 def test_an_undo_refuses_to_remove_edited_sudo_rules(node: FakeNode) -> None:
-    path = prepare_undo(node, "etc/sudoers.d/90-gridtui", "mine")
-    assert "move your own rules" in node.run(UNDO_SCRIPT, "undo", "role", "0", "1", "0", status=1)
+    path = record_file(node, "etc/sudoers.d/90-gridtui", "mine")
+    assert "move your own rules" in node.run(RECORD_SCRIPT, "undo", "role", "0", "1", "0", status=1)
     assert path.read_text() == "mine\n"
 
 
 def test_an_undo_removes_only_the_certificates_that_the_role_has_written(node: FakeNode) -> None:
-    ours = prepare_undo(node, "etc/ssh/a-cert.pub", "ours")
+    ours = record_file(node, "etc/ssh/a-cert.pub", "ours")
     theirs = node.file("etc/ssh/b-cert.pub", "theirs")
     node.file("var/lib/gridtui/record/role/files", f"absent {ours}\nabsent {theirs}")
-    assert node.run(UNDO_SCRIPT, "undo", "role", "0", "1", "0") == "removed /etc/ssh/a-cert.pub\n"
+    assert node.run(RECORD_SCRIPT, "undo", "role", "0", "1", "0") == "removed /etc/ssh/a-cert.pub\n"
     assert list(ours.parent.iterdir()) == [theirs]
 
 
 def test_an_edit_stays_if_it_cannot_be_saved(node: FakeNode) -> None:
-    path = prepare_undo(node, "etc/a.conf", "mine")
+    path = record_file(node, "etc/a.conf", "mine")
     (node.root / "bin/cp").unlink()
     node.program("cp", 'echo mi >"$3"; echo "No space left on device" >&2; exit 1')
-    assert "so they stay: No space left" in node.run(UNDO_SCRIPT, "undo", "role", "0", "1", "0", status=1)
+    assert "so they stay: No space left" in node.run(RECORD_SCRIPT, "undo", "role", "0", "1", "0", status=1)
     assert path.read_text() == "mine\n"
     assert list((node.root / "var/backups/gridtui").iterdir()) == []
 

@@ -15,6 +15,7 @@ SCRIPT=/etc/gridtui/firewall.sh
 MESH=/etc/gridtui/mesh
 UNIT=gridtui-firewall.service
 LOADED=/var/lib/gridtui/firewall
+CHECKSUMS=/var/lib/gridtui/record/firewall/checksums
 
 digest() { sha256sum | cut -d' ' -f1; }
 
@@ -122,12 +123,17 @@ write() {
     mkdir -p "${1%/*}" && cat >"$1.new" && chmod "$2" "$1.new" && mv -f "$1.new" "$1"
 }
 
+# As `write`. The checksum tells the role `record` whether someone has edited the file since.
+write_configuration() {
+    write "$1" "$2" && sha256sum "$1" >>$CHECKSUMS
+}
+
 load() {
     umask 022
-    write $RULES 0600 || exit 1
-    printf '%s\n' "$3" | write $SCRIPT 0600 || exit 1
+    write_configuration $RULES 0600 || exit 1
+    printf '%s\n' "$3" | write_configuration $SCRIPT 0600 || exit 1
     if [ -d /run/systemd/system ]; then
-        printf '%s\n' "$2" | write /etc/systemd/system/$UNIT 0644 || exit 1
+        printf '%s\n' "$2" | write_configuration /etc/systemd/system/$UNIT 0644 || exit 1
         if ! { systemctl daemon-reload && systemctl -q enable $UNIT && systemctl restart $UNIT; }; then
             journalctl -q -n 5 -o cat -u $UNIT >&2
             exit 1

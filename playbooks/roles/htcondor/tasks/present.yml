@@ -10,15 +10,14 @@
 - name: Find the head
   ansible.builtin.import_tasks: head.yml
 
-- name: Record the original files
+- name: Record the original files, and save edits
   ansible.builtin.import_role:
     name: record
     tasks_from: keep
   vars:
     record_for: htcondor
     record_files: "{{ htcondor_paths }}"
-    record_units: [condor.service]
-  when: not htcondor_here.head
+    record_units: "{{ [] if htcondor_here.head else ['condor.service'] }}"
 
 # The package starts HTCondor, which would otherwise change kernel settings.
 - name: Write the configuration before the first start

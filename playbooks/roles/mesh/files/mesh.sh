@@ -191,6 +191,14 @@ remove() {
 
 # -- peers
 
+# Tells the role `record` that the new file is ours, and no edit, unless the old one has been edited.
+record_new_peers() {
+    checksums=/var/lib/gridtui/record/mesh/checksums
+    if grep -qsxF "$(sha256sum $folder/peers)" $checksums; then
+        sha256sum $folder/peers.new | sed 's/\.new$//' >>$checksums
+    fi
+}
+
 tell() {
     [ -s $folder/peers ] || exit 0
     cat >$folder/told && [ -s $folder/told ] || exit 1
@@ -206,6 +214,7 @@ tell() {
     if cmp -s $folder/peers $folder/peers.new; then
         rm -f $folder/peers.new
     else
+        record_new_peers
         mv -f $folder/peers.new $folder/peers
         echo told
         configure

@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC3043 # dash, bash and busybox have `local`
 # Finds what people have made their own since a role ran: packages that they need, files that they have edited, and groups
-# that they use. It only reads. It is put in front of record.sh for an undo, and of gridtui's preview of an undo.
+# that they use. It only reads. It is put in front of record.sh, and of gridtui's previews.
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 RECORDS=/var/lib/gridtui/record
 WRITE_SECONDS=20
@@ -199,6 +199,9 @@ is_own_certificate() { # record, path
 # Without a checksum, the time decides: a role writes its files just after its record. If it was slower, the backup
 # has a file too many.
 is_edited() { # record, path
+    case $2 in
+        *.wants/*) return 1 ;; # a link that systemctl has made
+    esac
     if cmp -s "$2" "$1/copies$2"; then
         return 1 # it is the original
     fi
@@ -215,14 +218,30 @@ is_edited() { # record, path
     [ "$(stat -c %Y "$2")" -gt $(($(find_last_run "$1") + WRITE_SECONDS)) ]
 }
 
-# Prints the files that a role has written, and that have changed since.
-list_edited_role_files() { # role
+# Copies those paths of the input that people have edited.
+select_edited() { # role
     local path
-    cut -d ' ' -f 2- "$RECORDS/$1/files" | while IFS= read -r path; do
+    while IFS= read -r path; do
         if [ -f "$path" ] && is_edited "$RECORDS/$1" "$path"; then
             printf '%s\n' "$path"
         fi
     done
+}
+
+# Prints the files that a role has written, and that have changed since.
+list_edited_role_files() { # role
+    cut -d ' ' -f 2- "$RECORDS/$1/files" | select_edited "$1"
+} 2>/dev/null
+
+# Prints the edited files that the role's next run overwrites. Those without a checksum are written by other programs,
+# unless the record is too old to have checksums.
+list_overwritten_files() { # role
+    local checksums="$RECORDS/$1/checksums"
+    if [ -f "$checksums" ]; then
+        cut -c 67- "$checksums" | sort -u | select_edited "$1"
+    else
+        list_edited_role_files "$1"
+    fi
 } 2>/dev/null
 
 list_edited_files() { # the removable packages, roles

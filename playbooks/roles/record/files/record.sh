@@ -2,10 +2,11 @@
 #
 #   keep ROLE CHECK CACHE LOCK [--package NAME...] [--file PATH...] [--unit NAME...] [--user NAME...] [--group NAME...]
 #        [--look COMMAND...] [--source PATH...] [--host NAME...] [--always yes]
+#   save ROLE CHECK       only the first step of keep: it saves the edits that the role is about to overwrite
 #   undo ROLE CHECK PACKAGES LOCK [GROUP]
 #   restore ROLE CHECK    only the first step of undo: it restores the files, and keeps the record
 #
-# `undo` and `restore` need the functions of adopted.sh.
+# It needs the functions of adopted.sh.
 #
 # CHECK 1: dry run. CACHE: maximum age of the package lists, in seconds. LOCK: seconds to wait for the package manager.
 # PACKAGES 0: do not remove packages. Prints one line per change. A package NAME may be `a|b` (the first that is installed
@@ -13,7 +14,7 @@
 #
 # In /var/lib/gridtui/record/ROLE: `wanted` (requested packages), `packages` (installed by the role, with dependencies),
 # `files` (kept|absent PATH) with their copies below `copies`, `units` (UNIT ENABLED ACTIVE), `users`, `groups` (created by the role),
-# `members` (whom the role has added to GROUP), `checksums` (of what the module gridtui_files has written),
+# `members` (whom the role has added to GROUP), `checksums` (of the files that the role has written),
 # `inherited` (requested by a role that is undone, and still needed),
 # `manages` (KIND WORD: all that the last `keep` named, from which gridtui reads the role's state).
 set -u
@@ -159,6 +160,45 @@ record_new_packages() {
     rm -f "$record/before"
 }
 
+# -- backups of people's edits
+
+copy_files() { # into a directory; reads their paths
+    while IFS= read -r path; do
+        mkdir -p "$1${path%/*}" && cp -pL "$path" "$1$path" || return
+    done
+}
+
+choose_backup_directory() {
+    while backup=$BACKUPS/$ROLE-configuration-$(date +%Y%m%d-%H%M%S) && [ -e "$backup" ]; do
+        sleep 1
+    done
+    echo "$backup"
+}
+
+back_up() { # the edited files, one on each line
+    [ -n "$1" ] || return 0
+    listed=$(printf '%s\n' "$1" | sed '$!s/$/,/' | tr '\n' ' ')
+    if [ "$CHECK" = 1 ]; then
+        echo "note: the edits in ${listed}would be saved in $BACKUPS"
+        return
+    fi
+    backup=$(choose_backup_directory)
+    # A part must not look like the whole.
+    {
+        install -d -m 700 "$BACKUPS" &&
+            printf '%s\n' "$1" | copy_files "$backup.incomplete" &&
+            mv -T "$backup.incomplete" "$backup"
+    } 2>"$LOG" || {
+        rm -rf "$backup.incomplete"
+        die "cannot save the edits in ${listed}in $BACKUPS, so they stay: $(tail -n 1 "$LOG")"
+    }
+    echo "note: the edits in ${listed}are saved in $backup"
+}
+
+back_up_overwritten_edits() {
+    back_up "$(list_overwritten_files "$ROLE")"
+}
+
 # -- files, units, users and groups
 
 # Merges the lines of standard input into a file of the record.
@@ -196,6 +236,7 @@ keep_name() {
 }
 
 keep() {
+    back_up_overwritten_edits # first, because the time of the record may decide what counts as edited
     [ "$CHECK" = 1 ] || mkdir -p "$record" || die "cannot write to $RECORDS: is the root file system read-only?"
     [ "$CHECK" = 1 ] || : >"$record/manages"
     kind='' packages=''
@@ -217,34 +258,12 @@ keep() {
 
 # -- undo
 
-copy_files() { # into a directory; reads their paths
-    while IFS= read -r path; do
-        mkdir -p "$1${path%/*}" && cp -pL "$path" "$1$path" || return
-    done
-}
-
 # Saves the configuration that people have edited or added, before the undo removes it.
-back_up_edits() { # the packages that are removed
+back_up_removed_edits() { # the packages that are removed
     edited=$(list_edited_files "$1" "$ROLE")
-    [ -n "$edited" ] || return 0
     refusal=$(explain_refusal "$edited")
     [ -z "$refusal" ] || die "$refusal"
-    listed=$(printf '%s\n' "$edited" | sed '$!s/$/,/' | tr '\n' ' ')
-    if [ "$CHECK" = 1 ]; then
-        echo "note: the edits in ${listed}would be saved in $BACKUPS"
-        return
-    fi
-    backup=$BACKUPS/$ROLE-configuration-$(date +%Y%m%d-%H%M%S)
-    # A part must not look like the whole.
-    {
-        install -d -m 700 "$BACKUPS" &&
-            printf '%s\n' "$edited" | copy_files "$backup.incomplete" &&
-            mv -T "$backup.incomplete" "$backup"
-    } 2>"$LOG" || {
-        rm -rf "$backup.incomplete"
-        die "cannot save the edits in ${listed}in $BACKUPS, so they stay: $(tail -n 1 "$LOG")"
-    }
-    echo "note: the edits in ${listed}are saved in $backup"
+    back_up "$edited"
 }
 
 # Prints PATH VALUE for each kernel setting in these files, which have the format of sysctl.d(5).
@@ -513,7 +532,7 @@ undo() {
     if [ "$PACKAGES" = 1 ]; then
         removable=$(list_removable_packages "$ROLE") || exit
     fi
-    back_up_edits "$removable"
+    back_up_removed_edits "$removable"
     undo_files
     undo_units
     undo_packages "$removable"
@@ -542,8 +561,11 @@ case $verb in
         shift 5
         keep "$@"
         ;;
+    save)
+        back_up_overwritten_edits
+        ;;
     restore)
-        back_up_edits ''
+        back_up_removed_edits ''
         undo_files
         ;;
     *)

@@ -140,9 +140,10 @@ def replace(module, file, diffs):
 def record_checksum(module, file):
     """Append a line in the format of sha256sum, unless it is there. Earlier lines stay valid, as after a rollback."""
     path = module.params["checksums"]
-    if module.check_mode or file["content"] is None or not path or not os.path.isdir(os.path.dirname(path)):
+    content = "" if file["absent"] else file["content"]  # a file that appears there is an edit too
+    if module.check_mode or content is None or not path or not os.path.isdir(os.path.dirname(path)):
         return
-    checksum = hashlib.sha256(file["content"].encode()).hexdigest()
+    checksum = hashlib.sha256(content.encode()).hexdigest()
     line = f"{checksum}  {file['path']}".encode()
     if line not in (read(path) or b"").splitlines():
         with open(path, "ab") as stream:

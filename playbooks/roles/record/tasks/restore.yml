@@ -1,7 +1,7 @@
 ---
 - name: Restore the files before {{ record_for }}
   ansible.builtin.command:
-    argv: [sh, -c, "{{ record_undo_script }}", record, restore, "{{ record_for }}", "0"]
+    argv: [sh, -c, "{{ record_script }}", record, restore, "{{ record_for }}", "0"]
     expand_argument_vars: false
   register: record_restored
   changed_when: record_restored.stdout | length > 0

@@ -4,7 +4,7 @@
     argv:
       - sh
       - -c
-      - "{{ record_undo_script }}"
+      - "{{ record_script }}"
       - record
       - undo
       - "{{ record_for }}"

@@ -1,2 +1,2 @@
 ---
-record_undo_script: "{{ lookup('ansible.builtin.file', 'adopted.sh', rstrip=false) }}{{ lookup('ansible.builtin.file', 'record.sh') }}"
+record_script: "{{ lookup('ansible.builtin.file', 'adopted.sh', rstrip=false) }}{{ lookup('ansible.builtin.file', 'record.sh') }}"

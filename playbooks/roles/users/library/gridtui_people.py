@@ -39,6 +39,7 @@ BEGIN, END = "# Keys from gridtui_users", "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
 LEAVERS_KEYS = "/var/lib/gridtui/leavers-keys"
 """Lines `KEY NAME`: the keys that must open no account. The role base and `gridtui provision` add none of them."""
+BACKUPS = "/var/backups/gridtui"
 REVOKED_EVERYWHERE = "# Revoked by gridtui_users (leaver): "
 DEFAULT_KEY_FILES = (".ssh/authorized_keys", ".ssh/authorized_keys2")
 SUDO_GROUPS = ("sudo", "wheel", "admin")
@@ -294,9 +295,26 @@ class Person:
             write(self.rule, text, 0o440)
 
         if is_wanted and read(self.rule) != text:
+            self.back_up_rule()
             self.change("allow sudo without a password", install)
         elif not is_wanted and os.path.exists(self.rule) and not self.is_admin:
+            self.back_up_rule()
             self.change("end sudo without a password", lambda: os.unlink(self.rule))
+
+    def is_rule_edited(self):
+        return read(self.rule) not in ("", self.rule_text)
+
+    def back_up_rule(self):
+        """Save it if it has been edited, with the names and words of the role `record`."""
+        if not self.is_rule_edited():
+            return
+        if self.site.is_dry:
+            self.note(f"the edits in {self.rule} would be saved in {BACKUPS}")
+            return
+        backup = f"{BACKUPS}/users-configuration-{time.strftime('%Y%m%d-%H%M%S')}"
+        os.makedirs(BACKUPS, mode=0o700, exist_ok=True)
+        write(backup + self.rule, read(self.rule), 0o440)
+        self.note(f"the edits in {self.rule} are saved in {backup}")
 
     def read_keys(self, pattern):
         """Return the path of one of sshd's AuthorizedKeysFile, the account that writes it (None for root), and its lines."""
@@ -457,7 +475,7 @@ class Person:
             return
         if self.account and self.record.get("created") and list_processes(self.account.pw_uid):
             raise Problem(f"not removed, because it still runs programs; to end them: pkill -u {self.name}")
-        if read(self.rule) not in ("", self.rule_text):
+        if self.is_rule_edited():
             fix = "move your own rules to another file, and delete this one"
             raise Problem(f"not changed, because {self.rule} has been edited; fix: {fix}")
         self.set_rule(False)  # even without the account: the next one of that name would be root
