@@ -1,4 +1,4 @@
-"""What hardening and reboots would take away from a node, and what would stop them, found before anything changes.
+"""What shipped playbooks and reboots would take away from a node, and what would stop them, found before anything changes.
 
 It needs a root shell but neither Ansible nor Python on the node, so that it also works before provisioning. A variable that only Ansible
 can evaluate counts as unset, which can make the report too long but not too short.
@@ -26,9 +26,12 @@ from . import undo_preview, uses
 from .catalogue import shipped
 from .model import Playbook, PlaybookLoss
 
-_ROLES = ("ssh", "firewall", "updates", "users")
+_INSPECTED = ("ssh", "firewall", "updates")
+"""The roles that can take away more than edits. Each has a function in losses.sh."""
 _UNDO = "undo "
 """In front of a role's name, it stands for the undo of that role."""
+_UNDO_USERS = _UNDO + "users"
+"""It has a record of its own."""
 NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
 _ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
 _SSHD_KEYS = (
@@ -47,26 +50,27 @@ _SERVICES = {("udp", 5353): " (NAME.local)"}
 
 
 def select_roles(playbooks: Sequence[Playbook], variables: Mapping[str, Any]) -> list[str]:
-    """Return what to examine: the shipped playbooks that can take something away, their undo, and `reboot` for any that reboots."""
+    """Return what to examine: the shipped playbooks or their undo, and `reboot` for any that reboots."""
     names = [path.stem for playbook in playbooks if (path := playbook.path.resolve()).parent == shipped().resolve()]
     is_undo = bool(variables.get("gridtui_undo"))
     roles = []
     for name in names:
-        is_absent = is_undo or variables.get(f"{name}_state") == "absent"
-        if name == "users":
-            if is_absent:  # it takes accounts away only then, and has a record of its own
-                roles.append(name)
-        elif is_absent:
+        if is_undo or variables.get(f"{name}_state") == "absent":
             roles.append(_UNDO + name)
-        elif name in _ROLES:
+        elif name != "reboot":
             roles.append(name)
     if not is_undo and any(playbook.reboots for playbook in playbooks):
         roles.append("reboot")
     return roles
 
 
+def _list_applied(roles: Sequence[str]) -> list[str]:
+    return [role for role in roles if role != "reboot" and not role.startswith(_UNDO)]
+
+
 def _list_undone(roles: Sequence[str]) -> list[str]:
-    return [role.removeprefix(_UNDO) for role in roles if role.startswith(_UNDO)]
+    """Return those that the role `record` undoes."""
+    return [role.removeprefix(_UNDO) for role in roles if role.startswith(_UNDO) and role != _UNDO_USERS]
 
 
 def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
@@ -80,7 +84,12 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
         lines += ["section reboot", "(", "set -- look", look, ")", "section uses", uses.build_script()]
     if undone := _list_undone(roles):
         lines += ["section undo", "(", undo_preview.build_script(undone, variables), ") || exit"]
-    return "\n".join([*lines, *(f"inspect_{role}" for role in roles if role in _ROLES), "section end"])
+    if _UNDO_USERS in roles:
+        lines.append("inspect_users")
+    if applied := _list_applied(roles):
+        lines += [undo_preview.read_shared_functions(), f"inspect_edits {quote(*applied)}"]
+    lines += [f"inspect_{role}" for role in roles if role in _INSPECTED]
+    return "\n".join([*lines, "section end"])
 
 
 def find_losses(
@@ -95,23 +104,34 @@ def find_losses(
         return [describe_failure(node, roles, "the node's answer is incomplete")]
     losses = _find_undo_losses(node, _list_undone(roles), facts["undo"])
     for role in roles:
-        if role.startswith(_UNDO):
-            continue
-        settings = _read_settings(role, variables)
+        name = role.removeprefix(_UNDO)
         try:
-            if role == "ssh":
-                warnings = list(_check_ssh(settings, facts, logins))
-            elif role == "users":
-                warnings = list(_check_users(facts, logins[0]))
-            else:
-                warnings = list(_CHECKS[role](settings, facts))
+            warnings = [*_check_edits(role, facts), *_check_role(role, variables, facts, logins)]
         except UsageError as error:
-            raise UsageError(clean(f"{role}: {error}; nothing was changed")) from None
+            raise UsageError(clean(f"{name}: {error}; nothing was changed")) from None
         except (ValueError, TypeError, KeyError, AttributeError):
-            losses.append(describe_failure(node, [role], "a variable or the node's answer is invalid"))
+            losses.append(describe_failure(node, [name], "a variable or the node's answer is invalid"))
         else:
-            losses += [PlaybookLoss(node.name, role, clean(what), clean(keep)) for what, keep in warnings]
+            losses += [PlaybookLoss(node.name, name, clean(what), clean(keep)) for what, keep in warnings]
     return losses
+
+
+def _check_edits(role: str, facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    if paths := facts[f"edits_{role}"].splitlines():
+        what = undo_preview.LOST_EDITS.format(", ".join(paths))
+        yield f"overwrites {what}", "move them to the playbook's variables, or to a file of your own"
+
+
+def _check_role(
+    role: str, variables: Mapping[str, Any], facts: Mapping[str, str], logins: Sequence[str]
+) -> Iterable[tuple[str, str]]:
+    if role == _UNDO_USERS:
+        return _check_users(facts, logins[0])
+    if role == "ssh":
+        return _check_ssh(_read_settings(role, variables), facts, logins)
+    if role in _CHECKS:
+        return _CHECKS[role](_read_settings(role, variables), facts)
+    return ()
 
 
 def find_other_firewall(variables: Mapping[str, Any], output: bytes) -> str:
@@ -378,6 +398,9 @@ def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, st
     keep = "change gridtui_users, and run it again"
     records = json.loads(facts["people"] or "{}").get("people", {})
     records.pop(login, None)  # the undo leaves this account as it is
+    for rule in facts["edited_rules"].splitlines():
+        if rule.partition("gridtui-user-")[2].replace("+", ".") in records:
+            raise UsageError(f"{rule} has been edited; fix: move your own rules to another file, and delete this one")
     created = [name for name, record in records.items() if record.get("created")]
     if created:
         yield f"removes {', '.join(created)}; their homes stay, and pass to whoever gets the same uid", keep

@@ -1,10 +1,36 @@
-# Prints what the hardening playbooks could take away from this node, in sections that begin with `== NAME`. Changes nothing.
-# Each function is named after its playbook. Runs as root.
+# Prints what the shipped playbooks could take away from this node, in sections that begin with `== NAME`. Changes nothing.
+# Runs as root.
 LC_ALL=C
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 export LC_ALL PATH
 
 section() { printf '\n== %s\n' "$1"; }
+
+# Prints the sudo rules of the playbook `users` in which people have added or changed a line.
+list_edited_user_rules() {
+    for rule in /etc/sudoers.d/gridtui-user-*; do
+        name=${rule##*/gridtui-user-}
+        case $name in
+            *.* | *'~') continue ;; # sudo ignores these files
+        esac
+        ours="$(echo "$name" | tr + .) ALL=(ALL:ALL) NOPASSWD: ALL"
+        if grep -qsvxF -e '# Written by the playbook users.' -e "$ours" "$rule"; then
+            printf '%s\n' "$rule"
+        fi
+    done
+}
+
+# Needs adopted.sh of the role `record`.
+inspect_edits() { # playbooks
+    for playbook; do
+        section "edits_$playbook"
+        if [ "$playbook" = users ]; then
+            list_edited_user_rules
+        else
+            list_overwritten_files "$playbook"
+        fi
+    done
+}
 
 inspect_firewall() {
     # Not ss: a new node may lack it.
@@ -65,6 +91,8 @@ inspect_updates() {
 inspect_users() {
     section people
     cat /var/lib/gridtui/users.json
+    section edited_rules
+    list_edited_user_rules
     section revoked
     cut -d ' ' -f 2 /var/lib/gridtui/leavers-keys | sort -u
     section locked

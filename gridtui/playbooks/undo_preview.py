@@ -13,6 +13,7 @@ from ..model import clean
 from ..ssh import quote
 from .catalogue import shipped
 
+LOST_EDITS = "the edits in {} (a copy goes to /var/backups/gridtui), and any login that depends on them"
 _FALSE = ("false", "no", "off", "0")
 """As in Ansible."""
 
@@ -103,7 +104,7 @@ class UndoPreview:
     def list_losses(self) -> list[tuple[str, str]]:
         """Return what the node loses besides packages and accounts, each with the way to keep it, or with ""."""
         texts = (
-            (self.edited, "the edits in {} (a copy goes to /var/backups/gridtui), and any login that depends on them"),
+            (self.edited, LOST_EDITS),
             (self.referring, "a file that is named in your own {}, which may then fail to load"),
             (self.unit_additions, "the service that your own {} extends, and with it all that you have added there"),
             (self.left_groups, "the members of the group {}, and any login or access that you have tied to it"),
@@ -118,11 +119,15 @@ def removes_packages(variables: Mapping[str, Any]) -> bool:
     return str(variables.get("gridtui_remove_packages")).lower() not in _FALSE
 
 
+def read_shared_functions() -> str:
+    """Return the shell functions with which the role `record` finds what people have made their own."""
+    return (shipped() / "roles/record/files/adopted.sh").read_text("utf-8")
+
+
 def build_script(playbooks: Sequence[str], variables: Mapping[str, Any]) -> str:
     """Return the script for root whose output `parse_preview` reads."""
     arguments = quote("1" if removes_packages(variables) else "0", *playbooks)
-    functions = (shipped() / "roles/record/files/adopted.sh").read_text("utf-8")
-    return f"set -- {arguments}\n{functions}\n{Path(__file__).with_suffix('.sh').read_text('utf-8')}"
+    return f"set -- {arguments}\n{read_shared_functions()}\n{Path(__file__).with_suffix('.sh').read_text('utf-8')}"
 
 
 def parse_preview(output: str) -> UndoPreview:

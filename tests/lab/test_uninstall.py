@@ -272,6 +272,32 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     assert sh(site.lab, "node1", "cat /proc/sys/net/ipv4/conf/all/send_redirects") == "0\n"
 
 
+def test_a_second_run_warns_of_edits_and_saves_them(site):
+    playbooks = "base", "ssh", "firewall", "users"
+    people = '{"gridtui_users": [{"name": "cy", "sudo": "nopasswd"}]}'
+    run = "playbook", "run", *playbooks, "-w", "node1", "--yes", "-e", people
+    paths = (
+        "/etc/sudoers.d/90-gridtui",
+        "/etc/ssh/sshd_config.d/00-gridtui.conf",
+        "/etc/gridtui/firewall.nft",
+        "/etc/sudoers.d/gridtui-user-cy",
+    )
+    site.run(*run)
+    sh(site.lab, "node1", f"echo '# mine' | tee -a {' '.join(paths)}; rm -rf /var/backups/gridtui")
+
+    for options in (["--dry-run"], []):
+        sh(site.lab, "node1", "test ! -e /var/backups/gridtui")
+        warnings = site.run(*run, *options).stderr
+        for playbook, path in zip(playbooks, paths, strict=True):
+            assert f"{playbook}: overwrites the edits in {path} (" in warnings
+    for playbook, path in zip(playbooks, paths, strict=True):
+        sh(site.lab, "node1", f"! grep mine {path} && grep mine /var/backups/gridtui/{playbook}-*{path}")
+
+    again = site.run(*run, "--no-skip-matching")
+    assert "edits" not in again.stdout + again.stderr
+    site.run("playbook", "run", "base", "ssh", "firewall", "--undo", "-w", "node1", "--yes", "-e", "ssh_state=absent")
+
+
 def test_an_undo_of_users_leaves_a_person_whose_sudo_rule_has_been_edited(site):
     rule = "/etc/sudoers.d/gridtui-user-ada"
     sh(site.lab, "node1", f"echo '%staff ALL=(ALL) ALL' >{rule}")

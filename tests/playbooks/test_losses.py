@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from gridtui.errors import UsageError
 from gridtui.model import Node
 from gridtui.playbooks.catalogue import shipped
 from gridtui.playbooks.losses import build_script, find_losses
@@ -130,14 +131,28 @@ def test_the_inventory_can_keep_the_packages(tmp_path, setting, removes):
     assert losses == (["removes the packages chrony, libedit2, with their data and logs"] if removes else [])
 
 
+@pytest.mark.parametrize("role", ["base", "users", "ssh"])
+def test_a_second_run_names_the_edits_that_it_overwrites(role):
+    assert describe(role, {}, edits_other="/etc/c") == ""
+    found = describe(role, {}, **{f"edits_{role}": "/etc/a\n/etc/b"})
+    assert found.startswith("overwrites the edits in /etc/a, /etc/b (a copy goes to")
+
+
+def test_an_undo_of_users_refuses_an_edited_sudo_rule_unless_it_is_the_logins():
+    people = '{"people": {"me": {}, "b.ob": {}}}'
+    describe("undo users", {}, people=people, edited_rules="/etc/sudoers.d/gridtui-user-me")
+    with pytest.raises(UsageError, match=r"gridtui-user-b\+ob has been edited"):
+        describe("undo users", {}, people=people, edited_rules="/etc/sudoers.d/gridtui-user-b+ob")
+
+
 def test_an_undo_of_users_does_not_threaten_the_login():
     people = '{"people": {"me": {"created": true}, "bob": {"created": true}}}'
-    assert describe("users", {}, people=people).startswith("removes bob;")
+    assert describe("undo users", {}, people=people).startswith("removes bob;")
 
 
 def test_an_undo_of_users_names_the_groups_that_people_lose():
     people = '{"people": {"bob": {"joined": ["research"]}}}'
-    assert describe("users", {}, people=people).startswith("takes bob out of the group research")
+    assert describe("undo users", {}, people=people).startswith("takes bob out of the group research")
 
 
 def test_the_owners_automatic_conf_is_kept():

@@ -457,7 +457,8 @@ class Planner:
             if user in users or groups.intersection(ADMIN_GROUPS):
                 continue
             if group in groups:
-                self.notes.append(f"{user} is not in ssh_users, but can still log in; fix: gpasswd -d {user} {group}")
+                fix = f"gpasswd -d {user} {group}"
+                self.notes.append(f"{user} is not in ssh_users, but the group {group} still allows a login; fix: {fix}")
             else:
                 fix = f"add {user} to gridtui_users or ssh_users"
                 self.notes.append(f"{user} cannot log in, because of the group {group}; fix: {fix}")
