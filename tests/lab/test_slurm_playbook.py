@@ -83,7 +83,10 @@ def test_a_node_joins_while_a_job_runs(cluster: PlaybookCluster, lab: Lab) -> No
     # node3 gets a GPU, and writable cgroups within its container.
     cluster.shell("node3", "mknod /dev/nvidia0 c 1 7")  # the same device as /dev/full
     cluster.shell("node3", "awk '$3 == \"cgroup\" { print $2 }' /proc/mounts | xargs -rn1 mount -o remount,bind,rw")
+    cluster.shell("node1", "echo '# mine' >>/etc/slurm/slurm.conf")
     output += play(lab, "slurm", "--diff", "-vvv", "-l", "node3", "-e", json.dumps(VARIABLES)).output
+    assert "node1: note: the edits in /etc/slurm/slurm.conf are saved" in output
+    cluster.shell("node1", "grep mine /var/backups/gridtui/slurm-*/etc/slurm/slurm.conf && rm -r /var/backups/gridtui")
     assert sorted(cluster.shell("node1", "srun -N3 printenv SLURMD_NODENAME", "alice").split()) == list(NODES)
     assert cluster.shell("node1", "srun --gpus=1 printenv SLURMD_NODENAME CUDA_VISIBLE_DEVICES", "alice") == "node3\n0"
     cluster.finish("node1", "early")

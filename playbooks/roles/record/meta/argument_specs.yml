@@ -53,6 +53,18 @@ argument_specs:
       record_lock_seconds:
         description: How long to wait while another program holds the package manager.
         type: int
+  save:
+    short_description: Saves people's edits on other nodes, whose files this node is about to overwrite.
+    options:
+      record_for:
+        description: The role's name.
+        type: str
+        required: true
+      record_nodes:
+        description: Their names in the inventory.
+        type: list
+        elements: str
+        required: true
   write:
     short_description: Writes several files and directories in one task.
     options:

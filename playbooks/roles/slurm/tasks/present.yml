@@ -54,19 +54,12 @@
       loop: "{{ slurm_targets | intersect(slurm_plan.keyless) }}"
 
 - name: Save the edits on members outside the selection
-  ansible.builtin.command:
-    argv: [sh, -c, "{{ record_script }}", record, save, slurm, "{{ ansible_check_mode | ternary('1', '0') }}"]
-    expand_argument_vars: false
-  delegate_to: "{{ item }}"
-  loop: "{{ slurm_targets | difference([inventory_hostname]) }}"
-  register: slurm_saved
-  changed_when: slurm_saved.stdout | length > 0
-  check_mode: false
-
-- name: Report their backups
-  ansible.builtin.debug:
-    msg: "{% for saved in slurm_saved.results | select('changed') %}{{ saved.item }}: {{ saved.stdout }}\n{% endfor %}"
-  when: slurm_saved.results | select('changed') | length > 0
+  ansible.builtin.include_role:
+    name: record
+    tasks_from: save
+  vars:
+    record_for: slurm
+    record_nodes: "{{ slurm_targets | difference([inventory_hostname]) }}"
 
 - name: Write the configuration
   gridtui_files:
