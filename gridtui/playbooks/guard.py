@@ -82,6 +82,8 @@ class GuardResult:
     """The layer that failed, if the node is unreachable."""
     cause: Cause | None = field(default=None, kw_only=True, compare=False)
     """None if the node is in the wanted state. `ROLLED_BACK` has a cause only where the change was to be confirmed."""
+    backup: str = field(default="", kw_only=True)
+    """The directory on the node in which a rollback has saved edited files, or ""."""
 
     def __post_init__(self) -> None:
         if self.cause is None and self.status is not GuardVerdict.ROLLED_BACK:
@@ -134,7 +136,7 @@ async def settle(
     `window` is the longest time until the rollback, in seconds. A node that is unreachable for `window + margin` is `LOCKED_OUT`. Never
     raises for a single node.
     """
-    return await _run_on_nodes(nodes, "confirm", run, window + margin, access, on_progress, GuardVerdict.CONFIRMED)
+    return await _run_on_nodes(nodes, "confirm", run, window + margin, access, on_progress, again=True)
 
 
 async def confirm(
@@ -146,7 +148,7 @@ async def confirm(
     margin: float = MARGIN,
 ) -> dict[str, GuardResult]:
     """Confirm a change that is still armed, when the remaining window is unknown."""
-    return await _run_on_nodes(nodes, "confirm", run, margin, access, on_progress, GuardVerdict.CONFIRMED)
+    return await _run_on_nodes(nodes, "confirm", run, margin, access, on_progress, again=False)
 
 
 async def rollback(
@@ -157,8 +159,8 @@ async def rollback(
     on_progress: PlaybookCallback | None = None,
     margin: float = MARGIN,
 ) -> dict[str, GuardResult]:
-    """Roll back an armed or confirmed change. Gives `FAILED` if a later change touched the same files."""
-    return await _run_on_nodes(nodes, "rollback", run, margin, access, on_progress, GuardVerdict.ROLLED_BACK)
+    """Roll back an armed or confirmed change. Gives `FAILED` if a later change touched the same files, or if someone has edited them."""
+    return await _run_on_nodes(nodes, "rollback", run, margin, access, on_progress, again=False)
 
 
 async def status(nodes: Sequence[Node], access: GuardAccess) -> dict[str, GuardStatus]:
@@ -180,11 +182,16 @@ async def _run_on_nodes(
     seconds: float,
     access: GuardAccess,
     on_progress: PlaybookCallback | None,
-    on_success: GuardVerdict,
+    *,
+    again: bool,
 ) -> dict[str, GuardResult]:
+    """With `again`, a finished rollback is repeated. That is for the end of a run, which may have written files after it.
+
+    At any later time, it would take back people's edits.
+    """
     async with _create_pool(access, fresh=verb == "confirm") as pool:
         results = await asyncio.gather(
-            *(_run_with_retries(node, verb, run, seconds, pool, access, on_progress, on_success) for node in nodes)
+            *(_run_with_retries(node, verb, run, seconds, pool, access, on_progress, again=again) for node in nodes)
         )
     return {result.node: result for result in results}
 
@@ -197,9 +204,12 @@ async def _run_with_retries(
     pool: Pool,
     access: GuardAccess,
     on_progress: PlaybookCallback | None,
-    on_success: GuardVerdict,
+    *,
+    again: bool,
 ) -> GuardResult:
     """Run a guard command on one node, retrying for up to `seconds`."""
+    on_success = GuardVerdict.CONFIRMED if verb == "confirm" else GuardVerdict.ROLLED_BACK
+    arguments = (verb, run, "again") if verb == "rollback" and again else (verb, run)
     clock = asyncio.get_running_loop().time
     end = clock() + seconds
     tries = 0
@@ -207,9 +217,8 @@ async def _run_with_retries(
         error: SshError | None = None
         busy = ""
         try:
-            reply = await _run_guard(node, (verb, run, *(["again"] if verb == "rollback" else [])), pool, access)
-            if verb == "confirm" and reply.exit_status == _ALREADY_DECIDED:
-                # Also undo anything that a slow controller wrote after the rollback.
+            reply = await _run_guard(node, arguments, pool, access)
+            if again and verb == "confirm" and reply.exit_status == _ALREADY_DECIDED:
                 await _run_guard(node, ("rollback", run, "again"), pool, access)
         except SshError as failure:
             error = failure
@@ -268,7 +277,8 @@ def _is_guard_missing(reply: Completed) -> bool:
 
 def _parse_reply(node: str, reply: Completed, on_success: GuardVerdict) -> GuardResult:
     if reply.exit_status == 0:
-        return GuardResult(node, on_success)
+        saved = re.search(rb"^saved (.+)", reply.stdout, re.MULTILINE)
+        return GuardResult(node, on_success, backup=clean(saved[1], 300) if saved else "")
     if reply.exit_status == _ALREADY_DECIDED:
         cause = None if on_success is GuardVerdict.ROLLED_BACK else Cause.FAILED
         return GuardResult(node, GuardVerdict.ROLLED_BACK, _last_error(reply), cause=cause)
@@ -380,7 +390,7 @@ async def settle_batch(
     broken = [nodes[name] for name in failed]
     confirmed, rolled_back = await asyncio.gather(
         settle(succeeded, change, window, access, on_progress=on_progress),
-        rollback(broken, change, access, on_progress=on_progress, margin=window + MARGIN),
+        _run_on_nodes(broken, "rollback", change, window + MARGIN, access, on_progress, again=True),
     )
     outcomes = {name: _unconfirmed_outcome(result) for name, result in confirmed.items() if unsettled({name: result})}
     return outcomes | {name: _add_rollback_result(failed[name], result) for name, result in rolled_back.items()}

@@ -136,12 +136,24 @@ async def test_every_call_uses_a_new_login(tmp_path: Path) -> None:
         await guard.settle([server.node], "r1", 5.0, server.access)
         await guard.confirm([server.node], "r1", server.access)
         found = await guard.rollback([server.node], "r1", server.access)
-    assert server.calls == [["confirm", "r1"], ["confirm", "r1"], ["rollback", "r1", "again"]]
+    assert server.calls == [["confirm", "r1"], ["confirm", "r1"], ["rollback", "r1"]]
     assert server.connections == 3
     assert found["n1"].status is GuardVerdict.ROLLED_BACK
 
 
 @pytest.mark.slow
+async def test_a_late_confirmation_repeats_no_rollback(tmp_path: Path) -> None:
+    async with serve_guard(tmp_path, lambda words, given: (3, "", "guard: was rolled back")) as server:
+        await guard.confirm([server.node], "r1", server.access)
+    assert server.calls == [["confirm", "r1"]]
+
+
+async def test_a_rollback_names_its_backup(tmp_path: Path) -> None:
+    async with serve_guard(tmp_path, lambda words, given: (0, "saved /var/b\nrolled-back r1\n", "")) as server:
+        results = await guard.rollback([server.node], "r1", server.access)
+    assert results["n1"].backup == "/var/b"
+
+
 async def test_a_busy_guard_is_retried(tmp_path: Path) -> None:
     answers = iter([(75, "", "guard: another guard is busy\n"), (0, "", "")])
     async with serve_guard(tmp_path, lambda words, given: next(answers)) as server:

@@ -154,7 +154,7 @@ def test_every_kind_of_path_is_restored(guard: Guard, tmp_path: Path) -> None:
     new.parent.mkdir(parents=True)
     new.write_text("new")
     done = guard("rollback", "r1")
-    assert (done.returncode, done.stdout) == (0, "rolled-back r1\n"), done.stderr
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "rolled-back r1"), done.stderr
     assert {key: _seen(path) for key, path in paths.items()} == before_all
     assert sorted(place.iterdir()) == sorted(path for (before, _), path in paths.items() if before != "absent")
     assert order.read_text() == f"{new}\ntwo  words\n{place.name}\nz\n"
@@ -193,6 +193,35 @@ def test_confirmed_stays_and_can_still_be_rolled_back(guard: Guard, tmp_path: Pa
     assert guard("rollback", "r1").returncode == 0
     assert (file.read_text(), guard.states()) == ("old", ["r1 rolled-back"])
     assert guard("confirm", "r1").returncode == 3
+
+
+@pytest.mark.parametrize("name", ["file", "folder/file"])
+def test_a_confirmed_change_is_not_rolled_back_over_an_edit(guard: Guard, tmp_path: Path, name: str) -> None:
+    (tmp_path / "folder").mkdir()
+    file = tmp_path / name
+    file.write_text("old")
+    guard.arm("r1", 600, "playbook ssh", f"path {tmp_path}/file", f"path {tmp_path}/folder")
+    file.write_text("new")
+    guard("confirm", "r1")
+    file.write_text("mine")
+    refused = guard("rollback", "r1")
+    assert refused.returncode == 1 and f"{file} has been edited" in refused.stderr
+    assert (file.read_text(), guard.states()) == ("mine", ["r1 confirmed"])
+    file.write_text("new")
+    assert guard("rollback", "r1").stdout == "rolled-back r1\n"
+    assert file.read_text() == "old"
+
+
+def test_a_rollback_saves_the_edits_in_its_window(guard: Guard, tmp_path: Path) -> None:
+    ours, theirs = tmp_path / "ours", tmp_path / "their file"
+    theirs.write_text("old")
+    guard.arm("r1", 600, f"path {ours}", f"path {theirs}")
+    ours.write_text("new")
+    guard("during", "r1", "true")
+    theirs.write_text("mine")
+    backup = Path(guard("rollback", "r1").stdout.splitlines()[0].removeprefix("saved "))
+    assert [path.read_text() for path in backup.rglob("*") if path.is_file()] == ["mine"]
+    assert theirs.read_text() == "old"
 
 
 @once
