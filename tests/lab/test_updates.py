@@ -120,6 +120,12 @@ def firmware(lab: Lab) -> Iterator[Firmware]:
         yield firmware
 
 
+def test_a_package_that_stays_after_the_undo_upgrades_nothing(lab: Lab) -> None:
+    play(lab, "updates", hosts="node1")
+    play(lab, "updates", hosts="node1", gridtui_undo=True, gridtui_remove_packages=False)
+    assert "Periodic::Unattended-Upgrade" not in sh(lab, "dpkg -s unattended-upgrades >/dev/null && apt-config dump")
+
+
 def test_a_rolling_reboot_of_the_nodes_that_need_one(lab: Lab, firmware: Firmware) -> None:
     for name in ("node1", "node3"):
         sh(lab, "touch /run/reboot-required", name)

@@ -49,5 +49,9 @@ case $1 in
         ;;
     leave)
         if [ -e $CONFIG ] && systemctl is-active --quiet serf.service; then systemctl stop serf.service && echo left; fi
+        # The package may stay. Without our configuration, the next boot would start it unencrypted and on all addresses.
+        if grep -qsx serf /var/lib/gridtui/record/gossip/packages && systemctl is-enabled --quiet serf.service; then
+            systemctl disable --quiet serf.service && echo disabled
+        fi
         ;;
 esac

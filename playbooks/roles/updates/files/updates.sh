@@ -3,6 +3,7 @@
 #   look                          the package manager: apt, dnf or dnf5
 #   dnf                           automatic.conf, a separator, the excluded packages of dnf.conf, and a line if NVIDIA's modules are prebuilt. Needs kernels.sh
 #   apply CHECK RELOAD TIMER...   enable and start the timers, and stop the reboot window unless it is among them
+#   leave CHECK                   before an undo: remove the default with which unattended-upgrades has turned itself on
 set -eu
 if [ "$1" = look ]; then
     [ -d /run/systemd/system ] || { echo 'The role updates needs systemd on the node, for its timers.' >&2 && exit 1; }
@@ -21,6 +22,16 @@ if [ "$1" = dnf ]; then
     printf '\n== dnf.conf\n'
     grep -s ^exclude /etc/dnf/dnf.conf || :
     ! needs_kmod_packages || echo '== prebuilt modules'
+    exit
+fi
+if [ "$1" = leave ]; then
+    # If the role has installed the package and it stays, it would go on without our exceptions, and upgrade GPU drivers.
+    file=/etc/apt/apt.conf.d/20auto-upgrades
+    if grep -qsx unattended-upgrades /var/lib/gridtui/record/updates/packages &&
+        cmp -s $file /usr/share/unattended-upgrades/20auto-upgrades; then
+        echo "removed $file"
+        [ "$2" = 1 ] || rm $file
+    fi
     exit
 fi
 check=$2 reload=$3
