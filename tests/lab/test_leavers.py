@@ -71,3 +71,23 @@ def test_a_leavers_key(lab, tmp_path):
         assert "bob: the key still opens lab" in output
         assert "restores the keys of ann" in play({}, "users", "--undo")
         assert sh(lab, "node1", STATE) == before
+
+
+def test_a_key_keeps_the_options_that_someone_has_set(lab, tmp_path):
+    key = public(keygen(tmp_path / "cy")).strip()
+    file = "/home/cy/.ssh/authorized_keys"
+    with Program(tmp_path) as program:
+
+        def play(line):
+            people = json.dumps({"gridtui_users": {"cy": {"keys": [line]}}})
+            done = program.run("-i", lab.inventory, "playbook", "run", "users", "-w", "node1", "-e", people)
+            assert done.status == 0, done
+            return done.stdout + done.stderr, sh(lab, "node1", f"grep AAAA {file}").strip()
+
+        play(key)
+        sh(lab, "node1", f"sed -i 's/^ssh-/restrict,command=\"echo a\" &/' {file}")
+        output, line = play(key)
+        assert line == f'restrict,command="echo a" {key}' and "a key keeps the options" in output
+        output, line = play(f"no-pty {key}")
+        assert line == f"no-pty {key}" and "a key loses the options" in output
+        assert play(key)[1] == key

@@ -157,6 +157,7 @@ def test_keys_are_added_unless_they_are_to_be_replaced(node: FakeNode) -> None:
     after("add", "ssh-rsa AAAAa ann")
     after("add", "ssh-rsa AAAAb bob")
     assert after("add", "restrict ssh-rsa AAAAa") == ["ssh-rsa AAAAown", "restrict ssh-rsa AAAAa", "ssh-rsa AAAAb bob"]
+    assert "and loses them: restrict\n" in node.run("base/base.sh", "apply", "1", "grid", "add", "ssh-rsa AAAAa", "")
     assert after("replace", "ssh-rsa AAAAb") == ["ssh-rsa AAAAown", "ssh-rsa AAAAb"]
 
 

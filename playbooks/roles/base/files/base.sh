@@ -91,6 +91,15 @@ revoke_leavers_keys() {
 }
 
 # Reads and writes as the user, whose home may hold links to root's files.
+# Reads the old lines of our block. Someone may have restricted a key there by hand.
+report_lost_options() { # the new lines
+    grep -vxF -e "$1" | sed -nE 's/^([^#].*) [^ ]+ (AAAA[^ ]+).*/\2 \1/p' | while read -r blob options; do
+        case $1 in
+            *"$blob"*) printf 'note: a key of %s is listed without these options, and loses them: %s\n' "$user" "$options" ;;
+        esac
+    done
+}
+
 set_keys() {
     mode=$1 keys=$2
     home=$(getent passwd "$user" | cut -d: -f6)
@@ -123,6 +132,7 @@ set_keys() {
     [ -z "$keys" ] || new=$(printf '%s\n' "$new" '# begin gridtui' "$(printf '%s\n' "$keys" | sort -u)" '# end gridtui' | sed '/^$/d')
     [ "$new" != "$old" ] || return 0
     echo "changed $file"
+    printf '%s\n' "$old" | sed -n "${block}p" | report_lost_options "$keys"
     [ "$CHECK" = 0 ] || return 0
     if [ -z "$new" ]; then
         runuser -u "$user" -- rm -f "$file"

@@ -373,14 +373,31 @@ class Person:
             if new != old:
                 self.write_keys(f"update {its_path}", its_path, its_owner, new)
         revised, record = list(map(revise, others)), {"keys": keys, "revoked": sorted(gone)}
-        added, removed = [key for key in keys if key not in ours], {find_blob(key) for key in ours if key not in keys}
+        block = [self.choose_key_line(key, ours) for key in keys]
+        added = [line for line in block if line not in ours]
+        removed = {find_blob(line) for line in ours if line not in block}
         removed |= gone.intersection(map(find_blob, others)) if not is_restoring else set()
         if added or removed or revised != others:
             verbs = ("add", added), ("remove", removed)
             what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some) or "restore revoked keys"
-            self.write_keys(what, path, owner, revised + [BEGIN, *keys, END] * bool(keys), **record)
+            self.write_keys(what, path, owner, revised + [BEGIN, *block, END] * bool(block), **record)
         self.record.update(record)  # with a shared home, another node has written the file
         return list(filter(find_blob, revised + further))
+
+    def choose_key_line(self, key, ours):
+        """Return the line for a listed key. Options that someone has added by hand, such as `restrict`, stay unless the list has its own."""
+        written = [key, *self.record.get("keys", ())]
+        for line in ours:
+            if line in written or find_blob(line) != find_blob(key) or find_options(line) in ("", find_options(key)):
+                continue
+            if find_options(key):
+                self.note(
+                    f"a key loses the options that someone has set, because the list has others: {find_options(line)}"
+                )
+                return key
+            self.note(f"a key keeps the options that someone has set: {find_options(line)}")
+            return line
+        return key
 
     def set_expiry(self, days, text):
         if self.expiry != days:
@@ -526,6 +543,11 @@ def find_blob(line):
     """Return the key itself, without options and comment, or ""."""
     match = re.match(r"(?!\s*#).*?(AAAA\S+)", line)
     return match.group(1) if match else ""
+
+
+def find_options(line):
+    """Return what precedes the type of the key in a line of authorized_keys."""
+    return re.sub(r"\S+\s+$", "", line.partition(find_blob(line))[0]).strip()
 
 
 def count_keys(keys):
