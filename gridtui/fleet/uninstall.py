@@ -27,21 +27,21 @@ from ..playbooks import PlaybookPlan, catalogue, invocation, undo_preview, uses
 from ..settings import get_service_key
 from ..ssh import quote
 
-UNDO_ORDER = {
-    "slurm": "",
-    "htcondor": "",
-    "gossip": "",
-    "visibility": "",
-    "policy": "the owner's limits on guests",
-    "sandbox": "the isolation and the limits of jobs",
-    "updates": "the automatic security updates that gridtui has set up",
-    "ids": "intrusion detection: bans after failed logins, audit rules and checks of files",
-    "firewall": "its firewall: the ports that gridtui has closed are open again",
-    "mesh": "the encrypted network between the nodes",
-    "ssh": "SSH hardening: passwords, old algorithms and all users may be allowed again",
-    "base": "the stricter kernel settings",
-}
-"""The shipped playbooks, each with the protection that a node loses with it. `users` is missing, because people stay."""
+UNDO_ORDER = (
+    "slurm",
+    "htcondor",
+    "gossip",
+    "visibility",
+    "policy",
+    "sandbox",
+    "updates",
+    "ids",
+    "firewall",
+    "mesh",
+    "ssh",
+    "base",
+)
+"""The shipped playbooks. `users` is missing, because people stay."""
 CLEANUP_TIMEOUT = 3600.0
 """Seconds. A workspace may have millions of files."""
 _SCRIPT = Path(__file__).with_suffix(".sh")
@@ -112,8 +112,7 @@ class Removal:
 
     @property
     def losses(self) -> list[str]:
-        protections = [UNDO_ORDER[name] for name in self.playbooks if UNDO_ORDER[name]]
-        return [*protections, *self.own_losses]
+        return [*undo_preview.list_protections(self.playbooks), *self.own_losses]
 
     def keep_playbook(self, name: str, reason: str) -> Removal:
         if name not in self.playbooks:

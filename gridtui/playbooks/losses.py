@@ -194,7 +194,8 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
     if preview.refusal:
         raise UsageError(f"cannot undo: {preview.refusal}; nothing was changed")
     names = ", ".join(roles)
-    losses = []
+    protections = undo_preview.list_protections(preview.applied)
+    losses = [PlaybookLoss(node.name, names, f"loses {protection}") for protection in protections]
     if packages := ", ".join(preview.removed_packages):
         what = f"removes the packages {packages}, with their data and logs"
         losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
@@ -223,6 +224,8 @@ def _check_firewall(settings: Mapping[str, Any], facts: Mapping[str, str]) -> It
         raise UsageError(str(error)) from None
     if facts["tables"] and not facts["table"]:
         yield f"adds its rules to those of {', '.join(facts['tables'].splitlines())}; a packet must pass both", ""
+    if facts["table"] and not facts["intact"]:
+        yield "removes any rule that someone has added to gridtui's table by hand", "firewall_rules"
     rules = "\n".join(f"{item.get('proto', 'tcp')} dport {item['port']} accept" for item in settings["services"])
     before, after = (
         facts["table"].partition("chain input {")[2].partition("\n\t}")[0],

@@ -14,6 +14,20 @@ from ..ssh import quote
 from .catalogue import shipped
 
 LOST_EDITS = "the edits in {} (a copy goes to /var/backups/gridtui), and any login that depends on them"
+_PROTECTIONS = {
+    "policy": "the owner's limits on guests",
+    "sandbox": "the isolation and the limits of jobs",
+    "updates": (
+        "the automatic security updates that gridtui has set up, with their exceptions: "
+        "if the node has automatic updates of its own, they may upgrade GPU drivers"
+    ),
+    "ids": "intrusion detection: bans after failed logins, audit rules and checks of files",
+    "firewall": "its firewall: the ports that gridtui has closed are open again",
+    "mesh": "the encrypted network between the nodes",
+    "ssh": "SSH hardening: passwords, old algorithms and all users may be allowed again",
+    "base": "the stricter kernel settings",
+}
+"""What a node loses with each playbook."""
 _FALSE = ("false", "no", "off", "0")
 """As in Ansible."""
 
@@ -81,6 +95,8 @@ class LoginChange:
 class UndoPreview:
     """What an undo does beyond taking back gridtui's own changes."""
 
+    applied: tuple[str, ...]
+    """Those of the playbooks that the node has."""
     removed_packages: tuple[str, ...]
     kept_packages: tuple[str, ...]
     edited: tuple[str, ...]
@@ -115,6 +131,10 @@ class UndoPreview:
         return losses + [(change.describe(), change.describe_remedy()) for change in self.login_changes]
 
 
+def list_protections(playbooks: Sequence[str]) -> list[str]:
+    return [_PROTECTIONS[name] for name in playbooks if name in _PROTECTIONS]
+
+
 def removes_packages(variables: Mapping[str, Any]) -> bool:
     return str(variables.get("gridtui_remove_packages")).lower() not in _FALSE
 
@@ -136,6 +156,7 @@ def parse_preview(output: str) -> UndoPreview:
         word, _, value = line.partition(" ")
         reply[word].append(clean(value, 2000))
     return UndoPreview(
+        applied=tuple(reply["applied"]),
         removed_packages=tuple(sorted(reply["removable"])),
         kept_packages=tuple(reply["kept"]),
         edited=tuple(reply["edited"]),

@@ -6,6 +6,15 @@ export LC_ALL
 SSHD_CONFIG=/etc/ssh/sshd_config
 SSHD_FOLDER=/etc/ssh/sshd_config.d
 
+list_applied() { # playbooks
+    local playbook
+    for playbook; do
+        if [ -d "$RECORDS/$playbook" ]; then
+            echo "$playbook"
+        fi
+    done
+}
+
 # Prints whether each of the playbooks' groups stays, or goes.
 list_groups() { # playbooks
     local group
@@ -126,6 +135,7 @@ preview_undo() {
         echo "refusal $removable"
         return
     fi
+    list_applied "$@" | sed 's/^/applied /'
     echo "$removable" | sed -n 's/^./removable &/p'
     list_needed_packages "$removable" "$@" | sed 's/^/kept /'
     edited=$(list_edited_files "$removable" "$@")

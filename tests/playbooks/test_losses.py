@@ -86,6 +86,11 @@ def test_closed_ports(socket, variables, expected):
     assert expected in found and bool(found) == bool(expected)
 
 
+@pytest.mark.parametrize(("intact", "warns"), [("", True), ("0123", False)])
+def test_a_changed_table_is_named(intact, warns):
+    assert ("by hand" in describe("firewall", {}, table="table inet gridtui {\n}", intact=intact)) == warns
+
+
 @pytest.mark.parametrize(
     ("keyword", "now", "after", "warns"),
     [
@@ -128,7 +133,8 @@ def test_the_inventory_can_keep_the_packages(tmp_path, setting, removes):
     script = script.replace("/var/lib/gridtui/record", str(tmp_path)).replace("command -v apt-get", "false")
     output = subprocess.check_output(["sh", "-c", script])
     losses = [loss.what for loss in find_losses(Node("a", "a"), ["undo base"], {}, output, [])]
-    assert losses == (["removes the packages chrony, libedit2, with their data and logs"] if removes else [])
+    packages = ["removes the packages chrony, libedit2, with their data and logs"] if removes else []
+    assert losses == ["loses the stricter kernel settings", *packages]
 
 
 @pytest.mark.parametrize("role", ["base", "users", "ssh"])
