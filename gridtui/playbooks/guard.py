@@ -159,8 +159,31 @@ async def rollback(
     on_progress: PlaybookCallback | None = None,
     margin: float = MARGIN,
 ) -> dict[str, GuardResult]:
-    """Roll back an armed or confirmed change. Gives `FAILED` if a later change touched the same files, or if someone has edited them."""
-    return await _run_on_nodes(nodes, "rollback", run, margin, access, on_progress, again=False)
+    """Roll back an armed or confirmed change, and try a new login. Gives `FAILED` if the node has changed too much since."""
+    results = await _run_on_nodes(nodes, "rollback", run, margin, access, on_progress, again=False)
+    restored = [node for node in nodes if results[node.name].status is GuardVerdict.ROLLED_BACK]
+    for failure in await _find_failed_logins(restored, access):
+        error = f"rolled back, but a new login fails: {failure.error}"
+        backup = results[failure.node].backup
+        result = GuardResult(
+            failure.node, GuardVerdict.LOCKED_OUT, error, failure.layer, cause=failure.cause, backup=backup
+        )
+        results[failure.node] = _report(result, "rollback", on_progress)
+    return results
+
+
+async def _find_failed_logins(nodes: Sequence[Node], access: GuardAccess) -> list[GuardStatus]:
+    async def try_login(node: Node, pool: Pool) -> GuardStatus:
+        reply = await _read_status(node, pool, access)
+        if not reply.layer:
+            return reply
+        await asyncio.sleep(_RETRY_DELAYS[-1])  # sshd may still be restarting
+        pool.forget(node)
+        return await _read_status(node, pool, access)
+
+    async with _create_pool(access, fresh=True) as pool:
+        replies = await asyncio.gather(*(try_login(node, pool) for node in nodes))
+    return [reply for reply in replies if reply.layer]
 
 
 async def status(nodes: Sequence[Node], access: GuardAccess) -> dict[str, GuardStatus]:

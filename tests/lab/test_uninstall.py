@@ -298,6 +298,25 @@ def test_a_second_run_warns_of_edits_and_saves_them(site):
     site.run("playbook", "run", "base", "ssh", "firewall", "--undo", "-w", "node1", "--yes", "-e", "ssh_state=absent")
 
 
+def test_a_rollback_locks_nobody_out_and_lets_nobody_in(site):
+    own = "/etc/ssh/sshd_config.d/50-own.conf"
+    run = "playbook", "run", "ssh", "-w", "node1", "--yes"
+    site.run(*run)
+    sh(site.lab, "node1", f"echo 'AllowGroups staff' >{own}")
+    assert "sshd's settings have changed since" in site.run("playbook", "rollback", status=1).stdout
+    sh(site.lab, "node1", f"rm {own}; useradd fay")
+
+    site.run(*run, "-e", "ssh_users=[fay]")
+    assert "ssh-login" in sh(site.lab, "node1", "id fay")
+    site.run("playbook", "rollback")
+    assert "ssh-login" not in sh(site.lab, "node1", "id fay")
+
+    site.run(*run, "--undo", "-e", "ssh_state=absent")
+    sh(site.lab, "node1", "useradd gil")
+    refused = site.run("playbook", "rollback", status=1)
+    assert "the undo of ssh" in refused.stderr and "the accounts have changed since" in refused.stdout
+
+
 def test_an_undo_of_users_leaves_a_person_whose_sudo_rule_has_been_edited(site):
     rule = "/etc/sudoers.d/gridtui-user-ada"
     sh(site.lab, "node1", f"echo '%staff ALL=(ALL) ALL' >{rule}")

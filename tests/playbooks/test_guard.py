@@ -136,8 +136,8 @@ async def test_every_call_uses_a_new_login(tmp_path: Path) -> None:
         await guard.settle([server.node], "r1", 5.0, server.access)
         await guard.confirm([server.node], "r1", server.access)
         found = await guard.rollback([server.node], "r1", server.access)
-    assert server.calls == [["confirm", "r1"], ["confirm", "r1"], ["rollback", "r1"]]
-    assert server.connections == 3
+    assert server.calls == [["confirm", "r1"], ["confirm", "r1"], ["rollback", "r1"], ["status"]]
+    assert server.connections == 4
     assert found["n1"].status is GuardVerdict.ROLLED_BACK
 
 
@@ -146,6 +146,17 @@ async def test_a_late_confirmation_repeats_no_rollback(tmp_path: Path) -> None:
     async with serve_guard(tmp_path, lambda words, given: (3, "", "guard: was rolled back")) as server:
         await guard.confirm([server.node], "r1", server.access)
     assert server.calls == [["confirm", "r1"]]
+
+
+async def test_a_rollback_that_ends_the_login_is_a_lockout(tmp_path: Path) -> None:
+    def answer(words: list[str], given: str) -> Answer:
+        server._server.close()
+        return 0, "", ""
+
+    async with serve_guard(tmp_path, answer) as server:
+        result = (await guard.rollback([server.node], "r1", server.access))["n1"]
+    assert result.status is GuardVerdict.LOCKED_OUT
+    assert result.error.startswith("rolled back, but a new login fails")
 
 
 async def test_a_rollback_names_its_backup(tmp_path: Path) -> None:

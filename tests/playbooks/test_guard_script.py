@@ -212,6 +212,18 @@ def test_a_confirmed_change_is_not_rolled_back_over_an_edit(guard: Guard, tmp_pa
     assert file.read_text() == "old"
 
 
+def test_a_confirmed_change_is_not_rolled_back_in_other_surroundings(guard: Guard, tmp_path: Path) -> None:
+    ports = tmp_path / "ports"
+    guard.arm("r1", 600, f"watch sshd's ports=name={ports}; cat $name", "watch other things=true")
+    ports.write_text("22")
+    guard("confirm", "r1")
+    ports.write_text("2222")
+    assert guard("rollback", "r1").stderr.startswith("guard: sshd's ports have changed since")
+    assert guard.states() == ["r1 confirmed"]
+    ports.write_text("22")
+    assert guard("rollback", "r1").returncode == 0
+
+
 def test_a_rollback_saves_the_edits_in_its_window(guard: Guard, tmp_path: Path) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "their file"
     theirs.write_text("old")

@@ -306,7 +306,11 @@ async def _confirm_or_roll_back(
 
     fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet)
-    names = [name for name in artefacts.find_guarded(run_id).nodes if name in fleet.nodes]
+    stored = artefacts.find_guarded(run_id)
+    if not run_id:
+        undo = "the undo of " if stored.undo else ""
+        output.note(f"the latest guarded run is {stored.run}: {undo}{', '.join(stored.playbooks)}")
+    names = [name for name in stored.nodes if name in fleet.nodes]
     announce_nodes(fleet, names, is_selected=bool(where or exclude))
     action = fleet.changes.confirm_playbook if verb == "confirm" else fleet.changes.rollback_playbook
     results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)

@@ -25,6 +25,8 @@
       table: nft list table inet {{ firewall_table }} 2>/dev/null || true
       active: systemctl is-active gridtui-firewall.service 2>/dev/null || true
     guard_checks: ["{{ guard_is_activated }}"]
+    guard_watches:
+      the firewall's rules or sshd's ports: sh {{ firewall_program }} state {{ firewall_table }}
     guard_before:
       - "[ ! -d /run/systemd/system ] || systemctl stop gridtui-firewall.service || true"
     guard_after:

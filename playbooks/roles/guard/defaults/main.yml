@@ -6,4 +6,5 @@ guard_saves: {}
 guard_before: []
 guard_after: []
 guard_checks: []
+guard_watches: {}
 guard_window: "{{ gridtui_window | default(60) }}"

@@ -31,6 +31,10 @@ argument_specs:
         type: list
         elements: str
         default: []
+      guard_watches:
+        description: Commands, by a plural noun for what they print. A rollback refuses if their output has changed since the confirmation.
+        type: dict
+        default: {}
       guard_window:
         description: Seconds until the node rolls back the change.
         type: int

@@ -37,4 +37,7 @@
           {% for command in guard_checks %}
           check {{ command }}
           {% endfor %}
+          {% for what, command in guard_watches.items() %}
+          watch {{ what }}={{ command }}
+          {% endfor %}
       changed_when: false

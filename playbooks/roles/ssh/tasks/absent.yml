@@ -22,6 +22,7 @@
     guard_saves: "{{ ssh_guard_saves }}"
     guard_after: "{{ ssh_guard_after }}"
     guard_checks: "{{ ssh_guard_checks }}"
+    guard_watches: "{{ ssh_guard_watches }}"
   when: ssh_plan.differs
 
 - name: Restore sshd's configuration, with rollback on failure

@@ -17,6 +17,7 @@
     guard_saves: "{{ ssh_guard_saves }}"
     guard_after: "{{ ssh_guard_after }}"
     guard_checks: "{{ ssh_guard_checks }}"
+    guard_watches: "{{ ssh_guard_watches }}"
 
 - name: Change sshd, with rollback on failure
   block:

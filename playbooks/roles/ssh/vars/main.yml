@@ -33,7 +33,16 @@ ssh_guard_paths: >-
       + ssh_plan.blocks | map(attribute='path') | list) | select | unique }}
 ssh_guard_saves:
   daemon: echo {{ ssh_daemon_script | b64encode }} | base64 -d
-ssh_guard_after: ['. "$SAVED/daemon"; apply {{ ssh_plan.listener | quote }}']
+  hardened: grep -ls -e '^# Made by gridtui' -e '^# begin gridtui' {{ ssh_own_files[0] }} /etc/ssh/sshd_config || true
+# The new members leave the group only when sshd has its old settings again.
+ssh_guard_after:
+  - >-
+    . "$SAVED/daemon"; apply {{ ssh_plan.listener | quote }} || exit;
+    for user in {{ ssh_plan.joins | select | map('quote') | join(' ') }}; do gpasswd -d "$user" {{ ssh_group | quote }} || true; done
+ssh_guard_watches:
+  sshd's settings: sshd -T; cat /etc/ssh/sshd_config.d/*.conf
+  # Only if a rollback returns to an earlier hardening, which may keep new people out.
+  the accounts: test ! -s "$SAVED/hardened" || awk -F':' '$3 >= 1000 { print $1 }' /etc/passwd
 ssh_guard_checks: ["{{ guard_is_activated }}", '. "$SAVED/daemon"; verify_boot {{ ssh_plan.open | quote }}']
 ssh_apply_script: "{{ ssh_daemon_script }}rm -f {{ ssh_plan.obsolete | default('') | quote }}; apply {{ ssh_plan.listener | quote }} {{ ssh_plan.added }}"
 
