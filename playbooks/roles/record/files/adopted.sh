@@ -39,8 +39,11 @@ has_apt() {
     command -v apt-get >/dev/null && command -v dpkg-query >/dev/null
 }
 
-# The packages that only came with a role's, and that a person has then asked apt for.
+# The packages that only came with a role's, and that a person has then asked apt for. Also nftables, if it loads the node's own firewall.
 list_adopted_packages() {
+    if systemctl is-enabled --quiet nftables.service 2>/dev/null; then
+        echo nftables
+    fi
     if has_apt; then
         apt-mark showmanual | leave_out "$(cat "$RECORDS"/*/wanted "$RECORDS"/*/inherited 2>/dev/null)"
     fi
