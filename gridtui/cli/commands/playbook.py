@@ -310,6 +310,8 @@ async def _confirm_or_roll_back(
     if not run_id:
         undo = "the undo of " if stored.undo else ""
         output.note(f"the latest guarded run is {stored.run}: {undo}{', '.join(stored.playbooks)}")
+    if verb == "rollback" and len(stored.playbooks) > len(stored.changes):
+        output.note("only the guarded playbooks of that run are rolled back; for the others, use --undo")
     names = [name for name in stored.nodes if name in fleet.nodes]
     announce_nodes(fleet, names, is_selected=bool(where or exclude))
     action = fleet.changes.confirm_playbook if verb == "confirm" else fleet.changes.rollback_playbook
