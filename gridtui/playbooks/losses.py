@@ -404,7 +404,11 @@ def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, st
     for rule in facts["edited_rules"].splitlines():
         if rule.partition("gridtui-user-")[2].replace("+", ".") in records:
             raise UsageError(f"{rule} has been edited; fix: move your own rules to another file, and delete this one")
-    created = [name for name, record in records.items() if record.get("created")]
+    uids = {name: int(uid) for name, uid in re.findall(r"^(.+):(\d+)$", facts["uids"], re.M)}
+    records = {name: record for name, record in records.items() if name in uids}
+    created = [
+        name for name, record in records.items() if record.get("created") and record.get("uid") in (None, uids[name])
+    ]
     if created:
         yield f"removes {', '.join(created)}; their homes stay, and pass to whoever gets the same uid", keep
     leavers = [name for name in facts["locked"].split() if records.get(name, {}).get("expiry", 1) != 1]

@@ -93,6 +93,8 @@ inspect_users() {
     cat /var/lib/gridtui/users.json
     section edited_rules
     list_edited_user_rules
+    section uids
+    cut -d : -f 1,3 /etc/passwd
     section revoked
     cut -d ' ' -f 2 /var/lib/gridtui/leavers-keys | sort -u
     section locked

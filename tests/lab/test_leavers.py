@@ -91,3 +91,29 @@ def test_a_key_keeps_the_options_that_someone_has_set(lab, tmp_path):
         output, line = play(f"no-pty {key}")
         assert line == f"no-pty {key}" and "a key loses the options" in output
         assert play(key)[1] == key
+
+
+def test_an_undo_follows_what_people_have_done_to_the_accounts(lab, tmp_path):
+    keys = {name: public(keygen(tmp_path / name)).strip() for name in ("joe", "gus", "fay", "kim", "lee")}
+    restricted = f"restrict {keys['fay']}"
+    for name, line in (("joe", keys["joe"]), ("gus", "# none"), ("fay", restricted)):
+        own = f"mkdir ~/.ssh; echo {quote(line)} >~/.ssh/authorized_keys"
+        sh(lab, "node2", f"useradd -m {name}; runuser -u {name} -- sh -c {quote(own)}")
+
+    def read_keys(name):
+        return set(sh(lab, "node2", f"grep AAAA /home/{name}/.ssh/authorized_keys || true").splitlines())
+
+    with Program(tmp_path) as program:
+        people = json.dumps({"gridtui_users": {name: {"keys": [key]} for name, key in keys.items()}})
+        run = "-i", lab.inventory, "playbook", "run", "users", "-w", "node2", "-e", people
+        assert program.run(*run).status == 0
+        assert read_keys("fay") == {restricted}
+
+        sh(lab, "node2", "sed -i 1d /home/joe/.ssh/authorized_keys; sed -i '/^#/d' /home/gus/.ssh/authorized_keys")
+        sh(lab, "node2", "usermod -l kimberly kim; userdel -r lee; useradd -m lee")
+        undone = program.run(*run, "--undo")
+        assert undone.status == 1 and "renamed to kimberly" in undone.stdout + undone.stderr
+        assert [read_keys(name) for name in ("joe", "gus", "fay")] == [{keys["joe"]}, set(), {restricted}]
+        sh(lab, "node2", "id lee && usermod -l kim kimberly")
+        assert program.run(*run, "--undo").status == 0
+        sh(lab, "node2", "! id kim")

@@ -153,12 +153,18 @@ def test_an_undo_of_users_refuses_an_edited_sudo_rule_unless_it_is_the_logins():
 
 def test_an_undo_of_users_does_not_threaten_the_login():
     people = '{"people": {"me": {"created": true}, "bob": {"created": true}}}'
-    assert describe("undo users", {}, people=people).startswith("removes bob;")
+    assert describe("undo users", {}, people=people, uids="me:1\nbob:2").startswith("removes bob;")
+
+
+@pytest.mark.parametrize(("uids", "removes"), [("bob:2", True), ("bob:3", False), ("robert:2", False)])
+def test_an_undo_of_users_removes_only_the_account_that_it_has_created(uids, removes):
+    people = '{"people": {"bob": {"created": true, "uid": 2}}}'
+    assert ("removes bob" in describe("undo users", {}, people=people, uids=uids)) == removes
 
 
 def test_an_undo_of_users_names_the_groups_that_people_lose():
     people = '{"people": {"bob": {"joined": ["research"]}}}'
-    assert describe("undo users", {}, people=people).startswith("takes bob out of the group research")
+    assert describe("undo users", {}, people=people, uids="bob:2").startswith("takes bob out of the group research")
 
 
 def test_the_owners_automatic_conf_is_kept():

@@ -34,7 +34,8 @@ options:
 
 RECORD = "/var/lib/gridtui/users.json"
 """By name, what this module has changed: `created`, `joined` and `left` (groups), `keys`, `revoked`, the earlier `expiry` and `shell`,
-`locked`, `password`. `new_expiry`, `new_shell` and `new_password` (a digest of the hash) tell an undo whether someone has changed them since."""
+`locked`, `password`. `new_expiry`, `new_shell` and `new_password` (a digest of the hash) tell an undo whether someone has changed them since.
+`uid` tells it whether the name still means the same account. `inherited` has the listed keys that the account had before."""
 BEGIN, END = "# Keys from gridtui_users", "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
 LEAVERS_KEYS = "/var/lib/gridtui/leavers-keys"
@@ -205,6 +206,8 @@ class Person:
             self.create(wanted)
         if not self.is_admin:
             self.site.records[self.name] = self.record  # to notice when the name leaves the list
+            if self.account:
+                self.record.setdefault("uid", self.account.pw_uid)
         sshd = read_sshd(self.name)
         groups = set(wanted["groups"]) | {self.site.login_group}.intersection(sshd.get("allowgroups", ()))
         if wanted["sudo"] == "yes":
@@ -260,7 +263,7 @@ class Person:
             raise Problem(
                 f"not created, because root cannot write to /home; fix: create {home} on the file server, for the uid {uid}"
             )
-        self.change(f"create with the uid {uid}", add, created=True)
+        self.change(f"create with the uid {uid}", add, created=True, uid=uid)
 
     def set_groups(self, wanted, unwanted=()):
         joined, left = set(self.record.get("joined", ())), set(self.record.get("left", ()))
@@ -352,12 +355,13 @@ class Person:
         listed = set(map(find_blob, keys))
         gone = set(map(find_blob, dropped)).union(self.record.get("revoked", ())) - listed
         is_restoring = self.site.is_undo and not self.record.get("created")  # a kept home may get an account again
-        ours, others, is_inside = [], [], False
-        for line in lines:
-            if line in (BEGIN, END):
-                is_inside = line == BEGIN
-            else:
-                (ours if is_inside and find_blob(line) in listed | gone else others).append(line)
+        ours, others = split_key_lines(lines, listed | gone)
+        inherited = self.find_inherited(listed, others)
+        ours, others = self.reassign_lines(ours, others, inherited, is_restoring)
+        if is_restoring:
+            staying = gone.intersection(map(find_blob, others))
+            if staying:
+                self.note(f"keeps {count_keys(staying)} of the list, which someone else has installed too")
 
         def revise(line):
             plain = line[len(REVOKED) :] if line.startswith(REVOKED) else line
@@ -372,22 +376,42 @@ class Person:
             further += new
             if new != old:
                 self.write_keys(f"update {its_path}", its_path, its_owner, new)
-        revised, record = list(map(revise, others)), {"keys": keys, "revoked": sorted(gone)}
-        block = [self.choose_key_line(key, ours) for key in keys]
+        revised = list(map(revise, others))
+        record = {"keys": keys, "revoked": sorted(gone), "inherited": sorted(inherited)}
+        block = [self.choose_key_line(key, ours, revised) for key in keys]
         added = [line for line in block if line not in ours]
         removed = {find_blob(line) for line in ours if line not in block}
         removed |= gone.intersection(map(find_blob, others)) if not is_restoring else set()
-        if added or removed or revised != others:
+        new_lines = revised + [BEGIN, *block, END] * bool(block)
+        if added or removed or revised != others or (is_restoring and new_lines != lines):
             verbs = ("add", added), ("remove", removed)
-            what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some) or "restore revoked keys"
-            self.write_keys(what, path, owner, revised + [BEGIN, *block, END] * bool(block), **record)
+            what = " and ".join(f"{verb} {count_keys(some)}" for verb, some in verbs if some)
+            if not what:
+                what = "restore revoked keys" if revised != others else "keep its earlier keys"
+            self.write_keys(what, path, owner, new_lines, **record)
         self.record.update(record)  # with a shared home, another node has written the file
         return list(filter(find_blob, revised + further))
 
-    def choose_key_line(self, key, ours):
+    def find_inherited(self, listed, others):
+        """Return the keys that were among the other lines when the list first had them. An older record does not say when that was."""
+        recorded = set(map(find_blob, self.record.get("keys", ())))
+        new = listed - recorded if "inherited" in self.record else listed | recorded
+        return new.intersection(map(find_blob, others)).union(self.record.get("inherited", ()))
+
+    def reassign_lines(self, ours, others, inherited, is_restoring):
+        """Return our lines and the others by the record. People sort the file, and remove its comments and duplicates."""
+        strays = [line for line in others if line in self.record.get("keys", ()) and find_blob(line) not in inherited]
+        missing = inherited - set(map(find_blob, others)) if is_restoring else set()
+        only_copies = [line for line in ours if find_blob(line) in missing]
+        ours = [line for line in ours if line not in only_copies] + strays
+        others = [line for line in others if line not in strays] + only_copies
+        return ours, others
+
+    def choose_key_line(self, key, ours, others):
         """Return the line for a listed key. Options that someone has added by hand, such as `restrict`, stay unless the list has its own."""
         written = [key, *self.record.get("keys", ())]
-        for line in ours:
+        is_new = find_blob(key) not in map(find_blob, ours)
+        for line in others if is_new and not find_options(key) else ours:
             if line in written or find_blob(line) != find_blob(key) or find_options(line) in ("", find_options(key)):
                 continue
             if find_options(key):
@@ -490,6 +514,13 @@ class Person:
         if self.is_admin:
             self.note("stays as it is, because this playbook logs in with it")
             return
+        if (
+            self.account
+            and self.record.get("created")
+            and self.record.get("uid", self.account.pw_uid) != self.account.pw_uid
+        ):
+            self.note("stays, because it has another uid than the account that this playbook has created")
+            self.record["created"] = False
         if self.account and self.record.get("created") and list_processes(self.account.pw_uid):
             raise Problem(f"not removed, because it still runs programs; to end them: pkill -u {self.name}")
         if self.is_rule_edited():
@@ -505,7 +536,24 @@ class Person:
                 self.restore_expiry()
                 self.restore_shell()
                 self.remove_first_password()
+        else:
+            self.require_no_successor()
         self.site.records.pop(self.name)
+
+    def require_no_successor(self):
+        """An account that was renamed still has all that this playbook has given it."""
+        successor = look_up(pwd.getpwuid, self.record["uid"]) if "uid" in self.record else None
+        if not successor:
+            return
+        lines = []
+        for pattern in read_sshd(successor.pw_name)["authorizedkeysfile"]:
+            path, owner = locate_keys(successor, pattern)
+            lines += run("sh", "-c", READ_KEYS, "sh", path, account=owner).splitlines()
+        name = successor.pw_name
+        if set(map(find_blob, self.record.get("keys", ()))).intersection(map(find_blob, lines)):
+            fix = f"usermod -l {self.name} {name}, or remove the listed keys from that account"
+            raise Problem(f"not changed, because it has been renamed to {name}; fix: {fix}")
+        self.note(f"no longer exists; {name} has its uid, and stays as it is")
 
     def restore_expiry(self):
         if self.record.get("new_expiry", self.expiry) != self.expiry:
@@ -543,6 +591,21 @@ def find_blob(line):
     """Return the key itself, without options and comment, or ""."""
     match = re.match(r"(?!\s*#).*?(AAAA\S+)", line)
     return match.group(1) if match else ""
+
+
+def split_key_lines(lines, blobs):
+    """Return the lines with these keys in our block of authorized_keys, and all others."""
+    ours = []
+    others = []
+    is_inside = False
+    for line in lines:
+        if line in (BEGIN, END):
+            is_inside = line == BEGIN
+        elif is_inside and find_blob(line) in blobs:
+            ours.append(line)
+        else:
+            others.append(line)
+    return ours, others
 
 
 def find_options(line):
