@@ -455,15 +455,36 @@ async def wait_for_confirmation(
 async def confirm_or_roll_back(
     verb: str, nodes: Sequence[Node], changes: Sequence[str], access: GuardAccess, on_progress: PlaybookCallback | None
 ) -> dict[str, GuardResult]:
-    """`confirm` or `rollback` (newest first) all changes of a stored run. Return each node's worst result."""
+    """`confirm` or `rollback` (newest first) all changes of a stored run. Return each node's worst result.
+
+    A node on which a rollback fails keeps the earlier changes, because the later one may depend on them.
+    """
+    action = confirm if verb == "confirm" else rollback
     results: dict[str, GuardResult] = {}
     for change in reversed(changes) if verb == "rollback" else changes:
-        action = confirm if verb == "confirm" else rollback
         for name, result in (await action(nodes, change, access, on_progress=on_progress)).items():
-            before = results.get(name)
-            if before is None or before.status is GuardVerdict.UNCHANGED or unsettled({name: result}):
-                results[name] = result
+            results[name] = _combine(results[name], result) if name in results else result
+        if verb == "rollback":
+            nodes = [node for node in nodes if results[node.name].cause is None]
     return results
+
+
+_SEVERITY = (
+    GuardVerdict.UNCHANGED,
+    GuardVerdict.CONFIRMED,
+    GuardVerdict.ROLLED_BACK,
+    GuardVerdict.FAILED,
+    GuardVerdict.LOCKED_OUT,
+)
+
+
+def _combine(first: GuardResult, second: GuardResult) -> GuardResult:
+    """Return the worse of a node's results for two changes."""
+    worse = max(first, second, key=lambda result: _SEVERITY.index(result.status))
+    backups = ", ".join(result.backup for result in (first, second) if result.backup)
+    if first.status is GuardVerdict.ROLLED_BACK and second.status is GuardVerdict.FAILED:
+        worse = replace(worse, error=f"only a part of the run is rolled back: {worse.error}")
+    return replace(worse, backup=backups)
 
 
 def _unconfirmed_outcome(result: GuardResult) -> PlaybookOutcome:

@@ -159,6 +159,24 @@ async def test_a_rollback_that_ends_the_login_is_a_lockout(tmp_path: Path) -> No
     assert result.error.startswith("rolled back, but a new login fails")
 
 
+@pytest.mark.parametrize(
+    ("refused", "tried", "error"),
+    [("r2", ["r2"], "edited"), ("r1", ["r2", "r1"], "only a part of the run is rolled back: edited")],
+)
+async def test_a_refused_part_fails_the_rollback_of_a_run(tmp_path: Path, refused, tried, error) -> None:
+    async with serve_guard(tmp_path, lambda words, given: (int(refused in words), "", "edited")) as server:
+        results = await guard.confirm_or_roll_back("rollback", [server.node], ["r1", "r2"], server.access, None)
+    assert (results["n1"].status, results["n1"].error) == (GuardVerdict.FAILED, error)
+    assert [call[1] for call in server.calls if call[0] == "rollback"] == tried
+
+
+async def test_a_run_is_rolled_back_as_a_whole(tmp_path: Path) -> None:
+    async with serve_guard(tmp_path, lambda words, given: (4 if "r3" in words else 0, "", "")) as server:
+        results = await guard.confirm_or_roll_back("rollback", [server.node], ["r1", "r2", "r3"], server.access, None)
+    assert results["n1"].status is GuardVerdict.ROLLED_BACK
+    assert [call[1] for call in server.calls if call[0] == "rollback"] == ["r3", "r2", "r1"]
+
+
 async def test_a_rollback_names_its_backup(tmp_path: Path) -> None:
     async with serve_guard(tmp_path, lambda words, given: (0, "saved /var/b\nrolled-back r1\n", "")) as server:
         results = await guard.rollback([server.node], "r1", server.access)

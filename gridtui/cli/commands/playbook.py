@@ -316,6 +316,8 @@ async def _confirm_or_roll_back(
     announce_nodes(fleet, names, is_selected=bool(where or exclude))
     action = fleet.changes.confirm_playbook if verb == "confirm" else fleet.changes.rollback_playbook
     results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
+    if verb == "rollback" and stored.undo and {"firewall", "mesh"}.intersection(stored.playbooks):
+        output.note("an undo of firewall or mesh cannot be rolled back; run that playbook again")
     for result in results.values():
         if result.backup:
             output.note(f"{result.node}: the files that had changed since are saved in {result.backup}")
