@@ -491,6 +491,7 @@ def _list_warnings(removal: Removal) -> list[str]:
     warnings = [f"loses {protection}" for protection in removal.losses]
     if accounts := ", ".join(removal.removed_accounts):
         warnings.append(f"loses the account {accounts}; if its home has other files, they are kept as a backup")
+        warnings.append(f"leaves the files of {accounts} outside its home, such as mail, to whoever gets the same uid")
     with_key = [account.name for account in removal.accounts if account.has_key]
     if with_key:
         warnings.append(f"loses the dedicated key of {', '.join(with_key)}: your cron and watch can no longer log in")

@@ -201,7 +201,8 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
         losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
     if accounts := ", ".join(preview.removed_accounts):
         what = (
-            f"removes the account {accounts}, with its logins, cron jobs and services; the files in its home are kept"
+            f"removes the account {accounts}, with its logins, cron jobs and services; the files in its home are kept; "
+            "those that cannot move to a backup, and all outside the home, pass to whoever gets the same uid"
         )
         losses.append(PlaybookLoss(node.name, names, what))
     return losses + [PlaybookLoss(node.name, names, f"removes {what}", keep) for what, keep in preview.list_losses()]
