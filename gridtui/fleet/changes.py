@@ -292,7 +292,7 @@ class Changes:
     ) -> dict[str, GuardResult]:
         """Confirm a run's guarded changes through a new login to each node. `run` is an id or prefix; the default is the last run.
 
-        Raises SelectionError, StateError, or UsageError for an unknown or unguarded run.
+        Raises SelectionError, StateError, or UsageError for a run that is unknown, unguarded or on other nodes.
         """
         return await self._decide("confirm", run, where, exclude, password, on_progress)
 
@@ -326,6 +326,11 @@ class Changes:
         stored = artefacts.find_guarded(run)
         chosen = await self._selector.choose(where, exclude) if where or exclude else list(self._access.nodes)
         nodes = [self._access.nodes[name] for name in chosen if name in stored.nodes]
+        if not nodes:
+            raise UsageError(
+                f"run {stored.run} was on none of the selected nodes, so nothing was changed",
+                hint=f"find the run with `gridtui playbook runs`, and give its id to `playbook {verb}`",
+            )
         if password is None and self._access.ask_sudo:
             password = await self._access.find_sudo_password(nodes)
         if verb == "rollback":
@@ -334,7 +339,9 @@ class Changes:
             access = GuardAccess(self._access.settings.ssh, password, self._access.ask)
             results = await guard.confirm_or_roll_back(verb, nodes, stored.changes, access, on_progress)
             statuses.update((name, result.status) for name, result in results.items())
-            return results
+        for name in chosen if where else ():
+            results.setdefault(name, guard.GuardResult(name, guard.GuardVerdict.UNCHANGED, f"not in run {stored.run}"))
+        return results
 
     async def provision(
         self,

@@ -302,6 +302,9 @@ def test_a_rollback_locks_nobody_out_and_lets_nobody_in(site):
     own = "/etc/ssh/sshd_config.d/50-own.conf"
     run = "playbook", "run", "ssh", "-w", "node1", "--yes"
     site.run(*run)
+    for verb in ("confirm", "rollback"):
+        assert "on none of the selected nodes" in site.run("playbook", verb, "-w", "node2", status=2).stderr
+    assert "unchanged: node2: not in run" in site.run("playbook", "confirm", "-w", "node[1-2]").stdout
     sh(site.lab, "node1", f"echo 'AllowGroups staff' >{own}")
     assert "sshd's settings have changed since" in site.run("playbook", "rollback", status=1).stdout
     sh(site.lab, "node1", f"rm {own}; useradd fay")

@@ -224,6 +224,13 @@ def test_a_confirmed_change_is_not_rolled_back_in_other_surroundings(guard: Guar
     assert guard("rollback", "r1").returncode == 0
 
 
+def test_a_repeated_rollback_names_a_later_change(guard: Guard, tmp_path: Path) -> None:
+    guard.arm("r1", 600, f"path {tmp_path}/file")
+    guard("rollback", "r1")
+    guard.arm("r2", 600, f"path {tmp_path}/file")
+    assert "the later change r2" in guard("rollback", "r1").stderr
+
+
 def test_a_rollback_saves_the_edits_in_its_window(guard: Guard, tmp_path: Path) -> None:
     ours, theirs = tmp_path / "ours", tmp_path / "their file"
     theirs.write_text("old")
