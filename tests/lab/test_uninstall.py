@@ -308,6 +308,9 @@ def test_a_rollback_locks_nobody_out_and_lets_nobody_in(site):
     sh(site.lab, "node1", f"echo 'AllowGroups staff' >{own}")
     assert "sshd's settings have changed since" in site.run("playbook", "rollback", status=1).stdout
     sh(site.lab, "node1", f"rm {own}; useradd fay")
+    site.run("playbook", "rollback")
+    assert "ssh-login" in sh(site.lab, "node1", "id lab")
+    site.run(*run)
 
     site.run(*run, "-e", "ssh_users=[fay]")
     assert "ssh-login" in sh(site.lab, "node1", "id fay")
@@ -318,6 +321,19 @@ def test_a_rollback_locks_nobody_out_and_lets_nobody_in(site):
     sh(site.lab, "node1", "useradd gil")
     refused = site.run("playbook", "rollback", status=1)
     assert "the undo of ssh" in refused.stderr and "the accounts have changed since" in refused.stdout
+
+
+def test_a_rollback_of_the_firewall_breaks_no_service_or_file(site):
+    unit = "/run/systemd/system/own.service"
+    site.run("playbook", "run", "firewall", "-w", "node1", "--yes")
+    text = r"[Unit]\nRequires=gridtui-firewall.service\n[Service]\nExecStart=sleep 999\n"
+    sh(site.lab, "node1", f"printf '{text}' >{unit}; systemctl start own")
+    assert "the services that need the firewall have changed" in site.run("playbook", "rollback", status=1).stdout
+    sh(site.lab, "node1", f"systemctl stop own; rm {unit}; systemctl daemon-reload")
+    sh(site.lab, "node1", "echo 'include /etc/gridtui/firewall.nft' >/etc/own.nft")
+    assert "your own files that name the firewall have changed" in site.run("playbook", "rollback", status=1).stdout
+    sh(site.lab, "node1", "rm /etc/own.nft")
+    site.run("playbook", "rollback")
 
 
 def test_an_undo_of_users_leaves_a_person_whose_sudo_rule_has_been_edited(site):

@@ -27,6 +27,11 @@
     guard_checks: ["{{ guard_is_activated }}"]
     guard_watches:
       the firewall's rules or sshd's ports: sh {{ firewall_program }} state {{ firewall_table }}
+      the services that need the firewall: >-
+        systemctl show -p RequiredBy,RequisiteOf,BoundBy,ConsistsOf gridtui-firewall.service | tr ' =' '\n\n' | sort
+      your own files that name the firewall: >-
+        grep -rlIsF -D skip --exclude='*gridtui*' --exclude-dir=gridtui --exclude-dir=.git --exclude=.etckeeper
+        -e /etc/gridtui/firewall -e gridtui-firewall /etc | sort
     guard_before:
       - "[ ! -d /run/systemd/system ] || systemctl stop gridtui-firewall.service || true"
     guard_after:

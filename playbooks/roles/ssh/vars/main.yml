@@ -34,10 +34,11 @@ ssh_guard_paths: >-
 ssh_guard_saves:
   daemon: echo {{ ssh_daemon_script | b64encode }} | base64 -d
   hardened: grep -ls -e '^# Made by gridtui' -e '^# begin gridtui' {{ ssh_own_files[0] }} /etc/ssh/sshd_config || true
-# The new members leave the group only when sshd has its old settings again.
+# The new members leave the group only when sshd has its old settings again, and only if those are an earlier hardening.
+# Otherwise sshd ignores the group, and the node's own rules may rely on it by now.
 ssh_guard_after:
   - >-
-    . "$SAVED/daemon"; apply {{ ssh_plan.listener | quote }} || exit;
+    . "$SAVED/daemon"; apply {{ ssh_plan.listener | quote }} || exit; test -s "$SAVED/hardened" || exit 0;
     for user in {{ ssh_plan.joins | select | map('quote') | join(' ') }}; do gpasswd -d "$user" {{ ssh_group | quote }} || true; done
 ssh_guard_watches:
   sshd's settings: sshd -T; cat /etc/ssh/sshd_config.d/*.conf
