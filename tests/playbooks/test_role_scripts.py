@@ -254,6 +254,22 @@ def test_an_undo_removes_only_the_certificates_that_the_role_has_written(node: F
     assert list(ours.parent.iterdir()) == [theirs]
 
 
+def test_a_saved_home_leaves_the_owner_of_files_that_are_linked_elsewhere(node: FakeNode) -> None:
+    for tool in ("dirname", "find", "ls", "stat"):
+        (node.root / "bin" / tool).symlink_to(shutil.which(tool) or tool)
+    (node.root / "bin/install").unlink()
+    node.program("install", 'shift 7; mkdir -p "$1"')
+    node.program("chown", 'shift 2; for path; do echo "chown ${path##*/}"; done')
+    node.file("home/jobs/own")
+    (node.root / "elsewhere").hardlink_to(node.file("home/jobs/shared"))
+    functions = node.relocate((ROLES / "record/files/record.sh").read_text().partition("\nverb=$1")[0])
+    variables = {"CHECK": "0", "LOG": os.devnull, "home": f"{node.root}/home/jobs", "uid": str(os.getuid())}
+    output = subprocess.check_output(
+        ["sh", "-c", f"{functions}\nsave_home jobs"], env={"PATH": f"{node.root}/bin", **variables}, text=True
+    )
+    assert "chown own" in output and "chown shared" not in output
+
+
 def test_an_edit_stays_if_it_cannot_be_saved(node: FakeNode) -> None:
     path = record_file(node, "etc/a.conf", "mine")
     (node.root / "bin/cp").unlink()

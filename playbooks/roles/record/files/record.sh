@@ -520,7 +520,8 @@ save_home() {
             mv -T "$home" "$target.incomplete" &&
             mv -T "$target.incomplete" "$target"
     } 2>"$LOG" || die "cannot move $home to $saved, so the user $1 stays: $(tail -n 1 "$LOG")"
-    chown -hR "--from=$uid" 0:0 "$target"
+    # A file with another link may still be in use outside the home.
+    find "$target" -uid "$uid" \( -type d -o -links 1 \) -exec chown -h 0:0 {} +
     echo "note: the files of $1 were moved from $home to $target; only root can read them"
 }
 
