@@ -490,7 +490,8 @@ def _describe_packages(removal: Removal) -> str:
 def _list_warnings(removal: Removal) -> list[str]:
     warnings = [f"loses {protection}" for protection in removal.losses]
     if accounts := ", ".join(removal.removed_accounts):
-        warnings.append(f"loses the account {accounts}; if its home has other files, they are kept as a backup")
+        backup = "if its home has other files, they are kept as a backup"
+        warnings.append(f"loses the account {accounts}, and its cron jobs and services stop; {backup}")
         warnings.append(f"leaves the files of {accounts} outside its home, such as mail, to whoever gets the same uid")
     with_key = [account.name for account in removal.accounts if account.has_key]
     if with_key:

@@ -201,8 +201,9 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
         losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
     if accounts := ", ".join(preview.removed_accounts):
         what = (
-            f"removes the account {accounts}, with its logins, cron jobs and services; the files in its home are kept; "
-            "those that cannot move to a backup, and all outside the home, pass to whoever gets the same uid"
+            f"removes the account {accounts}; its logins, cron jobs and services stop; "
+            "the files in its home move to /var/backups/gridtui, or to gridtui-backups beside the home; "
+            "those that cannot move, and all outside the home, pass to whoever gets the same uid"
         )
         losses.append(PlaybookLoss(node.name, names, what))
     return losses + [PlaybookLoss(node.name, names, f"removes {what}", keep) for what, keep in preview.list_losses()]
@@ -411,7 +412,11 @@ def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, st
         name for name, record in records.items() if record.get("created") and record.get("uid") in (None, uids[name])
     ]
     if created:
-        yield f"removes {', '.join(created)}; their homes stay, and pass to whoever gets the same uid", keep
+        homes = "their homes stay, and pass to whoever gets the same uid"
+        yield f"removes {', '.join(created)}; their cron jobs and services stop; {homes}", keep
+    busy = [name for name in created if str(uids[name]) in facts["busy_uids"].split()]
+    if busy:
+        yield f"will fail for {', '.join(busy)}, unless their programs end first; it goes on with the others", ""
     leavers = [name for name in facts["locked"].split() if records.get(name, {}).get("expiry", 1) != 1]
     if leavers := [name for name in leavers if name not in created]:
         yield f"unlocks {', '.join(leavers)}", keep
@@ -426,8 +431,12 @@ def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, st
     with_password = [name for name, record in others.items() if "new_password" in record]
     if with_password:
         yield f"removes the first password of {', '.join(with_password)}, unless they have changed it", keep
+    with_keys = [name for name, record in others.items() if record.get("keys")]
+    if with_keys:
+        names = ", ".join(with_keys)
+        yield f"removes the keys that it has added for {names}, which locks out anyone who has no other way in", keep
     if others:
-        yield f"restores the earlier keys and rights of {', '.join(others)}", keep
+        yield f"restores the earlier rights of {', '.join(others)}, and any keys that it has revoked", keep
 
 
 # ---- reboot

@@ -95,6 +95,8 @@ inspect_users() {
     list_edited_user_rules
     section uids
     cut -d : -f 1,3 /etc/passwd
+    section busy_uids
+    grep -hE '^(State|Uid):' /proc/[0-9]*/status | awk '$1 == "State:" { state = $2 } $1 == "Uid:" && state != "Z" { print $2 }' | sort -u
     section revoked
     cut -d ' ' -f 2 /var/lib/gridtui/leavers-keys | sort -u
     section locked

@@ -167,6 +167,19 @@ def test_an_undo_of_users_names_the_groups_that_people_lose():
     assert describe("undo users", {}, people=people, uids="bob:2").startswith("takes bob out of the group research")
 
 
+@pytest.mark.parametrize(("keys", "warns"), [('["ssh-ed25519 AAAA"]', True), ("[]", False)])
+def test_an_undo_of_users_warns_that_it_may_remove_the_last_key(keys, warns):
+    people = '{"people": {"bob": {"keys": KEYS}}}'.replace("KEYS", keys)
+    assert ("added for bob, which locks out" in describe("undo users", {}, people=people, uids="bob:2")) == warns
+
+
+@pytest.mark.parametrize(("busy_uids", "warns"), [("0\n2", True), ("0\n22", False)])
+def test_an_undo_of_users_says_first_whom_it_cannot_remove(busy_uids, warns):
+    people = '{"people": {"bob": {"created": true}}}'
+    found = describe("undo users", {}, people=people, uids="bob:2", busy_uids=busy_uids)
+    assert ("will fail for bob" in found) == warns
+
+
 def test_the_owners_automatic_conf_is_kept():
     merge = runpy.run_path(str(shipped() / "roles/updates/filter_plugins/gridtui_updates.py"))["merge_automatic"]
     owner = "[commands]\napply_updates = no\n# mine\n[emitters]\nemit_via = email\n[base]\nexclude = kernel*,\n  zfs"
