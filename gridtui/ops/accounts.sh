@@ -18,7 +18,13 @@ list_keys() { # NAME UID HOME
         # Root cannot read a home on NFS.
         if [ "$is_root" ]; then as="timeout 5 setpriv --reuid=$2 --regid=$(id -g "$1") --clear-groups"; else as='timeout 5'; fi
         $as true || as='timeout 5'
-        case $($as ls -L "$file" 2>&1) in "$file") ;; *'No such'* | *'Not a dir'*) continue ;; *) echo hidden && continue ;; esac
+        case $($as ls -L "$file" 2>&1) in
+            *'No such'* | *'Not a dir'*) continue ;;
+        esac
+        if ! $as test -r "$file"; then
+            echo hidden
+            continue
+        fi
         $as awk -v now="$(unset TZ && date +%Y%m%d%H%M%S)" '!(match($0, /expiry-time="[0-9]+/) && substr($0, RSTART + 13, RLENGTH - 13) < now "")' "$file" |
             ssh-keygen -lf - | sed 's/^/key /; 200q'
         for path in "$file" "${file%/*}" "$3"; do

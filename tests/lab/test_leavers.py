@@ -117,3 +117,17 @@ def test_an_undo_follows_what_people_have_done_to_the_accounts(lab, tmp_path):
         sh(lab, "node2", "id lee && usermod -l kim kimberly")
         assert program.run(*run, "--undo").status == 0
         sh(lab, "node2", "! id kim")
+
+
+def test_keys_that_the_login_cannot_read_are_unknown(lab, tmp_path):
+    sh(
+        lab,
+        "node2",
+        "useradd -m dora; chmod 755 /home/dora; install -D -m 600 /dev/null /home/dora/.ssh/authorized_keys",
+    )
+    with Program(tmp_path) as program:
+        inventory = program.inventory(lab.inventory_as("grid"))
+        done = program.run("-i", inventory, "users", "-w", "node2", "--json")
+    accounts = {account["name"]: account for account in done.json["nodes"][0]["accounts"]}
+    assert accounts["dora"]["keys"] is None
+    assert accounts["grid"]["keys"]
