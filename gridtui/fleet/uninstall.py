@@ -94,6 +94,8 @@ class Removal:
     grid_user: str = ""
     """The account that `base` has set up for jobs."""
     shared_homes: tuple[str, ...] = ()
+    removed_homes: tuple[str, ...] = ()
+    """The paths, for the accounts that go with `base`."""
     keeps: tuple[str, ...] = ()
     """What stays on purpose, in words."""
     left: tuple[str, ...] = ()
@@ -456,7 +458,14 @@ async def _add_undo(node: NodeHandle, removal: Removal) -> Removal:
     if groups := ", ".join(preview.kept_groups):
         keeps.append(f"the group {groups} with its members, because the node's own rules or files use it")
     losses = [f"{what}; to keep it, {remedy}" if remedy else what for what, remedy in preview.list_losses()]
-    return replace(removal, packages=preview.removed_packages, own_losses=tuple(losses), keeps=tuple(keeps))
+    homes = [home for name, home in preview.removed_accounts.items() if name in removal.removed_accounts]
+    return replace(
+        removal,
+        packages=preview.removed_packages,
+        own_losses=tuple(losses),
+        removed_homes=tuple(homes),
+        keeps=tuple(keeps),
+    )
 
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:
@@ -490,9 +499,10 @@ def _describe_packages(removal: Removal) -> str:
 def _list_warnings(removal: Removal) -> list[str]:
     warnings = [f"loses {protection}" for protection in removal.losses]
     if accounts := ", ".join(removal.removed_accounts):
-        backup = "if its home has other files, they are kept as a backup"
-        warnings.append(f"loses the account {accounts}, and its cron jobs and services stop; {backup}")
+        warnings.append(f"loses the account {accounts}, and its cron jobs and services stop")
         warnings.append(f"leaves the files of {accounts} outside its home, such as mail, to whoever gets the same uid")
+    if homes := ", ".join(removal.removed_homes):
+        warnings.append(f"loses {homes}; anyone's files there move to a backup that only root can read")
     with_key = [account.name for account in removal.accounts if account.has_key]
     if with_key:
         warnings.append(f"loses the dedicated key of {', '.join(with_key)}: your cron and watch can no longer log in")

@@ -199,10 +199,10 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
     if packages := ", ".join(preview.removed_packages):
         what = f"removes the packages {packages}, with their data and logs"
         losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
-    if accounts := ", ".join(preview.removed_accounts):
+    for account, home in preview.removed_accounts.items():
         what = (
-            f"removes the account {accounts}; its logins, cron jobs and services stop; "
-            "the files in its home move to /var/backups/gridtui, or to gridtui-backups beside the home; "
+            f"removes the account {account}; its logins, cron jobs and services stop; "
+            f"anyone's files in {home} move to /var/backups/gridtui, or to gridtui-backups beside that home; "
             "those that cannot move, and all outside the home, pass to whoever gets the same uid"
         )
         losses.append(PlaybookLoss(node.name, names, what))

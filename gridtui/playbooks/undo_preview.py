@@ -108,7 +108,8 @@ class UndoPreview:
     kept_groups: tuple[str, ...]
     left_groups: tuple[str, ...]
     """Those that lose the members whom a playbook has added, each as `NAME (MEMBERS)`."""
-    removed_accounts: tuple[str, ...]
+    removed_accounts: Mapping[str, str]
+    """Their homes, by name."""
     keyless_accounts: tuple[str, ...]
     """Those that stay, but lose the keys that `base` has added."""
     firewall_copies: tuple[str, ...]
@@ -164,12 +165,20 @@ def parse_preview(output: str) -> UndoPreview:
         unit_additions=tuple(reply["unit_addition"]),
         kept_groups=tuple(reply["group"]),
         left_groups=tuple(reply["left_group"]),
-        removed_accounts=tuple(reply["account"]),
+        removed_accounts=_parse_accounts(reply["account"]),
         keyless_accounts=tuple(reply["keyless"]),
         firewall_copies=tuple(reply["firewall_copy"]),
         login_changes=_compare_logins(_parse_settings(reply["sshd_now"]), _parse_settings(reply["sshd_after"])),
         refusal="; ".join(reply["refusal"]),
     )
+
+
+def _parse_accounts(lines: Sequence[str]) -> dict[str, str]:
+    homes = {}
+    for line in lines:
+        name, _, home = line.partition(":")
+        homes[name] = home
+    return homes
 
 
 def _parse_settings(lines: Sequence[str]) -> _Settings:

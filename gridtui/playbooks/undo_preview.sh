@@ -32,19 +32,21 @@ list_groups() { # playbooks
     done
 }
 
+find_home() { # account
+    getent passwd "$1" | cut -d : -f 6
+}
+
 # Prints whether each of the playbooks' accounts goes, or only loses the keys that `base` has added.
 list_accounts() { # playbooks
     local account
-    local home
     read_records manages "$@" | sed -n 's/^user //p' | leave_out "$(read_records users "$@")" | while read -r account; do
-        home=$(getent passwd "$account" | cut -d : -f 6)
-        if timeout 5 grep -qsx '# begin gridtui' "$home/.ssh/authorized_keys"; then
+        if timeout 5 grep -qsx '# begin gridtui' "$(find_home "$account")/.ssh/authorized_keys"; then
             echo "keyless $account"
         fi
     done
     read_records users "$@" | while read -r account; do
         if id -u -- "$account" >/dev/null 2>&1; then
-            echo "account $account"
+            echo "account $account:$(find_home "$account")"
         fi
     done
 }
