@@ -240,7 +240,7 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     warnings = site.run(*undo, "--dry-run").stderr
     assert "removes the packages chrony" in warnings
     assert "removes the members of the group ssh-login (ada, grid, lab)" in warnings
-    assert "removes the account grid" in warnings
+    assert "removes the account grid" in warnings and "files in /home/grid move" in warnings
     assert "edits" not in warnings and "lock out" not in warnings
 
     sh(site.lab, "node1", f"echo 'AuthorizedKeysFile .ssh/authorized_keys /etc/keys/%u' >>{dropin}")
@@ -270,6 +270,22 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     sh(site.lab, "node1", "test -s /srv/linked; grep older /var/backups/gridtui/base-*/etc/logrotate.d/*")
     assert sh(site.lab, "node1", "stat -c %G /srv/shared") == "ssh-login\n"
     assert sh(site.lab, "node1", "cat /proc/sys/net/ipv4/conf/all/send_redirects") == "0\n"
+
+
+def test_an_undo_keeps_older_data_of_a_package_and_the_cron_that_people_use(site):
+    sh(site.lab, "node1", "apt-get -qq install chrony; echo old >/var/lib/chrony/own; apt-get -qq remove chrony")
+    packages = '{"base_time_packages": ["chrony"], "base_extra_packages": ["cron", "logrotate"]}'
+    site.run("playbook", "run", "base", "-w", "node1", "--yes", "-e", packages)
+    undo = "playbook", "run", "base", "--undo", "-w", "node1", "--yes"
+    assert " cron," in site.run(*undo, "--dry-run").stderr
+    sh(site.lab, "node1", "echo '@daily true' | crontab -u ada -")
+    assert "loses /home/grid;" in site.run("uninstall", "node1", "--dry-run").stdout
+    site.run(*undo)
+    states = sh(site.lab, "node1", "dpkg-query -W -f '${Package}:${db:Status-Status} '").split()
+    assert {"chrony:config-files", "cron:installed"} <= set(states)
+    assert not [state for state in states if state.startswith("logrotate:")]
+    assert sh(site.lab, "node1", "cat /var/lib/chrony/own") == "old\n"
+    sh(site.lab, "node1", "crontab -u ada -r; apt-get -qq purge chrony cron")
 
 
 def test_a_second_run_warns_of_edits_and_saves_them(site):

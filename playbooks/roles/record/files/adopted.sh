@@ -39,10 +39,19 @@ has_apt() {
     command -v apt-get >/dev/null && command -v dpkg-query >/dev/null
 }
 
-# The packages that only came with a role's, and that a person has then asked apt for. Also nftables, if it loads the node's own firewall.
+# True if cron has a job that is neither a package's nor ours.
+has_own_cron_jobs() {
+    ! find /var/spool/cron/crontabs /etc/cron.* -type f ! -name '*gridtui*' -print0 | xargs -0 -r dpkg-query -S >/dev/null
+} 2>/dev/null
+
+# The packages that only came with a role's, and that a person has then asked apt for.
+# Also nftables, if it loads the node's own firewall, and cron, if it runs people's jobs.
 list_adopted_packages() {
     if systemctl is-enabled --quiet nftables.service 2>/dev/null; then
         echo nftables
+    fi
+    if has_apt && has_own_cron_jobs; then
+        echo cron
     fi
     if has_apt; then
         apt-mark showmanual | leave_out "$(cat "$RECORDS"/*/wanted "$RECORDS"/*/inherited 2>/dev/null)"

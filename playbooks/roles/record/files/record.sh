@@ -15,7 +15,7 @@
 # In /var/lib/gridtui/record/ROLE: `wanted` (requested packages), `packages` (installed by the role, with dependencies),
 # `files` (kept|absent PATH) with their copies below `copies`, `units` (UNIT ENABLED ACTIVE), `users`, `groups` (created by the role),
 # `members` (whom the role has added to GROUP), `checksums` (of the files that the role has written),
-# `inherited` (requested by a role that is undone, and still needed),
+# `inherited` (requested by a role that is undone, and still needed), `residual` (packages whose data was there before them),
 # `manages` (KIND WORD: all that the last `keep` named, from which gridtui reads the role's state).
 set -u
 umask 077
@@ -56,6 +56,13 @@ list_packages() {
     esac | sort -u
 }
 
+# Those that someone has removed, but not purged: their configuration and data are still there.
+list_residual_packages() {
+    if [ "$MANAGER" = apt ]; then
+        dpkg-query -W -f '${db:Status-Status} ${Package}\n' | sed -n 's/^config-files //p'
+    fi
+}
+
 refresh() { [ "$MANAGER" = rpm ] || apt-get -q -o "DPkg::Lock::Timeout=$LOCK" update >"$LOG" 2>&1; }
 
 fresh() {
@@ -90,10 +97,24 @@ run_dpkg() { # retries while another process holds the lock
     done
 }
 
+# Purges the packages, but only removes those whose configuration and data were there before the role.
+purge_packages() {
+    purged=$(printf '%s\n' "$@" | leave_out "$(read_records residual "$ROLE")")
+    if [ "$purged" != "$(printf '%s\n' "$@")" ]; then
+        run_dpkg --remove "$@" # all at once, because they depend on each other
+    fi
+    if [ -n "$purged" ]; then
+        # shellcheck disable=SC2086 # one word for each package
+        unlink_configuration $purged
+        # shellcheck disable=SC2086
+        run_dpkg --purge $purged
+    fi
+}
+
 # Removes the packages that nothing else depends on, dependants first.
 remove_packages() {
     case $MANAGER in
-        apt) run_dpkg --purge "$@" ;;
+        apt) purge_packages "$@" ;;
         rpm)
             again=1
             while [ $again = 1 ]; do
@@ -145,6 +166,7 @@ keep_packages() {
     echo "installed$missing"
     [ "$CHECK" = 0 ] || return 0
     list_packages >"$record/before" || die "cannot write to $record"
+    list_residual_packages | merge residual || die "cannot write to $record"
     # shellcheck disable=SC2086
     install_packages $missing || { refresh; install_packages $missing; } || {
         status=$(grep -E '^(E:|Error|dpkg: error)' "$LOG" | head -n 1)
@@ -389,7 +411,6 @@ find_heir() {
 
 # If someone has replaced a configuration file with a link, dpkg's purge would delete the link's target.
 unlink_configuration() { # packages
-    [ "$MANAGER" = apt ] || return 0
     list_conffiles "$@" | while read -r path; do
         if [ -L "$path" ]; then
             rm -f "$path"
@@ -411,14 +432,13 @@ undo_packages() { # the removable ones
     [ "$CHECK" = 0 ] || return 0
     if [ -n "$1" ]; then
         # shellcheck disable=SC2086
-        unlink_configuration $1
-        # shellcheck disable=SC2086
         remove_packages $1
         undo_files # again: a service may have written a file while it stopped, and a purge may have deleted an original
     fi
     [ -n "$heir" ] || return 0
     list_packages | comm -12 - "$record/packages" | hand_over "$heir" packages
     cat "$record/wanted" "$record/inherited" 2>/dev/null | grep -xF -f "$heir/packages" | hand_over "$heir" inherited
+    read_records residual "$ROLE" | grep -xF -f "$heir/packages" | hand_over "$heir" residual
 }
 
 undo_users() {
