@@ -272,20 +272,39 @@ def test_a_plain_undo_warns_of_edits_and_saves_them(site):
     assert sh(site.lab, "node1", "cat /proc/sys/net/ipv4/conf/all/send_redirects") == "0\n"
 
 
-def test_an_undo_keeps_older_data_of_a_package_and_the_cron_that_people_use(site):
+def test_an_undo_keeps_extra_packages_and_older_data(site):
     sh(site.lab, "node1", "apt-get -qq install chrony; echo old >/var/lib/chrony/own; apt-get -qq remove chrony")
-    packages = '{"base_time_packages": ["chrony"], "base_extra_packages": ["cron", "logrotate"]}'
-    site.run("playbook", "run", "base", "-w", "node1", "--yes", "-e", packages)
-    undo = "playbook", "run", "base", "--undo", "-w", "node1", "--yes"
-    assert " cron," in site.run(*undo, "--dry-run").stderr
-    sh(site.lab, "node1", "echo '@daily true' | crontab -u ada -")
-    assert "loses /home/grid;" in site.run("uninstall", "node1", "--dry-run").stdout
-    site.run(*undo)
-    states = sh(site.lab, "node1", "dpkg-query -W -f '${Package}:${db:Status-Status} '").split()
-    assert {"chrony:config-files", "cron:installed"} <= set(states)
-    assert not [state for state in states if state.startswith("logrotate:")]
+    packages = '{"base_time_packages": ["chrony"], "base_extra_packages": ["ksh93u+m"]}'
+    site.run("playbook", "run", "base", "updates", "-w", "node1", "--yes", "-e", packages)
+    plan = site.run("uninstall", "node1", "--dry-run").stdout
+    assert "loses /home/grid;" in plan
+    assert "ksh93u+m" in plan.partition("keeps the packages")[2]
+
+    undone = site.run("playbook", "run", "base", "updates", "--undo", "-w", "node1", "--yes")
+    assert "may rely on them: ksh93u+m" in undone.stdout + undone.stderr
+    assert {"chrony:config-files", "ksh93u+m:installed"} <= list_package_states(site)
     assert sh(site.lab, "node1", "cat /var/lib/chrony/own") == "old\n"
-    sh(site.lab, "node1", "crontab -u ada -r; apt-get -qq purge chrony cron")
+    sh(site.lab, "node1", "apt-get -qq purge chrony ksh93u+m")
+
+
+def test_an_undo_reports_a_failed_removal_and_empties_no_mount(site):
+    script = "/var/lib/dpkg/info/chrony.prerm"
+    site.run("playbook", "run", "base", "-w", "node1", "--yes", "-e", '{"base_time_packages": ["chrony"]}')
+    undo = "playbook", "run", "base", "--undo", "-w", "node1", "--yes"
+    sh(site.lab, "node1", f"sed -i '1a exit 1' {script}")
+    failed = site.run(*undo, status=1)
+    assert "cannot remove the packages: dpkg: error processing package chrony" in failed.stdout + failed.stderr
+
+    sh(site.lab, "node1", f"sed -i 2d {script}; mkdir /srv/archive /var/lib/chrony/archive; touch /srv/archive/own")
+    sh(site.lab, "node1", "mount --bind /srv/archive /var/lib/chrony/archive")
+    site.run(*undo)
+    assert "chrony:config-files" in list_package_states(site)
+    sh(site.lab, "node1", "test -f /srv/archive/own; umount /var/lib/chrony/archive; rmdir /var/lib/chrony/archive")
+    sh(site.lab, "node1", "apt-get -qq purge chrony")
+
+
+def list_package_states(site):
+    return set(sh(site.lab, "node1", "dpkg-query -W -f '${Package}:${db:Status-Status} '").split())
 
 
 def test_a_second_run_warns_of_edits_and_saves_them(site):

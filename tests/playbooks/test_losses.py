@@ -4,11 +4,13 @@ import runpy
 import subprocess
 
 import pytest
+import yaml
 
 from gridtui.errors import UsageError
 from gridtui.model import Node
 from gridtui.playbooks.catalogue import shipped
 from gridtui.playbooks.losses import build_script, find_losses
+from gridtui.playbooks.undo_preview import read_shared_functions
 
 SSHD = """passwordauthentication yes
 kbdinteractiveauthentication no
@@ -178,6 +180,12 @@ def test_an_undo_of_users_says_first_whom_it_cannot_remove(busy_uids, warns):
     people = '{"people": {"bob": {"created": true}}}'
     found = describe("undo users", {}, people=people, uids="bob:2", busy_uids=busy_uids)
     assert ("will fail for bob" in found) == warns
+
+
+def test_only_the_default_packages_of_base_count_as_ours():
+    defaults = yaml.safe_load((shipped() / "roles/base/defaults/main.yml").read_text())
+    names = "|".join(defaults["base_packages"] + defaults["base_time_packages"]).split("|")
+    assert f"BASE_PACKAGES='{' '.join(names)}'" in read_shared_functions()
 
 
 def test_the_owners_automatic_conf_is_kept():

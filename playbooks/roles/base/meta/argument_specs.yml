@@ -27,7 +27,7 @@ argument_specs:
         type: list
         elements: str
       base_extra_packages:
-        description: Additional packages, by the distribution's names.
+        description: Additional packages, by the distribution's names. An undo keeps them.
         type: list
         elements: str
       base_time_packages:

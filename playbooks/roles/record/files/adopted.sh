@@ -4,6 +4,8 @@
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 RECORDS=/var/lib/gridtui/record
 WRITE_SECONDS=20
+# Those that the role `base` installs by default.
+BASE_PACKAGES='nftables python3 rsync sudo iproute2 iproute procps procps-ng chrony systemd-timesyncd ntpsec ntp openntpd'
 
 read_records() { # file name, roles
     local name="$1"
@@ -39,19 +41,18 @@ has_apt() {
     command -v apt-get >/dev/null && command -v dpkg-query >/dev/null
 }
 
-# True if cron has a job that is neither a package's nor ours.
-has_own_cron_jobs() {
-    ! find /var/spool/cron/crontabs /etc/cron.* -type f ! -name '*gridtui*' -print0 | xargs -0 -r dpkg-query -S >/dev/null
-} 2>/dev/null
+# The packages that people have added to the lists of `base`. We cannot tell what relies on them: one may be
+# a login shell, a module of PAM, or a database.
+list_extra_packages() {
+    read_records wanted base | leave_out "$(echo "$BASE_PACKAGES" | tr ' ' '\n')"
+}
 
-# The packages that only came with a role's, and that a person has then asked apt for.
-# Also nftables, if it loads the node's own firewall, and cron, if it runs people's jobs.
+# The extra packages, and those that only came with a role's and that a person has then asked apt for.
+# Also nftables, if it loads the node's own firewall.
 list_adopted_packages() {
+    list_extra_packages
     if systemctl is-enabled --quiet nftables.service 2>/dev/null; then
         echo nftables
-    fi
-    if has_apt && has_own_cron_jobs; then
-        echo cron
     fi
     if has_apt; then
         apt-mark showmanual | leave_out "$(cat "$RECORDS"/*/wanted "$RECORDS"/*/inherited 2>/dev/null)"

@@ -91,20 +91,41 @@ configure() {
 
 run_dpkg() { # retries while another process holds the lock
     waited=0
-    until dpkg "$@" >"$LOG" 2>&1 </dev/null || ! grep -q ' lock' "$LOG" || [ $waited -ge "$LOCK" ]; do
+    until dpkg "$@" >"$LOG" 2>&1 </dev/null; do
+        if ! grep -q ' lock' "$LOG" || [ $waited -ge "$LOCK" ]; then
+            return 1
+        fi
         sleep 2
         waited=$((waited + 2))
     done
 }
 
-# Purges the packages, but only removes those whose configuration and data were there before the role.
+# Prints the packages that have a file system mounted in a directory of theirs, such as /var/log/NAME. A purge may empty it.
+list_packages_with_mounts() { # packages
+    directories=$(cut -d ' ' -f 2 /proc/mounts | grep -oE '^/var/[^/]+/[^/]+' | sort -u)
+    [ -n "$directories" ] || return 0
+    for package; do
+        if { dpkg-query -L "$package"; dpkg-query --control-show "$package" postrm; } | grep -qwF -e "$directories"; then
+            echo "$package"
+        fi
+    done
+} 2>/dev/null
+
+# Purges the packages, but only removes those whose data may not be theirs.
 purge_packages() {
-    purged=$(printf '%s\n' "$@" | leave_out "$(read_records residual "$ROLE")")
-    if [ "$purged" != "$(printf '%s\n' "$@")" ]; then
-        run_dpkg --remove "$@" # all at once, because they depend on each other
+    spared=$(
+        read_records residual "$ROLE"
+        list_packages_with_mounts "$@"
+    )
+    purged=$(printf '%s\n' "$@" | leave_out "$spared")
+    spared=$(printf '%s\n' "$@" | leave_out "$purged")
+    if [ -n "$spared" ]; then
+        run_dpkg --remove "$@" || return # all at once, because they depend on each other
+        # shellcheck disable=SC2086 # one word for each package
+        echo 'note: the configuration and data of these packages stay, because they are older or mounted:' $spared
     fi
     if [ -n "$purged" ]; then
-        # shellcheck disable=SC2086 # one word for each package
+        # shellcheck disable=SC2086
         unlink_configuration $purged
         # shellcheck disable=SC2086
         run_dpkg --purge $purged
@@ -121,6 +142,7 @@ remove_packages() {
                 again=0
                 for name; do rpm -q "$name" >/dev/null 2>&1 && rpm -e "$name" >"$LOG" 2>&1 && again=1; done
             done
+            return 0 # rpm refuses those that are still needed
             ;;
     esac
 }
@@ -422,21 +444,28 @@ unlink_configuration() { # packages
 undo_packages() { # the removable ones
     [ -s "$record/packages" ] && [ "$PACKAGES" = 1 ] || return 0
     heir=$(find_heir)
-    needed=$(list_needed_packages "$1" "$ROLE")
+    extra=$(list_extra_packages | grep -xF -f "$record/packages")
+    needed=$(list_needed_packages "$1" "$ROLE" | leave_out "$extra")
     # shellcheck disable=SC2086 # one word for each package
     [ -z "$1" ] || echo removed packages $1
+    if [ -n "$extra" ]; then
+        # shellcheck disable=SC2086
+        echo 'note: your extra packages stay, because people may rely on them:' $extra
+    fi
     if [ -n "$needed" ] && [ -z "$heir" ]; then
         # shellcheck disable=SC2086
         echo 'note: people or other packages need these packages, so they stay:' $needed
     fi
     [ "$CHECK" = 0 ] || return 0
     if [ -n "$1" ]; then
+        failure=''
         # shellcheck disable=SC2086
-        remove_packages $1
+        remove_packages $1 || failure="cannot remove the packages: $(grep -m 1 -A 1 '^dpkg: ' "$LOG" | tr -s '\n ' ' ')"
         undo_files # again: a service may have written a file while it stopped, and a purge may have deleted an original
+        [ -z "$failure" ] || die "${failure% }; fix: repair that, or set gridtui_remove_packages: false"
     fi
     [ -n "$heir" ] || return 0
-    list_packages | comm -12 - "$record/packages" | hand_over "$heir" packages
+    list_packages | comm -12 - "$record/packages" | leave_out "$extra" | hand_over "$heir" packages
     cat "$record/wanted" "$record/inherited" 2>/dev/null | grep -xF -f "$heir/packages" | hand_over "$heir" inherited
     read_records residual "$ROLE" | grep -xF -f "$heir/packages" | hand_over "$heir" residual
 }
