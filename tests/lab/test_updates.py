@@ -120,6 +120,32 @@ def firmware(lab: Lab) -> Iterator[Firmware]:
         yield firmware
 
 
+def test_own_settings_that_win_are_named(lab: Lab, tmp_path: Path) -> None:
+    own = "/etc/apt/apt.conf.d/99own"
+
+    def run_with(text: str, path: str = own) -> tuple[int, str]:
+        sh(lab, f"echo '{text}' >{path}", "node2")
+        done = program.run("-i", lab.inventory, "playbook", "run", "updates", "-w", "node2", "--yes")
+        sh(lab, f"rm {path}", "node2")
+        return done.status, done.stdout + done.stderr
+
+    with Program(tmp_path) as program:
+        status, output = run_with('APT { Periodic { Enable "0"; }; };')
+        assert status == 1 and f"because {own} turns off APT::Periodic::Enable" in output
+        sh(lab, "test ! -e /var/lib/gridtui/record/updates", "node2")
+
+        for ignored in ("/etc/apt/apt.conf.d/10own", f"{own}.bak"):
+            status, output = run_with('APT::Periodic::Enable "0";', ignored)
+            assert status == 0 and "overrides" not in output
+
+        status, output = run_with('APT::Periodic::Unattended-Upgrade "0";', "/etc/apt/apt.conf")
+        assert status == 1 and "because /etc/apt/apt.conf turns off APT::Periodic::Unattended-Upgrade" in output
+
+        status, output = run_with("#clear Unattended-Upgrade::Package-Blacklist;")
+        assert status == 0 and f"{own} overrides this playbook's Unattended-Upgrade::Package-Blacklist" in output
+    play(lab, "updates", hosts="node2", gridtui_undo=True)
+
+
 def test_a_package_that_stays_after_the_undo_upgrades_nothing(lab: Lab) -> None:
     play(lab, "updates", hosts="node1")
     play(lab, "updates", hosts="node1", gridtui_undo=True, gridtui_remove_packages=False)

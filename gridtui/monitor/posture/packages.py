@@ -89,7 +89,9 @@ def _apt_automatic(rows: list[bytes]) -> AutomaticUpdates:
     off = (b"0", b"no", b"false")
     if b"program" not in rows:
         return AutomaticUpdates(False, "unattended-upgrades is not installed")
-    if values.get("Enable", b"1") in off or values.get("Unattended-Upgrade", b"0") in off:
+    if values.get("Enable", b"1") in off:
+        return AutomaticUpdates(False, "APT::Periodic::Enable is off")
+    if values.get("Unattended-Upgrade", b"0") in off:
         return AutomaticUpdates(False, "APT::Periodic::Unattended-Upgrade is off")
     if timer not in ("enabled", "static", "enabled-runtime"):
         return AutomaticUpdates(

@@ -12,6 +12,20 @@
   changed_when: false
   check_mode: false
 
+- name: Look for settings of apt that win over ours
+  ansible.builtin.command:
+    argv: [sh, -c, "{{ lookup('ansible.builtin.file', 'overrides.sh') }}", overrides, "{{ lookup('ansible.builtin.template', 'apt.conf') }}"]
+    expand_argument_vars: false
+  register: updates_overrides
+  changed_when: false
+  check_mode: false
+  when: updates_apt | bool
+
+- name: Report the overridden settings
+  ansible.builtin.debug:
+    msg: "{{ updates_overrides.stdout }}"
+  when: updates_overrides.stdout | default('') | length > 0
+
 - name: Record the original state and install packages
   ansible.builtin.import_role:
     name: record
@@ -21,7 +35,11 @@
     record_packages: "{{ updates_packages }}"
     record_files: "{{ updates_files | map(attribute='path') + [updates_window_link] + ([updates_hold] if updates_apt | bool else []) }}"
     record_units: "{{ updates_timers }}"
-    record_looks: [systemctl show -p ActiveState gridtui-reboot.timer, grep -s ^exclude /etc/dnf/dnf.conf || true]
+    record_looks:
+      - systemctl show -p ActiveState gridtui-reboot.timer
+      - systemctl is-enabled apt-daily.service apt-daily-upgrade.service
+      - apt-config dump APT::Periodic Unattended-Upgrade
+      - grep -s ^exclude /etc/dnf/dnf.conf || true
     record_sources: ["{{ updates_window_script }}", "{{ updates_uses_script }}", "{{ updates_gpus_script }}"]
 
 # After the installation, which creates the file.
