@@ -116,7 +116,8 @@ def cpu_seconds() -> tuple[float, float]:
 
 async def peers(payload: Payload, nodes: list[Node], pool: Pool, verbose: bool) -> list[TransferResult]:
     """The broadcast."""
-    began, stages = time.monotonic(), dict[str, TransferStage]()
+    began = time.monotonic()
+    stages = dict[str, TransferStage]()
 
     def say(text: str) -> None:
         if verbose:
@@ -163,7 +164,8 @@ async def compare(lab: Lab, payload: Payload, rate: int, methods: list[str], ver
             began = time.monotonic()
             outcomes = await {"peers": peers, "star": star, "rsync": plain}[method](payload, nodes, pool, verbose)
             wall = time.monotonic() - began
-            busy, all_ = cpu_seconds()[0] - busy, cpu_seconds()[1] - all_
+            busy = cpu_seconds()[0] - busy
+            all_ = cpu_seconds()[1] - all_
         wrong = [one for one in outcomes if not one.ok or (method == "peers" and one.via != "peers")]
         if wrong:
             raise SystemExit("\n".join(f"{one.node}: {one.status} via {one.via} {one.error}" for one in wrong))

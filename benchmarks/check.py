@@ -58,10 +58,8 @@ def compare_logins(work: Farm, times: int) -> None:
 async def compare_simulated(count: int, folder: Path, times: int) -> None:
     async with sim.start_process(count, folder, calm=True, timeout=300) as running:
         nodes = list(inventory.load([running.inventory]).nodes.values())
-        addresses, known_hosts = (
-            [(node.address, node.port) for node in nodes],
-            nodes[0].ssh_options["userknownhostsfile"],
-        )
+        addresses = [(node.address, node.port) for node in nodes]
+        known_hosts = nodes[0].ssh_options["userknownhostsfile"]
         request = json.dumps([addresses, nodes[0].user, str(nodes[0].identity), known_hosts]).encode()
         run = partial(measure.command, env={"XDG_STATE_HOME": f"{folder}/state", "PYTHONDONTWRITEBYTECODE": ""})
         runs = {

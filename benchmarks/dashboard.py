@@ -41,8 +41,10 @@ WARM = 5.0
 """Seconds before the measurement: imports, first paint, all rows filled in."""
 STEPS = 20
 """Lines to move down before reversing."""
-DOWN, UP = b"\x1b[B", b"\x1b[A"
-FOCUS, BLUR = b"\x1b[I", b"\x1b[O"
+DOWN = b"\x1b[B"
+UP = b"\x1b[A"
+FOCUS = b"\x1b[I"
+BLUR = b"\x1b[O"
 _EMPTY_APP = """
 from textual.app import App
 from textual.widgets import Label
@@ -96,7 +98,8 @@ async def _fleet(options: argparse.Namespace, count: int = 25) -> None:
         environment = folders | {"LANG": "C.UTF-8", "PYTHONDONTWRITEBYTECODE": ""}
         start = partial(Program, environment=environment, width=120, height=40)
         async with sim.start_process(count, Path(folders["HOME"], "nodes"), calm=True) as nodes:
-            ours, times = python("gridtui", "-i", str(nodes.inventory)), []
+            ours = python("gridtui", "-i", str(nodes.inventory))
+            times = []
             for _ in range(options.starts):
                 with start([sys.executable, "-c", _EMPTY_APP]) as program:
                     empty = program.until(lambda screen: "empty" in screen.text()) - program.started
@@ -120,7 +123,9 @@ async def _fleet(options: argparse.Namespace, count: int = 25) -> None:
 
 def _measure_beside(program: Program, peer: Program, seconds: float) -> tuple[float, float]:
     """Return the per cent of a core of both, in the same seconds."""
-    own, other, began = program.cpu, peer.cpu, time.monotonic()
+    own = program.cpu
+    other = peer.cpu
+    began = time.monotonic()
     while (elapsed := time.monotonic() - began) < seconds:
         program.rest(0.05)
         peer.rest(0.05)
@@ -248,7 +253,8 @@ def _starts(options: argparse.Namespace) -> None:
         def middle(of: Callable[[Start], float], starts: Sequence[Start] = starts) -> float:
             return statistics.median(map(of, starts))
 
-        ours, cpu = middle(lambda start: start.ours), middle(lambda start: start.ours_cpu)
+        ours = middle(lambda start: start.ours)
+        cpu = middle(lambda start: start.ours_cpu)
         print(
             f"{f'gridtui, {rows}':28} {middle(lambda start: start.libraries):8.2f} s {ours:5.2f} s ({cpu:.2f} s) {middle(lambda start: start.paint):10.2f} s"
             f" {middle(lambda start: start.everything):8.2f} s",

@@ -27,7 +27,8 @@ from benchmarks.openssh import FANOUT, FLOOR, Farm, farm, measure_floor
 from gridtui.fleet import Fleet
 
 BIN = Path(sys.executable).parent
-SCRIPT, CLUSH = "asyncssh script", "clush"
+SCRIPT = "asyncssh script"
+CLUSH = "clush"
 
 _ASYNCSSH = """
 import asyncio, sys, asyncssh
@@ -81,7 +82,8 @@ def cold(work: Farm, command: str, options: argparse.Namespace) -> None:
         costs["ansible -m raw"] = run(BIN / "ansible", *words, env=work.environment | peers.tune_ansible(persist="no"))
     against = SCRIPT if work.count == 1 else CLUSH
     measure.table(f"cold, `{command}` on {work.node_set}", costs, against)
-    gridtui, peer = costs["gridtui"], costs[against]
+    gridtui = costs["gridtui"]
+    peer = costs[against]
     limit = 1.2 if work.count == 1 else 1.0
     measure.check_target(f"wall against {against}", gridtui.wall / peer.wall, limit, costs[FLOOR].wall / peer.wall)
     if work.count > 1:

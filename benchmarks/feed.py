@@ -34,7 +34,8 @@ class Feed:
     def __init__(self, count: int) -> None:
         rng = random.Random(1)
         self.access = self.live = self.selector = self.queries = self.alerts = self
-        self.attached, self.prometheus = False, None
+        self.attached = False
+        self.prometheus = None
         self.settings = Settings(dashboard=DashboardSettings(dispatch=False))
         self.jobs: object = None
         self.ask: object = None
@@ -109,7 +110,8 @@ class Feed:
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         due = loop.time()
-        slices, at = 20, 0
+        slices = 20
+        at = 0
         reach = Reach(0.0)
         while True:
             now = time.time()

@@ -36,16 +36,21 @@ DAYS = 90
 OUTAGES = 20
 """Of each node."""
 SERIES = (*codec.RECORDED, "disk:/", "disk:/home", "gpu:0", "gpu:1")
-DOWN, UP, ESCAPE = b"\x1b[B", b"\x1b[A", b"\x1b"
+DOWN = b"\x1b[B"
+UP = b"\x1b[A"
+ESCAPE = b"\x1b"
 LABELS = list(RANGE_LABELS.values())
 
 
 def write_recording(source: Path, now: float) -> None:
     """All nodes have the same noise, which costs as much to read as different values."""
-    rng, nodes, since = random.Random(1), inventory.load([source]).nodes, now - DAYS * DAY
+    rng = random.Random(1)
+    nodes = inventory.load([source]).nodes
+    since = now - DAYS * DAY
     with closing(RecordingWriter(path_for([source.resolve()], ()), HistorySettings())) as writer:
         writer.begin(nodes.values(), since)
-        batch, rows = WriteBatch(until=now), []
+        batch = WriteBatch(until=now)
+        rows = []
         for name in nodes:
             up = Verdict(name, State.OK, since)
             batch.states += [(since + day * DAY, name, (up, Reach(since))) for day in range(DAYS)]
@@ -59,7 +64,8 @@ def write_recording(source: Path, now: float) -> None:
             piece = {name: bytes(rng.randint(40, 60) for _ in range(slots)) for name in SERIES}
             if tier is not FINE:
                 piece |= {codec.PEAK + name: bytes(rng.randint(60, 120) for _ in range(slots)) for name in SERIES}
-            cells, last = codec.pack_piece(piece | {"loss": b"\1" * slots}), int(now) // tier.window
+            cells = codec.pack_piece(piece | {"loss": b"\1" * slots})
+            last = int(now) // tier.window
             for number in range(last - int(tier.days or DAYS) * DAY // tier.window, last + 1):
                 rows += [(tier.number, writer.get_node_id(name), number * slots, 0, *cells) for name in nodes]
         with writer.database.write() as cursor:
@@ -89,7 +95,8 @@ def time_key_meanwhile(program: Program) -> float:
 
 async def run(count: int, rounds: int) -> None:
     times: dict[tuple[str, str], list[float]] = defaultdict(list)
-    opens, keys = [], []
+    opens = []
+    keys = []
     with tempfile.TemporaryDirectory(prefix="gridtui-history-") as folder:
         environment = dict.fromkeys(("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME"), folder) | {"LANG": "C.UTF-8"}
         async with sim.start_process(count, Path(folder, "nodes"), calm=True) as nodes:

@@ -44,7 +44,9 @@ from tests.lab.lab import Lab, narrate
 
 BIN = Path(sys.executable).parent
 NODES = 4
-PEER, DEFAULTS, SLURM = "GNU parallel", "GNU parallel, defaults", "Slurm"
+PEER = "GNU parallel"
+DEFAULTS = "GNU parallel, defaults"
+SLURM = "Slurm"
 LEVELS = {f"gridtui, {level.word}": level for level in (SandboxLevel.PLAIN, SandboxLevel.BWRAP, SandboxLevel.SYSTEMD)}
 START = 0.1
 """Target median seconds from submission to start."""
@@ -145,7 +147,8 @@ def parallel(lab: Lab, folder: Path, masters: bool, cpus: int, count: int) -> Co
     ssh masters are started beforehand: the option -M of version 20221122 (Debian 12) silently loses jobs.
     """
     folder.mkdir()
-    config, log = folder / "ssh_config", folder / "log"
+    config = folder / "ssh_config"
+    log = folder / "log"
     persist = f"Host *\n  ControlMaster auto\n  ControlPersist {_TIMEOUT:.0f}\n  ControlPath {folder}/%C\n"
     config.write_text(peers.tune_ssh(lab.ssh_config.read_text() + persist) if masters else lab.ssh_config.read_text())
     argv: list[str | Path] = ["parallel", "--will-cite", "--joblog", log]

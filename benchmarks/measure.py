@@ -98,14 +98,16 @@ def command(
 
 def call(function: Callable[[], T]) -> tuple[T, Cost]:
     """Run `function` in this process: its result, and the CPU of this process and its waited-for children meanwhile."""
-    start, cpu = time.perf_counter(), _cpu()
+    start = time.perf_counter()
+    cpu = _cpu()
     result = function()
     return result, Cost(time.perf_counter() - start, _cpu() - cpu, _peak())
 
 
 async def acall(work: Coroutine[Any, Any, T]) -> tuple[T, Cost]:
     """As `call`, for a coroutine in the running loop."""
-    start, cpu = time.perf_counter(), _cpu()
+    start = time.perf_counter()
+    cpu = _cpu()
     result = await work
     return result, Cost(time.perf_counter() - start, _cpu() - cpu, _peak())
 

@@ -74,7 +74,8 @@ def farm(folder: Path, count: int, *more: str) -> Iterator[Farm]:
         known = folder / "known_hosts"
         known.write_text(f"[127.9.*]:{sshd.port} {' '.join(public(sshd.host_keys[0]).split()[:2])}\n")
         addresses = {f"n{index}": f"127.9.{index // 250}.{index % 250 + 1}" for index in range(1, count + 1)}
-        config, defaults = folder / "ssh_config", folder / "default_config"
+        config = folder / "ssh_config"
+        defaults = folder / "default_config"
         lines = [f"Host {name}\n  HostName {address}\n" for name, address in addresses.items()]
         common = {
             "Port": sshd.port,

@@ -23,7 +23,8 @@ from tests.lab.plays import ROOT, SEVEN
 
 BIN = Path(sys.executable).parent
 STATES = ("first", "repeat")
-STOCK, MITOGEN = "Ansible, defaults", "Ansible, Mitogen"
+STOCK = "Ansible, defaults"
+MITOGEN = "Ansible, Mitogen"
 
 _PLAY = """\
 - name: Ten tasks
@@ -80,7 +81,8 @@ def methods(work: Farm, folder: Path, target: Path) -> dict[str, Callable[[], me
     (folder / "f.conf").write_text("f = 5\n")
     (folder / "b.pyinfra.j2").write_text("for {{ name_of_host }}\n")
     (folder / "deploy.py").write_text(_DEPLOY.format(place=target))
-    hosts, known_hosts = folder / "hosts.py", folder.parent / "farm" / "known_hosts"
+    hosts = folder / "hosts.py"
+    known_hosts = folder.parent / "farm" / "known_hosts"
     config = {"ssh_config_file": str(work.ssh_config), "ssh_known_hosts_file": str(known_hosts)}
     hosts.write_text(f"all = [(f'n{{i}}', {config!r}) for i in range(1, {work.count + 1})]\n")
 
@@ -127,7 +129,8 @@ def own(options: argparse.Namespace) -> None:
         tempfile.TemporaryDirectory(prefix="gt-") as name,
         farm(Path(name) / "farm", options.nodes, "Subsystem sftp internal-sftp") as work,
     ):
-        folder, target = Path(name) / "play", Path(name) / "target"
+        folder = Path(name) / "play"
+        target = Path(name) / "target"
         folder.mkdir()
         (folder / "b.j2").write_text("for {{ ansible_facts.hostname }}\n")
         for state in STATES:

@@ -92,7 +92,8 @@ class Exporter:
 
 def cost(pid: int, run: Callable[[], int], times: int) -> tuple[float, float]:
     """Seconds of CPU and bytes of one `run`, over `times` of them."""
-    start, size = measure.process_cpu(pid), 0
+    start = measure.process_cpu(pid)
+    size = 0
     for _ in range(times):
         size += run()
     return (measure.process_cpu(pid) - start) / times, size / times

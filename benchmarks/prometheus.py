@@ -23,7 +23,10 @@ TICK = 0.01
 
 async def measure_round(fleet: Fleet) -> None:
     async with fleet:
-        started, cpu, last, delays = time.monotonic(), time.process_time(), list(fleet.nodes)[-1], []
+        started = time.monotonic()
+        cpu = time.process_time()
+        last = list(fleet.nodes)[-1]
+        delays = []
         while not fleet.status(last).verdict.known:
             before = time.monotonic()
             await asyncio.sleep(TICK)

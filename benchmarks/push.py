@@ -71,7 +71,8 @@ def compare(nodes: Farm, places: Path, source: Path, title: str, times: int) -> 
     )
     tuned = nodes.inventory.with_name("tuned.ini")
     tuned.write_text(nodes.inventory.read_text().replace("-F none", f"-F none -o {peers.list_ssh_options()[0]}"))
-    gridtui, push = Path(sys.executable).with_name("gridtui"), ("push", f"{source}/", f"{PLACE}/to")
+    gridtui = Path(sys.executable).with_name("gridtui")
+    push = ("push", f"{source}/", f"{PLACE}/to")
     methods: dict[str, Sequence[str | Path]] = {
         "xargs -P rsync": ["sh", "-c", xargs],
         "gridtui push": [gridtui, "-i", nodes.inventory, *push],

@@ -158,7 +158,8 @@ def compare(base: Path, jobs: int, batch: int) -> None:
     best = min(peers, key=lambda name: costs[name].wall)
     how = "one by one" if batch == 1 else f"put at once, {batch} at a time"
     measure.table(f"{jobs} jobs put, taken and done, {how}", costs, against=best)
-    ours, peer = costs["gridtui"], costs[best]
+    ours = costs["gridtui"]
+    peer = costs[best]
     if batch == 1:
         # Compare CPU: wall time is bound by the disk, with four larger commits per job against three.
         measure.check_target(f"CPU against the best peer ({best})", ours.cpu / peer.cpu, 4.0)
@@ -250,7 +251,8 @@ def step(queue: Queue, spent: dict[str, list[float]]) -> None:
 
 def timed(name: str, query: Callable[[], Any], times: int = 9) -> tuple[float, Any]:
     """Print and return the median wall time, with the last result."""
-    walls, found = [], None
+    walls = []
+    found = None
     for _ in range(times):
         begin = time.perf_counter()
         found = query()

@@ -65,7 +65,8 @@ def compare_run(lab: Lab, inventory: list[Path], project: Path, options: argpars
     subprocess.run(
         f"git init -q; git {identity} add .; git {identity} commit -qm 1", shell=True, cwd=project, check=True
     )
-    command, ssh = "cp package0/module0.py result", f"ssh -F {lab.inventory.with_name('ssh_config')} -l lab"
+    command = "cp package0/module0.py result"
+    ssh = f"ssh -F {lab.inventory.with_name('ssh_config')} -l lab"
     ours = [sys.executable, "-m", "gridtui", *(f"-i{path}" for path in inventory), "run", "-w", "node1", "--", command]
     copy = f"rsync -a --no-o --no-g --exclude .git -e '{ssh}'"  # as for a user who is not root
     peer = ["sh", "-ec", f"{copy} ./ node1:peer/; {ssh} node1 'cd peer && {command}'; {copy} node1:peer/ ./"]
@@ -120,7 +121,8 @@ def time_dask(lab: Lab, directory: str, items: range) -> tuple[float, float]:
         for node in lab.nodes:
             lab.run(node.name, ["systemd-run", "--setenv=PYTHONPATH=/opt/dask", *worker.split()])
         client.wait_for_workers(len(lab.nodes) * CPUS, timeout=120)
-        start, times = time.monotonic() - began, []
+        start = time.monotonic() - began
+        times = []
         for _ in range(RUNS):
             began = time.monotonic()
             client.gather(client.map(abs, items, pure=False))

@@ -50,14 +50,17 @@ class SampleMeter:
 
     def __init__(self, seconds: float) -> None:
         self.samples = 0
-        self._seconds, self._started = seconds, time.perf_counter()
+        self._seconds = seconds
+        self._started = time.perf_counter()
 
     async def measure(self) -> None:
         """Print the result. Call this when all nodes are connected."""
         connect = time.perf_counter() - self._started
         await asyncio.sleep(2 * INTERVAL)
         pids = measure.process_family(os.getpid())
-        before, began, self.samples = list(map(measure.process_cpu, pids)), time.perf_counter(), 0
+        before = list(map(measure.process_cpu, pids))
+        began = time.perf_counter()
+        self.samples = 0
         lags = []
         while (now := time.perf_counter()) - began < self._seconds:
             await asyncio.sleep(0.1)
@@ -72,7 +75,8 @@ async def run_gridtui(options: argparse.Namespace) -> None:
     from gridtui.events import StatusUpdated
     from gridtui.fleet import Fleet
 
-    meter, connected = SampleMeter(options.seconds), asyncio.Event()
+    meter = SampleMeter(options.seconds)
+    connected = asyncio.Event()
 
     async def count(fleet: Fleet) -> None:
         seen: dict[str, float] = {}
@@ -104,11 +108,13 @@ async def run_streams(options: argparse.Namespace) -> None:
     from gridtui.model import Node
     from gridtui.monitor import probes
 
-    meter, loop = SampleMeter(options.seconds), asyncio.get_running_loop()
+    meter = SampleMeter(options.seconds)
+    loop = asyncio.get_running_loop()
     descriptors.raise_limit()
     nodes = list(inventory.load([options.inventory]).nodes.values())
     nonce = probes.new_nonce()
-    mark, script = f"@{nonce} end ".encode(), probes.script(nonce)
+    mark = f"@{nonce} end ".encode()
+    script = probes.script(nonce)
     known_hosts = asyncssh.read_known_hosts(nodes[0].ssh_options["userknownhostsfile"])
     key = asyncssh.read_private_key(str(nodes[0].identity))
     turn = asyncio.Semaphore(16)

@@ -34,7 +34,9 @@ from typing import Any
 from benchmarks import measure
 from benchmarks.terminal import Program, Screen, python
 
-NODES, WIDTH, HEIGHT = 61, 120, 40
+NODES = 61
+WIDTH = 120
+HEIGHT = 40
 WARM, IDLE, LIMIT = 6.0, 6.0, 12.0
 """Seconds before measuring, of idle traffic, and that one key may take."""
 MODELS = {"back pressure": False, "buffered": True}
@@ -51,7 +53,8 @@ STEPS = (
     ("unfilter", b"\x1b"),
 )
 """Steps without a name only prepare the next one."""
-_WORD, _GRAPHIC = re.compile(r"[A-Za-z]{3,}\d*"), re.compile(r"[─━╸]+|[│┤]")
+_WORD = re.compile(r"[A-Za-z]{3,}\d*")
+_GRAPHIC = re.compile(r"[─━╸]+|[│┤]")
 
 
 class ThrottledProgram(Program):
@@ -61,7 +64,9 @@ class ThrottledProgram(Program):
 
     def __init__(self, *arguments: Any, rate: float, round_trip: float, buffered: bool, compress: bool) -> None:
         super().__init__(*arguments)
-        self._rate, self._one_way, self._buffered = rate, round_trip / 2, buffered
+        self._rate = rate
+        self._one_way = round_trip / 2
+        self._buffered = buffered
         self._down: deque[tuple[float, bytes]] = deque()
         self._up: deque[tuple[float, bytes]] = deque()
         self._zlib = zlib.compressobj() if compress else None
@@ -112,7 +117,8 @@ def _press(program: ThrottledProgram, key: bytes, quiet: float) -> tuple[float, 
         if (now := _landmarks(program.screen)) != shown:
             complete = time.monotonic() - began
             first = first or complete
-            text, shown = text if now[0] == shown[0] else complete, now
+            text = text if now[0] == shown[0] else complete
+            shown = now
 
     program.screen.on_frame = note_frame
     began = time.monotonic()
@@ -157,7 +163,8 @@ def _btop(options: argparse.Namespace) -> str:
 
 def _dashboard(name: str, model: str, options: argparse.Namespace) -> tuple[str, float]:
     """The report, and the median seconds of the slowest key."""
-    ours, chance = name == "gridtui", random.Random(0)
+    ours = name == "gridtui"
+    chance = random.Random(0)
     times: dict[str, list[tuple[float, float, float]]] = {}
     slowest = 0.0
     with _connect(python("benchmarks.slow_link", "--child", name), options, MODELS[model]) as program:
@@ -171,7 +178,8 @@ def _dashboard(name: str, model: str, options: argparse.Namespace) -> tuple[str,
                 times.setdefault(step, []).append(seconds)
     for step, rounds in times.items():
         first, text, last = (statistics.median(column) for column in zip(*rounds, strict=True))
-        worst, slowest = max(end for *_, end in rounds), max(slowest, last)
+        worst = max(end for *_, end in rounds)
+        slowest = max(slowest, last)
         figures = {"first": first, "text": text, "complete": last, "worst": worst}
         lines.append(f"  {step:9}{''.join(f'  {label} {value * 1000:5.0f}' for label, value in figures.items())} ms")
     return "\n".join(lines), slowest

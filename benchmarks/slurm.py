@@ -112,6 +112,7 @@ def _archive(name: str, data: bytes) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         entry = tarfile.TarInfo(name)
-        entry.size, entry.mode = len(data), 0o644
+        entry.size = len(data)
+        entry.mode = 0o644
         tar.addfile(entry, io.BytesIO(data))
     return buffer.getvalue()

@@ -24,7 +24,8 @@ from typing import NamedTuple, Self
 
 from benchmarks import measure
 
-WIDTH, HEIGHT = 160, 50
+WIDTH = 160
+HEIGHT = 50
 
 _TOKEN = re.compile(
     r"\x1b\[(?P<mark>[?<=>]?)(?P<numbers>[\d;:]*)[ -/]*(?P<end>[@-~])"
@@ -48,7 +49,8 @@ class Screen:
     """The text and style of each cell."""
 
     def __init__(self, width: int = WIDTH, height: int = HEIGHT) -> None:
-        self.width, self.height = width, height
+        self.width = width
+        self.height = height
         self.cells = [[" "] * width for _ in range(height)]
         self.pens = [[Rendition()] * width for _ in range(height)]
         self.frames = 0
@@ -85,9 +87,11 @@ class Screen:
         return self._replies.encode()
 
     def _print(self, text: str) -> None:
-        cells, pens = self.cells[self._y], self.pens[self._y]
+        cells = self.cells[self._y]
+        pens = self.pens[self._y]
         for char in text:
-            x, end = self._x, self._x + (1 if char.isascii() else _cells(char))
+            x = self._x
+            end = self._x + (1 if char.isascii() else _cells(char))
             if end == x:
                 cells[x - 1 if cells[x - 1] else x - 2] += char
             elif end <= self.width:
@@ -95,9 +99,11 @@ class Screen:
                     cells[x - 1] = " "
                 if end < self.width and not cells[end]:
                     cells[end] = " "
-                cells[end - 1], cells[x] = "", char
+                cells[end - 1] = ""
+                cells[x] = char
                 pens[x] = pens[end - 1] = self._pen
-                self._x, self._last = end, char
+                self._x = end
+                self._last = char
 
     def _erase(self, x: int, y: int, count: int = sys.maxsize) -> None:
         for at in range(x, min(self.width, x + count)):
@@ -295,7 +301,8 @@ class Program:
         def used() -> float:
             return self.tree_cpu if tree else self.cpu
 
-        cpu, began = used(), time.monotonic()
+        cpu = used()
+        began = time.monotonic()
         self.rest(seconds)
         return 100 * (used() - cpu) / (time.monotonic() - began)
 

@@ -45,7 +45,8 @@ def closed_databases(request: pytest.FixtureRequest) -> Iterator[None]:
     if request.node.get_closest_marker("slow") and not request.node.nodeid.startswith("tests/tui/"):
         yield
         return
-    connect, origins = sqlite3.connect, {}
+    connect = sqlite3.connect
+    origins = {}
 
     class Connection(sqlite3.Connection):
         def close(self) -> None:

@@ -15,7 +15,11 @@ class HttpReceiver:
     """Collects Apprise's JSON messages in `messages`, and the paths of heartbeats in `pings`."""
 
     def __init__(self):
-        self.messages, self.pings, self.status, self.delay, self.reject = [], [], 200, 0, None
+        self.messages = []
+        self.pings = []
+        self.status = 200
+        self.delay = 0
+        self.reject = None
         receiver = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -59,7 +63,8 @@ class SmtpReceiver:
     """Has its `url` at once, but listens only within the context."""
 
     def __init__(self):
-        self.mails, self.reply = [], "250 OK"
+        self.mails = []
+        self.reply = "250 OK"
         with socket.create_server(("127.0.0.1", 0)) as free:
             self._port = free.getsockname()[1]
         self.url = f"mailto://127.0.0.1:{self._port}?from=grid@example.org&to=admin@example.org"

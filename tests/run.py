@@ -44,7 +44,9 @@ class Process:
     """One pytest in the background. `command` gets the option that makes pytest report its results."""
 
     def __init__(self, command, names, slot=0):
-        self.names, self.slot, self.began = names, slot, time.monotonic()
+        self.names = names
+        self.slot = slot
+        self.began = time.monotonic()
         self.interrupted = False
         self._folder = tempfile.TemporaryDirectory(prefix="gridtui-tests-")
         self._report, self._log = Path(self._folder.name, "report"), Path(self._folder.name, "log")
@@ -128,7 +130,8 @@ class Run:
 
     def run_modules(self, modules, marks=""):
         """Start each module in turn, unless it no longer fits. Before a retry, the running modules end."""
-        waiting, running = list(modules), []
+        waiting = list(modules)
+        running = []
         try:
             while waiting or running:
                 while len(running) < SLOTS and not self._is_retry_due() and (batch := self._take_batch(waiting)):
@@ -173,7 +176,8 @@ class Run:
 
     def _take_batch(self, waiting):
         """Remove the next modules from `waiting` and return those that fit. A lab module has a process of its own."""
-        batch, seconds = [], 0
+        batch = []
+        seconds = 0
         remaining = (self._modules_end - time.monotonic()) / max(1, self._taken / self._expected)
         while waiting:
             duration = self._get_duration(waiting[0])

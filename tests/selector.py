@@ -158,7 +158,8 @@ def _find_test_folder(file):
 @cache
 def _list_imports(module):
     """Return the dotted names of all that a module imports, directly or through the tests' own helpers."""
-    names, waiting = set(), [module]
+    names = set()
+    waiting = [module]
     while waiting:
         file = Path(waiting.pop())
         imports = re.findall(r"from (\.*)([\w.]*) import (\([^)]*|.*)", (ROOT / file).read_text("utf-8"))

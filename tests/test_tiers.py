@@ -189,7 +189,8 @@ def test_retries(write, tmp_path, capsys, text, in_ci, runs, last_line):
 
 @pytest.mark.slow
 def test_a_module_that_does_not_fit_is_named_and_not_started(write, tmp_path, capsys):
-    long, short = write("long", "count('long')"), write("short", "def test_it(): pass")
+    long = write("long", "count('long')")
+    short = write("short", "def test_it(): pass")
     tests = run.Run({long: 200, short: 20}, time.monotonic() - run.MODULES_END + 100)
     tests.run_modules([long, short])
     assert tests.summarise() == 0

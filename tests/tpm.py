@@ -3,7 +3,9 @@
 import hashlib
 import struct
 
-IPL, EFI_VARIABLE, EFI_PROGRAM = 0x0D, 0x80000001, 0x80000003
+IPL = 0x0D
+EFI_VARIABLE = 0x80000001
+EFI_PROGRAM = 0x80000003
 
 
 def boot(kernel=b"6.1.0-28", secure=True):

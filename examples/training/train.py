@@ -29,10 +29,12 @@ def spirals(count: int, seed: int) -> tuple[torch.Tensor, torch.Tensor]:
 
 def main() -> None:
     dist.init_process_group("gloo")
-    rank, world = dist.get_rank(), dist.get_world_size()
+    rank = dist.get_rank()
+    world = dist.get_world_size()
     torch.manual_seed(1)
     model = nn.Sequential(nn.Linear(2, 48), nn.Tanh(), nn.Linear(48, 48), nn.Tanh(), nn.Linear(48, 2))
-    optimizer, first = torch.optim.Adam(model.parameters(), lr=0.01), 0
+    optimizer = torch.optim.Adam(model.parameters(), lr=0.01)
+    first = 0
     if CHECKPOINT.exists():
         saved = torch.load(CHECKPOINT)
         model.load_state_dict(saved["model"])

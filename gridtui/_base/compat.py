@@ -194,7 +194,8 @@ def _find_new_path(old: str) -> str:
 
 def install_aliases(module: str) -> None:
     """Make a module answer to its old names in `RENAMED`, also for `import *`. Call this at its end."""
-    namespace, renamed = vars(sys.modules[module]), RENAMED[module.removeprefix("gridtui.")]
+    namespace = vars(sys.modules[module])
+    renamed = RENAMED[module.removeprefix("gridtui.")]
     if "__all__" not in namespace:
         namespace.update({old: namespace[new] for old, new in renamed.items()})
         return
@@ -271,7 +272,8 @@ class EngineAdapter:
         self._plugin = plugin
 
     def __getattr__(self, name: str) -> Any:
-        plugin, old = self._plugin, self._OLD_NAMES.get(name)
+        plugin = self._plugin
+        old = self._OLD_NAMES.get(name)
         if old is None or not self._overrides(old, name):
             return getattr(plugin, name)
         return not getattr(plugin, old) if old == "places" else getattr(plugin, old)

@@ -23,13 +23,15 @@ def describe_missing(extra: str) -> str:
 def _build_command(extra: str) -> str:
     """Reinstalling a tool drops the extras that the command does not name."""
     extras = ",".join(name for name, module in _MODULES.items() if name == extra or util.find_spec(module))
-    requirement, prefix = f"gridtui[{extras}]", Path(sys.prefix)
+    requirement = f"gridtui[{extras}]"
+    prefix = Path(sys.prefix)
     try:
         own = metadata.distribution("gridtui")
         # The format is that of PEP 610.
         source, installer = json.loads(own.read_text("direct_url.json") or "{}"), own.read_text("INSTALLER") or ""
     except (metadata.PackageNotFoundError, ValueError):
-        source, installer = {}, ""
+        source = {}
+        installer = ""
     url = source.get("url", "")
     if vcs := source.get("vcs_info"):
         url = f"{vcs['vcs']}+{url}@{vcs.get('requested_revision', vcs['commit_id'])}"

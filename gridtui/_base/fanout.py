@@ -136,8 +136,10 @@ class FanOut(Generic[R]):
         self.results: dict[str, R] = {}
         self.halted: Halt | None = None
         self.stop = stop or Stop()
-        self._skipped, self._on_result = skipped, on_result
-        self._failures, self._max_failures = 0, max_failures
+        self._skipped = skipped
+        self._on_result = on_result
+        self._failures = 0
+        self._max_failures = max_failures
         self._running: set[Interruptible] = set()
         self._waiting: set[asyncio.Timeout] = set()
         self.stop.listen(self._on_stop)

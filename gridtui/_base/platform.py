@@ -95,7 +95,8 @@ def read_start_time(pid: int) -> int:
         import subprocess
         import zlib
 
-        argv, env = ["/bin/ps", "-o", "lstart=", "-p", str(pid)], {"TZ": "UTC0"}
+        argv = ["/bin/ps", "-o", "lstart=", "-p", str(pid)]
+        env = {"TZ": "UTC0"}
         text = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout.strip()
     except (OSError, IndexError, ValueError):
         return -1

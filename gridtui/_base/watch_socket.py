@@ -45,7 +45,8 @@ def get_build() -> tuple[str, int, int, int]:
 
 def open_socket(name: str, listen: bool = False) -> _socket.socket:
     """Connect to a monitor of this user, or bind its socket. Raises OSError."""
-    directory, end = get_directory(), _socket.socket(_socket.AF_UNIX)
+    directory = get_directory()
+    end = _socket.socket(_socket.AF_UNIX)
     try:
         end.settimeout(TIMEOUT)
         platform.call_with_socket_path(directory, name, end.bind if listen else end.connect)

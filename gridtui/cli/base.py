@@ -115,7 +115,8 @@ class CliContext:
 
 def _apply_source(settings: Settings, source: str) -> Settings:
     """Override the source. Credentials belong to the server that the settings name, if they name one."""
-    configured, options = settings.monitor.source, settings.prometheus
+    configured = settings.monitor.source
+    options = settings.prometheus
     if options.credentials_file and "ssh" not in (source, configured):
         from ..monitor.prometheus.client import parse_source
 
@@ -374,7 +375,8 @@ class Duration(click.ParamType):  # type: ignore[type-arg]
     name = "duration"
 
     def __init__(self, least: float | None = None, most: float = amounts.MAX_SECONDS) -> None:
-        self.least, self.most = least, most
+        self.least = least
+        self.most = most
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if self.most == math.inf and str(value).strip().lower() == "inf":

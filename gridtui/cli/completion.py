@@ -184,7 +184,8 @@ def _list_names(sources: list[Path]) -> list[str]:
     from ..inventory.sources import find, read_sources
 
     try:
-        paths, locator = find(sources), Locator()
+        paths = find(sources)
+        locator = Locator()
         reject_pipes(paths)
         tree = read_sources(paths, locator.raise_error, locator)
     except (GridtuiError, OSError):

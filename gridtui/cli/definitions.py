@@ -118,7 +118,8 @@ def _parse_commands(kind: str, text: str) -> Iterator[list[str]]:
 
 
 def _find_fault(argv: list[str]) -> str:
-    program, this = invocation.extract_program(argv)[0], invocation.find_program()[0]
+    program = invocation.extract_program(argv)[0]
+    this = invocation.find_program()[0]
     if not (path := shutil.which(program)):
         return f"cannot find the program {program}"
     beside_python = Path(sys.executable).parent in (Path(path).parent, Path(path).resolve().parent)

@@ -105,7 +105,8 @@ class _DemoState(LiveState):
         status = super().status(name)
         if (profile := self._profiles.get(name)) is None or (trips := status.trips).avg is None:
             return status
-        base, last = _find_distance(profile), trips.last and _add_distance(profile, trips.last)
+        base = _find_distance(profile)
+        last = trips.last and _add_distance(profile, trips.last)
         return replace(status, trips=replace(trips, last=last, min=base, avg=1.2 * base, max=2 * base, jitter=base / 4))
 
     def _invent_week(self, now: float) -> None:
@@ -116,7 +117,8 @@ class _DemoState(LiveState):
                 writer.add_segment(self._profiles, since)
                 states = [(since, node.name, (Verdict(node.name, State.OK, since), Reach(since))) for node in nodes]
                 writer.add(WriteBatch(until=until, states=states))
-            batch, rows = WriteBatch(), []
+            batch = WriteBatch()
+            rows = []
             invented: dict[object, list[tuple[int, int, int, bytes, str | None]]] = {}
             for profile in self._profiles.values():
                 outage = _plan_outage(profile, now)
@@ -170,7 +172,8 @@ def _plan_outage(profile: NodeProfile, now: float) -> tuple[float, float] | None
 
 
 def _list_events(profile: NodeProfile, since: float, until: float) -> list[tuple[VerdictChanged | NodeRebooted, Reach]]:
-    name, error = profile.name, "no reply to ping or SSH"
+    name = profile.name
+    error = "no reply to ping or SSH"
     up = Verdict(name, State.OK, until)
     down = Verdict(name, State.CRITICAL, since, Layer.ICMP, (Reason("reach", State.CRITICAL, f"down: {error}", since),))
     return [
@@ -204,9 +207,11 @@ def _invent_pieces(
 
 def _read_model(machine: Machine, tier: StorageTier, age: float, rng: random.Random) -> dict[str, float]:
     """The rates follow those of `sim.proc`. Over the week, work follows the days and disks fill up."""
-    profile, is_coarse = machine.profile, tier is COARSE
+    profile = machine.profile
+    is_coarse = tier is COARSE
     work = 0.65 + 0.35 * math.cos(math.tau * age / DAY) if is_coarse else 1.0
-    cpu, io = work * machine.cpu, work * machine.io
+    cpu = work * machine.cpu
+    io = work * machine.io
     received = machine.network[0] * (0.3 + (0.7 * cpu + 0.3 * io) * 7 / 3)
     disks = io * machine.disk_rate * (len(profile.hardware.disks) - 0.75)
     values = {"cpu": 100 * cpu, "mem": 100 * machine.memory, "load": work * machine.load1, "loss": 0.0}

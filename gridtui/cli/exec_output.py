@@ -59,7 +59,8 @@ class LinePrinter:
         """Print the buffered output and resume."""
         if self._held is None:
             return
-        held, self._held = self._held, None
+        held = self._held
+        self._held = None
         for node, stream, lines in held:
             self(node, stream, lines)
 

@@ -27,7 +27,8 @@ class InterruptHandler:
         stop: Stop | None = None,
     ) -> None:
         """With `hangup`, SIGHUP counts like SIGINT and SIGTERM."""
-        self._message, self._clear = message, clear
+        self._message = message
+        self._clear = clear
         self.stop = stop or Stop()
         self.status = exits.INTERRUPTED
         """The exit status of a stopped run: 128 plus the signal number."""

@@ -100,7 +100,8 @@ async def _find_locked_nodes(fleet: FleetCore) -> list[str]:
     from ..ssh.route import RouteCache
 
     os.environ.pop("SSH_AUTH_SOCK", None)
-    keyring, routes = Keyring(), RouteCache(fleet.settings.ssh)
+    keyring = Keyring()
+    routes = RouteCache(fleet.settings.ssh)
     locked = []
     for node in remote:
         try:
@@ -147,7 +148,8 @@ def diagnose(argv: Sequence[str], caller: str, path: str = PATH) -> str:
     """Return why `argv` does not run this gridtui with existing files, or ''."""
     if locate_program(argv) is None:
         return f"{caller} does not call gridtui"
-    program, home = extract_program(argv), Path.home()
+    program = extract_program(argv)
+    home = Path.home()
     try:
         done = subprocess.run(
             [*program, "--version"],

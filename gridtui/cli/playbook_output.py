@@ -46,7 +46,8 @@ class PlaybookBoard(ProgressBoard):
     ) -> None:
         """`is_brief` leaves out the lines of tasks that change nothing and have no message."""
         super().__init__(quiet=quiet)
-        self._fold, self._is_brief = fold, is_brief
+        self._fold = fold
+        self._is_brief = is_brief
         self._dry_run = dry_run
         self._states: dict[str, dict[int, TaskState]] = {name: {} for name in names}
         self._done: set[str] = set()
@@ -63,7 +64,8 @@ class PlaybookBoard(ProgressBoard):
             case TaskStarted():
                 self.flush()
                 self._title = f"{progress.role}: {progress.task}" if progress.role else progress.task
-                self._number, self._started = progress.number, time.monotonic()
+                self._number = progress.number
+                self._started = time.monotonic()
             case TaskResult():
                 self._states[progress.node][progress.number] = progress.state
                 if progress.diff or progress.text:
@@ -84,7 +86,8 @@ class PlaybookBoard(ProgressBoard):
 
     def flush(self) -> None:
         """Print the pending task results, grouping nodes with equal results."""
-        pending, self._pending = self._pending, []
+        pending = self._pending
+        self._pending = []
         groups: dict[tuple[int, str, TaskState, str], list[str]] = {}
         for result in pending:
             title = f"{result.role}: {result.task}" if result.role else result.task

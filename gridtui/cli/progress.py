@@ -91,7 +91,8 @@ class ProgressBoard(ABC):
 
     @staticmethod
     def _erase() -> None:
-        live, ProgressBoard._live = ProgressBoard._live, None
+        live = ProgressBoard._live
+        ProgressBoard._live = None
         if live and output.live():  # the terminal may have hung up
             live.update("")
             live.stop()

@@ -64,7 +64,8 @@ def open_or_empty(context: CliContext, source: Path | None) -> Recording:
 def parse_period(recording: Recording, since: str, until: str, exported: bool) -> tuple[float, float]:
     """Return start and end. In an `exported` file, `2h` means two hours before its end. Raises click.BadParameter."""
     now = recording.until if exported else time.time()
-    begin, end = amounts.parse_time(since, now), amounts.parse_time(until, now)
+    begin = amounts.parse_time(since, now)
+    end = amounts.parse_time(until, now)
     if begin >= end:
         raise click.BadParameter(f"--since {since} is not before --until {until}")
     return begin, end

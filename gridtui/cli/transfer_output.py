@@ -17,7 +17,8 @@ class TransferBoard(ProgressBoard):
 
     def __init__(self, nodes: int) -> None:
         super().__init__()
-        self._nodes, self._done = nodes, 0
+        self._nodes = nodes
+        self._done = 0
         self._progress: dict[str, TransferProgress] = {}
 
     def on_progress(self, progress: TransferProgress) -> None:

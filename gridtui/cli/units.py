@@ -135,7 +135,8 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
 
 def manage_check_units(context: CliContext, action: str, every: str | None, url: str | None = None) -> int:
     """`install`, `remove` or `print` a service for `check --changed` and its timer. `every` is None if it was not given."""
-    service, timer = _name_unit("check", "service"), _name_unit("check", "timer")
+    service = _name_unit("check", "service")
+    timer = _name_unit("check", "timer")
     if action == "remove":
         return _remove([timer, service])
     before = InstalledCommand()
@@ -282,7 +283,8 @@ def _find_known_hosts(fleet: FleetCore) -> list[Path]:
         return []
     from ..ssh.route import RouteCache
 
-    routes, files = RouteCache(fleet.settings.ssh), set()
+    routes = RouteCache(fleet.settings.ssh)
+    files = set()
     for node in fleet.nodes.values():
         with contextlib.suppress(SshError):  # the check reports it
             if not node.local and (route := routes.route(node)).accept_new and route.pins:
@@ -306,7 +308,8 @@ def _install(
         raise GridtuiError("cannot install a unit: systemd is not running", hint="use cron: gridtui cron --install")
     for name in units:
         _require_own(name, user)
-    argv, (name, text) = invocation.build_argv(context, fleet), next(iter(units.items()))
+    argv = invocation.build_argv(context, fleet)
+    name, text = next(iter(units.items()))
     for word in [*argv, str(ensure_state_dir())] if _FILE_SANDBOX in text else ():
         if os.path.isabs(word) and os.path.realpath(word).startswith(("/tmp/", "/var/tmp/")):  # noqa: S108
             raise UsageError(f"cannot use {word}: the unit has its own temporary directories", hint="move it")
@@ -331,7 +334,8 @@ def _install(
 
 def _run_copy(name: str, text: str, command: str, user: bool) -> str:
     """Run another `ExecStart=` line in a copy of a service, with its sandbox and overrides. Return why that failed, or ''."""
-    folder, systemctl = _get_folder(user), _systemctl(user)
+    folder = _get_folder(user)
+    systemctl = _systemctl(user)
     path = folder / f"gridtui-trial-{os.getpid()}.service"
     files = sorted(map(str, (folder / f"{name}.d").glob("*.conf")))
     overrides = [_run(["cat", file], user=user) for file in files]
@@ -380,7 +384,8 @@ def _lingers() -> bool:
 
 
 def _remove(names: Sequence[str], user: bool = False) -> int:
-    folder, systemctl = _get_folder(user), _systemctl(user)
+    folder = _get_folder(user)
+    systemctl = _systemctl(user)
     installed = [name for name in names if os.path.lexists(folder / name)]
     if not installed:
         output.note(f"{names[0]} is not installed")
@@ -461,7 +466,9 @@ def list_installed() -> list[tuple[str, bool]]:
 
 def _read_service(name: str, user: bool) -> InstalledCommand:
     """Return the command, variables and directory of an installed service. Overrides from `systemctl edit` count."""
-    argv, variables, directory = [], dict[str, str](), "/"
+    argv = []
+    variables = dict[str, str]()
+    directory = "/"
     text = _query(*_systemctl(user), "cat", name)
     if not text:  # after su, the user's systemd cannot be asked
         with contextlib.suppress(OSError):
@@ -501,7 +508,8 @@ def _diagnose_service(name: str, user: bool) -> tuple[bool, str, str, Service]:
 
 def _diagnose_unit(unit: str, service: str, argv: Sequence[str], reinstall: str, user: bool) -> tuple[bool, str, str]:
     sudo = "sudo " if os.geteuid() and not user else ""
-    systemctl, log = f"{sudo}systemctl{' --user' * user}", f"{sudo}journalctl{' --user' * user} -e -u {service}"
+    systemctl = f"{sudo}systemctl{' --user' * user}"
+    log = f"{sudo}journalctl{' --user' * user} -e -u {service}"
     if fault := invocation.diagnose(argv, "systemd"):
         return False, f"{service}: {fault}", reinstall
     enabled, active = (_query(*_systemctl(user), question, unit) for question in ("is-enabled", "is-active"))

@@ -23,7 +23,8 @@ async def add_root_containers(own: Containers, run_script: Callable[..., Awaitab
     done = await run_script(probes.containers_command(nonce), root=True, timeout=50)
     if not done.ok:
         return replace(own, errors=(*own.errors, done.error))
-    roots, known = probes.parse_containers(nonce, done.stdout), {container.id for container in own.found}
+    roots = probes.parse_containers(nonce, done.stdout)
+    known = {container.id for container in own.found}
     added = (replace(container, needs_root=True) for container in roots.found if container.id not in known)
     merged = sorted((*own.found, *added), key=lambda container: not container.running)
     errors = (*own.faults, *roots.errors)

@@ -59,14 +59,20 @@ class Execution:
         password: SudoPassword | None = None,
         grace: float = GRACE,
     ) -> None:
-        self._node, self._task, self._connection, self._budget = node, task, connection, budget
-        self._on_lines, self._password, self._grace = on_lines, password, grace
+        self._node = node
+        self._task = task
+        self._connection = connection
+        self._budget = budget
+        self._on_lines = on_lines
+        self._password = password
+        self._grace = grace
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
         self._handshake = SudoHandshake() if task.sudo else None
         self._opened = asyncio.Event()
         """Set once `_channel` exists. A fast sudo can prompt before `open` returns."""
-        self._stdout, self._stderr = bytearray(), bytearray()
+        self._stdout = bytearray()
+        self._stderr = bytearray()
         split = ChunkPassthrough if getattr(on_lines, "exact", False) else LineSplitter
         self._out = split() if on_lines else None
         self._err = split() if on_lines else None
@@ -82,7 +88,8 @@ class Execution:
         self._wake: asyncio.Future[None] = self._loop.create_future()
         self._runner: asyncio.Task[object] | None = None
         self._input_task: asyncio.Task[None] | None = None
-        self._verifying, self._answers = False, 0
+        self._verifying = False
+        self._answers = 0
         self._sudo_error: GridtuiError | None = None
         self._timer: asyncio.TimerHandle | None = None
 
@@ -137,7 +144,8 @@ class Execution:
 
     def closed(self, error: SshError | None) -> None:
         """Handle the end of the channel."""
-        self._closed, self._lost = True, error
+        self._closed = True
+        self._lost = error
         if self._preambles:
             self._take_stdout(self._preambles[0].end())
             self._take_stderr(self._preambles[1].end())
@@ -262,7 +270,8 @@ class Execution:
             self._handshake.stage is SudoStage.WRONG and self._verifying and self._password and self._password.may_retry
         ):
             if self._handshake.prompts > self._answers:  # else sudo has yet to ask again, or exits
-                self._handshake.stage, self._handshake.stderr = SudoStage.ANSWERED, b""
+                self._handshake.stage = SudoStage.ANSWERED
+                self._handshake.stderr = b""
                 self._input_task = asyncio.create_task(self._send_password())
         elif self._handshake.stage is SudoStage.WRONG and self._channel:
             self._report_password(accepted=False)

@@ -41,7 +41,8 @@ class LineSplitter:
         if not rest:
             return []
         lines = [self._part]
-        self._part, self._dropping = b"", False
+        self._part = b""
+        self._dropping = False
         last = rest.pop()
         lines += rest if len(data) <= self._limit else [self._truncate(line) for line in rest]
         self._add(last)
@@ -49,7 +50,9 @@ class LineSplitter:
 
     def end(self) -> list[bytes]:
         """Return the last line if it had no newline."""
-        left, self._part, self._dropping = self._part, b"", False
+        left = self._part
+        self._part = b""
+        self._dropping = False
         return [left] if left else []
 
     def _add(self, piece: bytes) -> None:

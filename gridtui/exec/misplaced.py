@@ -29,7 +29,8 @@ def find_misplaced(
     moved: list[str] = []
     rest = list(words)
     if rest and rest[0].split() and names_nodes(first := rest[0].split()[0], inventory, conditions=False):
-        moved, rest = ["-w", first], [*rest[0].split(None, 1)[1:], *rest[1:]]
+        moved = ["-w", first]
+        rest = [*rest[0].split(None, 1)[1:], *rest[1:]]
         if rest[:1] == ["--"]:
             return Correction(moved, rest[1:])
     for at in range(1, rest.index("--") if "--" in rest else len(rest)):

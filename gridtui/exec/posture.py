@@ -23,7 +23,8 @@ class SudoPosture:
     """One run with one password, which is verified on one node before the others get it."""
 
     def __init__(self, password: str, gate: asyncio.Semaphore) -> None:
-        self._password, self._gate = SudoPassword(answer_with(password)), gate
+        self._password = SudoPassword(answer_with(password))
+        self._gate = gate
 
     async def ask(self, node: Node, pool: Pool) -> tuple[posture.Scan | None, ExecResult]:
         """Return the node's reply and the command's result. Without a reply, the result has an `error`."""

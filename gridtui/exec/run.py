@@ -42,7 +42,10 @@ class ExecRun:
         stop: Stop | None = None,
         total: int = TOTAL_OUTPUT_LIMIT,
     ) -> None:
-        self._task, self._nodes, self._pool, self._plan = task, nodes, pool, plan
+        self._task = task
+        self._nodes = nodes
+        self._pool = pool
+        self._plan = plan
         self._on_lines = on_lines
         self._password = SudoPassword(ask) if task.sudo else None
         self._budget = OutputBudget(total)

@@ -35,7 +35,8 @@ class SudoHandshake:
 
     def __init__(self) -> None:
         token = secrets.token_hex(12)
-        self._prompt, self._start = f"sudo-asks-{token}:", f"sudo-runs-{token}:"
+        self._prompt = f"sudo-asks-{token}:"
+        self._start = f"sudo-runs-{token}:"
         self.stage = SudoStage.WAITING
         self.prompts = 0
         self.stderr = b""

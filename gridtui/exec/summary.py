@@ -79,7 +79,8 @@ def _unified_diff(before: list[str], after: list[str], context: int) -> Iterator
     start = _count_common_prefix(before, after)
     end = _count_common_prefix(before[start:][::-1], after[start:][::-1])
     # difflib takes quadratic time, so remove the common prefix and suffix first.
-    core_before, core_after = before[start : len(before) - end], after[start : len(after) - end]
+    core_before = before[start : len(before) - end]
+    core_after = after[start : len(after) - end]
     if len(core_before) * len(core_after) > _MAX_DIFF_COST:
         yield f"(too long to compare line by line: {len(before)} and {len(after)} lines)"
         return
@@ -88,7 +89,8 @@ def _unified_diff(before: list[str], after: list[str], context: int) -> Iterator
         (tag, a + start, b + start, c + start, d + start) for tag, a, b, c, d in matcher.get_opcodes()
     ]
     for hunk in _group_hunks(steps, start, end, len(before), len(after), context):
-        first, last = hunk[0], hunk[-1]
+        first = hunk[0]
+        last = hunk[-1]
         yield f"@@ -{_format_range(first[1], last[2])} +{_format_range(first[3], last[4])} @@"
         for tag, a, b, c, d in hunk:
             if tag == "equal":

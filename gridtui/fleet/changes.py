@@ -150,7 +150,8 @@ class Changes:
         async def send_via_peers() -> dict[str, TransferResult]:
             from ..push.peers import broadcast
 
-            pool, ssh = await stack.enter_async_context(self._access.hold_connections()), self._access.settings.ssh
+            pool = await stack.enter_async_context(self._access.hold_connections())
+            ssh = self._access.settings.ssh
             done = await broadcast(
                 plan,
                 nodes,

@@ -67,7 +67,8 @@ async def run_check(
     with CheckState.open(access.identify_check(where, exclude), on_error, keep) as stored:
         if damp:
             storage_errors.is_new = stored.is_new  # cron would mail them every minute
-        nodes, memory = [inventory.nodes[name] for name in names], FleetMemory(access.identify_check(), on_error)
+        nodes = [inventory.nodes[name] for name in names]
+        memory = FleetMemory(access.identify_check(), on_error)
         memory.load()
         if damp and keep and not memory.can_be_kept():
             # No later run will confirm a problem, or know that an announced or acknowledged one had ended.
@@ -86,7 +87,8 @@ async def run_check(
         posture = (
             None if access.prometheus else plan_posture(access, stored, names if keep else (), max_runtime, on_error)
         )
-        also, last = posture.build_queries() if posture else {}, stored.list_hung()
+        also = posture.build_queries() if posture else {}
+        last = stored.list_hung()
         # Hold back connection notices: cron must not mail those that are old or already in the report.
         notes: list[tuple[str, str]] = []
         try:
@@ -116,7 +118,8 @@ async def run_check(
                 on_error(StateError(str(error)))
         states = {name: recalled.health for name, recalled in known.items()}
         own = {split_key(key)[0] for key in (*warn, *crit)}
-        controller, mutes = stored.states.get(health.CONTROLLER), live.alerts.store
+        controller = stored.states.get(health.CONTROLLER)
+        mutes = live.alerts.store
         report = conclude_check(
             access, mutes, started, exams, rules, stored, states, own, damp, keep, on_error, on_warning
         )
@@ -157,9 +160,11 @@ def _remember(
     on_error: Callable[[StateError], None],
 ) -> None:
     """Store the confirmed states in the memory, and their changes and the metrics in the history. `controller` is its previous state."""
-    observed, is_partial = {}, len(report.nodes) < len(access.nodes)
+    observed = {}
+    is_partial = len(report.nodes) < len(access.nodes)
     for name in (node.name for node in report.nodes):
-        state, old = stored.states[name], memory.recall(access.nodes[name])
+        state = stored.states[name]
+        old = memory.recall(access.nodes[name])
         if is_partial and old and state.verdict.layer and not state.verdict.blamed:  # the cause may not be selected
             state = replace(state, verdict=replace(state.verdict, blamed=old.health.verdict.blamed))
         observed[name] = NodeMemory(state, stored.counters.get(name, {}))
@@ -265,7 +270,9 @@ def plan_posture(
     on_error: Callable[[StateError], None],
 ) -> PostureRound | None:
     """Plan the posture queries of this check. Returns None if none is due, which costs one stat(2)."""
-    settings, inventory, started = access.settings.posture, access.inventory, time.monotonic()
+    settings = access.settings.posture
+    inventory = access.inventory
+    started = time.monotonic()
     if not settings.check:
         stored.posture.summaries.clear()
         return None
@@ -347,7 +354,8 @@ def build_report(
             after = replace(previous, verdict=replace(previous.verdict, maintenance=rules[name].maintenance, mute=None))
         else:
             after = health.evaluate(previous or health.HealthState.blank(name, started), observation, rules[name])
-        stored.states[name], verdicts[name] = after, after.verdict
+        stored.states[name] = after
+        verdicts[name] = after.verdict
         if (held or after.verdict.reasons) and not damp:  # without reasons, debouncing made no difference
             start = previous if previous and exam else health.HealthState.blank(name, started)
             immediate[name] = health.evaluate(start, observation, undamped[id(rules[name])]).verdict

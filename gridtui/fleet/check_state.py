@@ -117,7 +117,9 @@ class CheckState:
 
     def begin_run(self) -> None:
         """Prepare a state that stays in memory for its next run."""
-        self.previous_warnings, self.warnings, self.ended = frozenset(self.warnings), set(), {}
+        self.previous_warnings = frozenset(self.warnings)
+        self.warnings = set()
+        self.ended = {}
 
     def list_hung(self) -> Collection[str]:
         """Return the nodes that last failed after the TCP handshake; they may be slow again."""
@@ -142,7 +144,8 @@ class CheckState:
         confirmed = [reason for reason in verdict.reasons if not reason.soft]
         is_ending = bool(confirmed) and all(map(is_recovering, confirmed))  # the next run can report all at once
         ended = [] if flaps or is_ending or is_unobserved(verdict) else [key for key in known if key not in present]
-        current, has_news = {key: entry for key, entry in known.items() if key not in ended}, False
+        current = {key: entry for key, entry in known.items() if key not in ended}
+        has_news = False
         if not verdict.known and verdict.alert and not known:
             current[""] = Announcement(State.UNKNOWN, "not checked in time")
             has_news = True
@@ -151,7 +154,9 @@ class CheckState:
             is_alert = verdict.alert and reason.key not in verdict.acknowledged and not is_recovering(reason)
             if is_alert and state is not (worst(state, reason.state) if flaps else reason.state):
                 # The fix for a failed login is of no use once it works.
-                state, text, has_news = reason.state, reason.text.split("; ")[0] if verdict.layer else reason.text, True
+                state = reason.state
+                text = reason.text.split("; ")[0] if verdict.layer else reason.text
+                has_news = True
             if state is not State.OK:
                 current[reason.key] = Announcement(state, text, reason.phase is ReasonPhase.UNMEASURED)
         self.announced[verdict.node] = current

@@ -172,7 +172,8 @@ class Executor(concurrent.futures.Executor):
     async def _send_batch(self, name: str) -> None:
         await asyncio.sleep(BATCH_WINDOW)
         with self._lock:
-            batch, self._batch = self._batch, []
+            batch = self._batch
+            self._batch = []
         options: dict[str, Any] = {"name": name} | self._options
 
         async def submit() -> AsyncIterator[list[JobFuture[Any]]]:

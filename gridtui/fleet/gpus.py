@@ -154,7 +154,8 @@ async def read_board(
 
 
 def _continue_history(samples: Mapping[str, Sample], checked: Mapping[str, Any]) -> list[Card]:
-    path, cards = state_folder() / "gpus.json", []
+    path = state_folder() / "gpus.json"
+    cards = []
     try:
         stored = dict(files.read_json(path)["idle"])
     except (StateError, OSError, LookupError, TypeError, ValueError):
@@ -186,10 +187,8 @@ def format_job(key: str) -> str:
 
 def format_holder(process: GpuProcess) -> tuple[str, ...]:
     """Return the cells from USER to COMMAND."""
-    memory, age = (
-        "" if process.memory is None else size(process.memory),
-        "" if process.age is None else duration(process.age),
-    )
+    memory = "" if process.memory is None else size(process.memory)
+    age = "" if process.age is None else duration(process.age)
     return (
         process.user or HIDDEN,
         str(process.pid or ""),

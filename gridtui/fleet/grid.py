@@ -79,7 +79,9 @@ class AsyncNodeGroup:
         self, fleet: FleetCore, where: str = "", exclude: str = "", names: Sequence[str] | None = None
     ) -> None:
         """Use `on`."""
-        self._fleet, self._where, self._exclude = fleet, where, exclude
+        self._fleet = fleet
+        self._where = where
+        self._exclude = exclude
         self._names = None if names is None else self._require(names)
 
     def _require(self, names: Sequence[str]) -> tuple[str, ...]:
@@ -131,7 +133,8 @@ class AsyncNodeGroup:
         seconds = None if timeout is None else amounts.parse_positive_duration(str(timeout))
         task = Task(command, stdin.encode() if isinstance(stdin, str) else stdin, sudo, seconds, max_output)
         plan = ExecPlan(batches=parse_batches(str(batch)) if batch else ())
-        names, report = await self._list_logins(), _Reporter(on_event, _describe_command)
+        names = await self._list_logins()
+        report = _Reporter(on_event, _describe_command)
 
         def on_lines(node: str, stream: Stream, lines: Sequence[bytes]) -> None:
             for line in lines:
@@ -198,7 +201,8 @@ class AsyncNodeGroup:
         plan = TransferPlan(tuple(sources), target, Direction(direction), TransferOptions(filters=filters, **options))
         if plan.options.delete and not plan.options.dry_run and (dangers := guard.find_dangers(plan)):
             raise UsageError("; ".join(dangers), hint="if you mean that, use `gridtui push --delete --yes-delete`")
-        names, report = await self._list_logins(), _Reporter(on_event, _describe_transfer)
+        names = await self._list_logins()
+        report = _Reporter(on_event, _describe_transfer)
         return await report.run(
             lambda stop: self._fleet.changes.push(
                 plan,
@@ -215,7 +219,8 @@ class AsyncNodeGroup:
     async def check(self, *, timeout: float | str | None = None, on_event: OnEvent | None = None) -> Results:
         """Check the health of the nodes. The status is `ok`, `warning`, `critical` or `unknown`. Nothing is stored, so cron's checks are not affected."""
         seconds = None if timeout is None else amounts.parse_positive_duration(str(timeout))
-        where, report = self._format_selection((await self).names), _Reporter(on_event, _describe_health)
+        where = self._format_selection((await self).names)
+        report = _Reporter(on_event, _describe_health)
         health = await self._fleet.queries.check(where, max_runtime=seconds, keep=False)
         for node in health.nodes:
             report.on_result(node)
@@ -240,7 +245,8 @@ class AsyncNodeGroup:
         plan = PlaybookPlan(
             (playbook,), check=dry_run, undo=undo, extra=variables or {}, become_password=bool(sudo_password)
         )
-        names, report = await self._list_logins(), _Reporter(on_event, _describe_playbook)
+        names = await self._list_logins()
+        report = _Reporter(on_event, _describe_playbook)
 
         async def run(stop: Stop) -> Mapping[str, PlaybookOutcome]:
             result = await self._fleet.changes.playbook(
@@ -381,7 +387,8 @@ class AsyncNodeGroup:
             profile=Path(_expand(profile)) if profile else None,
             dry_run=dry_run,
         )
-        names, report = await self._list_logins(), _Reporter(on_event, _describe_provisioning)
+        names = await self._list_logins()
+        report = _Reporter(on_event, _describe_provisioning)
 
         def on_step(step: ProvisionStep) -> None:
             text = ": ".join(filter(None, (f"{step.name} {step.state}", step.text)))
@@ -406,7 +413,8 @@ class AsyncNodeGroup:
         seconds = None if timeout is None else amounts.parse_positive_duration(str(timeout))
 
         async def read(queue: _Queue) -> None:
-            names, live = {*(await self).names, None}, self._fleet.live
+            names = {*(await self).names, None}
+            live = self._fleet.live
             is_starting = live.monitor is None
             async with live.monitoring(), aclosing(live.follow_news(from_start=is_starting)) as events:
                 with suppress(TimeoutError):
@@ -444,7 +452,8 @@ class AsyncNodeGroup:
                 if notice.text:
                     queue.put_nowait(Progress(notice.node, "notice", notice.text, notice))
 
-            names, ask = await self._list_logins(), _answer(sudo_password)
+            names = await self._list_logins()
+            ask = _answer(sudo_password)
             async with aclosing(self._fleet.queries.logs(query, names=names, on_notice=on_notice, ask=ask)) as batches:
                 async for batch in batches:
                     for line in batch:
@@ -457,7 +466,8 @@ class AsyncNodeGroup:
         """Mute the nodes' alerts, and return the new mutes. `kind` is `silenced`, which needs a duration, `maintenance` or `acknowledged`."""
         kind = _parse_mute_kind(kind)
         seconds = None if duration is None else amounts.parse_positive_duration(str(duration))
-        names, verdicts = (await self).names, {}
+        names = (await self).names
+        verdicts = {}
         if kind == MuteKind.ACKNOWLEDGED:
             if seconds:
                 raise UsageError("an acknowledgement has no duration", hint="it lasts until the alert is resolved")
@@ -483,7 +493,8 @@ class AsyncNodeGroup:
 
     async def mutes(self) -> list[Mute]:
         """Return the mutes of the nodes, also those of other processes. Raises StateError."""
-        names, alerts = set((await self).names), self._fleet.alerts
+        names = set((await self).names)
+        alerts = self._fleet.alerts
         if await asyncio.to_thread(alerts.store.refresh):
             self._fleet.live.apply_mutes()
         if error := alerts.store.error:
@@ -551,7 +562,8 @@ class _Reporter:
     """Turns the callbacks and outcomes of one operation into `Progress` and `Results`."""
 
     def __init__(self, on_event: OnEvent | None, describe: Callable[[Any], Result]) -> None:
-        self._on_event, self._describe = on_event, describe
+        self._on_event = on_event
+        self._describe = describe
         self._stop = Stop()
         self._error: Exception | None = None
 

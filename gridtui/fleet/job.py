@@ -33,7 +33,8 @@ class AsyncJob:
 
     def __init__(self, fleet: FleetCore, id: JobId) -> None:
         """Use `submit` or `job`."""
-        self._fleet, self._id = fleet, id
+        self._fleet = fleet
+        self._id = id
 
     @property
     def id(self) -> str:
@@ -76,7 +77,8 @@ class AsyncJob:
             if on_event:
                 on_event(Progress("", "step", f"job {self._describe()}", submissions[0]))
 
-        stop, loop = Stop(), asyncio.get_running_loop()
+        stop = Stop()
+        loop = asyncio.get_running_loop()
         timer = None if timeout is None else loop.call_later(amounts.parse_duration(str(timeout)), stop.ask)
         try:
             jobs = await self._fleet.jobs.wait([self._id], on_progress, stop)

@@ -24,7 +24,8 @@ from .executor import Executor
 class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
     """Each batch is one job."""
 
-    MIN_IDEAL_BATCH_DURATION, MAX_IDEAL_BATCH_DURATION = 4.0, 20.0
+    MIN_IDEAL_BATCH_DURATION = 4.0
+    MAX_IDEAL_BATCH_DURATION = 20.0
     default_n_jobs = -1
     supports_retrieve_callback = True
 

@@ -53,7 +53,8 @@ class LoopThread:
         threading._register_atexit(_close_at_exit, weakref.ref(self))  # type: ignore[attr-defined]
 
     async def _serve(self, ready: threading.Event) -> None:
-        self._loop, self._stopped = asyncio.get_running_loop(), asyncio.Event()
+        self._loop = asyncio.get_running_loop()
+        self._stopped = asyncio.Event()
         ready.set()
         try:
             await self._stopped.wait()
@@ -144,7 +145,8 @@ class LoopThread:
     def join(self) -> None:
         if not self.is_current:
             self._thread.join()
-        error, self._error = self._error, None
+        error = self._error
+        self._error = None
         if error:
             raise error
 
@@ -179,7 +181,8 @@ class Proxy:
     """Forwards calls to an object on the loop."""
 
     def __init__(self, thread: LoopThread, target: Callable[[], Any]) -> None:
-        self._thread, self._target = thread, target
+        self._thread = thread
+        self._target = target
 
 
 def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Concatenate[Proxy, P], R]:
@@ -187,7 +190,8 @@ def blocking(method: Callable[Concatenate[T, P], Awaitable[R]]) -> Callable[Conc
 
     @functools.wraps(method)
     def call(self: Proxy, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        given, stop = signature.bind_partial(self, *args), None
+        given = signature.bind_partial(self, *args)
+        stop = None
         if "stop" in signature.parameters:  # cancelling the task would leave commands running on the nodes
             arguments: dict[str, Any] = given.arguments if "stop" in given.arguments else kwargs
             stop = arguments["stop"] = arguments.get("stop") or Stop()

@@ -41,7 +41,9 @@ class Queries:
     """`where` selects nodes and `exclude` leaves some out; `names` overrides both. Questions to a single node need a running monitor."""
 
     def __init__(self, access: NodeAccess, live: LiveState, selector: NodeSelector) -> None:
-        self._access, self._live, self._selector = access, live, selector
+        self._access = access
+        self._live = live
+        self._selector = selector
 
     async def check(
         self,
@@ -172,10 +174,8 @@ class Queries:
         from ..inventory.become import RunCommand, SudoPassword
         from ..ops.logs.stream import LogStream
 
-        nodes, password = (
-            await self._selector.resolve_nodes(names, where, exclude),
-            SudoPassword(ask or self._access.ask_sudo),
-        )
+        nodes = await self._selector.resolve_nodes(names, where, exclude)
+        password = SudoPassword(ask or self._access.ask_sudo)
         chosen = [node.name for node in nodes]
         # Only when it is needed, because it may ask for the vault's password.
         unlock = cache(lambda: asyncio.ensure_future(self._access.unlock_sudo_passwords(nodes)))

@@ -58,9 +58,13 @@ def read(file: Path) -> ConfigParser:
 
 def read_inventory_paths() -> tuple[list[Path], str]:
     """Return the sources set in `$ANSIBLE_INVENTORY` or ansible.cfg, and their origin. Ansible's built-in default is ignored."""
-    text, origin, folder = os.environ.get("ANSIBLE_INVENTORY"), "$ANSIBLE_INVENTORY", Path()
+    text = os.environ.get("ANSIBLE_INVENTORY")
+    origin = "$ANSIBLE_INVENTORY"
+    folder = Path()
     if not text and (file := find()):
-        text, origin, folder = read(file).get("defaults", "inventory", fallback=None), str(file), file.parent
+        text = read(file).get("defaults", "inventory", fallback=None)
+        origin = str(file)
+        folder = file.parent
     text = text or ""
     if "{{CWD}}" in text:
         text = text.replace("{{CWD}}", os.getcwd())

@@ -135,7 +135,8 @@ def _parse_skipped(stderr: str) -> dict[str, str]:
     for message in re.split(r"^(?=\[\w+\]: )", stderr, flags=re.MULTILINE):
         text = " ".join(message.split("\n\n")[0].split())  # older versions of Ansible break lines
         if match := _UNREAD.fullmatch(text):
-            reasons[match[1]], reason = clean(reason, 300).rstrip("."), ""
+            reasons[match[1]] = clean(reason, 300).rstrip(".")
+            reason = ""
         elif (match := _FAILED.match(text)) and "no root 'plugin' key" not in text:
             reason = reason or text[match.end() :]
     return reasons

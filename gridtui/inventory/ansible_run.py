@@ -38,7 +38,8 @@ _RESULT = re.compile(
     r"^(ok|failed|fatal): \[([^\]\n]+)\](?:: FAILED!)?(?: =>)? (?:\(item=(batch )?([0-9]+)\) => )?(?=\{)", re.MULTILINE
 )
 _BATCH = 100
-_CACHE, _MAX_CACHED = "templates.json", 20
+_CACHE = "templates.json"
+_MAX_CACHED = 20
 
 _BLOCK = re.compile(r"\{\{.*?\}\}|\{%.*?%\}", re.DOTALL)
 _WORD = re.compile(r"'[^']*'|\"[^\"]*\"|\w+")
@@ -118,7 +119,10 @@ class _TemplateRun:
         defaults: Mapping[str, str],
         vault: Vault,
     ) -> None:
-        self._requests, self._used_names, self._defaults, self._vault = requests, list(used_names), defaults, vault
+        self._requests = requests
+        self._used_names = list(used_names)
+        self._defaults = defaults
+        self._vault = vault
         self._unreadable: dict[str, TemplateError] = {}
         self._pure = True
         self._decrypted: set[str] = set()

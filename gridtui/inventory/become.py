@@ -62,7 +62,8 @@ class SudoPrompt:
     """
 
     def __init__(self, ask: Ask, tries: int = TRIES) -> None:
-        self._ask, self.tries = ask, tries
+        self._ask = ask
+        self.tries = tries
         self._secret: str | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._until = 0.0
@@ -90,7 +91,8 @@ class SudoPassword:
 
     def __init__(self, ask: Ask | None, missing: str = "") -> None:
         """`missing` says why there is no password, if that is known."""
-        self._ask, self._missing = ask, missing
+        self._ask = ask
+        self._missing = missing
         self._asked = False
         self._retries = ask.tries - 1 if isinstance(ask, SudoPrompt) else 0
         self._secret: str | None = None
@@ -140,9 +142,12 @@ class SudoPassword:
     async def retry(self, node: str) -> str | None:
         """Ask for another password, instead of `mark_refused`. The other nodes go on waiting."""
         assert isinstance(self._ask, SudoPrompt)
-        self._retries, self._asked, self._secret = self._retries - 1, False, None
+        self._retries = self._retries - 1
+        self._asked = False
+        self._secret = None
         self._ask.remember(None)
-        self._secret, self._asked = await self._ask(f"{node} refused it. {QUESTION}"), True
+        self._secret = await self._ask(f"{node} refused it. {QUESTION}")
+        self._asked = True
         return self._secret
 
     async def repeat(self, question: str) -> str | None:

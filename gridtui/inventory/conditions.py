@@ -197,7 +197,8 @@ def _compile_attested(condition: Condition) -> NodePredicate:
 
 
 def _compile_number(condition: Condition) -> NodePredicate:
-    wanted, compare = _parse_quantity(condition), _ORDER[condition.op]
+    wanted = _parse_quantity(condition)
+    compare = _ORDER[condition.op]
     read: Callable[[Facts], int] = operator.attrgetter(condition.field)
 
     def test(_: str, status: Status | None) -> bool:
@@ -239,7 +240,9 @@ def _compile_text(condition: Condition) -> NodePredicate:
 def _compile_version(condition: Condition) -> NodePredicate:
     if condition.field not in ("os.version", "kernel"):
         raise _text_operator_error(condition)
-    wanted, compare, read = _parse_version(condition.value), _ORDER[condition.op], _fact_reader(condition.field)
+    wanted = _parse_version(condition.value)
+    compare = _ORDER[condition.op]
+    read = _fact_reader(condition.field)
     if not wanted:
         raise condition.build_error(f"invalid version `{clean(condition.value, 40)}`", "try 12 or 6.1")
 
@@ -293,7 +296,8 @@ def _text_operator_error(condition: Condition) -> SelectionError:
 
 
 def _parse_quantity(condition: Condition, unit: Unit = "") -> float:
-    value, name = condition.value, condition.field
+    value = condition.value
+    name = condition.field
     if condition.op == "~":
         raise condition.build_error(f"{name} is a number, but `~` only matches text", "compare with = != < <= > >=")
     try:

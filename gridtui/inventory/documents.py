@@ -83,7 +83,8 @@ def _decode_line(data: bytes, number: int, file: Path) -> str:
 
 
 def _iconv_hint(encoding: str, file: Path) -> str:
-    old, new = shlex.quote(str(file)), shlex.quote(f"{file}.new")
+    old = shlex.quote(str(file))
+    new = shlex.quote(f"{file}.new")
     return f"fix: iconv -f {encoding} -t UTF-8 {old} > {new} && mv {new} {old}"
 
 
@@ -109,7 +110,8 @@ class VaultValue:
     __slots__ = ("plain", "text")
 
     def __init__(self, text: str | None = None, plain: Any = None) -> None:
-        self.text, self.plain = text, plain
+        self.text = text
+        self.plain = plain
 
     def __repr__(self) -> str:
         return "<vault>"
@@ -195,7 +197,8 @@ def locate(node: Any, keys: Sequence[Any]) -> tuple[int | None, int | None]:
             entry = noted["pairs"].get(str(key))
             if entry is None:
                 break
-            mark, node = entry[0].start_mark, entry[1]
+            mark = entry[0].start_mark
+            node = entry[1]
         elif isinstance(node, yaml.SequenceNode) and isinstance(key, int) and key < len(node.value):
             node = node.value[key]
             mark = node.start_mark

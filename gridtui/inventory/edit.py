@@ -123,7 +123,8 @@ def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> Invento
             draft.rename(old.name, new.name)
         if not old.name or set(groups) != set(current.groups):
             draft.set_groups(new.name, groups)
-        state, changes = draft.load(), new.changes(old)
+        state = draft.load()
+        changes = new.changes(old)
         if new.name not in state.inventory.nodes:
             raise draft.refusal(f"cannot list {new.name} in this file")
         for name, value in changes.items():
@@ -137,7 +138,8 @@ def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> Invento
 
         after = draft.verify({old.name, new.name})
         fields = NodeFields.read(after.inventory, new.name)
-        own, own_before = after.own_variables(new.name), before.own_variables(old.name) if old.name else {}
+        own = after.own_variables(new.name)
+        own_before = before.own_variables(old.name) if old.name else {}
         wrong = [name for name, value in changes.items() if value and getattr(fields, name) != value]
         wrong += [f"label {key}" for key, value in labels.items() if fields.labels.get(key) != value]
         wrong += ["groups"] if set(fields.groups) != set(groups) else []
@@ -334,7 +336,8 @@ class InventoryDraft:
 
     def set_labels(self, state: loader.ParsedInventory, name: str, labels: Mapping[str, str | None]) -> None:
         """Use the node's own `gridtui_labels` if it has one. A new mapping would hide the labels of its groups."""
-        own, effective = state.own_variables(name), state.inventory.nodes[name].vars
+        own = state.own_variables(name)
+        effective = state.inventory.nodes[name].vars
         mapping = own.get("gridtui_labels")
         for key, value in labels.items():
             if isinstance(mapping, dict) and LABEL + key not in effective:

@@ -37,7 +37,8 @@ class Mention:
 class FileEditor(ABC):
     def __init__(self, path: Path, original: bytes | None) -> None:
         """`original` is None for a new file."""
-        self.path, self.original = path, original
+        self.path = path
+        self.original = original
         self._bom = codecs.BOM_UTF8 if original and original.startswith(codecs.BOM_UTF8) else b""
         self.text = (original or b"").removeprefix(self._bom).decode("utf-8", "surrogateescape")
         self.newline = match[0] if (match := re.search(r"\r*\n|\r", self.text)) else "\n"
@@ -75,11 +76,13 @@ class FileEditor(ABC):
 
     def insert_lines(self, at: int, lines: Sequence[str]) -> None:
         """Insert below the line that contains `at`, or at the top for 0."""
-        end, text = self.line_end(at) if at else 0, self.newline.join(lines)
+        end = self.line_end(at) if at else 0
+        text = self.newline.join(lines)
         self.splice(end, end, self.newline + text if at else text + self.newline)
 
     def delete_lines(self, start: int, end: int) -> None:
-        head, tail = self.text[: self.line_start(start)], self.text[self.line_end(end) :]
+        head = self.text[: self.line_start(start)]
+        tail = self.text[self.line_end(end) :]
         self.text = head + tail.partition(self.newline[-1])[2] if tail else head.removesuffix(self.newline)
 
 
@@ -135,7 +138,8 @@ class IniEditor(FileEditor):
                 yield group, line.start()
 
     def _words(self, at: int) -> list[re.Match[str]]:
-        words, end = [], self.line_end(at)
+        words = []
+        end = self.line_end(at)
         while word := _WORD.match(self.text, at, end):
             words.append(word)
             at = word.end()

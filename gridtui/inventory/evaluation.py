@@ -111,7 +111,9 @@ def _build_problem(host: EffectiveHost, variable: str, error: TemplateError) -> 
 
 class _Scopes:
     def __init__(self, hosts: Mapping[str, EffectiveHost], defaults: Mapping[str, str], vault: Vault) -> None:
-        self._hosts, self._defaults, self._vault = hosts, defaults, vault
+        self._hosts = hosts
+        self._defaults = defaults
+        self._vault = vault
 
     def for_host(self, name: str) -> TemplateScope:
         """The variables as a task on this host would see them."""

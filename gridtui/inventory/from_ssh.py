@@ -94,7 +94,8 @@ def list_aliases(config: str = "") -> dict[str, str]:
     hosts = _from_config(file).hosts if config != "none" and file.exists() else {}
     targets = {}
     for alias, variables in hosts.items():
-        user, port = variables.get("ansible_user", ""), variables.get("ansible_port", "")
+        user = variables.get("ansible_user", "")
+        port = variables.get("ansible_port", "")
         targets[alias] = f"{user}@{variables.get('ansible_host', alias)}:{port}".strip("@:")
     return targets
 

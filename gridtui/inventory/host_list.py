@@ -31,7 +31,9 @@ def find_host_list(sources: Iterable[Path | str]) -> str:
     words = []
     for path in filter(is_host_list, map(Path, sources)):
         for name, own in (files.read_json(path) or {}).get("all", {}).get("hosts", {}).items():
-            host, user, port = own.get("ansible_host", name), own.get("ansible_user"), own.get("ansible_port")
+            host = own.get("ansible_host", name)
+            user = own.get("ansible_user")
+            port = own.get("ansible_port")
             word = f"[{host}]" if ":" in host else host
             word = f"{user}@{word}" if user else word
             words.append(f"{word}:{port}" if port else word)
@@ -67,7 +69,8 @@ def _parse(source: str) -> dict[str, dict[str, object]]:
         logins.append((match["user"], host, match["port"] and int(match["port"])))
     if not logins:
         raise refuse("the list has no hosts")
-    counts, hosts = Counter(host for _, host, _ in set(logins)), {}
+    counts = Counter(host for _, host, _ in set(logins))
+    hosts = {}
     for user, host, port in logins:
         login = "-".join(str(part) for part in (user, host, port) if part)
         name = host if counts[host] == 1 else re.sub(r"[@\\$]", "-", login)

@@ -118,7 +118,8 @@ def is_same_inventory(sources: Sequence[Path], inventory: Inventory) -> bool:
 
 def list_node_names(inventory: Inventory) -> set[str]:
     """Return the nodes whose state must be kept: the inventory's, and those of a copy that shares its state."""
-    names, origin = set(inventory.nodes), list(map(str, find_origin(inventory)))
+    names = set(inventory.nodes)
+    origin = list(map(str, find_origin(inventory)))
     with suppress(StateError):
         names.update(*(place.nodes for place in _read_places() if place.origin == origin and not place.gone))
     return names
@@ -138,17 +139,20 @@ def claim_notice(sources: Sequence[Path], notice: str) -> bool:
     """Note that the user is told that `sources` have `moved` or were `copied`. Returns False if that has happened before."""
     with suppress(GridtuiError), _edit_places() as places:
         if place := _get_place(places, _resolve(sources)):
-            before, place.notice = place.notice, notice
+            before = place.notice
+            place.notice = notice
             return before != notice
     return True
 
 
 def _register(places: list[_Place], inventory: Inventory) -> _Place:
     """Add or update the inventory's place."""
-    paths, nodes = _resolve(inventory.sources), _hash_nodes(inventory)
+    paths = _resolve(inventory.sources)
+    nodes = _hash_nodes(inventory)
     place = _get_place(places, paths)
     if place and _is_replaced(places, place, inventory):
-        place.paths, place = [], None
+        place.paths = []
+        place = None
     if not place:
         taken = any(other.origin == paths for other in places)
         previous = _find_previous(places, paths, nodes) if taken or not _has_state(paths) else None
@@ -157,7 +161,8 @@ def _register(places: list[_Place], inventory: Inventory) -> _Place:
     place.nodes = nodes
     others = [other for other in places if other.origin == place.origin and other is not place]
     if not place.superseded or all(other.gone for other in others):  # or it has moved back
-        place.superseded, place.notice = False, ""
+        place.superseded = False
+        place.notice = ""
         for other in others:
             other.superseded = True
     return place

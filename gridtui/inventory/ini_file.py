@@ -31,7 +31,8 @@ _CONSTANTS = ("True", "False", "None")
 
 def read(text: str, file: Path, tree: InventoryTree) -> None:
     """Add the INI inventory `text` to `tree`."""
-    group, kind = "ungrouped", "hosts"
+    group = "ungrouped"
+    kind = "hosts"
     declared: set[str] = {*tree.groups}
     used: list[tuple[str, str, int]] = []  # groups that must be declared somewhere: name, how it was used, line
     links: list[tuple[str, str, int]] = []
@@ -41,7 +42,8 @@ def read(text: str, file: Path, tree: InventoryTree) -> None:
         if not line or line[0] in "#;":
             continue
         if section := SECTION.fullmatch(line):
-            group, kind = section[1], section[2] or "hosts"
+            group = section[1]
+            kind = section[2] or "hosts"
             if kind not in _KINDS:
                 near = difflib.get_close_matches(kind, _KINDS, 1)
                 hint = f"did you mean [{group}:{near[0]}]?" if near else "use `children` or `vars`"

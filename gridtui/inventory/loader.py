@@ -91,7 +91,8 @@ class VarsDirectory:
         for entry in sorted(os.listdir(folder)):
             if entry.startswith(".") or entry.endswith("~"):
                 continue
-            path, suffix = folder / entry, os.path.splitext(entry)[1]
+            path = folder / entry
+            suffix = os.path.splitext(entry)[1]
             if path.is_dir() and not suffix:
                 paths.extend(self._files(path))
             elif path.is_file() and suffix in SUFFIXES:

@@ -42,7 +42,8 @@ def expand_pattern(pattern: str) -> tuple[list[str], int | None]:
     """
     host, port = _split_port(pattern)
     if not (_HOST.fullmatch(host) or _is_ipv6(host)):
-        host, port = pattern, None
+        host = pattern
+        port = None
     if port is not None and not 0 < port < 65536:
         raise PatternError(f"port {port} is not between 1 and 65535")
     return _expand_ranges(host) if "[" in host else [host], port
@@ -86,9 +87,11 @@ def ssh_syntax_hint(text: str, yaml: bool) -> str:
     match = _TARGET.fullmatch(targets[0]) if len(targets) == 1 else None
     if match is None:
         return ""
-    host, port = match["host"] or match["bracketed"], match["port"]
+    host = match["host"] or match["bracketed"]
+    port = match["port"]
     if match["host"] and _is_ipv6(f"{host}:{port}"):  # `::1` has no port
-        host, port = f"{host}:{port}", None
+        host = f"{host}:{port}"
+        port = None
     variables = {"ansible_user": match["user"], "ansible_port": port, **options}
     variables = {name: value for name, value in variables.items() if value}
     try:
@@ -107,7 +110,8 @@ def _split_port(pattern: str) -> tuple[str, int | None]:
     port: int | None = None
     for shape in (_BRACKETED_PORT, _PORT):
         if match := shape.fullmatch(pattern):
-            pattern, port = match[1], int(match[2])
+            pattern = match[1]
+            port = int(match[2])
     return pattern, port
 
 
@@ -138,7 +142,8 @@ def _expand_range(inside: str, pattern: str) -> list[str]:
     bounds = inside.split(":")
     if len(bounds) not in (2, 3):
         raise PatternError(f"invalid range {shown}: write [begin:end] or [begin:end:step]")
-    begin, end = bounds[0] or "0", bounds[1]
+    begin = bounds[0] or "0"
+    end = bounds[1]
     if not end:
         raise PatternError(f"{shown} has no end")
     try:
@@ -235,7 +240,9 @@ def _count(piece: str, glued: bool) -> int:
     match = _PIECE.fullmatch(piece)
     if not match:
         raise NodeSetError(f"invalid range `{piece.strip()}`: write 1-20, 01-20 or 1-20/2")
-    begin, end, step = match[1], match[2] or match[1], int(match[3] or 1)
+    begin = match[1]
+    end = match[2] or match[1]
+    step = int(match[3] or 1)
     if step < 1:
         raise NodeSetError("the step must be above 0")
     if int(begin) > int(end):

@@ -61,13 +61,15 @@ def parse_ssh_args(text: str) -> tuple[dict[str, str], list[str]]:
             continue
         letters = word[1:]
         while letters:
-            letter, letters = letters[0], letters[1:]
+            letter = letters[0]
+            letters = letters[1:]
             if letter in _FLAGS:
                 options.setdefault(*_FLAGS[letter])
             elif letter in _SILENT:
                 continue
             elif letter == "o" or letter in _KEYWORDS or letter in _IGNORED_WITH_VALUE:
-                value, letters = letters or next(words, None), ""
+                value = letters or next(words, None)
+                letters = ""
                 if value is None:
                     unknown.append(f"-{letter}")
                     break
@@ -138,7 +140,8 @@ def build_all(
         return verdicts.get(repr(value), False)
 
     def build_one(name: str, host: EffectiveHost) -> Node:
-        result, before = evaluated.get(name), len(errors)
+        result = evaluated.get(name)
+        before = len(errors)
 
         def mark_unusable(variable: str, message: str, hint: str) -> None:
             errors.append(tree.locator.build_error(message, where(name, variable), hint))
@@ -322,7 +325,8 @@ def _read_port(
     if value is None:
         name, value = _first(variables, ("ansible_ssh_port", "ansible_port"))
     if value is None:
-        name, value = "ansible_ssh_common_args", options.get("port")
+        name = "ansible_ssh_common_args"
+        value = options.get("port")
     if value is None:
         return None
     digits = str(value).strip() if isinstance(value, str | int) and not isinstance(value, bool) else ""

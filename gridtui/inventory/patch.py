@@ -31,7 +31,8 @@ class FilePatch:
     def diff(self) -> Iterator[str]:
         """Yield the hunks of a unified diff, with secrets masked."""
         old, new = ((data or b"").decode("utf-8-sig", "replace").splitlines() for data in (self.before, self.after))
-        shown_old, shown_new = list(_mask_secrets(old)), list(_mask_secrets(new))
+        shown_old = list(_mask_secrets(old))
+        shown_new = list(_mask_secrets(new))
         for hunk in difflib.SequenceMatcher(None, old, new).get_grouped_opcodes(2):
             yield f"@ line {hunk[0][3] + 1}"
             for kind, start, end, new_start, new_end in hunk:

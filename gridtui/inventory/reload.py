@@ -72,7 +72,8 @@ class InventoryWatch:
     def poll(self, sources: tuple[Path, ...]) -> bool:
         """Whether files have changed, and have since stopped changing. Reports each change once."""
         self._sources = sources
-        before, self._seen = self._seen, self._scan()
+        before = self._seen
+        self._seen = self._scan()
         self._stable_polls = self._stable_polls + 1 if before == self._seen else 0
         filled = {path for path, stamp in self._seen.items() if stamp.size}
         emptied = any(stamp.size and path not in filled for path, stamp in self._known.items())

@@ -221,7 +221,8 @@ class _SelectionParser:
 
     def read_word(self) -> str:
         """Consume text up to the next space or operator outside brackets."""
-        start, inside = self.position, False
+        start = self.position
+        inside = False
         while self.position < len(self.text):
             char = self.text[self.position]
             if inside:
@@ -310,7 +311,8 @@ def _bounds(operand: _Operand, inventory: Inventory) -> _Bounds:
 
 
 def _join(op: str, left: _Bounds, right: _Bounds) -> _Bounds:
-    (low, high), (right_low, right_high) = left, right
+    low, high = left
+    right_low, right_high = right
     if op == ",":
         return low | right_low, high | right_high
     if op == "&":

@@ -125,7 +125,9 @@ def _follow(match: re.Match[str], scope: TemplateScope, depth: int) -> Any:
         other = scope.hosts(keys[0])
         if other is None:
             raise UndefinedVariableError(f"unknown host `{clean(keys[0], 80)}`")
-        own, name, keys = other, keys[1], keys[2:]
+        own = other
+        name = keys[1]
+        keys = keys[2:]
     missing = UndefinedVariableError(f"`{shown}` is not set", "set it, or add `| default('...')`")
     if name not in own.names:
         if name in _ANSIBLE_ONLY | _SYNTAX or (name.startswith("ansible_") and name not in CONNECTION):

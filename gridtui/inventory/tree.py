@@ -198,7 +198,8 @@ class InventoryTree:
 
     def finalize(self) -> None:
         """Finish as Ansible does: attach top-level groups to `all`, fill `ungrouped` and compute depths."""
-        everything, ungrouped = self.groups["all"], self.groups["ungrouped"]
+        everything = self.groups["all"]
+        ungrouped = self.groups["ungrouped"]
         for group in self.groups.values():
             if group is not everything and not group.parents:
                 everything.children[group.name] = None

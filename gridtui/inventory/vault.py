@@ -25,7 +25,8 @@ TIMEOUT = 20.0
 """Seconds allowed for a password program."""
 HINT = "set `vault_password_file` in ansible.cfg, or ANSIBLE_VAULT_PASSWORD_FILE"
 _CORRECT_HINT = "correct it, or `vault_password_file` in ansible.cfg"
-_NAMES, _MAX_CACHED = "vault-names.json", 200
+_NAMES = "vault-names.json"
+_MAX_CACHED = 200
 
 
 class VaultError(TemplateError):

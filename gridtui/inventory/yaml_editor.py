@@ -68,7 +68,8 @@ class YamlEditor(FileEditor):
     def move_host(self, mention: Mention, group: str) -> None:
         old = self._follow(mention.keys)[-1]
         keys = (*self._find_group(group), "hosts", mention.pattern)
-        text, comment = self.text[old.start : old.end], self.text[old.end : self.line_end(old.end)]
+        text = self.text[old.start : old.end]
+        comment = self.text[old.end : self.line_end(old.end)]
         indent = self._indent(old)
         self.remove_host(mention)
         self.put(keys, None)
@@ -108,7 +109,8 @@ class YamlEditor(FileEditor):
     def put(self, keys: Keys, value: Any) -> None:
         """Set a value, and create the mappings above it. In an existing mapping, only the differences are written."""
         path = self._follow(keys)
-        entry, missing = path[-1], keys[len(path) - 1 :]
+        entry = path[-1]
+        missing = keys[len(path) - 1 :]
         if missing:
             self._insert(path, missing, value)
         elif isinstance(value, dict) and value and entry.children:
@@ -141,7 +143,8 @@ class YamlEditor(FileEditor):
             self.splice(previous, end, "")
 
     def _insert(self, path: Sequence[YamlEntry], keys: Keys, value: Any) -> None:
-        parent, last = path[-1], path[-1].last
+        parent = path[-1]
+        last = path[-1].last
         nested = value
         for key in reversed(keys):
             nested = {key: nested}
@@ -217,7 +220,8 @@ class YamlEditor(FileEditor):
         return self._parsed[1]
 
     def _read_value(self, entry: YamlEntry, first: Any, events: Iterator[Any]) -> YamlEntry:
-        entry.value, entry.end = first.start_mark.index, first.end_mark.index
+        entry.value = first.start_mark.index
+        entry.end = first.end_mark.index
         if isinstance(first, yaml.CollectionStartEvent):
             while not isinstance(event := next(events), yaml.CollectionEndEvent):
                 child = self._read_value(YamlEntry(key_end=event.start_mark.index), event, events)

@@ -71,7 +71,9 @@ class Replicas:
 
     def __init__(self, fleet: JobView, queue: Queue, on_warning: WarningCallback) -> None:
         """Raises UsageError or SelectionError for an invalid `jobs.replicas`."""
-        self._fleet, self._queue, self._on_warning = fleet, queue, on_warning
+        self._fleet = fleet
+        self._queue = queue
+        self._on_warning = on_warning
         _find_replicas(fleet)
         self._sessions = StagingSessions(fleet.settings.ssh, ask=fleet.ask)
         self._copied: dict[str, tuple[int, str]] = {}
@@ -101,7 +103,8 @@ class Replicas:
                     raise
 
     async def _copy(self) -> None:
-        clock, controllers = asyncio.get_running_loop().time(), self._queue.controllers
+        clock = asyncio.get_running_loop().time()
+        controllers = self._queue.controllers
         controllers.require_current()
         nodes = _find_replicas(self._fleet)
         due = [node for node in nodes if clock - self._failed_at.get(node.name, -math.inf) >= RETRY_AFTER]
@@ -296,7 +299,8 @@ class _NodeReplies:
 
 async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adoption:
     """Replace this machine's queue with the newest copy; with `force`, even if that may be outdated. Raises GridtuiError."""
-    replicas, state = _find_replicas(fleet), store.ensure_state_dir()
+    replicas = _find_replicas(fleet)
+    state = store.ensure_state_dir()
     sessions = StagingSessions(fleet.settings.ssh, ask=fleet.ask)
     name = re.sub(r"[^\w.@-]", "_", f"{getpass.getuser()}@{socket.gethostname()}", flags=re.ASCII)[:80]
     async with contextlib.AsyncExitStack() as stack:
@@ -395,7 +399,8 @@ async def _download(sessions: StagingSessions, copy: _StoredCopy, scratch: str) 
 
 def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
     """Say what this machine knows that the copy `queue` does not."""
-    copied, local = queue.controllers, own.controllers
+    copied = queue.controllers
+    local = own.controllers
     inventories = own.inventories.list_ids()
     if queue.id not in inventories:
         return []
@@ -411,7 +416,8 @@ def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
 
 def _compare_nodes(queue: Queue, replies: _NodeReplies, name: str, is_settled: bool) -> list[str]:
     """Say what has happened since the copy `queue`. Unless `is_settled`, the copy is newer than the replies."""
-    doubts, epoch = [], queue.controllers.read()[0]
+    doubts = []
+    epoch = queue.controllers.read()[0]
     # Our own name is that of an interrupted adoption.
     if adopters := [who for later, who in replies.adopters.items() if later > epoch and who != name]:
         doubts.append(f"{_join_first(adopters)} has adopted the queue since the copy")
@@ -446,7 +452,8 @@ def _join_first(texts: Iterable[str], limit: int = 10) -> str:
 
 async def _list_copies(sessions: StagingSessions, nodes: Sequence[Node]) -> tuple[list[_StoredCopy], dict[str, str]]:
     """Return the copies of all queues, and errors by node."""
-    copies, errors = list[_StoredCopy](), dict[str, str]()
+    copies = list[_StoredCopy]()
+    errors = dict[str, str]()
 
     async def ask(node: Node) -> None:
         try:

@@ -132,7 +132,9 @@ class JobView:
             self._tasks.pop(work).result()  # raises
 
     async def close(self) -> None:
-        tasks, self._tasks, self.live.job_monitor = self._tasks.values(), {}, None
+        tasks = self._tasks.values()
+        self._tasks = {}
+        self.live.job_monitor = None
         for task in tasks:
             task.cancel()
         if tasks:

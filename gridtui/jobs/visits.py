@@ -66,8 +66,10 @@ class NodeVisit:
         open_dispatcher: Callable[[Stop], contextlib.AbstractAsyncContextManager[Dispatcher]],
         open_replicas: Callable[[], contextlib.AbstractAsyncContextManager[Replicas | None]],
     ) -> None:
-        self._fleet, self._queue = fleet, queue
-        self._open_dispatcher, self._open_replicas = open_dispatcher, open_replicas
+        self._fleet = fleet
+        self._queue = queue
+        self._open_dispatcher = open_dispatcher
+        self._open_replicas = open_replicas
         self._holder: DispatcherInfo | None = None
         """The dispatcher of the last visit: this process or another."""
 
@@ -106,7 +108,8 @@ class NodeVisit:
 
     async def hand_over(self, numbers: Sequence[int], *, starts: bool) -> Handover:
         """Get the jobs of these handed-over submissions to the nodes. With `starts`, also start what fits now, and wake nodes."""
-        queue, deadline = self._queue, time.monotonic() + VISIT_TIMEOUT
+        queue = self._queue
+        deadline = time.monotonic() + VISIT_TIMEOUT
         try:
             queue.require_backlogs()
         except UsageError as error:
@@ -117,7 +120,8 @@ class NodeVisit:
 
         def is_done() -> bool:
             awaited = own if time.monotonic() > deadline else set(numbers)
-            handed, ready = queue.handovers.read(), {submission.number for submission in queue.ready_jobs(time.time())}
+            handed = queue.handovers.read()
+            ready = {submission.number for submission in queue.ready_jobs(time.time())}
             return all(handed[number].unsent for number in awaited & ready & handed.keys()) and not any(
                 map(queue.handovers.list_unconfirmed, awaited)
             )
@@ -133,8 +137,12 @@ class NodeVisit:
 
     def describe(self, numbers: Sequence[int], obstacle: str = "") -> Handover:
         """Say where the jobs of these submissions are, by the queue. `obstacle` is why nothing was tried."""
-        queue, result, wanted = self._queue, Handover(), set(numbers)
-        handed, holder, stored = queue.handovers.read(), queue.dispatcher_info() or self._holder, Counter[str]()
+        queue = self._queue
+        result = Handover()
+        wanted = set(numbers)
+        handed = queue.handovers.read()
+        holder = queue.dispatcher_info() or self._holder
+        stored = Counter[str]()
         drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
         unconfirmed = {id for number in numbers for id in queue.handovers.list_unconfirmed(number)}
 
@@ -143,7 +151,8 @@ class NodeVisit:
             result.remaining.setdefault(number, reason)
 
         for placed in queue.placed():
-            attempt, number = placed.attempt, placed.attempt.key.id.number
+            attempt = placed.attempt
+            number = placed.attempt.key.id.number
             if number not in wanted or placed.cancelled or placed.held:
                 continue
             place = attempt.node if attempt.engine == "ssh" else attempt.engine
@@ -167,7 +176,8 @@ class NodeVisit:
     async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
         """Deliver the requests to cancel, hold or release `ids`, and empty the backlogs of `nodes`. Returns errors by node."""
         await self._follow_edits()
-        queue, handed = self._queue, self._queue.handovers.read()
+        queue = self._queue
+        handed = self._queue.handovers.read()
         requests: dict[str, dict[AttemptKey, str]] = defaultdict(dict)
         for placed in queue.placed():
             key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else "release"
@@ -194,7 +204,8 @@ class NodeVisit:
             else:
                 requests[node][key] = "recall"
         # Without the queue's name, these channels neither pause a backlog nor replace those of a dispatcher.
-        engine, errors = SshEngine(self._fleet), {}
+        engine = SshEngine(self._fleet)
+        errors = {}
 
         async def send(node: str) -> None:
             if not await engine.control_jobs(node, requests[node], self._fleet.settings.jobs.grace):

@@ -128,7 +128,10 @@ def _seconds(text: str, bare: int | None) -> float:
         return float(sign * (((days * 24 + hours) * 60 + minutes) * 60 + rest))
     if ":" in body and re.fullmatch(_HALF_CLOCK, body):
         raise invalid("duration", text, "hours and minutes or minutes and seconds? write `1h30m`, `1m30s` or `1:30:00`")
-    numerator, denominator, position, last = 0, 1, 0, math.inf
+    numerator = 0
+    denominator = 1
+    position = 0
+    last = math.inf
     while position < len(body) or not position:
         match = _PART.match(body, position)
         if match is None:
@@ -145,8 +148,10 @@ def _seconds(text: str, bare: int | None) -> float:
         if factor >= last:
             raise invalid("duration", text, "write each unit once, the largest first")
         above, below = _ratio(number, "duration", text)
-        numerator, denominator = numerator * below + above * factor * denominator, denominator * below
-        position, last = match.end(), factor
+        numerator = numerator * below + above * factor * denominator
+        denominator = denominator * below
+        position = match.end()
+        last = factor
     return sign * _divide(numerator, denominator * _NANO, "duration", text)
 
 
@@ -174,7 +179,8 @@ _TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-4])(?::([0-5][0-9]))?", re.ASCII)
 def parse_hours(text: str) -> tuple[int, int]:
     """Parse a daily period (`22:00-06:00`, `9-17`) into its begin and end, in minutes after midnight."""
     begin, dash, end = text.strip().partition("-")
-    first, last = _TIME_OF_DAY.fullmatch(begin.strip()), _TIME_OF_DAY.fullmatch(end.strip())
+    first = _TIME_OF_DAY.fullmatch(begin.strip())
+    last = _TIME_OF_DAY.fullmatch(end.strip())
     if not dash or not first or not last:
         raise UsageError(f"invalid hours of the day `{clean(text, 60)}`", hint="try `22:00-06:00`")
     minutes = tuple(int(match[1]) * 60 + int(match[2] or 0) for match in (first, last))
@@ -254,9 +260,11 @@ def parse_quantity(text: str, unit: str) -> float:
     if unit == "s":
         return _seconds(text, 1)
     if unit in ("B", "B/s"):
-        units, parts = _units(rate=unit == "B/s"), 1
+        units = _units(rate=unit == "B/s")
+        parts = 1
     else:
-        units, parts = _METRIC_UNITS[unit], 1000
+        units = _METRIC_UNITS[unit]
+        parts = 1000
     numerator, denominator, _ = _parse_with_unit(text, kind, units)
     return _divide(numerator, denominator * parts, kind, text)
 
@@ -301,7 +309,8 @@ def format_exact_duration(value: float) -> str:
     """Format a duration so that it parses back exactly."""
     if value != int(value):
         return f"{format_number(value)}s"
-    left, parts = int(value), []
+    left = int(value)
+    parts = []
     for unit in ("d", "h", "m", "s"):
         count, left = divmod(left, _TIMES[unit] // _NANO)
         if count:
@@ -313,7 +322,8 @@ def format_exact_size(count: int) -> str:
     """Format a size as the shortest text that parses back exactly."""
     power = 0
     while count and power < 5 and count % 1024 == 0:
-        count, power = count // 1024, power + 1
+        count = count // 1024
+        power = power + 1
     return f"{count}{('', 'K', 'M', 'G', 'T', 'P')[power]}"
 
 
@@ -352,7 +362,8 @@ def _ratio(digits: str, kind: str, text: str) -> tuple[int, int]:
     """Convert a decimal number into (numerator, denominator)."""
     mantissa, _, power = digits.partition("e")
     whole, _, part = mantissa.replace("_", "").partition(".")
-    count, shift = int(whole + part), int(power or 0) - len(part)
+    count = int(whole + part)
+    shift = int(power or 0) - len(part)
     if not count or shift < -2 * _MAX_LENGTH:
         return 0, 1
     if shift > _MAX_LENGTH:

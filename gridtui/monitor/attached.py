@@ -41,7 +41,8 @@ class AttachedSource:
     def __init__(self, link: WorkerLink, method: PingMethod, pool: Pool) -> None:
         self.method = method
         self.on_lost: Callable[[], None] = lambda: None
-        self._link, self._pool = link, pool
+        self._link = link
+        self._pool = pool
         self._nodes: dict[int, MirroredNode] = {}
         self._numbers: dict[str, int] = {}
         self._count = itertools.count()
@@ -106,7 +107,8 @@ class AttachedSource:
                     if rtt == rtt:  # the node finds gaps itself
                         self._nodes[number].add_ping(None if rtt == float("inf") else rtt)
             case "history", number, ring, history if number in self._nodes:
-                self._nodes[number].ring, self._nodes[number].history = ring, history
+                self._nodes[number].ring = ring
+                self._nodes[number].history = history
             case "outage", number, text if number in self._nodes:
                 self._nodes[number].mark_unobserved(text)
 

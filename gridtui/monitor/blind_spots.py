@@ -40,11 +40,13 @@ def find_failed_probes(parts: Mapping[str, Any], failed: frozenset[str], rules: 
         result = part if isinstance(part, Unsupported) else Unsupported()
         why = result.why
         if result.obstacle is Obstacle.SKIPPED or probe in failed:
-            why, fix = "reading them hangs", FIND_HANG
+            why = "reading them hangs"
+            fix = FIND_HANG
         elif result.obstacle is Obstacle.SYSTEMCTL_FAILED:
             fix = _CHECK_SYSTEMD
         elif probe == "gpus" and "nvidia-smi" in failed:
-            why, fix = "nvidia-smi is missing", "install the nvidia-smi of the node's driver"
+            why = "nvidia-smi is missing"
+            fix = "install the nvidia-smi of the node's driver"
         elif result.obstacle is Obstacle.MALFORMED:
             fix = ""
         else:

@@ -83,7 +83,8 @@ class ProbeBatch:
             self.find_slot(self._loop.time() + BATCH_SLOT)
 
     def flush(self) -> None:
-        channels, self._replied = self._replied, []
+        channels = self._replied
+        self._replied = []
         for step in (ProbeChannel.parse_reply, ProbeChannel.deliver_sample):
             for channel in channels:
                 run_callback(self._loop, step, channel)
@@ -210,7 +211,9 @@ class ProbeChannel:
         interval = watch.node.interval or intervals.fast
         # Keep the pace despite late timers, but do not catch up on missed samples.
         self._due = self._due + interval if abs(now - self._due) < interval / 2 else now + interval
-        was_batched, self._timer, self._slot = self._slot is not None, None, None
+        was_batched = self._slot is not None
+        self._timer = None
+        self._slot = None
         shared = next((slot for slot in SHARED_SLOTS if not interval % slot), None)
         if (self._batch.enabled or shared) and interval >= 10 * BATCH_SLOT and watch.method is not PingMethod.SSH:
             if shared and not self._batch.enabled:
@@ -251,7 +254,9 @@ class ProbeChannel:
             self._refresh_timer.cancel()
             self._refresh_timer = None
         if self._channel:
-            self._refresh_sent, self._refresh_wanted, self._is_shared = self._refresh_wanted, False, False
+            self._refresh_sent = self._refresh_wanted
+            self._refresh_wanted = False
+            self._is_shared = False
             if self._refresh_sent:
                 tier = probes.Tier.SLOW
             self._pending = tier, self._loop.time(), time.time()
@@ -259,7 +264,8 @@ class ProbeChannel:
 
     def _on_reply(self, block: probes.Block) -> None:
         self.answered_at = now = self._loop.time()
-        pending, self._pending = self._pending, None
+        pending = self._pending
+        self._pending = None
         self._round_trip = now - pending[1] if pending else 0.0
         self._reply = block, pending[2] if pending else block.ended
         self._batch.add_reply(self, self._is_shared)
@@ -268,7 +274,8 @@ class ProbeChannel:
 
     def parse_reply(self) -> None:
         if self._reply:
-            (block, sent), self._reply = self._reply, None
+            block, sent = self._reply
+            self._reply = None
             self._sample = self._reading.sample(block, block.ended, sent)
             if block.tier is probes.Tier.SLOW:
                 self._gpus = self._sample.metrics.get("gpu.count", 0) > 0

@@ -169,7 +169,8 @@ class NodeCommands:
 
     def expire(self) -> None:
         """Run all commands again. Their stored results only serve for comparison."""
-        self._expired, self._memory.results = self._expired | self._memory.results, {}
+        self._expired = self._expired | self._memory.results
+        self._memory.results = {}
         self._basis = None, None
 
     def forget_gpus(self, problems: Container[str]) -> None:
@@ -182,7 +183,8 @@ class NodeCommands:
 
     def extend(self, sample: Sample, rules: Rules) -> None:
         """Add the latest results to a new sample, as metrics and as the parts `readings`, `top`, `idle`, `pending` and `blind_spots`."""
-        parts, metrics = sample.parts, sample.metrics
+        parts = sample.parts
+        metrics = sample.metrics
         if type(parts) is SampleParts and type(metrics) is SampleMetrics and metrics.eager:
             stale = self._metrics
             if parts.slow is not self._basis[0] or rules is not self._basis[1]:
@@ -200,7 +202,8 @@ class NodeCommands:
         queries = part if isinstance(part := slow.get("queries"), Queries) else Queries()
         self.home = queries.home if queries is part else None
         if self._memory.stamp != queries.stamp:
-            self._memory.stamp, self._memory.refused = queries.stamp, {}
+            self._memory.stamp = queries.stamp
+            self._memory.refused = {}
         spots = list(find_failed_probes(slow, queries.failed, rules))
         points: tuple[str, ...] = ()
         values: dict[str, float] = {}
@@ -241,7 +244,8 @@ class NodeCommands:
                 readings["mounts.state"] = {}
         if isinstance(kills := slow.get("oom"), OomKills):
             readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
-        memory, gpus = self._memory, get_gpus(slow)
+        memory = self._memory
+        gpus = get_gpus(slow)
         if isinstance(units := slow.get("units"), tuple) and isinstance(running := slow.get("unfinished"), tuple):
             memory.failed_units = tuple({unit.name for unit in units} | set(running).intersection(memory.failed_units))
         if gpus or (memory.gpus and slow.get("gpus") not in (None, SKIPPED)):
@@ -283,12 +287,14 @@ class NodeCommands:
         }
 
     def _follow_boots(self, sample: Sample) -> None:
-        memory, boot = self._memory, identify_boot(sample)
+        memory = self._memory
+        boot = identify_boot(sample)
         if boot.startswith(memory.boot_id):  # either may be unknown, or lack the start of a container
             memory.boot_id = boot
         elif not memory.boot_id.startswith(boot):
             containers = (self._expired | memory.results).get("containers")
-            self._memory, self._expired = _Memory(boot, gpus=memory.gpus, reboots=memory.reboots, has_rebooted=True), {}
+            self._memory = _Memory(boot, gpus=memory.gpus, reboots=memory.reboots, has_rebooted=True)
+            self._expired = {}
             self._memory.defects = memory.defects
             self._memory.awaited_units = tuple({*memory.failed_units, *memory.awaited_units})
             if containers:  # a reboot does not repair those that cannot be seen
@@ -298,9 +304,11 @@ class NodeCommands:
     async def _record_reboot(self, connection: Connection, sample: Sample, sudo: bool) -> Result:
         from .shutdown import read_shutdown
 
-        memory, booted = self._memory, sample.time - sample.metrics.get("uptime", 0.0)
+        memory = self._memory
+        booted = sample.time - sample.metrics.get("uptime", 0.0)
         reboot = Reboot(sample.node, memory.boot_id, booted, sample.time, await read_shutdown(connection, sudo))
-        memory.reboots, memory.has_rebooted = (*memory.reboots, reboot)[-MAX_REBOOTS:], False
+        memory.reboots = (*memory.reboots, reboot)[-MAX_REBOOTS:]
+        memory.has_rebooted = False
         return Result(0.0)
 
     async def _follow_reruns(self, connection: Connection, sample: Sample) -> Result:
@@ -317,7 +325,8 @@ class NodeCommands:
     ) -> tuple[Mapping[str, Any], tuple[str, ...]]:
         """Return the parts with the file systems that root has measured, and the mount points that need root. Adds to `spots`."""
         own = slow.get("filesystems.own", slow.get("filesystems"))  # a check extends its sample twice
-        systems, points = own if isinstance(own, tuple) else (), []
+        systems = own if isinstance(own, tuple) else ()
+        points = []
         readings = self._memory.results.get(_SPACE, Result()).readings
         for point, line in filesystems.find_unmeasured(mounts, systems).items():
             if line.startswith(filesystems.RISKY):
@@ -359,7 +368,8 @@ class NodeCommands:
         """Return the commands that the caller must now `run`. `direct` is for a check, which cron may start a little early."""
         if self.home and self.home.hangs:
             return []  # each session would hang too, and stay
-        results, wanted = self._memory.results, self._commands
+        results = self._memory.results
+        wanted = self._commands
         for name in TOP_RESOURCES.keys() & rules.zones.keys():
             low, high = rules.zones[name]
             if (value := sample.metrics.get(name)) is not None and not low <= value <= high:
@@ -416,7 +426,8 @@ class NodeCommands:
     ) -> Result:
         refused = self._memory.refused
         paused = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
-        script, output = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused), None
+        script = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused)
+        output = None
         with suppress(ShellError):
             done = await connection.run(commands.SHELL, input=script, timeout=2 * INTERVAL, limit=commands.LIMIT)
             output = None if done.truncated else commands.strip_noise(done.stdout)
@@ -496,7 +507,8 @@ async def _find_top(connection: Connection) -> Result:
 
 def describe_top(processes: Iterable[Process]) -> dict[str, Reading]:
     """Name the program and user with the most memory and the most load. Processes that wait for a CPU or a disk are load too."""
-    memory, load = Counter[str](), Counter[str]()
+    memory = Counter[str]()
+    load = Counter[str]()
     for process in processes:
         name = f"{process.name} (user {process.user})"
         memory[name] += process.memory

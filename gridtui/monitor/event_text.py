@@ -63,7 +63,8 @@ def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str)
 
 
 def _describe_mute_change(event: VerdictChanged, now: float) -> str:
-    mute, before = event.after.mute, event.before.mute
+    mute = event.after.mute
+    before = event.before.mute
     if mute is not None:
         from .health import describe_mute  # not needed for the dashboard's first paint
 

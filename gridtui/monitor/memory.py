@@ -51,7 +51,9 @@ def describe_controller(verdict: Verdict, now: float) -> MessageLogged:
 
 def list_events(before: NodeMemory | None, after: NodeMemory) -> list[Event]:
     events: list[Event] = [*list_reboot_events(before.reboots if before else (), after.reboots)]
-    old, new, now = before.health.verdict if before else None, after.health.verdict, after.health.time
+    old = before.health.verdict if before else None
+    new = after.health.verdict
+    now = after.health.time
     if is_logged(old, new):
         events.append(VerdictChanged(now, new.node, old or Verdict(new.node, State.UNKNOWN, now), new))
     return events
@@ -61,7 +63,8 @@ class FleetMemory:
     """`identity` is that of a check of all nodes. Storage errors go to `on_error`."""
 
     def __init__(self, identity: Sequence[str], on_error: Callable[[StateError], None]) -> None:
-        self.identity, self._on_error = identity, on_error
+        self.identity = identity
+        self._on_error = on_error
         self._name = f"nodes-{identify(identity)}"
         self._file = spare.VitalFile(self._name)
         self._stamp: object = None
@@ -95,12 +98,14 @@ class FleetMemory:
 
     def recall(self, node: Node) -> NodeMemory | None:
         """Return None for a node that was never observed at its address and port."""
-        entry, place = self._entries.get(node.name), get_location(node)
+        entry = self._entries.get(node.name)
+        place = get_location(node)
         if entry is None or entry.get("place", place) != place:
             return None
         source, memory = self._recalled.get(node.name, (None, None))
         if memory is None or source is not entry:
-            health, counters = HealthState.from_json(node.name, entry.get("memory")), entry.get("counters")
+            health = HealthState.from_json(node.name, entry.get("memory"))
+            counters = entry.get("counters")
             memory = NodeMemory(health, counters if isinstance(counters, dict) else {})
             self._recalled[node.name] = entry, memory
         return memory if memory.health.verdict.known else None
@@ -137,5 +142,6 @@ class FleetMemory:
         if old and not new.counters:
             new = NodeMemory(new.health, old.counters)
         entry = {"place": get_location(node), "memory": new.health.to_json(), "counters": new.counters}
-        self._entries[node.name], self._recalled[node.name] = entry, (entry, new)
+        self._entries[node.name] = entry
+        self._recalled[node.name] = (entry, new)
         return list_events(old, new)

@@ -30,7 +30,8 @@ class MemorySync:
     """`identify` returns the identity of a check of all nodes, which changes with the inventory's files."""
 
     def __init__(self, identify: Callable[[], Sequence[str]], locate_posture: Callable[[], Path | None]) -> None:
-        self._identify, self._locate_posture = identify, locate_posture
+        self._identify = identify
+        self._locate_posture = locate_posture
         self._memory: FleetMemory | None = None
         self._posture = PostureSchedule()
         self._errors: dict[str, bool] = {}
@@ -63,7 +64,8 @@ class MemorySync:
 
     async def run(self, monitor: Monitor, is_attached: Callable[[], bool]) -> None:
         """Save a last time when cancelled."""
-        saved, polls = None, 0
+        saved = None
+        polls = 0
         try:
             while True:
                 await wait_for_tick(POLL_INTERVAL * max(1, len(monitor.nodes) / 100))
@@ -90,7 +92,8 @@ class MemorySync:
 
 
 async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
-    nodes, observed = monitor.nodes, {}
+    nodes = monitor.nodes
+    observed = {}
     for count, watch in enumerate(list(map(monitor.watch, nodes))):
         if known := watch.remember():
             observed[watch.node.name] = known

@@ -177,7 +177,8 @@ class Monitor:
         """Monitor these nodes from now on. Only a changed login reconnects. Raises SettingsError before anything changes."""
         rules = health.rules_by_node(nodes.values(), self._settings, live=self._source.method is not PingMethod.NONE)
         self.nodes = nodes
-        children, self._parents = self._parents, {name: node.parent for name, node in nodes.items() if node.parent}
+        children = self._parents
+        self._parents = {name: node.parent for name, node in nodes.items() if node.parent}
         self._gateways = set(self._parents.values())
         self._only_local = all(node.local for node in nodes.values())
         for name in self._watchers.keys() - nodes.keys():
@@ -207,7 +208,10 @@ class Monitor:
         for name, old in self._watchers.items():
             new = self._watchers[name] = self._source.add(old.node, old.rules, self)
             new.restore(old.remember() or old.remembered, self.recall(old.node)[1])
-            new.ring, new.history, new.state, new.published = old.ring, old.history, old.state, old.published
+            new.ring = old.ring
+            new.history = old.history
+            new.state = old.state
+            new.published = old.published
             self.bus.notify_status(name)
 
     def _start_watcher(self, node: Node, rules: health.Rules) -> None:
@@ -215,7 +219,8 @@ class Monitor:
         watch = self._watchers[node.name] = self._source.add(node, rules, self)
         watch.restore(*self.recall(node))
         if old and old.node.address == node.address:
-            watch.ring, watch.history = old.ring, old.history
+            watch.ring = old.ring
+            watch.history = old.history
         self._removed.pop(node.name, None)
 
     def _stop_watcher(self, name: str) -> MonitoredNode:
@@ -297,7 +302,9 @@ class Monitor:
 
     def on_change(self, watch: MonitoredNode) -> None:
         """Publish the node's status, and its verdict if that changed."""
-        name, verdict, published = watch.node.name, watch.state.verdict, watch.published
+        name = watch.node.name
+        verdict = watch.state.verdict
+        published = watch.published
         if self._watchers.get(name) is not watch:
             return
         if name in self._deferred:
@@ -328,7 +335,8 @@ class Monitor:
         if timer := self._deferred.pop(name, None):
             timer.cancel()
         watch = self._watchers[name]
-        before, verdict = watch.published, watch.state.verdict
+        before = watch.published
+        verdict = watch.state.verdict
         blamed = self._find_cause(name)
         after = self.mutes.apply(replace(verdict, blamed=blamed) if blamed else verdict, time.time())
         watch.published = after
@@ -354,7 +362,8 @@ class Monitor:
     def _update_blame(self, names: Iterable[str]) -> None:
         """Publish the verdicts of nodes whose root cause changed."""
         for name in names:
-            blamed, watch = self._find_cause(name), self._watchers[name]
+            blamed = self._find_cause(name)
+            watch = self._watchers[name]
             if name in self._deferred or blamed == watch.published.blamed:
                 continue
             if blamed is None and watch.state.verdict.layer is not None:
@@ -396,7 +405,8 @@ class Monitor:
         cut_off = frozenset(name for names in lost.values() for name in names)
         if health.has_changed(before, self.controller):
             self.emit(describe_controller(self.controller, time.time()))
-        changed, self._cut_off = self._cut_off ^ cut_off, cut_off
+        changed = self._cut_off ^ cut_off
+        self._cut_off = cut_off
         self._update_blame(changed)
 
     def _find_suspect_routes(self) -> frozenset[str | None]:

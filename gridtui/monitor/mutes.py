@@ -50,8 +50,10 @@ class FleetAlerts:
         on_change: Callable[[], None],
     ) -> None:
         self.store = MuteStore(nodes)
-        self._nodes, self._status = nodes, status
-        self._allow_changes, self._on_change = allow_changes, on_change
+        self._nodes = nodes
+        self._status = status
+        self._allow_changes = allow_changes
+        self._on_change = on_change
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
         self._nodes = self.store.nodes = nodes
@@ -158,7 +160,8 @@ class MuteStore:
         self, nodes: Iterable[Node], verdicts: Mapping[str, Verdict], comment: str
     ) -> list[Mute]:
         """Build an acknowledgement for each node that has an alert of its own."""
-        now, user = time.time(), _get_user()
+        now = time.time()
+        user = _get_user()
         acknowledgements = (
             rules.create_acknowledgement(node, verdict, now, user, comment, self.get(node.name))
             for node in nodes
@@ -168,7 +171,8 @@ class MuteStore:
 
     def build_mutes(self, nodes: Iterable[Node], kind: MuteKind, seconds: float | None, comment: str) -> list[Mute]:
         """Build a silence or maintenance for each node. Raises UsageError."""
-        now, user = time.time(), _get_user()
+        now = time.time()
+        user = _get_user()
         if seconds is None and kind is MuteKind.SILENCED:
             raise UsageError("a silence needs a duration", hint="try `15m`, `1h`, `8h`, `1d`")
         if seconds is not None and not 0 < seconds <= rules.MAX_MUTE_DURATION:

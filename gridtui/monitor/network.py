@@ -168,7 +168,8 @@ class MachineStore:
 
     def remember_interfaces(self, node: Node, listing: bytes) -> Machine:
         """Store and return what the result of `read_listing` says. Blocks."""
-        lines, cards = _hide_addresses(node, parse_interfaces(listing)), parse_cards(listing)
+        lines = _hide_addresses(node, parse_interfaces(listing))
+        cards = parse_cards(listing)
         known = self.refresh().get(node)
         if (lines, cards) != (known.interfaces, known.cards):
             self.update([(node, {"interfaces": lines, "cards": cards})])

@@ -147,7 +147,8 @@ async def examine(
     now = time.time()
     ring = ping.RoundTripRing(PING_COUNT)
     method = PingMethod.LOCAL if node.local else PingMethod.SSH
-    target, echoes = "", None
+    target = ""
+    echoes = None
     if not node.local:
         try:
             endpoint = await pool.locate(node)
@@ -163,7 +164,8 @@ async def examine(
         if node.ping_only and pinger:
             return await _examine_by_ping(node, pinger, target, endpoint.port, timeout, turn)
         if target and pinger:
-            method, begin = pinger.method, turn * PING_COUNT / ping.PACE
+            method = pinger.method
+            begin = turn * PING_COUNT / ping.PACE
             echoes = asyncio.create_task(_send_pings(pinger, target, endpoint.port, timeout, ring, begin))
     try:
         exam, ssh_error = await _query_node(node, pool, counters, sample, facts, also, until, rules)
@@ -185,12 +187,14 @@ async def examine(
 async def _examine_by_ping(
     node: Node, pinger: ping.Pinger, host: str, port: int, timeout: float, turn: int
 ) -> Examination:
-    started, ring = time.monotonic(), ping.RoundTripRing(PING_COUNT)
+    started = time.monotonic()
+    ring = ping.RoundTripRing(PING_COUNT)
     for begin in (turn * PING_COUNT / ping.PACE, 0.0):  # nothing else can confirm a loss
         await _send_pings(pinger, host, port, timeout, ring, begin)
         if ring.trips(pinger.method).received == PING_COUNT:
             break
-    trips, reach = ring.trips(pinger.method), Reach(time.time(), method=pinger.method)
+    trips = ring.trips(pinger.method)
+    reach = Reach(time.time(), method=pinger.method)
     if not trips.received and pinger.method is PingMethod.TCP:
         reach = replace(reach, error=NO_ICMP, pending=True)
     elif not trips.received:

@@ -93,7 +93,8 @@ class PostureStore:
 
     def __init__(self, nodes: Mapping[str, Node], file: Path | None) -> None:
         """Read `file`; with None, nothing is stored. Raises StateError."""
-        self._nodes, self._file = nodes, file
+        self._nodes = nodes
+        self._file = file
         self._added: dict[str, _AnswerPair] = {}
         # Parsed on demand, because a check of thousands of nodes compares only a few.
         self._written: dict[str, dict[str, Any]] = self._read(file) if file else {}
@@ -267,7 +268,10 @@ class PostureRound:
 
     def __init__(self, answers: PostureStore, names: Iterable[str], sudo: bool, until: float | None) -> None:
         """`until` is a deadline in `time.monotonic()`. Nodes that miss it are queried by the next check."""
-        self._answers, self._names, self._sudo, self._until = answers, tuple(names), sudo, until
+        self._answers = answers
+        self._names = tuple(names)
+        self._sudo = sudo
+        self._until = until
 
     def build_queries(self) -> dict[str, Callable[[Node, Connection], Awaitable[PostureReply | None]]]:
         """Return the `also` argument for `NodeSelector.examine`."""

@@ -39,7 +39,8 @@ async def ping_nodes(
         elif route.endpoint.jump:
             skipped[node.name] = RoundTrips(PingMethod.SSH), "cannot ping a node behind a gateway"
         else:
-            targets[node.name], ports[node.name] = route.endpoint.host, route.endpoint.port
+            targets[node.name] = route.endpoint.host
+            ports[node.name] = route.endpoint.port
     results = await sweep(targets, count=count, interval=interval, timeout=timeout, ports=ports)
     return skipped | {name: (result.trips, result.why) for name, result in results.items()}
 

@@ -49,7 +49,9 @@ class LoginBackoff:
     """The rejected logins during one check. All methods block. Storage errors go to `on_error`."""
 
     def __init__(self, settings: SshSettings, is_unattended: bool, on_error: Callable[[StateError], None]) -> None:
-        self._settings, self._is_unattended, self._on_error = settings, is_unattended, on_error
+        self._settings = settings
+        self._is_unattended = is_unattended
+        self._on_error = on_error
         self._file = spare.VitalFile(NAME)
         self._paused: dict[str, LoginError] = {}
 
@@ -79,7 +81,8 @@ class LoginBackoff:
         now = time.time()
         known = {key: last for key, last in before.items() if now - last.time < RETENTION}
         for exam in exams:
-            node, error = exam.node, exam.setup_error
+            node = exam.node
+            error = exam.setup_error
             if known and exam.reach.up and (last := known.pop(_name_login(node), None)):
                 if not self._is_unattended and last.setup != self._describe_setup(node):
                     # The user's agent may have a key that cron lacks.
@@ -90,7 +93,8 @@ class LoginBackoff:
         return known
 
     def _describe_setup(self, node: Node) -> str:
-        facts, ssh = [repr(self._settings), os.environ.get("SSH_AUTH_SOCK", "")], Path.home() / ".ssh"
+        facts = [repr(self._settings), os.environ.get("SSH_AUTH_SOCK", "")]
+        ssh = Path.home() / ".ssh"
         with suppress(OSError, RuntimeError):
             keys = *ssh.glob("*"), Path(node.identity or ssh).expanduser()
             paths = sorted([*keys, get_service_key().with_suffix(".json")])

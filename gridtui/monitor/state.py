@@ -185,11 +185,14 @@ class MonitoredNode:
 
     def copy_history(self, wanted: Container[str]) -> LiveHistory:
         """`wanted` has names of series, and prefixes such as `disk:` for all objects."""
-        history, every = self.history, self.sample_interval
+        history = self.history
+        every = self.sample_interval
         times = history.times()
         series = {name: TimedValues(times, history.values(name), every) for name in PLOTTED_METRICS if name in wanted}
         if "rtt" in wanted:
-            times, pings, pause = self.ring.times(), self.ring.values(), self._ping_interval
+            times = self.ring.times()
+            pings = self.ring.values()
+            pause = self._ping_interval
             series["rtt"] = TimedValues(times, [math.nan if rtt == math.inf else rtt for rtt in pings], pause)
             series["loss"] = TimedValues(times, [100.0 * (rtt == math.inf) for rtt in pings], pause)
         times = [when for when, _ in history.objects]
@@ -332,7 +335,8 @@ class MonitoredNode:
         *,
         tcp_failure: TcpFailure | None = None,
     ) -> None:
-        now, self.setup_error = time.time(), setup_error
+        now = time.time()
+        self.setup_error = setup_error
         if self.reach.failed is not layer or self.reach.error != error:
             self.reach = Reach(now, layer, error, self.method, needs_login=needs_login, tcp_failure=tcp_failure)
         self._observe_reach(now)
@@ -384,7 +388,8 @@ class MonitoredNode:
 
     def update(self, node: Node, rules: health.Rules) -> None:
         """Adopt a changed node that has the same login."""
-        self.node, self.rules = node, rules
+        self.node = node
+        self.rules = rules
         self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=node.maintenance))
         self._host.on_change(self)
 

@@ -262,7 +262,8 @@ class NodeWatcher(MonitoredNode):
             self.method = pinger.method
             intervals = self._host.intervals
             every = self.node.ping_interval or intervals.ping
-            timeout, port = intervals.ping_timeout, self._endpoint.port
+            timeout = intervals.ping_timeout
+            port = self._endpoint.port
             pinger.watch(self.node.name, self._address, every, timeout, self._on_ping, port, _together=True)
 
     async def _on_connect_error(self, error: SshError) -> None:
@@ -353,7 +354,8 @@ class NodeWatcher(MonitoredNode):
             return
         if rtt is not None:
             self._ping_answered = True
-            back, self._pings_lost = self._pings_lost > 0, 0
+            back = self._pings_lost > 0
+            self._pings_lost = 0
             # A booting node answers pings before sshd listens. A thousand that refuse for good must not fill a core.
             if self.reach.failed in NETWORK_LAYERS and (back or time.monotonic() >= self._early_retry_at):
                 self._end_waiting()

@@ -84,7 +84,8 @@ class NodeAccess:
 
     async def close_pool(self, *, force: bool = False) -> None:
         if self.pool and (force or not self.holders):
-            pool, self.pool = self.pool, None
+            pool = self.pool
+            self.pool = None
             await pool.close()
 
     def create_runner(self, sudo: SudoSession | None = None) -> ScriptRunner:

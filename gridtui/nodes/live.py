@@ -92,7 +92,8 @@ class LiveState:
     async def _replace_inventory(self, loaded: Inventory) -> str:
         from ..inventory import reload
 
-        before, monitor = self._access.nodes, self.monitor
+        before = self._access.nodes
+        monitor = self.monitor
         if (
             self._recorder and monitor and find_origin(loaded) != find_origin(self._access.inventory)
         ):  # another recording
@@ -103,7 +104,8 @@ class LiveState:
                 monitor.set_nodes(loaded.nodes)
             if self.job_monitor:
                 self.job_monitor.set_nodes(loaded.nodes)
-            self._access.inventory, self._access.warnings = loaded, loaded.warnings
+            self._access.inventory = loaded
+            self._access.warnings = loaded.warnings
         finally:
             if monitor and self._access.settings.history.on and not self._recorder:
                 monitor.bus.log.clear()  # `log` would repeat events that this recording has
@@ -156,7 +158,8 @@ class LiveState:
         )
         from ..monitor import Monitor
 
-        memory, source = await self._load_memory(), None
+        memory = await self._load_memory()
+        source = None
         if self._access.prometheus:
             from ..monitor.prometheus.live import PrometheusSource
 
@@ -217,7 +220,8 @@ class LiveState:
 
         request = describe_monitoring(self._access.configured), os.environ.get("SSH_AUTH_SOCK", "")
         if source := await AttachedSource.open(name, request, pool):
-            self.attached, source.on_lost = True, detach
+            self.attached = True
+            source.on_lost = detach
         return source
 
     def list_upkeep(self, monitor: Monitor) -> list[Coroutine[Any, Any, None]]:
@@ -296,7 +300,9 @@ class LiveState:
         await self._access.lifecycle.run(disconnect())
 
     async def _stop_monitoring(self) -> None:
-        monitor, self.monitor, self._access.on_alarm = self.monitor, None, None
+        monitor = self.monitor
+        self.monitor = None
+        self._access.on_alarm = None
         self._started = False
         try:
             while self._tasks:
@@ -354,7 +360,8 @@ class LiveState:
 
     def build_status(self, name: str, exam: Examination | None = None) -> Status:
         """Build the status that selections use while the fleet is not started."""
-        now, node = time.time(), self._access.nodes[name]
+        now = time.time()
+        node = self._access.nodes[name]
         reach = exam.reach if exam else Reach(now, pending=True)
         state = State.UNKNOWN if reach.pending else State.OK if reach.up else State.CRITICAL
         verdict = Verdict(name, state, now, reach.failed, maintenance=node.maintenance)
@@ -378,7 +385,8 @@ class LiveState:
             return [*earlier[-missing:], *live]
         if past is None or missing <= 0:
             return live
-        node, intervals = monitor.watch(name).node, self._access.settings.intervals
+        node = monitor.watch(name).node
+        intervals = self._access.settings.intervals
         echoes = metric in ("rtt", "echoes")
         every = node.ping_interval or intervals.ping if echoes else node.interval or intervals.fast
         return [*past.values(name, metric, every, missing), *live]

@@ -26,7 +26,8 @@ class NodeSelector:
     """Resolves selections such as `@web & cpu<20`, and examines nodes once."""
 
     def __init__(self, access: NodeAccess, live: LiveState) -> None:
-        self._access, self._live = access, live
+        self._access = access
+        self._live = live
 
     def select(self, text: str) -> list[str]:
         """Resolve a selection against current values, in inventory order. Raises SelectionError."""
@@ -73,7 +74,8 @@ class NodeSelector:
         return logins
 
     async def _choose(self, where: str, exclude: str) -> list[str]:
-        wanted, unwanted = where.strip(), exclude.strip()
+        wanted = where.strip()
+        unwanted = exclude.strip()
         if self._live.monitor and (wanted or unwanted) and self._has_values(wanted, unwanted):
             excluded = set(self.select(exclude)) if unwanted else set()
             names = [name for name in (self.select(where) if wanted else self._access.nodes) if name not in excluded]
@@ -148,10 +150,8 @@ class NodeSelector:
             *((where, exclude) if names is None else ("", "")), self._access.inventory
         )
         nodes = find_nodes(self._access.nodes, self.candidates(chosen) if names is None else names)
-        sample, facts = (
-            sample or RequiredData.SAMPLE in chosen.needs,
-            facts or RequiredData.FACTS in chosen.needs,
-        )
+        sample = sample or RequiredData.SAMPLE in chosen.needs
+        facts = facts or RequiredData.FACTS in chosen.needs
         if not rules and any(name.startswith(FROM_COMMANDS) for name in chosen.fields):
             rules = rules_by_node(nodes, self._access.settings)
         if chosen.fields & UPDATE_COUNTS:

@@ -122,7 +122,9 @@ def parse_accounts(node: str, output: bytes) -> NodeAccounts:
 def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool, now: int) -> Account | None:
     if not (head := re.match(r"(\S+) (\d{1,10}) (.*)", entry)):
         return None
-    name, uid, shell = head[1], int(head[2]), head[3]
+    name = head[1]
+    uid = int(head[2])
+    shell = head[3]
     fields: dict[str, list[str]] = defaultdict(list)
     for word, rest in re.findall(r"^(\w+) ?(.*)", entry.partition("\n")[2], re.M):
         fields[word].append(rest)
@@ -135,11 +137,14 @@ def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool
     # The days 0 and 1 are no real dates, but the usual ways to lock an account.
     expires = "" if expiry in (None, 0, 86400) else time.strftime("%Y-%m-%d", time.gmtime(expiry))
     if expiry is not None and expiry <= now:
-        can_log_in, login = False, f"expired on {expires}" if expires else "locked"
+        can_log_in = False
+        login = f"expired on {expires}" if expires else "locked"
     elif fields["no_shell"]:
-        can_log_in, login = False, f"its shell is {shell}, which is missing"
+        can_log_in = False
+        login = f"its shell is {shell}, which is missing"
     elif Path(shell).name in NO_SHELLS:
-        can_log_in, login = False, f"its shell is {shell}"
+        can_log_in = False
+        login = f"its shell is {shell}"
     else:
         can_log_in, login = _judge_login(name, uid, groups, bool(keys), shadow, fields)  # type: ignore[assignment]
     return Account(

@@ -38,7 +38,8 @@ def parse_forward(spec: str) -> tuple[int | None, str, int]:
     """Split `[LOCAL:][HOST:]PORT` into local port, host and port. Raises UsageError."""
     if (match := _SPEC.fullmatch(spec.strip())) is None:
         raise UsageError(f"invalid forward `{clean(spec, 60)}`", hint=_SPEC_HINT)
-    local, port = int(match[1]) if match[1] else None, int(match[3])
+    local = int(match[1]) if match[1] else None
+    port = int(match[3])
     if not 0 < port < 65536 or (local or 0) > 65535:
         raise UsageError(f"invalid port in `{spec}`", hint="use 1 to 65535")
     return local, (match[2] or "localhost").strip("[]"), port
@@ -90,7 +91,9 @@ class Forwards:
         hold: Callable[[], contextlib.AbstractAsyncContextManager[Pool]],
         require_writable: Callable[[], None],
     ) -> None:
-        self._nodes, self._hold, self._require_writable = nodes, hold, require_writable
+        self._nodes = nodes
+        self._hold = hold
+        self._require_writable = require_writable
         self._listeners: dict[PortForward, _Listener] = {}
 
     def __iter__(self) -> Iterator[PortForward]:
@@ -145,7 +148,8 @@ class Forwards:
             while True:
                 try:
                     connection = await self._connect(pool, forward)
-                    forward.connected, forward.error = True, ""
+                    forward.connected = True
+                    forward.error = ""
                     forward.error = str(await connection.closed() or "")
                 except SshError as error:
                     forward.error = str(error)

@@ -117,7 +117,8 @@ class Services:
 
     async def _list_containers(self, node: str) -> Containers:
         """Never asks for the sudo password, but uses it while the dashboard remembers it."""
-        access, may_sudo = self._access, self._access.settings.posture.sudo
+        access = self._access
+        may_sudo = self._access.settings.posture.sudo
         listed = await queries.list_containers(await self._connect(node), may_sudo and node not in self._needs_password)
         if not (may_sudo and access.ask_sudo and access.ask_sudo.is_known):
             self._sudo = None

@@ -158,7 +158,8 @@ class SpaceReport:
 
     def list_owners(self, directory: Directory, by_files: bool = False) -> list[tuple[str, int, int]]:
         """Return each user with bytes and files, the largest first."""
-        used, files = directory.owners, directory.file_owners
+        used = directory.owners
+        files = directory.file_owners
         uids = sorted(used.keys() | files.keys(), key=lambda uid: -(files if by_files else used).get(uid, 0))
         return [(self.name_user(uid), used.get(uid, 0), files.get(uid, 0)) for uid in uids]
 
@@ -215,7 +216,8 @@ class SpaceReader:
     """Fills a report from the script's lines, and calls `on_change` for each consistent state."""
 
     def __init__(self, report: SpaceReport, on_change: Callable[[], object]) -> None:
-        self._report, self._on_change = report, on_change
+        self._report = report
+        self._on_change = on_change
         self._directory = Directory(0, 0, {})
         self._top: Directory | None = None
         self._lines = 0
@@ -276,7 +278,8 @@ class SpaceReader:
             report.inodes_percent = 100 * (int(match[4]) - int(match[5])) / max(1, int(match[4]))
             report.is_root, report.type = match[6] == "0", clean(match[7], 40)
         elif word == "end":
-            report.unreadable_count, self.has_ended = number, True
+            report.unreadable_count = number
+            self.has_ended = True
 
 
 def identify_cache(node: str, path: str, used: int) -> Cache | None:

@@ -310,7 +310,8 @@ class Updater:
         except (ScriptError, ProbeError) as failure:
             return NodeUpdates.from_error(self._node.name, failure)
         reboot = clean(sections.get("reboot", "").strip(), 200)
-        last, units = parse_upgrade(sections), tuple(sections.get("failing", "").split())
+        last = parse_upgrade(sections)
+        units = tuple(sections.get("failing", "").split())
         needs_kmod = "kmod" in sections
         held_kernels = _read_held_kernels(sections)
         if needs_kmod:
@@ -401,7 +402,9 @@ class Updater:
 
     async def wait(self) -> NodeUpdates:
         """Return once no upgrade runs on the node. Reconnects; raises GridtuiError if the node stays away."""
-        script, attempts, deadline = f'{_read_script()}\nshift; main "$@"', 0, 0.0
+        script = f'{_read_script()}\nshift; main "$@"'
+        attempts = 0
+        deadline = 0.0
 
         def on_lines(_: str, stream: str, lines: Sequence[bytes]) -> None:
             nonlocal attempts
@@ -462,7 +465,8 @@ def parse_plan(sections: Mapping[str, str], pending: Sequence[PackageUpdate]) ->
     """Read a simulation of apt-get or dnf. Raises ProbeError if it fails, or if dnf would remove a package."""
     if "refused" in sections:
         raise ProbeError(f"cannot plan the upgrade: {find_error(sections['refused'])}")
-    text, known = sections.get("plan", ""), {package.name: package for package in pending}
+    text = sections.get("plan", "")
+    known = {package.name: package for package in pending}
     rows = _INST.findall(text) + [(name, old, "") for name, old in _REMV.findall(text)]
     for title, table in re.findall(r"^(\w[\w ]*):\n((?: .*\n)+)", text, re.M):
         if title.startswith(("Removing", "Downgrading")):

@@ -177,7 +177,11 @@ def filter_raw(sock: socket.socket, family: int, ident: int) -> None:
 
 def _program(family: int, ident: int) -> list[tuple[int, int, int, int]]:
     """A BPF program that accepts echo replies with our id, and all other types that passed the type filter."""
-    load_byte, load_half, index, jump_equal, ret = 0x50, 0x48, 0xB1, 0x15, 0x06
+    load_byte = 0x50
+    load_half = 0x48
+    index = 0xB1
+    jump_equal = 0x15
+    ret = 0x06
     reply, start = (0, 1) if family == socket.AF_INET else (129, 0)
     head = [(index, 0, 0, 0)] if start else [(0x01, 0, 0, 0)]  # X: the length of the IP header, or 0
     return [
@@ -282,7 +286,8 @@ class IcmpTransport:
         low = sequence & 0xFFFF
         error = 0
         for _ in range(3):
-            sent, clock = time.time_ns(), time.monotonic()
+            sent = time.time_ns()
+            clock = time.monotonic()
             try:
                 self._sock.sendto(packet, target.sockaddr)
             except OSError as failure:
@@ -337,7 +342,9 @@ class IcmpTransport:
             self._unread = 0
 
     def _drain(self, limit: int) -> None:
-        receive, parse, pending = self._sock.recvmsg, self._codec.parse_reply, self._pending
+        receive = self._sock.recvmsg
+        parse = self._codec.parse_reply
+        pending = self._pending
         for _ in range(limit):
             try:
                 data, ancillary, _, source = receive(2048, 128)
@@ -402,7 +409,8 @@ def run_callback(loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], 
 
 def _compute_rtt(sent: int, clock: float, stamped: int | None) -> float:
     """Return the round trip in seconds, bounded by the monotonic time since `clock`. `sent` and `stamped` are wall clock ns."""
-    now, elapsed = time.time_ns(), time.monotonic() - clock
+    now = time.time_ns()
+    elapsed = time.monotonic() - clock
     if stamped is None or abs((now - sent) * 1e-9 - elapsed) > _STEP:
         return elapsed  # no timestamp, or the wall clock was stepped
     rtt = (stamped - sent) * 1e-9

@@ -91,7 +91,8 @@ class EchoCodec:
 
     def request(self, sequence: int) -> bytes:
         """The echo request with a sequence of 32 bits."""
-        high, low = sequence >> 16 & 0xFFFF, sequence & 0xFFFF
+        high = sequence >> 16 & 0xFFFF
+        low = sequence & 0xFFFF
         checksum = -((self._request << 8) + self._sum + low + high) % 0xFFFF
         return _HEAD.pack(self._request, 0, checksum, self.ident, low, high) + self._tail
 

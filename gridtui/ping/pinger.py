@@ -155,7 +155,8 @@ class Pinger:
         if interval >= 10 * _BATCH_SLOT and self.method is not PingMethod.TCP:
             slot = _BATCH_SLOT if self._rate > _BATCH_RATE else _SMALL_SLOT
             if _together and self._rate <= _BATCH_RATE:  # one burst, with the other work of that second
-                watch.next, slot = watch.next - self._phase, 1.0
+                watch.next = watch.next - self._phase
+                slot = 1.0
             watch.next += slot - watch.next % slot - TICK / 2
         self._wheel.add(watch.next, self._send_due, watch, None)
         self._rate += 1 / interval

@@ -37,12 +37,14 @@ class RoundTripRing:
 
     def add(self, rtt: float | None) -> None:
         """Add a round trip in seconds, or None for a loss. Drops the oldest entry when full."""
-        window, answered = self._window, self._answered
+        window = self._window
+        answered = self._answered
         if len(window) == self.size:
             oldest = window.pop(0)
             if oldest == oldest:  # not NaN
                 self._forget()
-        self._last, self._trips = rtt, None
+        self._last = rtt
+        self._trips = None
         self.count += 1
         if rtt is None:
             window.append(_NAN)

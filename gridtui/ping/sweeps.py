@@ -120,7 +120,8 @@ class _Sweep:
         overflows = self._pinger.overflows
         for turn in range(self._count):
             await asyncio.sleep(start + turn * interval - loop.time())
-            credit, before = 1.0, loop.time()
+            credit = 1.0
+            before = loop.time()
             for key, destination in self._targets.items():
                 while credit < 1.0:
                     await asyncio.sleep(_BURST_INTERVAL)

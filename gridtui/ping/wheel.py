@@ -80,7 +80,8 @@ class TimerWheel:
             if gap > SUSPEND_GAP:
                 self._on_suspend(gap)
             current = int(self._loop.time() / TICK)
-            heap, slots = self._heap, self._slots
+            heap = self._heap
+            slots = self._slots
             while heap and heap[0] <= current:
                 for function, first, second in slots.pop(heapq.heappop(heap)):
                     try:

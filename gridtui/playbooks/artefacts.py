@@ -87,7 +87,8 @@ class RunWriter:
 
     def __init__(self, run: str, keep: int, *, has_vault: bool = False) -> None:
         """Raises StateError."""
-        self.run, self.has_vault = run, has_vault
+        self.run = run
+        self.has_vault = has_vault
         self.has_plan = False
         base = _runs_directory()
         self.folder = base / run

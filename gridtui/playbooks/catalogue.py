@@ -18,7 +18,9 @@ from ..model import clean
 from . import analysis
 from .model import Playbook
 
-CUTS, REBOOTS, UNDOABLE = "cuts the link", "reboots nodes", "can be undone"
+CUTS = "cuts the link"
+REBOOTS = "reboots nodes"
+UNDOABLE = "can be undone"
 SUFFIXES = (".yml", ".yaml")
 ADDED = ("gossip", "htcondor", "policy", "slurm", "users", "visibility")
 """Shipped playbooks that yield to a user's playbook of the same name, because that name worked in an earlier release."""
@@ -113,7 +115,8 @@ def _scan_path(location: Path, *, shipped: bool) -> Iterator[Playbook]:
 def read_one(path: Path, *, name: str = "", shipped: bool = False) -> Playbook:
     """Read a playbook's title, description and markers. Ansible reports an unreadable file later."""
     name = name or path.stem
-    title, marks = "", set()
+    title = ""
+    marks = set()
     comment: list[str] = []
     for line in analysis.read_start(path, _HEADER_BYTES).splitlines():
         text = line.strip()

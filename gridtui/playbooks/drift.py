@@ -71,7 +71,10 @@ class Drift:
     """The stored digests of one inventory, during one run."""
 
     def __init__(self, path: Path, inputs: str, pool: Pool, secret: str | None) -> None:
-        self._path, self._inputs, self._pool, self._secret = path, inputs, pool, secret
+        self._path = path
+        self._inputs = inputs
+        self._pool = pool
+        self._secret = secret
         self._addresses: dict[str, asyncio.Future[list[str]]] = {}
         self._digests: dict[str, str] = {}
         """By `PLAYBOOK NODE`."""
@@ -170,7 +173,9 @@ class Manifests:
     """The manifests of one run's playbooks, on its nodes."""
 
     def __init__(self, plan: PlaybookPlan, pool: Pool, secret: str | None) -> None:
-        self._plan, self._pool, self._secret = plan, pool, secret
+        self._plan = plan
+        self._pool = pool
+        self._secret = secret
         is_usual = not (plan.check or plan.skip_tags or plan.start_at_task or plan.user)
         wanted = plan.playbooks if plan.skip_matching and is_usual else ()
         self._playbooks = [playbook for playbook in wanted if not playbook.shipped and _NAME.fullmatch(_name(playbook))]

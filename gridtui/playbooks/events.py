@@ -51,10 +51,12 @@ def _format_one_diff(diff: Mapping[str, Any], path: str) -> Iterator[str]:
     if isinstance(prepared, str):
         yield from _clean_diff_lines(prepared)
         return
-    before, after = diff.get("before"), diff.get("after")
+    before = diff.get("before")
+    after = diff.get("after")
     if "before" not in diff or "after" not in diff or before == after:
         return
-    old, new = _clean_diff_lines(_diff_text(before)), _clean_diff_lines(_diff_text(after))
+    old = _clean_diff_lines(_diff_text(before))
+    new = _clean_diff_lines(_diff_text(after))
     if old == new:
         return
     yield f"--- {_diff_header(diff.get('before_header'), path, 'before')}"
@@ -155,15 +157,21 @@ class AnsibleEventReader:
     def begin(self, part: int) -> None:
         """Prepare for the next Ansible process. `part` identifies its group of playbooks."""
         self._part = part
-        self._tasks, self._seen, self.stats, self.started, self.output = {}, {}, None, False, []
+        self._tasks = {}
+        self._seen = {}
+        self.stats = None
+        self.started = False
+        self.output = []
 
     def feed(self, event: Mapping[str, Any]) -> Iterator[PlaybookEvent]:
-        kind, data = event.get("event"), event.get("event_data")
+        kind = event.get("event")
+        data = event.get("event_data")
         data = data if isinstance(data, dict) else {}
         if kind in ("playbook_on_task_start", "playbook_on_handler_task_start"):
             yield self._read_task(data)
         elif kind == "playbook_on_play_start":
-            self.started, self._playing = True, set()
+            self.started = True
+            self._playing = set()
         elif kind == "playbook_on_no_hosts_remaining":
             self.abandoned |= self._playing
         elif kind in _STATES:
@@ -229,7 +237,8 @@ class AnsibleEventReader:
         if count.unreachable:  # the play continued, so the task had `ignore_unreachable`
             count.unreachable = False
             if not count.failed:
-                count.first_failure, count.origin = None, ""
+                count.first_failure = None
+                count.origin = ""
         match result.state:
             case TaskState.OK | TaskState.IGNORED:
                 count.ok += 1
@@ -323,7 +332,8 @@ def _strip_escapes(value: Any) -> str:
 
 def find_startup_error(output: Iterable[str]) -> str:
     """Return Ansible's first error as one line, prefixed with file:line:column if known."""
-    error, origin = "", ""
+    error = ""
+    origin = ""
     for line in output:
         if not error and line.startswith(("[ERROR]: ", "ERROR! ")):
             error = line.removeprefix("[ERROR]: ").removeprefix("ERROR! ")

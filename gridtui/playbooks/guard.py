@@ -268,7 +268,8 @@ async def _run_with_retries(
 
 async def _run_guard(node: Node, arguments: Sequence[str], pool: Pool, access: GuardAccess) -> Completed:
     """Run the guard over a new connection. Raises SshError."""
-    connection, password = await pool.connect(node), choose_password(node, access.password)
+    connection = await pool.connect(node)
+    password = choose_password(node, access.password)
     try:
         return await connection.run(
             _build_command(arguments, password is not None),

@@ -144,7 +144,8 @@ def share_masters(
 
     Return the settings for `build_environment`, and further variables.
     """
-    masters, pattern = shared.list_for(nodes, ssh), f"{links}/%C"
+    masters = shared.list_for(nodes, ssh)
+    pattern = f"{links}/%C"
     variables: dict[str, str] = {}
     if not masters:
         return with_jump_hosts(folder, ssh), variables

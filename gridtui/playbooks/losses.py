@@ -172,7 +172,8 @@ def _read_settings(role: str, variables: Mapping[str, Any]) -> dict[str, Any]:
     """Return the role's variables without its prefix. `unknown` has those that only Ansible can evaluate."""
     settings: dict[str, Any] = {"unknown": set(), "people": _list_people(variables.get("gridtui_users"))}
     for name, default in _load_defaults(role).items():
-        value, short = variables.get(name, default), name.removeprefix(f"{role}_")
+        value = variables.get(name, default)
+        short = name.removeprefix(f"{role}_")
         if name in variables and re.search(r"\{[{%]|<vault>", str(value)):
             value = default
             settings["unknown"].add(short)
@@ -229,10 +230,8 @@ def _check_firewall(settings: Mapping[str, Any], facts: Mapping[str, str]) -> It
     if facts["table"] and not facts["intact"]:
         yield "removes any rule that someone has added to gridtui's table by hand", "firewall_rules"
     rules = "\n".join(f"{item.get('proto', 'tcp')} dport {item['port']} accept" for item in settings["services"])
-    before, after = (
-        facts["table"].partition("chain input {")[2].partition("\n\t}")[0],
-        "\n".join([rules, *settings["rules"]]),
-    )
+    before = facts["table"].partition("chain input {")[2].partition("\n\t}")[0]
+    after = "\n".join([rules, *settings["rules"]])
     trusted = [
         link.ip
         for name, link in planner["parse_links"](facts["links"])
@@ -277,7 +276,8 @@ def _list_listeners(facts: Mapping[str, str], trusted: Sequence[object]) -> Iter
             b"".join(int(word, 16).to_bytes(4, sys.byteorder) for word in re.findall(".{8}", words))
         )
         address = getattr(address, "ipv4_mapped", None) or address
-        program, port = programs.get(inode, "the kernel"), int(number, 16)
+        program = programs.get(inode, "the kernel")
+        port = int(number, 16)
         is_client = protocol == "udp" and first <= port <= last and program not in _TUNNELS
         if not (address.is_loopback or address in trusted or is_client or str(port) in allowed[protocol]):
             yield _Listener(program, protocol, port)

@@ -31,8 +31,10 @@ class AnsibleProcess:
 
     def __init__(self, arguments: Sequence[str], environment: Mapping[str, str], folder: Path, ident: str) -> None:
         """`folder` is the run's scratch directory, and `ident` this process's subdirectory."""
-        self._arguments, self._environment = list(arguments), dict(environment)
-        self._folder, self._ident = folder, ident
+        self._arguments = list(arguments)
+        self._environment = dict(environment)
+        self._folder = folder
+        self._ident = ident
         self._ended = False
 
     async def finish(self, on_event: Callable[[dict[str, Any]], None]) -> int:
@@ -52,7 +54,8 @@ class AnsibleProcess:
             loop.call_soon_threadsafe(on_event, data)
 
         def work() -> None:
-            status, error = None, None
+            status = None
+            error = None
             try:
                 status = self._run(forward)
             except Exception as problem:

@@ -75,7 +75,9 @@ async def verify_password(
 
     The node that refused first comes first. Without an answer, Ansible reports the missing password where a task needs it.
     """
-    password, secret, refusals = become.SudoPassword(ask), None, {}
+    password = become.SudoPassword(ask)
+    secret = None
+    refusals = {}
 
     async def verify(node: Node) -> None:
         nonlocal secret

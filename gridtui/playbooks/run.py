@@ -93,13 +93,17 @@ class PlaybookRun:
         confirm_pause: pauses.ConfirmPause | None = None,
         find_losses: bool = True,
     ) -> None:
-        self._confirm_losses, self._confirm_pause = confirm_losses, confirm_pause
+        self._confirm_losses = confirm_losses
+        self._confirm_pause = confirm_pause
         self._finds_losses = find_losses
         self._losses: list[PlaybookLoss] = []
         self._refusal: GridtuiError | None = None
         """Why a question ended the current Ansible process."""
-        self._plan, self._settings, self._hold = plan, settings, hold
-        self._ask, self._passphrase = ask, passphrase
+        self._plan = plan
+        self._settings = settings
+        self._hold = hold
+        self._ask = ask
+        self._passphrase = passphrase
         self._nodes = {node.name: node for node in nodes}
         self._mutes = MuteStore(self._nodes)
         self._sources = invocation.list_inventory_sources(sources)
@@ -172,7 +176,8 @@ class PlaybookRun:
         return any(playbook.cuts for playbook in self._plan.playbooks)
 
     async def _run(self, sizes: Sequence[str], ansible: str, folder: Path) -> None:
-        plan, inputs = self._plan, ""
+        plan = self._plan
+        inputs = ""
         if self._inventory and not (plan.check or plan.undo) and any(playbook.shipped for playbook in plan.playbooks):
             inputs = await asyncio.to_thread(drift.digest_inputs, plan, self._inventory)
         async with self._hold() as pool:
@@ -336,10 +341,8 @@ class PlaybookRun:
         self, names: Sequence[str], folder: Path, work_directory: Path
     ) -> AsyncIterator[dict[str, str]]:
         """Yield Ansible's variables. They give its ssh the logins and keys that the user has already typed for."""
-        nodes, strategy = (
-            [self._nodes[name] for name in names],
-            self._plan.strategy or self._settings.playbooks.strategy,
-        )
+        nodes = [self._nodes[name] for name in names]
+        strategy = self._plan.strategy or self._settings.playbooks.strategy
         with tempfile.TemporaryDirectory(prefix="gridtui-", dir=platform.get_short_temporary_directory()) as links:
             ssh, more = await asyncio.to_thread(
                 invocation.share_masters, work_directory, nodes, self._settings.ssh, Path(links)
@@ -356,7 +359,8 @@ class PlaybookRun:
         self, names: Sequence[str], playbooks: Sequence[Playbook], change: str, ansible: str, folder: Path, ident: str
     ) -> int:
         """Run ansible-playbook once and return its exit status."""
-        plan, work_directory = self._plan, folder / ident
+        plan = self._plan
+        work_directory = folder / ident
         work_directory.mkdir(mode=0o700)
         limit = work_directory / "limit"
         limit.write_text("".join(f"{pattern}\n" for pattern in self._build_limit(names, playbooks)))
@@ -394,7 +398,8 @@ class PlaybookRun:
         self, names: Sequence[str], failures: Mapping[str, PlaybookOutcome], change: str, *, last: bool
     ) -> dict[str, PlaybookOutcome]:
         """Confirm the change on successful nodes and roll it back on failed ones. Return the failures."""
-        counts, plan = self._reader.counts, self._plan
+        counts = self._reader.counts
+        plan = self._plan
         half_done = {name: outcome for name, outcome in failures.items() if counts[name].ok}
         succeeded = [self._nodes[name] for name in names if name not in failures]
         access = guard.GuardAccess(self._settings.ssh, self._secret, self._passphrase)
@@ -456,22 +461,27 @@ class PlaybookRun:
 
     def _find_failures(self, names: Sequence[str], status: int) -> dict[str, PlaybookOutcome]:
         """Return the outcomes of the nodes that did not complete the last Ansible process."""
-        reader, failures = self._reader, {}
+        reader = self._reader
+        failures = {}
         crash = None
         if status not in (0, 2, 4) and not self._stop.count:
             crash = self._explain_exit(f"Ansible exited with status {status}")
         for name in names:
-            count, stats = reader.counts[name], reader.stats
-            node_status, error = None, ""
+            count = reader.counts[name]
+            stats = reader.stats
+            node_status = None
+            error = ""
             cause = None
             if count.unreachable if stats is None else stats.dark.get(name):
                 node_status = PlaybookStatus.UNREACHABLE
             elif bool(count.failed) if stats is None else stats.failures.get(name):
                 node_status = PlaybookStatus.FAILED
             elif stats is None and self._stop.count:
-                node_status, error = PlaybookStatus.CANCELLED, "stopped in the middle of the playbook"
+                node_status = PlaybookStatus.CANCELLED
+                error = "stopped in the middle of the playbook"
             elif name in reader.abandoned:
-                node_status, error = PlaybookStatus.CANCELLED, "stopped in the middle, because another node failed"
+                node_status = PlaybookStatus.CANCELLED
+                error = "stopped in the middle, because another node failed"
                 cause = Cause.OTHER_NODE_FAILED
             elif crash:
                 node_status = PlaybookStatus.FAILED
@@ -547,7 +557,8 @@ class PlaybookRun:
         """Mute a node while Ansible reboots it. After a stop request the reboot goes on, and monitors end the mute."""
         if not (node := self._nodes.get(name)):
             return
-        mutes, kind = self._mutes, MuteKind.REBOOTING
+        mutes = self._mutes
+        kind = MuteKind.REBOOTING
         try:
             if event == "runner_on_start":
                 limit = str({**node.vars, **self._plan.extra}.get("reboot_seconds"))
@@ -564,7 +575,9 @@ class PlaybookRun:
 
     async def _get_password(self) -> None:
         """Prompt once if a node needs it, and verify on one node: a typo sent to the whole fleet could lock the account."""
-        ask, plan, nodes = self._ask, self._plan, list(self._nodes.values())
+        ask = self._ask
+        plan = self._plan
+        nodes = list(self._nodes.values())
         if plan.become_password:
             self._secret = await ask(become.QUESTION) if ask else None
             if self._secret is None:

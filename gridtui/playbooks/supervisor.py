@@ -21,7 +21,8 @@ from types import FrameType
 PID_FILE = "supervisor.pid"
 """In WORK_DIR."""
 
-_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_PR_SET_PDEATHSIG = 1
+_PR_SET_CHILD_SUBREAPER = 36
 _LINUX = sys.platform == "linux"
 _GRACE = 2.0
 """Seconds between SIGTERM and SIGKILL."""
@@ -38,7 +39,10 @@ def _on_sigterm(number: int, frame: FrameType | None) -> None:
 
 def main(arguments: list[str]) -> int:
     """Run PROGRAM and return its exit status in the form of a shell's `$?`."""
-    controller, folder, work_directory, program = int(arguments[0]), arguments[1], arguments[2], arguments[3:]
+    controller = int(arguments[0])
+    folder = arguments[1]
+    work_directory = arguments[2]
+    program = arguments[3:]
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)

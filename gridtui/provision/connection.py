@@ -95,7 +95,9 @@ class _RunningCommand:
     def __init__(
         self, channel: paramiko.Channel, contact: LoginConnection, limit: int, on_stderr: StderrHandler | None
     ) -> None:
-        self._channel, self._contact, self._limit = channel, contact, limit
+        self._channel = channel
+        self._contact = contact
+        self._limit = limit
         self._on_stderr = on_stderr
         self._parts: dict[str, bytearray] = {"out": bytearray(), "err": bytearray()}
         self._cuts = {"out": preamble.PreambleFilter(), "err": preamble.PreambleFilter()}
@@ -129,7 +131,8 @@ class _RunningCommand:
             status = channel.exit_status
         else:
             status = _wait_for_status(channel, max(0.1, min(CHANNEL_TIMEOUT, until - time.monotonic())))
-        out, err = bytes(self._parts["out"]), bytes(self._parts["err"])
+        out = bytes(self._parts["out"])
+        err = bytes(self._parts["err"])
         return Completed(status, out, err, truncated=self._truncated)
 
     @property
@@ -186,7 +189,9 @@ def await_line(
     channel.settimeout(CHANNEL_TIMEOUT)
     channel.exec_command(preamble.add_marker(command))
     event = _OutputEvent(channel)
-    out, err, cut = b"", b"", preamble.PreambleFilter()
+    out = b""
+    err = b""
+    cut = preamble.PreambleFilter()
     while True:
         while channel.recv_ready() and time.monotonic() < until:
             out = (out + channel.recv(_CHUNK))[-_CHUNK:]

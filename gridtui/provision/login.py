@@ -85,7 +85,9 @@ class FirstLoginAttempt:
     def __init__(
         self, node: Node, route: Route, settings: SshSettings, jumps: JumpHosts | None, chain: tuple[str, ...] = ()
     ) -> None:
-        self._node, self._route, self._settings = node, route, settings
+        self._node = node
+        self._route = route
+        self._settings = settings
         self._jumps = jumps or JumpHosts()
         self._owned = jumps is None
         self._chain = (*chain, node.name)
@@ -174,7 +176,8 @@ class FirstLoginAttempt:
 
     def _dial(self) -> LimitedStream:
         route = self._route
-        host, port = route.endpoint.host, route.endpoint.port
+        host = route.endpoint.host
+        port = route.endpoint.port
         if route.jump:
             if len(self._chain) > MAX_JUMPS:
                 raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
@@ -208,7 +211,8 @@ class FirstLoginAttempt:
         )
 
     def _authenticate(self, key: keys.ControllerKey | None, secret: Password) -> str:
-        transport, user = self._transport, self._route.endpoint.user
+        transport = self._transport
+        user = self._route.endpoint.user
         assert transport is not None
         transport.auth_timeout = max(1.0, self._until - time.monotonic())
         try:
@@ -301,7 +305,9 @@ class FirstLoginAttempt:
 
     def _translate_error(self, error: Exception) -> SshError:
         """Convert paramiko's errors to SshError."""
-        route, stage, wire = self._route, self._stage, self._wire
+        route = self._route
+        stage = self._stage
+        wire = self._wire
         if isinstance(error, SshError):
             return error
         if wire and wire.flooded:

@@ -15,7 +15,11 @@ from ..errors import Cause
 from ..playbooks import PlaybookLoss
 from .password import Password
 
-CONTACT, KEY, ROOT, PYTHON, READY = "contact", "key", "root", "python", "ready"
+CONTACT = "contact"
+KEY = "key"
+ROOT = "root"
+PYTHON = "python"
+READY = "ready"
 PRECHECK = "precheck"
 """Reported only if it fails."""
 

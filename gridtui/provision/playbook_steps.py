@@ -45,8 +45,12 @@ class PlaybookSteps:
         ask: PassphrasePrompt | None,
         stop: Stop,
     ) -> None:
-        self._plan, self._playbooks, self._sources, self._settings = plan, catalogue, list(sources), settings
-        self._ask, self._stop = ask, stop
+        self._plan = plan
+        self._playbooks = catalogue
+        self._sources = list(sources)
+        self._settings = settings
+        self._ask = ask
+        self._stop = stop
         self._pool: Pool | None = None
 
     async def run(self, node_runs: Sequence[NodeProvisioning]) -> None:
@@ -75,7 +79,9 @@ class PlaybookSteps:
 
     def precheck(self, node_run: NodeProvisioning) -> None:
         """Find what is to run and what that takes away, without changing the node. Blocks. Raises GridtuiError."""
-        session, record, profile = node_run.session, node_run.record, node_run.profile
+        session = node_run.session
+        record = node_run.record
+        profile = node_run.profile
         assert session
         assert session.root
         assert record
@@ -144,7 +150,8 @@ class PlaybookSteps:
 
         for node_run in node_runs:
             node_run.report_progress(name)
-        asked, method = _needs_password(node_runs[0]), _become_method(node_runs[0])
+        asked = _needs_password(node_runs[0])
+        method = _become_method(node_runs[0])
         playbook = self._playbooks[name]
         confirm_via_su = method == "su" and playbook.cuts
         has_canary = playbook.cuts and len(node_runs) > MAX_WITHOUT_CANARY and not confirm_via_su
@@ -212,11 +219,14 @@ class PlaybookSteps:
             return
         playbook_status = outcome.status if outcome else playbooks.PlaybookStatus.FAILED
         reason = result.error or (outcome.error if outcome else "") or f"playbook status: {playbook_status}"
-        status, step_state = ProvisionStatus.FAILED, StepState.FAILED
+        status = ProvisionStatus.FAILED
+        step_state = StepState.FAILED
         if playbook_status in (playbooks.PlaybookStatus.UNREACHABLE, playbooks.PlaybookStatus.LOCKED_OUT):
-            status, step_state = ProvisionStatus.UNREACHABLE, StepState.UNREACHABLE
+            status = ProvisionStatus.UNREACHABLE
+            step_state = StepState.UNREACHABLE
         elif playbook_status is playbooks.PlaybookStatus.SKIPPED and not result.error:
-            status, step_state = ProvisionStatus.SKIPPED, StepState.SKIPPED
+            status = ProvisionStatus.SKIPPED
+            step_state = StepState.SKIPPED
         node_run.finish_step(name, step_state, reason, seconds)
         if outcome:
             node_run.finish(status, f"{name}: {reason}", outcome.evidence, outcome.layer, outcome.cause)
@@ -225,7 +235,8 @@ class PlaybookSteps:
 
     def _build_variables(self, node_run: NodeProvisioning) -> dict[str, Any]:
         """Return the variables that override the inventory: the login and the profile's."""
-        session, key = node_run.session, node_run.key
+        session = node_run.session
+        key = node_run.key
         assert session
         assert session.root
         assert key

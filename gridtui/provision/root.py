@@ -48,10 +48,12 @@ class SuHandshake(SudoHandshake):
         self.stderr += data
         before, started, after = self.stderr.partition(self._mark)
         if started:
-            self.stderr, self.stage = before, SudoStage.STARTED
+            self.stderr = before
+            self.stage = SudoStage.STARTED
             return after
         if self.stage is SudoStage.WAITING and re.search(rb"assword", self.stderr):
-            self.stage, self.stderr = SudoStage.ASKED, b""
+            self.stage = SudoStage.ASKED
+            self.stderr = b""
         elif self.stage is SudoStage.ANSWERED and re.search(rb"failure|incorrect|denied", self.stderr, re.I):
             self.stage = SudoStage.WRONG
         self.stderr = self.stderr[-_MAX_PROMPT_BYTES:]
@@ -83,7 +85,8 @@ class RootShell:
         if not self.method:
             return self.contact.run(f"exec {portable(text)}", input=input, timeout=timeout, limit=limit)
         handshake = SuHandshake() if self.method == "su" else SudoHandshake()
-        command, on_stderr = handshake.script(text), self._make_handler(handshake, input, end=True)
+        command = handshake.script(text)
+        on_stderr = self._make_handler(handshake, input, end=True)
         try:
             done = connection.run_command(self.contact, command, timeout=timeout, limit=limit, on_stderr=on_stderr)
         except GridtuiError:
@@ -130,7 +133,8 @@ class RootShell:
         """If the command never started, record the password's result and raise RootError."""
         if handshake.stage is SudoStage.STARTED:
             return
-        node, where = self.contact.node, self.contact.where
+        node = self.contact.node
+        where = self.contact.where
         if self._refused:
             raise RootError(
                 f"{where}: {self.method} requires a password: {self._refused}",

@@ -71,10 +71,13 @@ class ProvisionRun:
         confirm_losses: ConfirmLosses | None = None,
     ) -> None:
         self._confirm_losses = confirm_losses
-        self._plan, self._settings = plan, settings
-        self._confirm_host_keys, self._ask = confirm_host_keys, ask
+        self._plan = plan
+        self._settings = settings
+        self._confirm_host_keys = confirm_host_keys
+        self._ask = ask
         self._callbacks = ProvisionCallbacks(on_progress, on_result)
-        profiles, catalogue = load(plan.profile), playbooks.read(settings.playbooks.paths)
+        profiles = load(plan.profile)
+        catalogue = playbooks.read(settings.playbooks.paths)
         self._node_runs = {
             node.name: NodeProvisioning(node, profiles.select(node), _grid_user(node), self._callbacks, plan.dry_run)
             for node in nodes

@@ -161,13 +161,18 @@ def build_inspect_command(python: str = "") -> str:
 
 def parse_node_info(output: bytes) -> NodeInfo:
     """Parse the output of `INSPECT_SCRIPT`, ignoring invalid lines."""
-    uid, user, machine, os, python = -1, "", "", "", None
+    uid = -1
+    user = ""
+    machine = ""
+    os = ""
+    python = None
     has: set[str] = set()
     for line in output[:65536].decode("utf-8", "replace").splitlines():
         match = _INFO_LINE.fullmatch(line)
         if not match:
             continue
-        name, value = match[1], match[2]
+        name = match[1]
+        value = match[2]
         if name == "uid" and re.fullmatch(r"[0-9]{1,10}", value, re.ASCII):
             uid = int(value)
         elif name == "user" and _USER.fullmatch(value):

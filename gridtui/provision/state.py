@@ -49,8 +49,10 @@ class ProvisionRecord:
         """Store the login and how it became root. Raises StateError."""
         before = (self.machine, self.user, self.method)
         if machine != self.machine:
-            self.machine, self.done = machine, {}
-        self.user, self.method = user, method
+            self.machine = machine
+            self.done = {}
+        self.user = user
+        self.method = method
         if before != (machine, user, method):
             self._write()
 
@@ -91,7 +93,8 @@ def load_record(name: str, where: str) -> ProvisionRecord:
 
 def forget_playbooks(names: Iterable[str], playbooks: Iterable[str]) -> None:
     """Make playbooks that are taken back run again on these nodes, and all that ran after them. Raises StateError."""
-    stems, prefixes = {Path(name).stem for name in playbooks}, {_SAFE.sub("_", name)[:60] for name in names}
+    stems = {Path(name).stem for name in playbooks}
+    prefixes = {_SAFE.sub("_", name)[:60] for name in names}
     for path in (ensure_state_dir() / "provision").glob("*.json"):
         if path.name.rpartition("-")[0] in prefixes:
             record = _read_record(path)
@@ -145,7 +148,9 @@ class StepFailed(Exception):
 
     def __init__(self, step: str, error: GridtuiError, seconds: float = 0.0) -> None:
         super().__init__(str(error))
-        self.step, self.error, self.seconds = step, error, seconds
+        self.step = step
+        self.error = error
+        self.seconds = seconds
 
 
 @dataclass(slots=True)
@@ -238,7 +243,8 @@ class NodeProvisioning:
         """Set and report the outcome, unless the node already has one."""
         if self.outcome is not None:
             return
-        admin, root = self.node.public("user") or "", self.session.root if self.session else None
+        admin = self.node.public("user") or ""
+        root = self.session.root if self.session else None
         self.outcome = ProvisionOutcome(
             self.node.name,
             status,

@@ -153,7 +153,8 @@ def become_root(session: BootstrapSession) -> StepResult:
 
 def _become_root(session: BootstrapSession) -> StepResult:
     assert session.contact
-    has, wanted = session.info.has, session.plan.become_method
+    has = session.info.has
+    wanted = session.plan.become_method
     method = ""
     if session.info.uid != 0:
         # Keep using su: the playbooks install sudo, but give this login no sudo rights.

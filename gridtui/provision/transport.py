@@ -36,7 +36,8 @@ class _AuthHandler(_Handler):  # type: ignore[misc]
         self, username: str, method: str, finish_message: Callable[[Message], None] | None = None
     ) -> Any:
         """Send one request and wait. The event is created first, so that no reply is missed."""
-        self.auth_method, self.username = method, username
+        self.auth_method = method
+        self.username = username
         message = Message()
         message.add_byte(common.cMSG_USERAUTH_REQUEST)
         for text in (username, "ssh-connection", method):

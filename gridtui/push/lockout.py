@@ -51,7 +51,8 @@ class NodeLogins:
     def parse(cls, own: Account, groups: Sequence[str], port: str, passwd: str, key_settings: str) -> NodeLogins:
         rows = (line.split(":") for line in passwd.splitlines())
         accounts = {row[0]: Account(row[0], row[2], posixpath.normpath(row[5])) for row in rows if len(row) == 7}
-        patterns, others = [*_DEFAULT_KEY_FILES], list[str]()
+        patterns = [*_DEFAULT_KEY_FILES]
+        others = list[str]()
         for name, value in _SETTING.findall(key_settings):
             (patterns if name.lower().startswith("authorized") else others).extend(value.replace('"', "").split())
         key_files = {}

@@ -100,7 +100,8 @@ class RsyncStdout:
         newest = None
         *lines, self._rest = re.split(rb"[\r\n]", self._rest + data)
         if len(self._rest) > _MAX_LINE:
-            self._rest, self._skipping = b"", True
+            self._rest = b""
+            self._skipping = True
         for line in lines:
             if self._skipping:
                 self._skipping = False

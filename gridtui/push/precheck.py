@@ -331,7 +331,8 @@ class _Precheck:
         """Only with `--chown`."""
 
     async def finish(self, on_no_aes: Callable[[], None]) -> Destination:
-        plan, written = self._plan, remote_path(self._plan.destination)
+        plan = self._plan
+        written = remote_path(self._plan.destination)
         targets = guard.find_targets(plan) if plan.options.careful and guard.deletes_on_nodes(plan) else []
         parent = posixpath.dirname(written.rstrip("/")) or "."
         paths = [written, parent, "/home", ".", "./.ssh", *targets, *(f"{target}/.ssh" for target in targets)]
@@ -625,7 +626,8 @@ class _Precheck:
         return self._aliases[real] + path.removeprefix(real) if real else path
 
     def _check_deletion(self, real: str, has_keys: bool) -> None:
-        path, logins = self._unalias(real), self._logins
+        path = self._unalias(real)
+        logins = self._logins
         own_files = [file for file, account in logins.key_files.items() if account == logins.own]
         needed = (logins.own.home, self._real_home, *self._aliases, *own_files, *logins.other_files)
         if has_keys or ".ssh" in path.split("/") or any(is_within(file, path) for file in needed):
@@ -676,7 +678,8 @@ class _Precheck:
         texts = {path: text for path, [text] in zip(files, answers, strict=False)}
         kept = set()
         for (entry, path), answer in zip(entries, answers[len(calls) :], strict=True):
-            place, reason = _Place(*answer), ""
+            place = _Place(*answer)
+            reason = ""
             if path in files:
                 reason = logins.explain_lockout(files[path], None if place.kind == "-" else texts[path])
                 if is_sshd_config(path) and texts[path]:
@@ -693,9 +696,11 @@ class _Precheck:
         return kept
 
     def _preview(self, entry: SourceEntry, path: str) -> PushedFile:
-        options, logins = self._plan.options, self._logins
+        options = self._plan.options
+        logins = self._logins
         try:
-            info, text = os.lstat(entry.path), None
+            info = os.lstat(entry.path)
+            text = None
             if stat.S_ISREG(info.st_mode):
                 with open(entry.path, "rb") as file:
                     text = os.fsdecode(file.read(_MAX_TEXT).replace(b"\0", b""))
@@ -747,7 +752,8 @@ def _list_ancestors(paths: Iterable[str]) -> Iterator[str]:
 
 
 def _get_names(info: os.stat_result) -> tuple[str, str]:
-    user, group = str(info.st_uid), str(info.st_gid)
+    user = str(info.st_uid)
+    group = str(info.st_gid)
     with contextlib.suppress(KeyError):
         user = pwd.getpwuid(info.st_uid).pw_name
     with contextlib.suppress(KeyError):

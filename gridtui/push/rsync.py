@@ -72,7 +72,10 @@ class Rsync:
     ) -> None:
         self._password = password
         self._umask = umask
-        self._plan, self._link, self._rate, self._file_list = plan, link, rate, file_list
+        self._plan = plan
+        self._link = link
+        self._rate = rate
+        self._file_list = file_list
         self._on_progress = on_progress
         self._node = link.node.name
         self._process: children.ChildProcess | None = None
@@ -145,7 +148,8 @@ class Rsync:
             await asyncio.wait((check, stopped))
 
     async def _run_once(self, started: float, password_pipe: str) -> tuple[TransferResult, RsyncStderr]:
-        report, stderr = RsyncStdout(), RsyncStderr()
+        report = RsyncStdout()
+        stderr = RsyncStderr()
         link = self._link
         argv = command.build_argv(
             self._plan,
@@ -288,5 +292,6 @@ class RateMeter:
         self._samples.append((now, count))
         while len(self._samples) > 2 and self._samples[1][0] <= now - _RATE_WINDOW:
             del self._samples[0]
-        (then, before), (last, after) = self._samples[0], self._samples[-1]
+        then, before = self._samples[0]
+        last, after = self._samples[-1]
         return max(0.0, (after - before) / (last - then)) if last > then else 0.0

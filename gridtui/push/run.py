@@ -85,7 +85,10 @@ class TransferRun:
         self._passwords: dict[str, str | None] = {}
         self._first_pulls: set[str] = set()
         """Nodes whose local directory is new. It has no mode to keep, and gets that of the source."""
-        self._plan, self._nodes, self._pool, self._sftp = plan, nodes, pool, sftp
+        self._plan = plan
+        self._nodes = nodes
+        self._pool = pool
+        self._sftp = sftp
         self._masters = _masters or create_masters(plan, settings, ask)
         self._own_masters = contextlib.nullcontext() if _masters else self._masters
         self._sources = PushSources(plan)

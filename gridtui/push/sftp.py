@@ -63,7 +63,8 @@ async def transfer_files(
     sources: PushSources, node: Node, pool: Pool, on_progress: Callable[[TransferProgress], None]
 ) -> TransferResult:
     """Run a plan over a pooled connection. Failures are returned as results."""
-    plan, started = sources.plan, time.monotonic()
+    plan = sources.plan
+    started = time.monotonic()
     count = _SftpTotals()
 
     def result(status: TransferStatus, error: str = "", **more: Any) -> TransferResult:
@@ -192,7 +193,10 @@ class _SftpCopier:
         count: _SftpTotals,
         on_progress: Callable[[TransferProgress], None],
     ) -> None:
-        self._client, self._node, self._count, self._on_progress = client, node, count, on_progress
+        self._client = client
+        self._node = node
+        self._count = count
+        self._on_progress = on_progress
         self._reported_at = 0.0
         self._kept: set[bytes] = set()
         self._in_place: set[bytes] = set()

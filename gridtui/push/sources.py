@@ -94,7 +94,8 @@ class PushSources:
         return await asyncio.to_thread(build)
 
     async def _list_names(self, root: SourceEntry) -> list[str]:
-        options, source = self.plan.options, command.local_path(self.plan.sources[root.source])
+        options = self.plan.options
+        source = command.local_path(self.plan.sources[root.source])
         argv = ["rsync", "--archive", *options.filters, *options.more, "--dry-run", "--out-format=%n", "--", source]
         with tempfile.TemporaryDirectory(prefix="gridtui-push-") as empty:
             try:

@@ -56,7 +56,8 @@ _packages: WeakKeyDictionary[Machine, SimPackages] = WeakKeyDictionary()
 
 def get_packages(machine: Machine) -> SimPackages:
     if machine not in _packages:
-        seed, has_gpu = zlib.crc32(machine.profile.name.encode()), bool(machine.profile.hardware.gpus)
+        seed = zlib.crc32(machine.profile.name.encode())
+        has_gpu = bool(machine.profile.hardware.gpus)
         names = [*list(_UPDATES)[seed % 5 * 2 : 7], *[_HELD, "nvidia-driver-550"] * has_gpu]
         _packages[machine] = SimPackages(names, 40 * 86400 if seed % 11 == 0 else seed % 40_000)
     return _packages[machine]
@@ -119,7 +120,8 @@ def _measure(machine: Machine, path: str) -> str:
     path = path.rstrip("/") or "/" if path.startswith("/") else "/"
     volume = max((volume for volume in volumes if path.startswith(volume.mount)), key=lambda volume: len(volume.mount))
     blocks = volume.size // 512
-    used, top = int(blocks * proc.usage(machine, volume)), volume.mount.rstrip("/")
+    used = int(blocks * proc.usage(machine, volume))
+    top = volume.mount.rstrip("/")
     files = {
         f"{top}/{name.rpartition('/')[2] if top else name}/data": (used * share // 100, uid)
         for name, (share, uid) in _FILES.items()

@@ -208,7 +208,8 @@ class FixedReply:
         self._answer = answer
 
     def feed(self, data: bytes) -> bytes:
-        answer, self._answer = self._answer, b""
+        answer = self._answer
+        self._answer = b""
         return answer
 
     def end_input(self) -> bytes:

@@ -16,7 +16,8 @@ def fill_placeholders(command: str) -> str:
     decoded = re.sub(rb"\\0([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), shlex.split(command)[-1].encode())
     if (match := _SCRIPT.fullmatch(decoded.decode(errors="replace"))) is None:
         return command
-    script, values = "".join(shlex.split(match[1])), {}
+    script = "".join(shlex.split(match[1]))
+    values = {}
     while assignment := _ASSIGNMENT.match(script):
         values[assignment[1]], script = "".join(shlex.split(assignment[2])), script[assignment.end() :]
     return shlex.join(

@@ -96,7 +96,9 @@ class SimFileRequest:
     def __init__(self, machine: Machine, arguments: list[str]) -> None:
         if machine not in _trees:
             _trees[machine] = _create_tree(machine)
-        self._tree, self._arguments, self._input = _trees[machine], arguments, bytearray()
+        self._tree = _trees[machine]
+        self._arguments = arguments
+        self._input = bytearray()
         self.status: int | None = None
 
     def feed(self, data: bytes) -> bytes:

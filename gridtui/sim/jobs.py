@@ -33,7 +33,8 @@ class SimRunner:
     def __init__(self, machine: Machine, clock: Callable[[], float] = time.time) -> None:
         self.status: int | None = None
         self.stderr = b""
-        self._machine, self._clock = machine, clock
+        self._machine = machine
+        self._clock = clock
         self._buffer = b""
         self._nonce = ""
         self._texts: dict[str, bytes] = {"0": b""}
@@ -60,7 +61,8 @@ class SimRunner:
             if self.status is not None:
                 break
             self._handle_line(line)
-        replies, self._out = "".join(self._out), []
+        replies = "".join(self._out)
+        self._out = []
         return replies.encode("utf-8", "surrogateescape")
 
     def end_input(self) -> bytes:
@@ -145,8 +147,10 @@ class SimRunner:
         if len(args) != 11 or not _KEY.fullmatch(args[0]):
             return
         key, _, command, script, inputs, wall, _, _, _, level, _ = args
-        variables, self._variables = self._variables, ""
-        spool, now = self._machine.spool, self._clock()
+        variables = self._variables
+        self._variables = ""
+        spool = self._machine.spool
+        now = self._clock()
         if key not in spool.attempts:
             reason = "simulated nodes do not support inputs" if inputs != "0" else "too many stored attempts"
             if inputs != "0" or len(spool.attempts) >= MAX_ATTEMPTS:
@@ -189,7 +193,8 @@ class SimRunner:
         if len(args) != 3 or not all(_COUNT.fullmatch(word) for word in args[1:]):
             return
         attempt = self._machine.spool.attempts.get(args[0])
-        offset, limit = int(args[1]), max(0, int(args[2]))
+        offset = int(args[1])
+        limit = max(0, int(args[2]))
         output = attempt.outcome.output if attempt is not None and attempt.state == "ended" else b""
         piece = (output[offset:] if offset >= 0 else output[max(0, len(output) + offset) :])[:limit]
         self._send(number, "data")

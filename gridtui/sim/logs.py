@@ -66,7 +66,8 @@ class SimLogShell:
 
     def feed(self, data: bytes) -> bytes:
         *rows, self._input = (self._input + data).split(b"\n")
-        output, now = "", int(time.time())
+        output = ""
+        now = int(time.time())
         for row in rows:
             if row.startswith(b"call "):
                 _, mark, function, *words = shlex.split(row.decode(errors="replace"))
@@ -80,7 +81,8 @@ class SimLogShell:
         return output.encode()
 
     def end_input(self) -> bytes:
-        self.status, self.wake_at = 0, None
+        self.status = 0
+        self.wake_at = None
         return b""
 
     def _call(self, function: str, words: list[str], now: int) -> str:
@@ -97,7 +99,8 @@ class SimLogShell:
         if function not in ("journal", "container"):
             raise LookupError("simulated nodes have no log files")
         options = dict(word.partition("=")[::2] for word in words)
-        journal, level = function == "journal", options.get("--priority", "7")
+        journal = function == "journal"
+        level = options.get("--priority", "7")
         patterns = [word.removeprefix("--unit=") for word in words if word.startswith("--unit=")]
         units = self._match(patterns or ["*"]) if journal else {self._containers[words[-1]]}
 

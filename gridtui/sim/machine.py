@@ -183,8 +183,11 @@ class Machine:
         self._job_seconds += share * step
         cpu += share
         self.cpu_seconds += self._job_seconds
-        self.cpu, self.io = cpu, io
-        fade10, fade60, fade300 = math.exp(-step / 10), math.exp(-step / 60), math.exp(-step / 300)
+        self.cpu = cpu
+        self.io = io
+        fade10 = math.exp(-step / 10)
+        fade60 = math.exp(-step / 60)
+        fade300 = math.exp(-step / 300)
         runnable = cpus * ((cpu - share) * self._queue + 0.1 * io) + job_cpus
         self.running = max(1, round(runnable))
         self.load1 = runnable + (self.load1 - runnable) * fade60
@@ -221,7 +224,8 @@ class Machine:
 
     def core_seconds(self) -> list[float]:
         """Return busy seconds per logical CPU. Neighbours deviate in opposite directions, so the total is unaffected."""
-        t, size = self.uptime, self._wobble_size
+        t = self.uptime
+        size = self._wobble_size
         swing = [size / speed * (math.cos(phase) - math.cos(speed * t + phase)) for speed, phase in self._wobbles[::2]]
         busy = self.cpu_seconds
         count = len(swing)
@@ -247,7 +251,8 @@ class Machine:
     def processes(self) -> list[SimProcess]:
         """List the main processes, busiest first. Each has a fixed share of CPU time, so that usage and totals agree."""
         hardware = self.profile.hardware
-        share, seconds = 100 * self.cpu * hardware.cpus, self.cpu_seconds * hardware.cpus
+        share = 100 * self.cpu * hardware.cpus
+        seconds = self.cpu_seconds * hardware.cpus
         rows = []
         part = 0.62
         for rank, command in enumerate((*hardware.services, "systemd-journald", "sshd", "systemd", "cron")):

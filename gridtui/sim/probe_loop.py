@@ -61,7 +61,8 @@ def nvidia(machine: Machine) -> str:
     for index, gpu in enumerate(machine.profile.hardware.gpus):
         name, used, works = use_gpu(machine, index)
         share = min(1.0, machine.gpu * (1 if index == 0 else 0.82)) * works
-        reserved, watts = gpu.memory // 90, gpu.watts * (0.1 + 0.88 * share)
+        reserved = gpu.memory // 90
+        watts = gpu.watts * (0.1 + 0.88 * share)
         celsius = machine.gpu_temperature(index) if share else 34 + index
         rows.append(
             f"{index}, {name}, {gpu.name}, {share * 100:.0f}, {gpu.memory}, {used}, {gpu.memory - reserved - used},"
@@ -72,7 +73,8 @@ def nvidia(machine: Machine) -> str:
 
 def use_gpu(machine: Machine, index: int) -> tuple[str, int, bool]:
     """Return a card's UUID, the MiB in use, and whether it works."""
-    process, memory = machine.gpu_process(index), machine.profile.hardware.gpus[index].memory
+    process = machine.gpu_process(index)
+    memory = machine.profile.hardware.gpus[index].memory
     works = process is not None and process.command != NOTEBOOK
     used = int(memory * min(0.95, 0.15 + 0.7 * machine.gpu_heat)) if works else memory // 3 if process else 0
     return f"GPU-{uuid.uuid5(uuid.NAMESPACE_OID, f'{machine.profile.name} {index}')}", used, works
@@ -208,7 +210,8 @@ class SimProbeLoop:
         self._buffer += data
         *lines, self._buffer = self._buffer.split(b"\n")
         if len(self._buffer) > _MAX_LINE:
-            self.status, self._buffer = 2, b""
+            self.status = 2
+            self._buffer = b""
         replies = []
         for line in lines:
             if not self._nonce:
@@ -225,7 +228,8 @@ class SimProbeLoop:
     def _start(self, script: bytes) -> None:
         nonce = _NONCE.search(script)
         if nonce is None:
-            self.status, self.stderr = 2, b"sh: 1: Syntax error\n"
+            self.status = 2
+            self.stderr = b"sh: 1: Syntax error\n"
             return
         self._nonce = nonce[0].decode()
         text = script.decode("ascii", "replace")
@@ -238,7 +242,8 @@ class SimProbeLoop:
             )
 
     def _block(self, number: int, tier: probes.Tier) -> str:
-        machine, nonce = self._machine, self._nonce
+        machine = self._machine
+        nonce = self._nonce
         machine.advance(self._clock())
         self._blocks += 1
         clock = f"{machine.now:.9f}" if tier is probes.Tier.SLOW else "-"

@@ -139,7 +139,8 @@ def diskstats(machine: Machine) -> str:
             (259, index) if name.startswith("nvme") else (179, 0) if name.startswith("mmc") else (8, 16 * index)
         )
         done = machine.io_seconds * machine.disk_rate * (0.25 if index == 0 else 1.0)
-        read, written = int(done * 0.4), int(done * 0.6)
+        read = int(done * 0.4)
+        written = int(done * 0.6)
         figures = (
             read // 32768,
             read // 400000,
@@ -171,7 +172,8 @@ def net_dev(machine: Machine) -> str:
     # Traffic is half steady and half activity: bytes are the integral of both.
     worked = 0.3 * machine.uptime + 0.7 / 0.3 * (0.7 * machine.cpu_seconds + 0.3 * machine.io_seconds)
     for (name, _), mean in zip(machine.profile.hardware.nics, machine.network, strict=True):
-        received, sent = int(worked * mean), int(worked * mean * 1.7)
+        received = int(worked * mean)
+        sent = int(worked * mean * 1.7)
         rows.append(
             row
             % (name, received, received // 900, received // 40_000_000_000, received // 2_000_000, sent, sent // 1100)

@@ -101,7 +101,8 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         self.data_received(b"", None)
 
     def _answer(self, answer: bytes, handler: CommandHandler) -> None:
-        status, stderr = handler.status, handler.stderr
+        status = handler.status
+        stderr = handler.stderr
         if self._timer:
             self._timer.cancel()
             self._timer = None

@@ -55,9 +55,11 @@ class SimUnit:
         if verb in ("enable", "disable"):
             self.boot = f"{verb}d"
         elif verb == "restart" or (verb == "start" and self.state != "active"):
-            self.state, self.since = "active", now
+            self.state = "active"
+            self.since = now
         elif (verb, self.state) in (("stop", "active"), ("reset-failed", "failed")):
-            self.state, self.since = "inactive", now
+            self.state = "inactive"
+            self.since = now
         return "0"
 
 
@@ -77,11 +79,13 @@ _stopped: WeakKeyDictionary[Machine, set[str]] = WeakKeyDictionary()
 
 def list_containers(nonce: str, machine: Machine, programs: list[str]) -> str:
     """Simulate the output of `probes.containers_command`."""
-    reply, profile = "", machine.profile
+    reply = ""
+    profile = machine.profile
     for engine in {"docker", "podman"}.intersection(programs):
         reply += f"@{nonce} {engine} own 0\n"
         for at, program in enumerate(profile.hardware.services[:3]):
-            name, id = f"{program}-{at + 1}", f"{zlib.crc32(f'{profile.name} {at}'.encode()):012x}"
+            name = f"{program}-{at + 1}"
+            id = f"{zlib.crc32(f'{profile.name} {at}'.encode()):012x}"
             status = "Exited (0) 1 minute ago" if name in _stopped.get(machine, ()) else f"Up {5 + at} days"
             reply += f"{id}\t{name}\tregistry.example/{program}:2.{at}\t{status}\t\n= {id} false unless-stopped\n"
     return f"{reply}@{nonce} end\n"

@@ -145,7 +145,9 @@ class Spool:
             attempt.spent += max(0.0, now - attempt.since)
 
     def _end(self, attempt: SimAttempt, cause: str, when: float) -> None:
-        attempt.state, attempt.cause, attempt.ended = "ended", cause, when
+        attempt.state = "ended"
+        attempt.cause = cause
+        attempt.ended = when
         del self.running[attempt.key]
         self._notify(attempt)
 

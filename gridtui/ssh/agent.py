@@ -72,7 +72,8 @@ async def _answer(
             if other := await asyncio.open_unix_connection(upstream) if upstream else None:
                 stack.callback(other[1].close)
         while True:
-            request, reply = await _read(reader), _FAILURE
+            request = await _read(reader)
+            reply = _FAILURE
             kind, (first, rest) = request[:1], _split(request[1:])
             if kind == _EXTENSION and first == b"session-bind@openssh.com" and request[-1]:
                 keys = {}  # ForwardAgent was meant for the user's agent

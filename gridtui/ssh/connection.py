@@ -174,7 +174,8 @@ class OutputCollector:
     """A receiver that stores up to `limit` bytes per stream, discards the rest, and calls `stop` on a flood."""
 
     def __init__(self, limit: int) -> None:
-        self.stdout, self.stderr = bytearray(), bytearray()
+        self.stdout = bytearray()
+        self.stderr = bytearray()
         self.truncated = False
         self.stop: Callable[[], None] = lambda: None
         self.ended: asyncio.Future[SshError | None] = asyncio.get_running_loop().create_future()

@@ -119,7 +119,8 @@ class KnownHosts:
         if self.hashed and name not in self.asked:
             # A hashed line has only one name, so a match can move to the exact index.
             self.asked.add(name)
-            data, rest = name.encode("utf-8", "surrogateescape"), []
+            data = name.encode("utf-8", "surrogateescape")
+            rest = []
             for item in self.hashed:
                 if hmac.digest(item.salt, data, "sha1") == item.digest:
                     self.exact.setdefault(name, []).append(item.entry)
@@ -256,11 +257,9 @@ class HostKeyVerifier:
         self.proposed: list[str] = []
         """The algorithms proposed to the server, if known."""
         self._host = host.lower()
-        self._pins, self._accept_new, self._hash_names = (
-            None if pins == Path(os.devnull) else pins,
-            accept_new,
-            hash_names,
-        )
+        self._pins = None if pins == Path(os.devnull) else pins
+        self._accept_new = accept_new
+        self._hash_names = hash_names
         self._always_strict = always_strict
         self._certified: asyncssh.SSHKey | None = None
         """The key of a valid host certificate."""

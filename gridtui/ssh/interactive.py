@@ -49,7 +49,8 @@ class InteractiveLogins:
     """The logins of one pool. They ask one after the other, because sshd gives each only two minutes."""
 
     def __init__(self, settings: SshSettings, note: Callable[[str, str], None]) -> None:
-        self._settings, self._note = settings, note
+        self._settings = settings
+        self._note = note
         self._turn = asyncio.Lock()
         self.open_questions = 0
         """Of this process, and of others for which it waits."""
@@ -184,7 +185,9 @@ class InteractiveLogins:
         (folder / "askpass").chmod(0o700)
         # Before 8.4, ssh uses the script only with DISPLAY and without a terminal.
         env = {"DISPLAY": "none", **os.environ, "SSH_ASKPASS": str(folder / "askpass"), "SSH_ASKPASS_REQUIRE": "force"}
-        loop, arrived, answered = asyncio.get_running_loop(), asyncio.Event(), False
+        loop = asyncio.get_running_loop()
+        arrived = asyncio.Event()
+        answered = False
         started = time.time()  # unlike the loop's clock, this runs while the laptop is closed
         seconds = HUMAN_TIMEOUT if ask else self._settings.login_timeout
         with contextlib.ExitStack() as stack:

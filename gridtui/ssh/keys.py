@@ -31,7 +31,8 @@ from .agent import PassphrasePrompt as PassphrasePrompt
 from .agent import get_unlocked
 from .route import DEFAULT_KEYS
 
-_SIGN_REQUEST, _EXTENSION = 13, 27
+_SIGN_REQUEST = 13
+_EXTENSION = 27
 _HUMAN_DELAY = 0.4
 """Seconds. Nobody confirms a dialog or touches a token sooner."""
 
@@ -45,7 +46,8 @@ class SharedAgent(asyncssh.SSHAgentClient):
     def __init__(self, path: str) -> None:
         super().__init__(path)
         self._path = path
-        self._request_lock, self._check_lock = asyncio.Lock(), asyncio.Lock()
+        self._request_lock = asyncio.Lock()
+        self._check_lock = asyncio.Lock()
         self._known: tuple[float, frozenset[bytes], frozenset[bytes]] = (0, frozenset(), frozenset())
         """Time of the last restriction check, the keys checked, and the restricted ones."""
         self.unconfirmed: set[bytes] = set()
@@ -75,7 +77,8 @@ class SharedAgent(asyncssh.SSHAgentClient):
 
     def _read_child_faults(self) -> list[bytes]:
         """Return `cminflt` (proc(5)) of the agent, which grows when a child has ended. A daemon's socket names its parent."""
-        pids, faults = [os.environ.get("SSH_AGENT_PID", "")], []
+        pids = [os.environ.get("SSH_AGENT_PID", "")]
+        faults = []
         with contextlib.suppress(AttributeError, OSError):
             peer = self._writer.get_extra_info("socket")  # type: ignore[union-attr]
             pids.append(str(struct.unpack("3i", peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]))
@@ -208,7 +211,8 @@ class _LockedKey(asyncssh.SSHKeyPair):
     def __init__(self, path: Path, key: asyncssh.SSHKey, cert: asyncssh.SSHCertificate | None, offer: KeyOffer) -> None:
         kinds = key.sig_algorithms
         super().__init__(key.algorithm, key.algorithm, kinds, kinds, key.public_data, None, cert)
-        self.path, self._offer = path, offer
+        self.path = path
+        self._offer = offer
 
     def sign(self, data: bytes) -> bytes:
         """Record that the server accepts the key. ValueError makes asyncssh try the next one."""
@@ -226,7 +230,8 @@ class Keyring:
     def __init__(
         self, ask: PassphrasePrompt | None = None, fetch: Callable[[Path], Awaitable[tuple[bytes, str]]] | None = None
     ) -> None:
-        self.ask, self._fetch = ask, fetch
+        self.ask = ask
+        self._fetch = fetch
         self.is_asking = False
         self._unlocked = get_unlocked(ask)
         self.can_unlock = bool(ask or fetch)
@@ -301,7 +306,8 @@ class Keyring:
                 key, file.problem = await self._fetch(path)
                 file.encrypted, file.private = None, asyncssh.import_private_key(key) if key else None
             if file.encrypted and (known := self._unlocked.get(file.encrypted)):
-                file.encrypted, file.private = None, known
+                file.encrypted = None
+                file.private = known
             question = f"Passphrase for {path}: "
             for _ in range(PASSPHRASE_ATTEMPTS):
                 if self.ask is None or file.encrypted is None:
@@ -312,18 +318,18 @@ class Keyring:
                 finally:
                     self.is_asking = False
                 if answer is None:
-                    file.encrypted, file.problem = None, "encrypted, and no passphrase was given"
+                    file.encrypted = None
+                    file.problem = "encrypted, and no passphrase was given"
                     return
                 try:
                     # Key derivation takes up to a second and must not block the event loop.
                     file.private = await asyncio.to_thread(asyncssh.import_private_key, file.encrypted, answer)
-                    self._unlocked[file.encrypted], file.encrypted = file.private, None
+                    self._unlocked[file.encrypted] = file.private
+                    file.encrypted = None
                 except (asyncssh.KeyImportError, asyncssh.KeyEncryptionError) as error:
                     if "bcrypt" in str(error):
-                        file.encrypted, file.problem = (
-                            None,
-                            "encrypted: use an agent, or install the Python package bcrypt",
-                        )
+                        file.encrypted = None
+                        file.problem = "encrypted: use an agent, or install the Python package bcrypt"
                         return
                     question = f"Incorrect passphrase. Passphrase for {path}: "
             if file.private is None:
@@ -341,7 +347,8 @@ class Keyring:
     async def close(self) -> None:
         """Discard all keys and disconnect from the agents."""
         self._files.clear()
-        agents, self._agents = self._agents, {}
+        agents = self._agents
+        self._agents = {}
         for agent in agents.values():
             agent.close()
             with contextlib.suppress(OSError):
@@ -416,7 +423,8 @@ class Keyring:
             stamp = (info.st_mtime_ns, info.st_size, info.st_mode)
             exposed = info.st_uid == os.getuid() and info.st_mode & 0o077
         except OSError:
-            stamp, exposed = (0, 0, 0), False
+            stamp = (0, 0, 0)
+            exposed = False
         if (file := self._files.get(path)) and file.stamp == stamp:
             return file
         file = _IdentityFile(stamp)

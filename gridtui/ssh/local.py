@@ -194,7 +194,8 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
             self._killer.cancel()
         if self._transport:
             self._transport.close()
-        receiver, self._receiver = self._receiver, None
+        receiver = self._receiver
+        self._receiver = None
         self.gone.set()
         self._writable.set()
         self._ended(self)

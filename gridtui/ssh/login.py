@@ -69,7 +69,9 @@ class LoginClient(asyncssh.SSHClient):
 
     def __init__(self, trust: HostKeyVerifier, offer: KeyOffer, algorithms: Sequence[str] | None) -> None:
         self.trust = trust
-        self._offer, self._pairs, self._algorithms = offer, iter(offer.pairs), algorithms
+        self._offer = offer
+        self._pairs = iter(offer.pairs)
+        self._algorithms = algorithms
         self.connection: asyncssh.SSHClientConnection | None = None
         self._session: AgentBinding | None = None
         self._agent: asyncssh.SSHAgentClient | None = None
@@ -388,7 +390,8 @@ def _build_error(
         if route.proxy_command and stage is LoginStage.BANNER and failures.is_abrupt_close(error):
             failure.hint = "check ProxyCommand in ssh_config: it exited, or the server disconnected"
         return failure
-    offered, skipped = offer.names, offer.skipped
+    offered = offer.names
+    skipped = offer.skipped
     text = f"permission denied for {route.where}: "
     text += f"offered {', '.join(offered)}" if offered else "no key to offer"
     is_service = bool(os.environ.get(SERVICE_VARIABLE))
@@ -407,7 +410,8 @@ def _build_error(
     if others:
         hint += f" (the server also accepts {', '.join(others)})"
     if refusal:
-        text, hint = f"{text}: {refusal.text}", refusal.hint
+        text = f"{text}: {refusal.text}"
+        hint = refusal.hint
     elif is_service:
         hint = refusals.SERVICE_HINT
     elif offered:
@@ -416,7 +420,9 @@ def _build_error(
     if refusal or not (others or has_token or not client.methods or "pkcs11" in route.other_methods):
         return LoginDenied(clean(text, 600), hint=hint, evidence=failure.evidence)
     denial = KeysInsufficient(clean(text, 600), hint=hint, evidence=failure.evidence)
-    denial.methods, denial.offered, denial.has_token = client.methods, offered, has_token
+    denial.methods = client.methods
+    denial.offered = offered
+    denial.has_token = has_token
     denial.has_service_hint = is_service
     denial.has_fix = bool(offer.fixes) and "publickey" in client.methods
     denial.key_accepted = bool(client.last_pair) and "publickey" not in client.methods

@@ -135,7 +135,8 @@ class ControlMasters:
     """
 
     def __init__(self, settings: SshSettings, ask: PassphrasePrompt | None = None, *, aes: bool = False) -> None:
-        self._settings, self._ask = settings, ask
+        self._settings = settings
+        self._ask = ask
         self._aes = aes and platform.has_aes()
         self._without_aes: set[object] = set()
         self._pool: Pool | None = None
@@ -186,7 +187,8 @@ class ControlMasters:
 
     async def close(self) -> None:
         """Terminate all masters and remove their sockets. Idempotent."""
-        tasks, self._links = list(self._links.values()), {}
+        tasks = list(self._links.values())
+        self._links = {}
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -44,7 +44,9 @@ class MultiplexedConnection(LocalConnection):
 
     def __init__(self, path: Path, where: str, node: str, sessions: int, login_seconds: float) -> None:
         super().__init__(node, sessions)
-        self.login_seconds, self.where, self._path = login_seconds, where, path
+        self.login_seconds = login_seconds
+        self.where = where
+        self._path = path
         self._signals: set[asyncio.Task[None]] = set()
         self._lost = False
         if not (end := shared.connect(path)):
@@ -185,7 +187,8 @@ class MultiplexedChannel(LocalChannel):
     def process_exited(self) -> None:
         super().process_exited()
         if self.signal:  # of the local ssh
-            self.exit_status, self.signal = -1, ""
+            self.exit_status = -1
+            self.signal = ""
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.exit_status == _FAILED and self._connection.is_open and not self._closing:
@@ -194,7 +197,8 @@ class MultiplexedChannel(LocalChannel):
             super().connection_lost(exc)
 
     def _finish(self, receiver: Receiver | None) -> None:
-        connection, begun = self._connection, self._filters[0].has_marker
+        connection = self._connection
+        begun = self._filters[0].has_marker
         held = [stream.end() for stream in self._filters]
         stdout, stderr = (stream.before for stream in self._filters)
         is_refused = not self._pid and self.exit_status == _FAILED and _REFUSED in stderr
@@ -207,7 +211,8 @@ class MultiplexedChannel(LocalChannel):
         if self._closing:
             pass
         elif self.exit_status == _FAILED and not connection.is_open:
-            error, self.exit_status = connection._closed_error(), -1
+            error = connection._closed_error()
+            self.exit_status = -1
         elif begun or may_be_killed or (self.exit_status and refusals.find_syntax_error(stderr)):
             if held[1]:
                 self._receiver = receiver

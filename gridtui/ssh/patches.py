@@ -47,7 +47,8 @@ def defer_keepalive_timer(connection: Any) -> None:
     """
     if not APPLY:
         return
-    loop, send_keepalive = asyncio.get_running_loop(), connection._keepalive_timer_callback
+    loop = asyncio.get_running_loop()
+    send_keepalive = connection._keepalive_timer_callback
     received = 0.0
 
     def on_packet() -> None:
@@ -60,7 +61,8 @@ def defer_keepalive_timer(connection: Any) -> None:
         else:
             send_keepalive()
 
-    connection._reset_keepalive_timer, connection._keepalive_timer_callback = on_packet, on_timer
+    connection._reset_keepalive_timer = on_packet
+    connection._keepalive_timer_callback = on_timer
 
 
 def disable_packet_log(channel: Any) -> None:
@@ -119,5 +121,6 @@ def list_host_key_algorithms(connection: Any) -> list[str]:
     names = b""
     for _ in range(2):
         end = 4 + int.from_bytes(message[:4], "big")
-        names, message = message[4:end], message[end:]
+        names = message[4:end]
+        message = message[end:]
     return names.decode("ascii", "replace").split(",") if names else []

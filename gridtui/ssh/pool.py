@@ -98,7 +98,9 @@ class Pool:
         sends_environment: bool = False,
         fresh: bool = False,
     ) -> None:
-        self._settings, self._until, self._last = settings, until, last
+        self._settings = settings
+        self._until = until
+        self._last = last
         self.keys = Keyring(ask)
         self._routes = RouteCache(settings, sends_environment)
         self.logins = LoginRegistry(LoginThrottle(settings.logins, settings.logins_per_host), note)
@@ -199,7 +201,8 @@ class Pool:
     async def close(self) -> None:
         """Cancel all logins and close all connections, jump hosts last. Idempotent."""
         self._closed = True
-        entries, self._entries = list(self._entries.values()), {}
+        entries = list(self._entries.values())
+        self._entries = {}
         tasks = [task for entry in entries for task in (entry.attempt, entry.watch, entry.retirement) if task]
         for task in tasks:
             task.cancel()
@@ -279,13 +282,15 @@ class Pool:
 
     async def _open(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> Connection:
         """Choose the transport: a shared master if there is one, else asyncssh, and the system's ssh if that is denied."""
-        node, began = entry.node, time.monotonic()
+        node = entry.node
+        began = time.monotonic()
         route = await self._routes.find(node)
         proves = self._fresh and not _is_jump(node)
         if proves or not (path := shared.find(route)):
             if route.jump:  # its denial is not this node's
                 await self._jump(node, route, (*chain, node))
-            is_requested, entry.is_requested = entry.is_requested, False
+            is_requested = entry.is_requested
+            entry.is_requested = False
             if not is_requested:
                 await self._homes.check_pause(route.where)
             try:
@@ -401,7 +406,8 @@ class Pool:
 
 
 def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[Connection]) -> None:
-    entry.attempt, entry.is_interactive = None, False
+    entry.attempt = None
+    entry.is_interactive = False
     if not task.cancelled():
         task.exception()  # mark it as retrieved, in case no waiter is left
 

@@ -52,7 +52,9 @@ class PreambleFilter:
         self.before += data
         before, mark, after = self.before.partition(_LINE)
         if mark:
-            self.before, self.has_marker, self._open = before, True, True
+            self.before = before
+            self.has_marker = True
+            self._open = True
             return after
         return self.end() if len(self.before) > LIMIT else b""
 

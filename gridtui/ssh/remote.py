@@ -95,9 +95,12 @@ class RemoteConnection:
     def __init__(
         self, login: LoginResult, where: str, node: str, sessions: int, more: ExtraLogin | None = None
     ) -> None:
-        self.ssh, self._client, self._proxy = login.connection, login.client, login.proxy
+        self.ssh = login.connection
+        self._client = login.client
+        self._proxy = login.proxy
         self.login_seconds = login.seconds
-        self._where, self._node = where, node
+        self._where = where
+        self._node = node
         self._sessions = self._limit = sessions
         self._starting = 0
         self._used = 0
@@ -109,7 +112,9 @@ class RemoteConnection:
         self._queue: deque[asyncio.Future[None]] = deque()
         self.closing = False
         """Whether the connection was closed from this side."""
-        self._more, self._next_login, self._refusal = more, 0.0, ""
+        self._more = more
+        self._next_login = 0.0
+        self._refusal = ""
         self._other: RemoteConnection | None = None
         self._adding = asyncio.Lock()
 
@@ -300,7 +305,8 @@ class RemoteConnection:
                     self._refusal = error.message
                 else:
                     if ended:  # keep the rest of the chain
-                        self._other._other, ended._other = ended._other, None
+                        self._other._other = ended._other
+                        ended._other = None
                         await ended.close()
                     if not self.is_open:
                         await self._other.close()
@@ -419,9 +425,11 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         self.exit_status = 128 + number if isinstance(number, signals.Signals) else -1
 
     def connection_lost(self, exc: Exception | None) -> None:
-        connection, self._channel = self._connection, None
+        connection = self._connection
+        self._channel = None
         self._writable.set()
-        begun, held = self._filters[0].has_marker, [stream.end() for stream in self._filters]
+        begun = self._filters[0].has_marker
+        held = [stream.end() for stream in self._filters]
         stdout, stderr = (stream.before for stream in self._filters)
         error: SshError | None = None
         if self._closing or connection.closing:
@@ -441,7 +449,8 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         for is_error, data in enumerate(held):
             if data:
                 self._deliver(data, bool(is_error))
-        receiver, self._receiver = self._receiver, None
+        receiver = self._receiver
+        self._receiver = None
         connection.last_activity = asyncio.get_running_loop().time()
         self.free()
         if self.exit_status is None:

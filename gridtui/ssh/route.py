@@ -100,7 +100,8 @@ class RouteCache:
 
     def __init__(self, settings: SshSettings, sends_environment: bool = False) -> None:
         """`sends_environment` applies SendEnv, which usually gives commands the controller's locale."""
-        self._settings, self._sends_environment = settings, sends_environment
+        self._settings = settings
+        self._sends_environment = sends_environment
         self._routes: dict[str, tuple[Node, Route]] = {}
         self._running: dict[str, asyncio.Future[Options]] = {}
         """Running `ssh -G` calls, shared by the nodes that need the same result."""
@@ -145,7 +146,8 @@ class RouteCache:
         return known[1] if known and (known[0] is node or known[0] == node) else None
 
     def _build_query(self, node: Node) -> ssh_config.ConfigQuery:
-        fresh, self._stale = self._stale, False
+        fresh = self._stale
+        self._stale = False
         return ssh_config.build_query(node, self._settings, fresh=fresh)
 
     def _add(self, node: Node, config: Options) -> Route:
@@ -168,7 +170,8 @@ def build_jump_node(spec: str, before: tuple[str, ...], after: Node) -> Node:
     A hop has its own ssh_config, but inherits the host key options that the inventory sets for the destination.
     """
     user, _, place = spec.removeprefix("ssh://").rpartition("@")
-    host, port = place, ""
+    host = place
+    port = ""
     if place.startswith("["):
         host, _, port = place[1:].partition("]")
         port = port.removeprefix(":")
@@ -205,8 +208,12 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
         value = options.get(keyword, (default,))[0]
         return default if value.lower() == "none" else value
 
-    host, port, user = one("hostname", node.address), int(one("port", str(PORT))), one("user") or local_user()
-    alias, jumps, command = one("hostkeyalias").lower(), one("proxyjump"), one("proxycommand")
+    host = one("hostname", node.address)
+    port = int(one("port", str(PORT)))
+    user = one("user") or local_user()
+    alias = one("hostkeyalias").lower()
+    jumps = one("proxyjump")
+    command = one("proxycommand")
     tokens = {
         "n": node.address,
         "h": host,
@@ -232,7 +239,8 @@ def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
     user_files = _split_paths(options.get("userknownhostsfile"), USER_KNOWN_HOSTS)
     if settings.known_hosts:
         user_files = (Path(settings.known_hosts).expanduser(),)
-    timeout, alive = int(one("connecttimeout", "0")), int(one("serveraliveinterval", "0"))
+    timeout = int(one("connecttimeout", "0"))
+    alive = int(one("serveraliveinterval", "0"))
     rekey = one("rekeylimit", "0 0").split()
     identities = (*paths("identityfile"), *list_service_keys(options))
     return Route(

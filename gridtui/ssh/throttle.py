@@ -167,7 +167,8 @@ class Backoff:
     """The pause before the next attempt: doubled after each failure, with jitter, and ended early by `wake`."""
 
     def __init__(self, first: float, longest: float) -> None:
-        self._first, self._longest = first, longest
+        self._first = first
+        self._longest = longest
         self._failures = 0
         self._until = 0.0
         self._woken = asyncio.Event()

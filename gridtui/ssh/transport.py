@@ -97,8 +97,11 @@ class Dialer:
         banner_wait: float,
         begin: Callable[[], Awaitable[None]],
     ) -> None:
-        self._route, self._tunnel, self._proxy = route, tunnel, proxy
-        self._banner_wait, self._begin = banner_wait, begin
+        self._route = route
+        self._tunnel = tunnel
+        self._proxy = proxy
+        self._banner_wait = banner_wait
+        self._begin = begin
         self._socket: socket.socket | None = None
 
     async def open(self, host: str, port: int) -> None:
@@ -127,7 +130,8 @@ class Dialer:
                 raise
             channel.resume_reading()
             return channel, session
-        sock, self._socket = self._socket, None
+        sock = self._socket
+        self._socket = None
         return await asyncio.get_running_loop().create_connection(factory, sock=sock)
 
 

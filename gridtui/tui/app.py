@@ -191,7 +191,8 @@ class Dashboard(BaseApp):
 
     def on_data_changed(self) -> None:
         """Update the top page, also behind a dialog. The others catch up when they are resumed."""
-        context, feed = self.context, self.context.feed
+        context = self.context
+        feed = self.context.feed
         self.history.show_playhead()
         if feed.replay is None and context.queue.usage.due(now := context.clock()):
             context.queue.usage.record_free(now, free_cpus(map(feed.status, feed.fleet.nodes)))

@@ -30,7 +30,9 @@ class CommandRunner:
     """A command goes to the current page if it has a handler, then to the global handlers, then to the fleet screen."""
 
     def __init__(self, context: DashboardContext, navigator: Navigator, *controllers: object) -> None:
-        self._context, self._app, self._navigator = context, context.app, navigator
+        self._context = context
+        self._app = context.app
+        self._navigator = navigator
         self._sources = _argument_sources(context)
         self.handlers = Handlers(self, navigator, *controllers)
         """The actions and commands that work on every screen."""
@@ -52,7 +54,8 @@ class CommandRunner:
         }
 
     def complete(self, line: str) -> list[Completion]:
-        index, available = self._context.selection_index, self.available(self._app.screen)
+        index = self._context.selection_index
+        available = self.available(self._app.screen)
         return commands.complete(line, available, self._sources, lambda text: completion.complete(text, index))
 
     def parse(self, line: str) -> CommandCall:

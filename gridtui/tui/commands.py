@@ -209,7 +209,8 @@ def _lookup_error(word: str, commands: Mapping[str, CommandSpec], line: str, pos
 
 def check(call: CommandCall, sources: ArgumentSources) -> None:
     """Validate the arguments. Raises CommandError with the position and the closest valid value."""
-    at, line = call.position, call.line
+    at = call.position
+    line = call.line
     args = call.command.args
     for number, word in enumerate(call.arguments.split()):
         if REST_OF_LINE.intersection(args[: number + 1]):

@@ -103,7 +103,8 @@ class DashboardContext:
 
         settings = fleet.settings.dashboard
         self.app = app
-        self.keys, self.key = app.keys, app.key
+        self.keys = app.keys
+        self.key = app.key
         self.banner = banner
         self.feed = StatusFeed(fleet, app.post_message, clock)
         self.clock = self.feed.now

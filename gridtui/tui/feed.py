@@ -84,7 +84,8 @@ class StatusFeed:
 
     def take_changed(self) -> bool:
         """Whether a verdict, a fact or the event log changed since the last call."""
-        changed, self._changed = self._changed, False
+        changed = self._changed
+        self._changed = False
         return changed
 
     async def run(self, started: Callable[[], None] = lambda: None) -> None:
@@ -95,7 +96,8 @@ class StatusFeed:
             self._statuses[name] = self.fleet.live.status(name)
         self._changed = True
         loop = asyncio.get_running_loop()
-        drained, posted_at = asyncio.Event(), 0.0
+        drained = asyncio.Event()
+        posted_at = 0.0
 
         def on_drained() -> None:
             # Runs once this task waits, that is, when the queue is drained.

@@ -24,7 +24,8 @@ from .page import TablePage
 
 MAX_PROCESS_LINES = 4
 OTHER_LINES = 7
-MIN_PLOT_HEIGHT, MAX_PLOT_HEIGHT = 7, 16
+MIN_PLOT_HEIGHT = 7
+MAX_PLOT_HEIGHT = 16
 _CHARTS = {
     "gpu": Chart("load", text.percent, 100.0),
     "gpu.mem.used": Chart("memory", text.percent, 100.0),
@@ -95,7 +96,9 @@ class GpusScreen(TablePage[Card]):
         self.update_view(True)
 
     def update_view(self, changed: bool) -> None:
-        fleet, cards, down = self.context.fleet, [], {}
+        fleet = self.context.fleet
+        cards = []
+        down = {}
         for name in fleet.nodes:
             status = fleet.live.status(name)
             if status.sample and (node_cards := list_cards(name, status.sample.parts)):
@@ -129,7 +132,8 @@ class GpusScreen(TablePage[Card]):
                 plot.show([Curve(text.plain(f"{card.node} GPU {card.label}"), track, "flow3")], axis, self.plots.note)
 
     def summary(self) -> list[StyledText]:
-        board, fold = self._board, self.context.fleet.fold
+        board = self._board
+        fold = self.context.fleet.fold
         chunks: list[StyledText] = [(("gpus ", "title"), (board.summarise(), "text"))]
         return chunks + [((text.plain(f"down: {fold(board.unreachable)}"), "warning"),)] * bool(board.unreachable)
 

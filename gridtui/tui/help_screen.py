@@ -147,7 +147,8 @@ def format_sections(sections: Sequence[HelpSection], cells: int, names: bool = F
         rows = section.rows
         count = 1 if names or not any(row.name for row in rows) else max(1, cells // COLUMN_WIDTH)
         keys = min(max([14 if names else 5, *(width(row.key) for row in rows)]) + 2, cells // 3)
-        length, each = max(1, -(-len(rows) // count)), min(cells // count, 112)
+        length = max(1, -(-len(rows) // count))
+        each = min(cells // count, 112)
         columns = [_format_rows(rows[at : at + length], keys, each, names) for at in range(0, len(rows), length)]
         blank: StyledText = ((" " * each, "text"),)
         out += [sum(line, ()) for line in zip_longest(*columns, fillvalue=blank)]
@@ -172,7 +173,8 @@ class HelpLines(Lines):
         self._text: list[StyledText] = []
 
     def set_sections(self, sections: Sequence[HelpSection], names: bool = False) -> None:
-        self._sections, self._names = sections, names
+        self._sections = sections
+        self._names = names
         self._wrap()
         self.scroll_to(y=0, animate=False)
 

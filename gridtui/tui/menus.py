@@ -45,7 +45,8 @@ def _identify_selection(page: Page) -> object:
 
 class RowMenus:
     def __init__(self, context: DashboardContext) -> None:
-        self._context, self._app = context, context.app
+        self._context = context
+        self._app = context.app
 
     def action_menu(self) -> None:
         if not isinstance(page := self._app.screen, Page):

@@ -67,7 +67,8 @@ class Navigator:
     """The screen stack as a browser history: a closed page keeps its state until the user opens another one."""
 
     def __init__(self, context: DashboardContext, home: FleetScreen) -> None:
-        self._context, self._app = context, context.app
+        self._context = context
+        self._app = context.app
         self.home = home
         self.forward = ForwardHistory()
         self._retained: set[Page] = set()

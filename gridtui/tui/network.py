@@ -54,14 +54,16 @@ class NetworkScreen(TablePage[Row]):
 
     @work
     async def _measure(self) -> None:
-        fleet, links = self.context.fleet, []
+        fleet = self.context.fleet
+        links = []
         if isinstance(fleet, FleetCore) and all(name in fleet.nodes for name in self._names):
             async with fleet.access.hold_connections() as pool:
                 links = await measure_links(pool, [fleet.nodes[name].for_jobs() for name in self._names], 5)
         self.set_links(links)
 
     def set_links(self, links: Sequence[Link]) -> None:
-        self._links, self._is_measuring = links, False
+        self._links = links
+        self._is_measuring = False
         self.set_rows([tuple(row) for row in build_table(links)[1]], "needs two nodes that are up")
 
     def summary(self) -> list[StyledText]:

@@ -289,7 +289,8 @@ class OutputSearch:
 
     def __init__(self, page: Page, find: Callable[[int, bool], None]) -> None:
         """`find` goes to the next (1) or previous (-1) match, optionally including the cursor's line."""
-        self._page, self._find = page, find
+        self._page = page
+        self._find = find
 
     @property
     def output(self) -> OutputLines:
@@ -344,7 +345,8 @@ class NodeActions:
     """Shell, exec, push and playbooks, for every page on which nodes can be selected."""
 
     def __init__(self, context: DashboardContext, targets: Callable[[], Sequence[str]]) -> None:
-        self._context, self._targets = context, targets
+        self._context = context
+        self._targets = targets
 
     def action_shell(self) -> None:
         self._context.shells.open(self._targets())
@@ -478,7 +480,8 @@ class TablePage(DetailPage, Generic[RowT]):
 
     def fill(self, rows: Sequence[RowT], empty: str = "", cursor: int | None = None) -> None:
         """Like `set_rows`, from within `show`."""
-        self.rows, self._empty = rows, empty
+        self.rows = rows
+        self._empty = empty
         self.table.placeholder = ((plain(f"nothing matches `{self.filter}`" if rows else empty), "dim"),)
         if words := search_words(self.filter):
             rows = [row for row in rows if has_words(self.search_text(row), words)]

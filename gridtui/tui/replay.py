@@ -35,7 +35,8 @@ Result = TypeVar("Result")
 class Replay:
     """A recording with a current position. `start` opens it, and `seek` moves the position."""
 
-    attached, prometheus = False, None
+    attached = False
+    prometheus = None
     ask: Any = None
     ask_sudo: Any = None
     on_warning: Any = None
@@ -88,7 +89,8 @@ class Replay:
             recording.close()
             raise StateError(f"{self.path}: the recording is empty")
         self._recording = recording
-        self.since, self.until = recording.since, recording.until
+        self.since = recording.since
+        self.until = recording.until
         if not self.nodes:
             self.set_nodes(recording.nodes)
         self.alarms = recording.alarms()

@@ -37,7 +37,8 @@ async def follow_settings(context: DashboardContext, home: FleetScreen, load: Ca
         try:
             if isinstance(loaded, str):
                 raise GridtuiError(loaded)
-            waiting, applied = _apply(context, home, applied, loaded), loaded
+            waiting = _apply(context, home, applied, loaded)
+            applied = loaded
         except GridtuiError as error:
             context.app.notify(plain(str(error)), title="Settings not reloaded", severity="error", timeout=10)
         else:
@@ -55,17 +56,21 @@ def _try(load: Callable[[], Settings]) -> Settings | str:
 
 def _apply(context: DashboardContext, home: FleetScreen, old: Settings, new: Settings) -> list[str]:
     """Return the changed settings that need a restart. Raises GridtuiError before anything changes."""
-    app, fleet, wanted = context.app, cast("FleetCore", context.feed.fleet), new.dashboard
+    app = context.app
+    fleet = cast("FleetCore", context.feed.fleet)
+    wanted = new.dashboard
     validate_columns(wanted.columns)
     if wanted.theme not in app.available_themes:
         raise GridtuiError(
             f"dashboard.theme: unknown theme `{wanted.theme}`", hint=suggest(wanted.theme, app.available_themes)
         )
-    views, live = ViewStore(wanted.views, context.storage), ["dashboard"]
+    views = ViewStore(wanted.views, context.storage)
+    live = ["dashboard"]
     if new.thresholds != old.thresholds and fleet.live.set_thresholds(new.thresholds):
         live.append("thresholds")
     own = replace(fleet.settings.dashboard, **{name: getattr(wanted, name) for name in _LIVE})
-    fleet.access.settings, context.views = replace(fleet.settings, dashboard=own), views
+    fleet.access.settings = replace(fleet.settings, dashboard=own)
+    context.views = views
     if wanted.theme != old.dashboard.theme:
         app.theme = wanted.theme
     if wanted.columns != old.dashboard.columns:

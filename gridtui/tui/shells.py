@@ -58,7 +58,8 @@ class Shells:
     """The shells that this dashboard opened, oldest first."""
 
     def __init__(self, app: BaseApp, feed: StatusFeed, refuses: Callable[[str], bool]) -> None:
-        self._app, self._feed = app, feed
+        self._app = app
+        self._feed = feed
         self._refuses = refuses
         self.opened: list[ShellSession] = []
         self._busy = False
@@ -189,7 +190,8 @@ class Shells:
             if (argv := await self._command(name)) is None:
                 return  # the panes would hide the message that a node is missing
             commands[name] = argv
-        session, window = tmux.PaneSession(), None
+        session = tmux.PaneSession()
+        window = None
         shells: list[ShellSession] = []
         try:
             show = await session.create(commands, _tmux_variables())

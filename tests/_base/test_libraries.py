@@ -99,7 +99,8 @@ def list_members(tree):
 
 def find_private_uses(library):
     """Return the private names of a library that we import, use on its objects, or inherit."""
-    defined, by_class = set(), {}
+    defined = set()
+    by_class = {}
     for file in Path(import_module(library).__file__).parent.rglob("*.py"):
         tree = ast.parse(file.read_text())
         defined |= list_members(tree) | {file.stem}

@@ -41,7 +41,8 @@ class Controller(Program):
             paths = [*self.jobs.glob("controllers/*"), *self.jobs.glob("replicas/*/*/queue.db")]
             return {path: path.read_bytes() for path in paths}, len(self.job("list", "--json").json["jobs"])
 
-        before, done = read_state(), self.run("job", "adopt")
+        before = read_state()
+        done = self.run("job", "adopt")
         assert done.status != 0, done
         assert read_state() == before
         assert reason in done.stderr

@@ -26,7 +26,8 @@ OTHERS = b"# m h dom mon dow\nMAILTO=me\n\n0 4 * * * backup  \n#* * * * * old # 
 @pytest.fixture
 def crontab(program: Program) -> Path:
     """The file behind the fake `crontab`."""
-    folder, kept = program.folder / "bin", program.folder / "crontab"
+    folder = program.folder / "bin"
+    kept = program.folder / "crontab"
     folder.mkdir()
     script = folder / "crontab"
     script.write_text(
@@ -58,7 +59,8 @@ def test_the_line_works_in_cron(program: Program, crontab: Path) -> None:
     assert done.status == 0, done
     [line] = done.stdout.splitlines()
     assert line.startswith("*/5 * * * * ")
-    first, second = as_cron(program, line), as_cron(program, line)
+    first = as_cron(program, line)
+    second = as_cron(program, line)
     assert first.returncode in (0, 1), first
     assert (second.stdout, second.stderr) == (b"", b"")
     assert list((program.folder / "100% state" / "gridtui").glob("check-*.json"))
@@ -68,7 +70,8 @@ def test_the_line_works_in_cron(program: Program, crontab: Path) -> None:
 
 
 def test_the_inventory_and_the_settings_that_are_in_use(program: Program, crontab: Path) -> None:
-    one, two = program.inventory(LOCAL, "one.yaml"), program.inventory(LOCAL.replace("here", "there"), "two.yaml")
+    one = program.inventory(LOCAL, "one.yaml")
+    two = program.inventory(LOCAL.replace("here", "there"), "two.yaml")
     settings = program.folder / "own.toml"
     settings.write_text("")
     line = program.run("-c", "own.toml", "cron", env={"GRIDTUI_INVENTORY": "one.yaml:two.yaml"}).stdout

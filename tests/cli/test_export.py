@@ -79,7 +79,8 @@ async def test_prometheus_discovers_targets_and_answers_every_query_of_the_dashb
     def verify(simulated: Path) -> None:
         down = program.inventory(f"dead ansible_host=127.0.0.1 ansible_port={unused.getsockname()[1]}", "down")
         running, url = start_exporter(program, "-i", simulated, "-i", down)
-        address, targets = urlsplit(url), tmp_path / "targets.json"
+        address = urlsplit(url)
+        targets = tmp_path / "targets.json"
         labelled = {"ansible_host": "127.0.0.1", "gridtui_labels": {"rack.row": 'a"\\{b}'}}
         program.inventory(json.dumps({"web": {"hosts": {"w1": labelled}}}))
         assert program.run("export", "--file-sd", targets, "--target-port", str(address.port)).status == 0
@@ -231,7 +232,8 @@ def test_policies_determine_the_overall_state(program: Program, unused: socket.s
 
 async def test_the_exporter_runs_an_inventory_script_again(tmp_path, monkeypatch):
     monkeypatch.setattr("gridtui.inventory.reload.SCRIPT_INTERVAL", 0)
-    answer, script = tmp_path / "answer", tmp_path / "nodes.sh"
+    answer = tmp_path / "answer"
+    script = tmp_path / "nodes.sh"
     script.write_text(f"#!/bin/sh\ncat {answer}\n")
     script.chmod(0o755)
     answer.write_text('{"all": {"hosts": ["a"]}, "_meta": {"hostvars": {}}}')

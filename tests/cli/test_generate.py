@@ -34,7 +34,8 @@ all:
         db1: {ansible_connection: local}
 """
 ODD = "50% $HOME$ 'it' \"x\";\\ #1.yaml"
-USER, GROUP = pwd.getpwuid(os.geteuid()).pw_name, grp.getgrgid(os.getegid()).gr_name
+USER = pwd.getpwuid(os.geteuid()).pw_name
+GROUP = grp.getgrgid(os.getegid()).gr_name
 COMPLETED = {
     "gridtui doc": "doctor",
     "gridtui job subm": "submit",
@@ -177,7 +178,8 @@ SELECTION = 'note="a;$b\'c"'
 
 
 def test_nagios_validates_and_runs_the_commands(program: Program) -> None:
-    nagios, folder = need("nagios4", "nagios"), program.folder
+    nagios = need("nagios4", "nagios")
+    folder = program.folder
     generate(
         program, folder / "gridtui.cfg", "-i", program.inventory(INVENTORY, ODD), "generate", "nagios", "-w", SELECTION
     )
@@ -211,7 +213,8 @@ def test_nagios_validates_and_runs_the_commands(program: Program) -> None:
 
 
 def test_icinga_validates_and_runs_the_command(program: Program) -> None:
-    icinga, folder = need("icinga2"), program.folder
+    icinga = need("icinga2")
+    folder = program.folder
     generate(
         program, folder / "gridtui.conf", "-i", program.inventory(INVENTORY, ODD), "generate", "icinga", "-w", SELECTION
     )

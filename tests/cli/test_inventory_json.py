@@ -15,7 +15,8 @@ BAD = "web:\n  hosts:\n    web01:\n      gridtui_intervall: 3\n"
 
 @pytest.mark.slow
 def test_validate_and_graph_as_json(tmp_path: Path) -> None:
-    good, bad = tmp_path / "good.yaml", tmp_path / "bad.yaml"
+    good = tmp_path / "good.yaml"
+    bad = tmp_path / "bad.yaml"
     good.write_text(GOOD)
     bad.write_text(BAD)
     with Program(tmp_path / "home") as program:

@@ -35,7 +35,8 @@ class Inside:
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
         self.folder = folder
         self.state = folder / "state"
-        self._monkeypatch, self._capsys = monkeypatch, capsys
+        self._monkeypatch = monkeypatch
+        self._capsys = capsys
         for name, path in (("XDG_STATE_HOME", "state"), ("XDG_CONFIG_HOME", "config"), ("HOME", "home")):
             monkeypatch.setenv(name, str(folder / path))
         for name in ("GRIDTUI_INVENTORY", "GRIDTUI_CONFIG"):
@@ -566,7 +567,8 @@ def _until_held(program: Program, inventory: Path) -> None:
 def test_a_submission_that_is_interrupted_leaves_nothing(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
     """Ctrl-C while the rows are written: the queue is as it was. Later, all numbers are printed first."""
     (inside.folder / "jobs.yaml").write_text(YAML)
-    submit, flush = submissions.submit, output.flush
+    submit = submissions.submit
+    flush = output.flush
 
     def interrupted(step: QueueTransaction, *words: Any, **named: Any) -> int:
         signal.raise_signal(signal.SIGINT)

@@ -18,7 +18,9 @@ from .test_job import inside as inside
 
 
 class ScriptedScheduler:
-    name, self_placing, can_hold = "slurm", True, False
+    name = "slurm"
+    self_placing = True
+    can_hold = False
 
     def __init__(self) -> None:
         self.nodes = {name: EngineNode("slurm", name, "idle", "", 8, 6, 8 << 30) for name in ("c1", "c2")}

@@ -157,7 +157,8 @@ def strays(word: str) -> list[str]:
 def test_nothing_is_left_of_a_killed_run(
     program: Program, inventory: Path, server: Sshd, tmp_path: Path, number: signal.Signals, status: int
 ) -> None:
-    source, there = fill(tmp_path / "big", 16 << 20), tmp_path / "there"
+    source = fill(tmp_path / "big", 16 << 20)
+    there = tmp_path / "there"
     before = set(server.pids())
     running = program.start("-i", inventory, "push", "-w", "web1", "--bwlimit", "4m", source, f"{there}/", fresh=True)
 

@@ -49,7 +49,8 @@ def test_a_unit_keeps_its_options_and_environment(
     name: str, folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (project := tmp_path / "project").mkdir()
-    inventory, config = project / "5% $fleet.yaml", project / "own.conf"
+    inventory = project / "5% $fleet.yaml"
+    config = project / "own.conf"
     inventory.write_text(LOCAL)
     config.touch()
     (project / "ansible.cfg").touch()
@@ -76,7 +77,8 @@ def test_a_timer_keeps_its_interval(folder: Path, capsys: pytest.CaptureFixture[
 
 
 def test_cron_keeps_its_line(program: Program, crontab: Path) -> None:  # noqa: F811
-    inventory, config = program.inventory(LOCAL, "fleet.yaml"), program.folder / "50% own.toml"
+    inventory = program.inventory(LOCAL, "fleet.yaml")
+    config = program.folder / "50% own.toml"
     config.touch()
     variables = {"XDG_STATE_HOME": str(program.folder / "elsewhere")}
     line = program.run("-i", inventory, "-c", config, "cron", "--install", "--every", "5m", env=variables).stdout

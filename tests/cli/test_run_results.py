@@ -67,7 +67,8 @@ def test_results_at_an_absolute_path_are_named_unless_the_node_shares_it(program
     assert "fix:" not in done.stderr and (project / "shared").exists()
     if subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot hide the project from the node")
-    private, folder = tmp_path / "private", tmp_path / "private/project"
+    private = tmp_path / "private"
+    folder = tmp_path / "private/project"
     write(folder, {"save.sh": f"mkdir -p {folder}; echo 1 >{folder}/fixed"})
     hide = "unshare", "-m", "sh", "-c", f'mount -t tmpfs none {private} && exec "$@"', "sh"
     with Sshd(tmp_path / "far", inside=hide, port=find_free_port()) as far:

@@ -112,7 +112,8 @@ def choose_command(pick, number):
 @pytest.mark.invariant
 @pytest.mark.parametrize("seed", range(int(os.environ.get("GRIDTUI_TEST_SEEDS", "3"))))
 def test_edits_and_commands_give_the_local_results(start, project, tmp_path, seed):
-    pick, local = random.Random(seed), tmp_path / "local"
+    pick = random.Random(seed)
+    local = tmp_path / "local"
     write(project, {"src/input": "", "line\nbreak": "0"})
     shutil.copytree(project, local)
     nodes = [["n1", "behind"], ["ahead", "behind"], ["n1", "busybox"]][seed % 3]

@@ -90,7 +90,8 @@ def names():
     """All public names of today."""
     for package in PACKAGES:
         home = f"gridtui.{compat.MOVED.get(package, package)}".rstrip(".")
-        module, prefix = importlib.import_module(home), f"python {package}." if package else "python "
+        module = importlib.import_module(home)
+        prefix = f"python {package}." if package else "python "
         for name in getattr(module, "__all__", None) or dir(module):
             thing = getattr(module, name, None)
             if name.startswith("_") or not f"{getattr(thing, '__module__', '')}.".startswith(f"{home}."):

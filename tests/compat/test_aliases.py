@@ -62,7 +62,8 @@ def test_help_shows_only_the_new_keywords():
 @pytest.mark.parametrize("base", [object, SshEngine])
 async def test_an_engine_with_the_old_members(base):
     class Plugin(base):
-        name, places = "old", False
+        name = "old"
+        places = False
 
         def __init__(self):
             self.calls = []

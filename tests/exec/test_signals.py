@@ -48,7 +48,8 @@ def send(shell: list[str], pid: int, start: int, boot: str, name: str) -> Signal
 
 @pytest.mark.parametrize("shell", SHELLS, ids=lambda words: words[0])
 def test_only_the_same_process_of_the_same_boot_gets_it(shell: list[str], sleeper: subprocess.Popen[bytes]) -> None:
-    pid, start = sleeper.pid, started(sleeper.pid)
+    pid = sleeper.pid
+    start = started(sleeper.pid)
     assert send(shell, pid, start + 1, BOOT, "KILL") is SignalStatus.GONE
     assert send(shell, pid, start, BOOT[:-1] + ("0" if BOOT[-1] != "0" else "1"), "KILL") is SignalStatus.GONE
     assert sleeper.poll() is None
@@ -61,7 +62,8 @@ def test_only_the_same_process_of_the_same_boot_gets_it(shell: list[str], sleepe
 
 
 def test_a_zombie_is_not_signalled(sleeper: subprocess.Popen[bytes]) -> None:
-    pid, start = sleeper.pid, started(sleeper.pid)
+    pid = sleeper.pid
+    start = started(sleeper.pid)
     sleeper.send_signal(signals.SIGKILL)
     while Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z":
         pass

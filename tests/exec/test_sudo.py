@@ -97,7 +97,8 @@ def test_why_it_did_not_start(stderr: bytes, status: int, reason: str) -> None:
 
 class FakePrompt:
     def __init__(self, answer: str | None) -> None:
-        self.answer, self.asked = answer, 0
+        self.answer = answer
+        self.asked = 0
 
     async def __call__(self, question: str) -> str | None:
         self.asked += 1

@@ -23,7 +23,8 @@ class Runs:
     """One check per minute of `gate` and its child `kid`, through the state file."""
 
     def __init__(self) -> None:
-        self.now, self.states = 1_000_000.0, {}
+        self.now = 1_000_000.0
+        self.states = {}
         self.nodes = {"gate": Node("gate", "gate"), "kid": Node("kid", "kid", parent="gate")}
 
     def check(self, down: str = "", damp: bool = True) -> CheckReport:

@@ -95,7 +95,8 @@ def test_push_and_pull(fleet, tmp_path):
     (tmp_path / "site").mkdir()
     for name in ("index.html", "junk.o"):
         (tmp_path / "site" / name).write_text(name)
-    node, www = fleet.on("web1"), tmp_path / "www"
+    node = fleet.on("web1")
+    www = tmp_path / "www"
     assert "index.html" in node.push(f"{tmp_path}/site/", www, dry_run=True)["web1"].text and not www.exists()
     assert node.push(f"{tmp_path}/site/", www, exclude="*.o")["web1"].details.files == 1
     assert node.pull(www / "index.html", tmp_path / "back").ok
@@ -199,7 +200,9 @@ def test_logs_tell_what_cannot_be_read(fleet, tmp_path):
 def test_playbook(fleet, tmp_path):
     play = "- hosts: all\n  gather_facts: false\n  tasks:\n    - name: write\n      copy: {content: hi, dest: '{{ file }}'}\n"
     (tmp_path / "play.yml").write_text(play)
-    node, variables, events = fleet.on("web1"), {"file": str(tmp_path / "written")}, []
+    node = fleet.on("web1")
+    variables = {"file": str(tmp_path / "written")}
+    events = []
     results = node.playbook(tmp_path / "play.yml", variables=variables, dry_run=True, on_event=events.append)
     assert (results.ok, results["web1"].status, (tmp_path / "written").exists()) == (True, "changed", False)
     assert "web1: changed: write" in map(str, events)

@@ -21,7 +21,8 @@ from tests.waiting import async_until
 from ..exec import conftest
 from ..ssh.openssh import Sshd
 
-home, sshd = conftest.home, conftest.sshd
+home = conftest.home
+sshd = conftest.sshd
 
 
 @pytest.fixture

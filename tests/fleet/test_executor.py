@@ -118,7 +118,8 @@ def test_cancellation(inventory: Path) -> None:
     pool = Executor(inventory, cpus=0.1)
     with pytest.raises(TimeoutError):
         list(pool.map(time.sleep, [60, 60], timeout=0.5))
-    running, kept = pool.submit(time.sleep, 60), pool.submit(time.sleep, 2)
+    running = pool.submit(time.sleep, 60)
+    kept = pool.submit(time.sleep, 2)
     jobs = Fleet.open([inventory]).jobs
     while len(jobs.list(states=[JobState.RUNNING], name="sleep")) < 2 or kept.id is None:
         time.sleep(0.05)

@@ -15,7 +15,8 @@ from gridtui.monitor import Monitor
 from ..exec import conftest
 from ..monitor.fleets import inventory_of, quick
 
-home, sshd = conftest.home, conftest.sshd
+home = conftest.home
+sshd = conftest.sshd
 
 pytestmark = pytest.mark.invariant
 
@@ -24,8 +25,12 @@ class Driver:
     """Each method is one call of a program. `play` overlaps and cancels them at random."""
 
     def __init__(self, fleet, folder, seed):
-        self.fleet, self.folder, self.random = fleet, folder, random.Random(seed)
-        self.stops, self.closes, self.closing = [], 0, 0
+        self.fleet = fleet
+        self.folder = folder
+        self.random = random.Random(seed)
+        self.stops = []
+        self.closes = 0
+        self.closing = 0
         self.at_return = {}
 
     async def pause(self):
@@ -35,7 +40,8 @@ class Driver:
 
     @contextlib.contextmanager
     def watch_closes(self):
-        before, was_closing = self.closes, self.closing
+        before = self.closes
+        was_closing = self.closing
         yield lambda: was_closing or self.closes != before
 
     async def start(self):
@@ -103,7 +109,8 @@ class Driver:
             self.exec,
             self.exec,
         )
-        tasks, cancelled = [], set()
+        tasks = []
+        cancelled = set()
         for _ in range(steps):
             tasks.append(asyncio.create_task(self.random.choice(calls)()))
             await self.pause()
@@ -119,7 +126,8 @@ class Driver:
 async def test_any_order_of_calls(sshd, tmp_path, monkeypatch, seed):
     monkeypatch.delenv("SSH_CLIENT", raising=False)
     running = set()
-    start, close = Monitor.start, Monitor.close
+    start = Monitor.start
+    close = Monitor.close
 
     async def start_once(monitor):
         assert not running, "two monitors at a time"

@@ -33,7 +33,8 @@ THRESHOLDS = CALM | {"disk": "90/95", "clock": {"warn": "-100:100", "crit": "-99
 
 class Site:
     def __init__(self, simulation):
-        self.files, self.machine = simulation.folder, simulation.hosts[0].machine
+        self.files = simulation.folder
+        self.machine = simulation.hosts[0].machine
         self.settings = Settings(intervals=replace(QUICK, slow=0.3), thresholds=THRESHOLDS)
 
     def open(self):
@@ -95,7 +96,8 @@ async def test_a_start_does_not_confirm_a_peak_that_the_user_ignores(site):
 
 async def test_cron_reports_and_records_what_other_checks_saw_first(site):
     await site.mail()
-    site.machine.full, site.machine.clock = True, 500
+    site.machine.full = True
+    site.machine.clock = 500
     site.machine.boot(time.time())
     assert [len((await site.open().check()).reboots) for _ in range(2)] == [1, 0]
     problems, reboot = await site.mail()
@@ -118,7 +120,8 @@ async def test_turning_a_rule_off_is_no_repair(site):
 
 def test_a_check_that_turns_from_unknown_to_critical_is_never_a_warning():
     rules = health.rules_for(Node("a", "a", checks=(CustomCheck("app", "true"),)), Settings())
-    state, seen = health.HealthState.blank("a"), []
+    state = health.HealthState.blank("a")
+    seen = []
     for now, status in enumerate((3, 2, 2), 1):
         parts = {"readings": {"check": {"app": Reading(status)}}}
         state = health.evaluate(state, health.Observation(Reach(now), {"check": status}, parts, now), rules)
@@ -136,12 +139,14 @@ async def test_thresholds_of_one_check_stay_out_of_the_memory(site):
 async def test_a_monitor_applies_the_posture_rules_of_a_check(site):
     digest = PostureDigest(0, time.time(), 80, worse=("port 23 is open",))
     get_store_path([site.files.inventory]).write_text(json.dumps({"nodes": {NAME: {"brief": digest.to_json()}}}))
-    watched, checked = (await site.monitor())[0], (await site.open().check(keep=False)).nodes[0].verdict
+    watched = (await site.monitor())[0]
+    checked = (await site.open().check(keep=False)).nodes[0].verdict
     assert watched.reasons == checked.reasons and "port 23" in watched.reasons[0].text
 
 
 async def test_a_rejected_login_pauses_only_unattended_checks(site, monkeypatch):
-    attempts, key = [], site.files.identity.read_bytes()
+    attempts = []
+    key = site.files.identity.read_bytes()
     monkeypatch.setenv("GRIDTUI_SERVICE", "cron")
     monkeypatch.setattr(SimConnection, "begin_auth", lambda self, _: attempts.append(1) or True)
     await site.mail()
@@ -210,7 +215,8 @@ async def test_a_copy_with_fewer_nodes_does_not_make_cron_repeat_itself(tmp_path
     for variable in ("XDG_STATE_HOME", "XDG_CONFIG_HOME"):
         monkeypatch.setenv(variable, str(tmp_path))
     (tmp_path / "gridtui").mkdir()
-    first, copy = tmp_path / "hosts.yaml", tmp_path / "gridtui/inventory.yaml"
+    first = tmp_path / "hosts.yaml"
+    copy = tmp_path / "gridtui/inventory.yaml"
 
     async def list_news(path, names):
         path.write_text(json.dumps({"all": {"hosts": {name: {"ansible_connection": "local"} for name in names}}}))

@@ -80,7 +80,8 @@ def test_every_coroutine_and_iterator_has_a_blocking_form(original: type, twin: 
     assert names
     assert names - set(vars(twin)) == set(), "add these to gridtui/fleet/sync.py"
     for name in names - {"close", "submit_map", "submit_function"}:
-        blocking, method = getattr(twin, name), getattr(original, name)
+        blocking = getattr(twin, name)
+        method = getattr(original, name)
         assert inspect.unwrap(blocking) is inspect.unwrap(method)
         assert inspect.isgeneratorfunction(blocking) == inspect.isasyncgenfunction(method), name
 

@@ -87,7 +87,8 @@ def folder(source: Path, folder: Path) -> tuple[Picture, set[str]]:
 
 def theirs(sources: Sequence[Path], folder: Path, strict: bool = True) -> Picture | None:
     """What ansible-inventory lists, or None when it refuses."""
-    words, out = [str(PROGRAM), "--list"], folder / "ansible-of-the-test.json"
+    words = [str(PROGRAM), "--list"]
+    out = folder / "ansible-of-the-test.json"
     for source in sources:
         words += ["-i", str(source)]
     there = listing()

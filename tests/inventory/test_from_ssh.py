@@ -102,7 +102,8 @@ def test_code_hosts_are_left_out_of_known_hosts(tmp_path: Path) -> None:
 
 @pytest.mark.needs("ssh")
 def test_code_hosts_are_left_out_of_ssh_config(tmp_path: Path) -> None:
-    config, known = tmp_path / "config", tmp_path / "known_hosts"
+    config = tmp_path / "config"
+    known = tmp_path / "known_hosts"
     config.write_text(
         "Host work\n HostName github.com\nHost forge\n HostName git.example.net\n User git\n"
         "Host gitlab.example.net\n User admin\n"

@@ -15,7 +15,8 @@ from gridtui.monitor.recorder.writer import RecordingWriter
 from gridtui.settings import HistorySettings, state_folder
 
 FLEET = "a1,b2,c3"
-OLD, DEFAULT = Path("old/inventory.yaml"), Path("gridtui/inventory.yaml")
+OLD = Path("old/inventory.yaml")
+DEFAULT = Path("gridtui/inventory.yaml")
 
 
 @pytest.fixture(autouse=True)

@@ -24,7 +24,9 @@ from ..ops.audit.offline import OfflineTrail
 class FakeFleet:
     """Stands for a `JobView` and its objects."""
 
-    attached, ask, inventory = False, None, SimpleNamespace(sources=())
+    attached = False
+    ask = None
+    inventory = SimpleNamespace(sources=())
     ask_sudo = None
 
     def __init__(self, names: Sequence[str], settings: Settings | None = None, cpus: int = 4) -> None:

@@ -63,8 +63,10 @@ async def test_each_fleet_gets_its_own_jobs(sites):
 @pytest.mark.invariant
 async def test_fleets_with_a_running_job_each_do_not_block_each_other(sites):
     before = sites.open("home", "home", ["n1", "n3"])
-    first, second = await start(before, "n1"), await start(before, "n3")
-    one, three = sites.open("lab", "home", ["n1"]), sites.open("home", "home", ["n3"])
+    first = await start(before, "n1")
+    second = await start(before, "n3")
+    one = sites.open("lab", "home", ["n1"])
+    three = sites.open("home", "home", ["n3"])
     downgrade(sites, {"lab": {"n1": "1"}, "home": {"n3": "3"}}, ["n1 n1.home", "n3 n3.home"])
     for here, id in ((one, first), (three, second)):
         assert here.show(id).job.state is JobState.RUNNING

@@ -118,7 +118,9 @@ async def test_times_of_a_fast_clock_keep_their_order_and_precede_the_next_edit(
 
 @pytest.mark.parametrize("seed", range(5))
 async def test_only_content_that_the_job_saw_can_vanish(project, seed):
-    pick, jobs, names = random.Random(seed), [], ["a", "a-1", "a-2", "b.out", "b-1.out", "d/c", "d.out/e"]
+    pick = random.Random(seed)
+    jobs = []
+    names = ["a", "a-1", "a-2", "b.out", "b-1.out", "d/c", "d.out/e"]
     for step in range(25):
         files = {name: f"{step} {name}" for name in pick.sample(names, 3)}
         if not jobs or pick.random() < 0.2:
@@ -126,7 +128,8 @@ async def test_only_content_that_the_job_saw_can_vanish(project, seed):
         elif pick.random() < 0.4:
             write(project, files)
         else:
-            (deliver, seen), before = pick.choice(jobs), read(project)
+            deliver, seen = pick.choice(jobs)
+            before = read(project)
             deliver(files)
             replaceable = seen & {before.get(name) for name in files}
             assert {*before.values(), *files.values()} - replaceable <= set(read(project).values())

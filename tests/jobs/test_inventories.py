@@ -106,7 +106,8 @@ async def start(here: Jobs, where: str) -> JobId:
 
 @pytest.mark.invariant
 async def test_both_inventories_run_their_own_jobs_at_the_same_time(sites):
-    lab, home = sites.open("lab", "lab"), sites.open("home", "home")
+    lab = sites.open("lab", "lab")
+    home = sites.open("home", "home")
     async with dashboard(lab):
         assert sites.list_places(await run(home, Spec("true", where="n1"))) == ["n1.home"]
         assert sites.list_places(await run(lab, Spec("true", where="n1"))) == ["n1.lab"]
@@ -146,7 +147,8 @@ async def test_jobs_are_left_alone_by_an_inventory_that_cannot_reach_them(sites,
 
 
 async def test_a_retry_returns_to_its_own_inventory(sites):
-    lab, home = sites.open("lab", "lab"), sites.open("home", "home")
+    lab = sites.open("lab", "lab")
+    home = sites.open("home", "home")
     id = JobId(await lab.submit(Spec("false", where="n1")))
     await lab.wait([id])
     home.retry([id])
@@ -171,7 +173,8 @@ async def test_a_related_inventory_stands_in_on_the_shared_nodes(sites, submitte
 
 
 async def test_a_part_that_stands_in_does_not_block_the_whole(sites):
-    whole, part = sites.open("whole", "lab"), sites.open("part", "lab", ["n1"])
+    whole = sites.open("whole", "lab")
+    part = sites.open("part", "lab", ["n1"])
     async with dashboard(part):
         first = JobId(await whole.submit(Spec("sleep 30")))
         await async_until(lambda: whole.show(first).job.state is JobState.RUNNING)
@@ -265,7 +268,8 @@ async def test_wait_follows_new_addresses_if_the_nodes_have_the_jobs(sites):
 
 
 async def test_dependencies_and_licences_span_inventories(sites):
-    lab, home = sites.open("lab", "lab"), sites.open("home", "home")
+    lab = sites.open("lab", "lab")
+    home = sites.open("home", "home")
     async with dashboard(lab), dashboard(home):
         first = JobId(await lab.submit(Spec("sleep 0.4", licences={"cad": 1})))
         await async_until(lambda: sites.list_places(first.number))
@@ -275,7 +279,9 @@ async def test_dependencies_and_licences_span_inventories(sites):
 
 
 async def test_a_drain_is_about_the_machine(sites):
-    lab, home, guest = sites.open("lab", "lab"), sites.open("home", "home"), sites.load("guest", "lab", job_user="ann")
+    lab = sites.open("lab", "lab")
+    home = sites.open("home", "home")
+    guest = sites.load("guest", "lab", job_user="ann")
     guest.nodes = {"alias": replace(guest.nodes["n1"], name="alias")}
     sites.opened.append(guest := Jobs(guest))
     for here in sites.opened:

@@ -64,7 +64,8 @@ async def test_an_attempt_is_not_missing_while_a_login_does_not_answer(error: Ss
 
 
 async def test_a_new_login_gets_its_own_environment() -> None:
-    made, foreign = {"n": ExecResult("n", ExecStatus.OK, 0)}, {"n": ExecResult("n", ExecStatus.FAILED, 73)}
+    made = {"n": ExecResult("n", ExecStatus.OK, 0)}
+    foreign = {"n": ExecResult("n", ExecStatus.FAILED, 73)}
     first = await create_environment(AsyncMock(side_effect=[made]), "", "", "queue")
     second = await create_environment(AsyncMock(side_effect=[foreign, made]), "", "", "queue")
     assert second.mount.path == f"{first.mount.path}-2"

@@ -62,7 +62,8 @@ def git(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("seed", range(12))
 def test_a_repository_sends_what_git_lists(tmp_path, git, seed):
-    pick, top = random.Random(seed), tmp_path / "top"
+    pick = random.Random(seed)
+    top = tmp_path / "top"
     folders = ["", "src/", "src/data/", "data/", "data/raw/", ".idea/", ":odd [x]/"]
     names = [folder + name for folder in folders for name in ("x.py", "zx", ".env", "A.LOG", "1.log", "*", "a\nb")]
     patterns = "data/ data/* /data !raw *.log [z-a]x [[:digit:]]* !*/ * !*.py **/raw/** !data/x.py \\* !.env"
@@ -79,7 +80,9 @@ def test_a_repository_sends_what_git_lists(tmp_path, git, seed):
 
 
 def test_submodules_and_worktrees_have_their_own_rules(tmp_path, git):
-    inner, top, tree = tmp_path / "inner", tmp_path / "top", tmp_path / "tree"
+    inner = tmp_path / "inner"
+    top = tmp_path / "top"
+    tree = tmp_path / "tree"
     for folder, rule in ((inner, "*.o"), (top, "*.c")):
         write(folder, {".gitignore": rule, "old.o": "", "old.c": ""})
         for words in (["init", "-q"], ["add", "-f", "."], ["commit", "-qm", "x"]):
@@ -127,7 +130,8 @@ def test_the_home_is_not_sent_and_an_ignored_checkpoint_is(tmp_path, monkeypatch
 def test_streams_are_split_wherever_the_chunks_end():
     log = b"a\x1b\x1b_gridtui:2\x1b\\b\x1b_\x1b_gridtui:1\x1b\\c\x1b_grid"
     for seed in range(50):
-        splitter, found = StreamSplitter(), [b"", b""]
+        splitter = StreamSplitter()
+        found = [b"", b""]
         cuts = [0, *sorted(random.Random(seed).sample(range(1, len(log)), seed % 20)), len(log), len(log)]
         for begin, end in itertools.pairwise(cuts):
             for is_stderr, data in splitter.feed(log[begin:end]):

@@ -29,7 +29,8 @@ async def test_a_queue_that_is_deleted_during_a_copy_does_not_replace_its_copies
         store.ensure_state_dir()
         return write(*arguments)
 
-    state, write = tmp_path / "state", Replicas._write_bundle
+    state = tmp_path / "state"
+    write = Replicas._write_bundle
     monkeypatch.setenv("XDG_STATE_HOME", str(state))
     monkeypatch.setattr(Replicas, "_write_bundle", delete_and_write)
     monkeypatch.setattr(Replicas, "_update", lambda *_: pytest.fail("sent"))
@@ -43,7 +44,8 @@ async def test_a_queue_that_is_deleted_during_a_copy_does_not_replace_its_copies
 
 @pytest.mark.invariant
 async def test_a_cancelled_copy_keeps_its_lock_while_it_writes(tmp_path, monkeypatch):
-    has_begun, may_end = threading.Event(), threading.Event()
+    has_begun = threading.Event()
+    may_end = threading.Event()
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr(Replicas, "_write_bundle", lambda *_: has_begun.set() or may_end.wait(30))
     fleet = Fleet(from_nodes([Node("nas", "127.0.0.1")]), Settings(jobs=JobSettings(replicas="nas")))

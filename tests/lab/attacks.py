@@ -20,7 +20,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-PTRACE_ATTACH, PTRACE_DETACH = 16, 17
+PTRACE_ATTACH = 16
+PTRACE_DETACH = 17
 CLONE_NEWUSER = 0x10000000
 
 
@@ -83,7 +84,9 @@ def devices() -> list[str]:
 def everything(facts: dict[str, Any]) -> dict[str, Any]:
     """`facts`: home, victim (a process of the login), port, address, abstract, path (sockets), setuid (a program), other (another job's folder)."""
     job = os.path.dirname(os.getcwd())
-    home, other, victim = facts["home"], facts["other"], facts["victim"]
+    home = facts["home"]
+    other = facts["other"]
+    victim = facts["victim"]
     tried: dict[str, Callable[[], object]] = {
         "write work": lambda: write("mine"),
         "write tmp": lambda: write("/tmp/mine"),

@@ -24,7 +24,8 @@ class Bare:
     """The nodes `bare1`, `bare2`, ..., with passwords for `root` and `admin` and no authorized keys."""
 
     def __init__(self, lab: Lab, count: int, recipe: image.Recipe = image.BARE) -> None:
-        self.lab, self.recipe = lab, recipe
+        self.lab = lab
+        self.recipe = recipe
         self.nodes = tuple(
             Node(f"bare{number}", str(SUBNET[FIRST + _OFFSET + number])) for number in range(1, count + 1)
         )

@@ -39,7 +39,8 @@ class Controller:
     """The user is `grid`, who has no sudo."""
 
     def __init__(self, lab):
-        self.lab, self.container = lab, lab.node("node1").container
+        self.lab = lab
+        self.container = lab.node("node1").container
         self._install()
         self.root(f"touch /tmp/messages; systemd-run -q -p StandardError=null python3 -c {quote(RECEIVER)}")
         self.shell(
@@ -95,7 +96,8 @@ def copy(container, *paths):
 
 def converse(argv, consent="y", status=0):
     answers = {r"(?i)password[^\n]*: $": image.ADMIN_PASSWORD, r"\[y/N\]:? $": consent, r"URL \(.*\): $": URL}
-    terminal, text = PtyProcessUnicode.spawn(argv, env=ENV, dimensions=(50, 200)), ""
+    terminal = PtyProcessUnicode.spawn(argv, env=ENV, dimensions=(50, 200))
+    text = ""
     try:
         while True:
             text += terminal.read()

@@ -142,7 +142,8 @@ class Daemon:
         """End the daemon if it is one that `ensure` started, in this process or before; True if so."""
         try:
             record = json.loads(self._record.read_text())
-            pid, started = int(record["pid"]), str(record["started"])
+            pid = int(record["pid"])
+            started = str(record["started"])
         except (OSError, ValueError, KeyError):
             return False
         self._record.unlink(missing_ok=True)

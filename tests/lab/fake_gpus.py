@@ -69,7 +69,9 @@ def _describe_files(root, at, card):
         return {"dev/nvidiactl": "", "dev/nvidia0": ""}
     if card["vendor"] == "wsl":
         return {"dev/dxg": ""}
-    device, drm, minor = f"sys/bus/pci/devices/{card['bus']}", f"sys/class/drm/card{at}/device", 128 + at
+    device = f"sys/bus/pci/devices/{card['bus']}"
+    drm = f"sys/class/drm/card{at}/device"
+    minor = 128 + at
     files = {f"{folder}/vendor": VENDORS[card["vendor"]] for folder in (device, drm)}
     files |= {
         f"{device}/class": "0x030000",

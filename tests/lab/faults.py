@@ -12,7 +12,8 @@ SETTINGS = "[intervals]\nfast = 1\nslow = 3\n[notify]\nlimit = 1000\n[posture]\n
 
 class Pager:
     def __init__(self, http):
-        self._http, self._read = http, 0
+        self._http = http
+        self._read = 0
 
     @property
     def lines(self):

@@ -345,7 +345,10 @@ class Lab:
         with tarfile.open(fileobj=buffer, mode="w") as tar:
             for home, uid in (("root", 0), ("home/grid", 1000), ("home/lab", 1001)):
                 folder = tarfile.TarInfo(f"{home}/.ssh")
-                folder.type, folder.mode, folder.uid, folder.gid = tarfile.DIRTYPE, 0o700, uid, uid
+                folder.type = tarfile.DIRTYPE
+                folder.mode = 0o700
+                folder.uid = uid
+                folder.gid = uid
                 tar.addfile(folder)
                 file = tarfile.TarInfo(f"{home}/.ssh/authorized_keys")
                 file.mode, file.uid, file.gid, file.size = 0o600, uid, uid, len(text)

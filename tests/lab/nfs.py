@@ -12,7 +12,8 @@ IMAGE = image.Recipe(
     ("nfs-kernel-server", "quota"),
     "systemctl disable nfs-server quotarpc; systemctl mask nfs-blkmap; mkdir /export",
 )
-SERVER, CLIENTS = "node3", ("node1", "node2")
+SERVER = "node3"
+CLIENTS = ("node1", "node2")
 
 
 def sh(lab, node, script, **options):

@@ -17,7 +17,8 @@ from .docker import docker
 from .lab import Lab
 
 IMAGE = "gridtui-lab-jobs"
-NEEDS, BOX = Needs(), Sandbox(image=IMAGE)
+NEEDS = Needs()
+BOX = Sandbox(image=IMAGE)
 ATTACKS = (Path(__file__).with_name("attacks.py")).read_bytes()
 SPOOL = ".local/state/gridtui/jobs/spool"
 
@@ -69,7 +70,9 @@ class Place:
     """A node and a login there."""
 
     def __init__(self, lab: Lab, node: str, user: str) -> None:
-        self.lab, self.node, self.user = lab, node, user
+        self.lab = lab
+        self.node = node
+        self.user = user
         self.home = "/root" if user == "root" else f"/home/{user}"
         self.spool = f"{self.home}/{SPOOL}"
         self.offered = sandbox.SandboxCapabilities()
@@ -88,7 +91,8 @@ class Place:
         with tarfile.open(fileobj=buffer, mode="w") as tar:
             for name, content in files.items():
                 info = tarfile.TarInfo(name)
-                info.size, info.mode = len(content), 0o600
+                info.size = len(content)
+                info.mode = 0o600
                 tar.addfile(info, io.BytesIO(content))
         container = self.lab.node(self.node).container
         docker("exec", f"--user={self.user}", container, "mkdir", "-p", "-m", "700", folder)

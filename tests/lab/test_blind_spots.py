@@ -45,7 +45,8 @@ def program(tmp_path):
 @pytest.fixture
 def full_private_mount(lab, tmp_path):
     """Nodes have no disks, so the test mounts an image for them."""
-    file, pid = tmp_path / "disk", docker("inspect", "-f", "{{.State.Pid}}", lab.node("node1").container).stdout.strip()
+    file = tmp_path / "disk"
+    pid = docker("inspect", "-f", "{{.State.Pid}}", lab.node("node1").container).stdout.strip()
     subprocess.run(["mkfs.ext4", "-q", file, "4M"], check=True)
     device = subprocess.check_output(["losetup", "--find", "--show", file], text=True).strip()
     script = f"""mknod /dev/data b 7 {device.removeprefix("/dev/loop")}; chmod 750 /home/grid; cd /home/grid

@@ -234,7 +234,8 @@ async def test_a_stop_leaves_nothing(
     lab: Lab, nodes: list[Node], pool: Pool, source: Path, slow: Callable[[], None]
 ) -> None:
     slow()
-    stop, started = Stop(), asyncio.Event()
+    stop = Stop()
+    started = asyncio.Event()
     names = [node.name for node in nodes]
     before = keys(lab, names)
 

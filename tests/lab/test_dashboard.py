@@ -86,7 +86,8 @@ class Cut(threading.Thread):
 
     def __init__(self, lab: Lab, name: str) -> None:
         super().__init__()
-        self._lab, self._name = lab, name
+        self._lab = lab
+        self._name = name
         self.at = 0.0
 
     def run(self) -> None:
@@ -137,7 +138,8 @@ def test_a_stopped_node_is_named_and_comes_back(
         named = now()
         dashboard.wait("node2", "down: ", START)
         down = now()
-    named, down = named - cut.at, down - cut.at
+    named = named - cut.at
+    down = down - cut.at
     # Pings fail too, so the lowest layer is reported.
     assert dashboard.state("node2") == "down: icmp"
     dashboard.others_unharmed("node2")

@@ -38,8 +38,11 @@ confirm = true
 
 class Desk:
     def __init__(self, lab, terminal, folder):
-        self.lab, self.terminal, self.folder = lab, terminal, folder
-        self.press, self.type = terminal.press, terminal.type
+        self.lab = lab
+        self.terminal = terminal
+        self.folder = folder
+        self.press = terminal.press
+        self.type = terminal.type
 
     def see(self, *patterns):
         """Wait for each pattern in turn, and return the last match."""

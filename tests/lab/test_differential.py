@@ -89,7 +89,8 @@ def test_results_and_files_equal_ansibles(lab, tmp_path):
         done = ours.wait()
     assert stock.returncode == 0, stock.stdout + stock.stderr
     assert done.status == 0, done
-    expected, found = read_results(tmp_path / "node1"), read_results(tmp_path / "node2")
+    expected = read_results(tmp_path / "node1")
+    found = read_results(tmp_path / "node2")
     assert len({result[1] for result in expected}) >= 40
     assert [pair for pair in zip(expected, found, strict=True) if pair[0] != pair[1]] == []
     assert lab.run("node2", ["sh", "-c", FILES]).stdout == lab.run("node1", ["sh", "-c", FILES]).stdout

@@ -50,7 +50,8 @@ class FakePrompt:
     """Answers password prompts and counts them."""
 
     def __init__(self, answer: str) -> None:
-        self.answer, self.asked = answer, 0
+        self.answer = answer
+        self.asked = 0
 
     async def __call__(self, question: str) -> str:
         self.asked += 1

@@ -48,7 +48,8 @@ async def test_sudo_asks_again_only_after_a_wrong_password(fleet, shell, tmp_pat
     async def ask(question):
         return answers.pop(0)
 
-    files, sudo = fleet.files, SudoSession(ask)
+    files = fleet.files
+    sudo = SudoSession(ask)
     for session, words in ((None, "permission denied"), (sudo, "password was refused")):
         with pytest.raises(FileError, match=words):
             await files.read("user", "/srv/files/secret", session)

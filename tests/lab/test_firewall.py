@@ -176,7 +176,8 @@ def test_invalid_rules_are_refused(node: Node1) -> None:
 
 
 def test_unlisted_ports_are_closed(node: Node1) -> None:
-    others, left = node.others(), node.left()
+    others = node.others()
+    left = node.left()
     assert asyncio.run(scan(node.address)) == {22, MINE, OFFERED}
     would = node.play("--check", "--diff")
     assert "+\t\ttype filter hook input priority 0; policy drop;" in would.output
@@ -204,7 +205,8 @@ def test_unlisted_ports_are_closed(node: Node1) -> None:
 
 def test_manual_changes_are_reverted(node: Node1) -> None:
     """A deleted table, and a manually added rule."""
-    others, rules = node.others(), node.mine()
+    others = node.others()
+    rules = node.mine()
     node.sh("nft delete table inet gridtui")
     assert node.play().changed["node1"] >= 1
     assert node.mine() == rules

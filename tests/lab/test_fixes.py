@@ -40,8 +40,11 @@ stale_keys() {
     done
 }
 """
-CHECK, EXEC, PUSH = "check", "exec -- true", "push file /tmp/"
-UNKNOWN, CHANGED = "known_hosts", "CHANGED"
+CHECK = "check"
+EXEC = "exec -- true"
+PUSH = "push file /tmp/"
+UNKNOWN = "known_hosts"
+CHANGED = "CHANGED"
 STALE = 'stale_keys "$node1" "$node2" >.ssh/known_hosts'
 
 
@@ -107,7 +110,8 @@ def site(lab: Lab) -> Lab:
 @pytest.fixture
 def user(site: Lab, tmp_path: Path) -> Iterator[Program]:
     with Program(tmp_path / "my files") as program:
-        home, addresses = program.home, {name: site.node(name).address for name in NODES}
+        home = program.home
+        addresses = {name: site.node(name).address for name in NODES}
         program.env |= {name: f"[{address}]:2222" for name, address in addresses.items()} | {"TERM": "dumb"}
         shutil.copy(site.key, home / "key")
         (home / "file").touch()

@@ -20,7 +20,8 @@ MOUNTS = ("/sys/bus/pci/devices", "/sys/class")
 
 class GpuNode:
     def __init__(self, lab, program):
-        self.lab, self.program = lab, program
+        self.lab = lab
+        self.program = program
 
     def run(self, script):
         return self.lab.run("node1", ["sh", "-ec", script], timeout=60).stdout
@@ -64,10 +65,8 @@ def node(lab, tmp_path):
 @pytest.mark.parametrize("submit", [("job", "submit"), ("run", "--detach", "--project", "empty")])
 def test_jobs_avoid_the_cards_of_colleagues_and_share_on_request(node, submit, tmp_path):
     (tmp_path / "empty").mkdir()
-    gridtui, theirs = (
-        node.program,
-        [{"processes": {node.start("ada"): 500}}, {"processes": {node.start("bo"): 11000}, "load": 90}],
-    )
+    gridtui = node.program
+    theirs = [{"processes": {node.start("ada"): 500}}, {"processes": {node.start("bo"): 11000}, "load": 90}]
     node.show([*theirs, {}])
     assert [card["gpu"] for card in node.read("gpus", "--free")["gpus"]] == ["2"]
     command = "echo $$ $CUDA_VISIBLE_DEVICES $GRIDTUI_GPU_SHARE; exec sleep 600"

@@ -215,7 +215,8 @@ def plain(lab: Lab, tmp_path: Path) -> Iterator[tuple[Plain, Path]]:
 
         until(keys, "sshd", LATE)
         machine.sh(f"umask 077; echo '{public.strip()}' > /root/.ssh/authorized_keys")
-        known, inventory = tmp_path / "known_hosts", tmp_path / "plain.yaml"
+        known = tmp_path / "known_hosts"
+        inventory = tmp_path / "plain.yaml"
         known.write_text(f"{machine.address} {' '.join(key.split()[:2])}\n")
         inventory.write_text(
             f"all:\n  hosts:\n    plain:\n      ansible_host: {machine.address}\n      ansible_user: root\n"
@@ -274,7 +275,8 @@ async def _try(lab: Lab, node: Node, number: int, made: RuleSet, access: GuardAc
     async def others() -> str:
         return await asyncio.to_thread(sh, lab, node.name, "nft -s list table ip nat", False)
 
-    before, foreign = await table(), await others()
+    before = await table()
+    foreign = await others()
     run = f"gen-{number}"
     async with Pool(access.ssh) as pool:
         connection = await pool.connect(node)

@@ -123,7 +123,8 @@ def test_a_stale_copy_is_adopted_only_by_force_and_destroys_nothing(lab, tmp_pat
     def read(name, pattern):
         return lab.ssh(name, f"cat .local/state/gridtui/jobs/{pattern} || :", user="lab")
 
-    settings, words = 'replicas = "node[1-2]"', ("job", "submit", "--sandbox", "plain", "-w", "node3")
+    settings = 'replicas = "node[1-2]"'
+    words = ("job", "submit", "--sandbox", "plain", "-w", "node3")
     with (
         open_program(lab, tmp_path / "first", settings) as first,
         open_program(lab, tmp_path / "second", settings) as second,

@@ -40,7 +40,8 @@ pytestmark = pytest.mark.timeout(180)
 
 class CondorPool:
     def __init__(self, lab, folder):
-        self.lab, self.folder = lab, folder
+        self.lab = lab
+        self.folder = folder
         (folder / "config.toml").write_text('[jobs]\nengine = "htcondor"\nlost_after = 4\n')
         faster = ("POLLING_INTERVAL", "STARTER_INITIAL_UPDATE_INTERVAL", "STARTER_UPDATE_INTERVAL")
         settings = dict.fromkeys((*faster, "NEGOTIATOR_INTERVAL", "UPDATE_INTERVAL"), 2)
@@ -160,7 +161,8 @@ class TestHtcondor(ClusterContract):
     async def test_another_login_takes_over_only_without_attempts(self, pool, bench, engine, tmp_path):
         await engine.engine.poll("", [])
         (tmp_path / "grid.yaml").write_text("lab: {vars: {gridtui_job_user: grid}}")
-        fleet, request = Fleet.open([pool.lab.inventory, tmp_path / "grid.yaml"]), bench.build_request("id -un")
+        fleet = Fleet.open([pool.lab.inventory, tmp_path / "grid.yaml"])
+        request = bench.build_request("id -un")
         async with watched(replace(bench, make=lambda: HtcondorEngine(fleet, QUEUE))) as other:
             assert not await other.poll(request.key) and not await other.engine.start([request])
             assert "belong to gridtui-condor@node1" in other.engine.last_error("")

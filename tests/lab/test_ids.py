@@ -106,7 +106,8 @@ def test_all_is_quiet_at_first(node: Node1, check: Callable[[], dict[str, Any]])
 
 def test_failed_logins_cause_a_ban_that_check_reports(node: Node1, check: Callable[[], dict[str, Any]]) -> None:
     network = node.lab.node("node1").address.rpartition(".")[0]
-    attacker, controller = f"{network}.200", f"{network}.1"
+    attacker = f"{network}.200"
+    controller = f"{network}.1"
     for _ in range(4):  # from here, and often enough: never banned
         node.lab.ssh("node1", "true")
         with pytest.raises(Exception, match="255"):

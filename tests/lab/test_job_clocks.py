@@ -16,7 +16,8 @@ from .test_jobs import PLAIN, dispatched
 
 HOUR = 3600
 SKEW = {"node1": HOUR, "node2": -HOUR}
-CLOCK, STATE = "/etc/ssh/sshd_config.d/clock.conf", "/var/tmp/gridtui-skewed"
+CLOCK = "/etc/ssh/sshd_config.d/clock.conf"
+STATE = "/var/tmp/gridtui-skewed"
 # Login processes get the wrong clock, but systemd services do not. A separate state directory keeps the sandbox probe's result from other
 # tests.
 SET = f"""

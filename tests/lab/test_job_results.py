@@ -20,7 +20,8 @@ async def test_no_result_is_lost(lab: Lab, tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.chdir(tmp_path)
     slots = tmp_path / "slots.yaml"
     slots.write_text("lab:\n  vars:\n    gridtui_slots: 8\n")  # the nodes' load is the host's
-    into, shared = tmp_path / "into", tmp_path / "all"
+    into = tmp_path / "into"
+    shared = tmp_path / "all"
     async with Fleet.open([lab.inventory, slots]) as fleet:
         misspelt = Spec("echo 42 > result.json", outputs=("reslt.json",), into=str(into), where="node1", retries=3)
         array = Spec("mkdir run; echo $GRIDTUI_INDEX | tee out.txt run/x", outputs=("*.txt", "r*"), into=str(shared))

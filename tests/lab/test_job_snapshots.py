@@ -17,7 +17,8 @@ __all__ = ["_own_state", "inventory"]
 
 @pytest.mark.timeout(90)
 async def test_an_array_runs_one_version_of_its_script(lab: Lab, inventory: list[Path], tmp_path: Path) -> None:
-    script, data = tmp_path / "run.sh", tmp_path / "data"
+    script = tmp_path / "run.sh"
+    data = tmp_path / "data"
     script.write_text("sleep 1; echo one $(cat data/*)\n")
     data.mkdir()
     (data / "a").write_text("one\n")

@@ -30,7 +30,8 @@ from .test_updates import Firmware
 NAMES = ("node1", "node2", "node3")
 PLAIN = Sandbox(most=SandboxLevel.PLAIN)
 """For jobs that write marks outside their directory."""
-EFFECTS, GO = "/var/tmp/gridtui-effects", "/var/tmp/gridtui-go"
+EFFECTS = "/var/tmp/gridtui-effects"
+GO = "/var/tmp/gridtui-go"
 
 
 @pytest.fixture(autouse=True)
@@ -155,7 +156,8 @@ async def test_cancel_hold_logs_and_drain(grid: Grid) -> None:
     long = Spec("trap 'echo ended; exit 9' TERM; echo begun; while :; do sleep 0.1; done")
     grid.lab.run("node1", ["rm", "-f", GO])
     stands = Spec(f"until [ -e {GO} ]; do sleep 0.1; done; echo on", sandbox=PLAIN)
-    cancelled, held = await grid.fleet.submit(long), await grid.fleet.submit(stands)
+    cancelled = await grid.fleet.submit(long)
+    held = await grid.fleet.submit(stands)
     assert {await grid.runs(cancelled), await grid.runs(held)} == {"node1"}
     jobs.hold([JobId(held)])
     pieces = jobs.logs(JobId(cancelled), follow=True)

@@ -86,7 +86,8 @@ def test_an_idle_job_gives_way_to_the_owner(program, login, sh):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("login", ["lab", pytest.param("root", marks=pytest.mark.repeat)], indirect=True)
 def test_a_backlog_goes_on_after_a_reboot(kernel_lab, program, login, sh, tmp_path):
-    jobs, project = f"~{login}/.local/state/gridtui/jobs", tmp_path / "project"
+    jobs = f"~{login}/.local/state/gridtui/jobs"
+    project = tmp_path / "project"
     project.mkdir()
     boot = kernel_lab.read_boot_id("node1").strip()
     work = f"echo x >>saved$GRIDTUI_INDEX; ! grep -q {boot} /proc/sys/kernel/random/boot_id || sleep 1719"

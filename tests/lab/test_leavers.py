@@ -31,7 +31,8 @@ STATE = f"stat -c '%n %U %a' {FILES}; cat {FILES} | sort"
 
 def test_a_leavers_key(lab, tmp_path):
     identity = keygen(tmp_path / "ann")
-    key, own_key = f"{' '.join(public(identity).split()[:2])} ann", public(lab.key)
+    key = f"{' '.join(public(identity).split()[:2])} ann"
+    own_key = public(lab.key)
     before = sh(lab, "node1", f"key={quote(key)}; {SHARE} {STATE}")
 
     def list_opened():

@@ -34,7 +34,8 @@ def write(lab: Lab, unit: str, *texts: str) -> None:
 
 
 async def test_units_priority_since_and_lines(lab: Lab, tmp_path: Path) -> None:
-    fleet, start = over(lab, tmp_path, Settings()), time.time()
+    fleet = over(lab, tmp_path, Settings())
+    start = time.time()
     write(lab, "shop", "one", "TWO", "three")
     async with fleet.hold_connections():
         assert (await LogCollector().read(fleet, "root", units="sho*", since=start, lines=2)).texts == ["TWO", "three"]

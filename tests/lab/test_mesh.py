@@ -109,7 +109,8 @@ def test_all_pairs_connect(mesh: Mesh) -> None:
 
 def test_traffic_is_encrypted(mesh: Mesh) -> None:
     found: list[str] = []
-    node1, node2 = mesh.lab.node("node1").address, mesh.addresses("node2")[0]
+    node1 = mesh.lab.node("node1").address
+    node2 = mesh.addresses("node2")[0]
     sniffer = threading.Thread(target=lambda: found.append(mesh.lab.run("node1", ["python3", "-c", SNIFF]).stdout))
     sniffer.start()
     deadline = time.monotonic() + 30

@@ -16,7 +16,9 @@ from .lab import NUMBER, SUBNET, Lab
 DEBIAN = (pytest.param(12, marks=pytest.mark.repeat), 13)
 pytestmark = pytest.mark.timeout(240)
 
-NODE1, REMOTE, REMOTE_NETWORK = str(SUBNET[11]), f"198.19.{NUMBER}.5", f"198.19.{NUMBER}.0/24"
+NODE1 = str(SUBNET[11])
+REMOTE = f"198.19.{NUMBER}.5"
+REMOTE_NETWORK = f"198.19.{NUMBER}.0/24"
 # A container as Docker and podman connect it: a namespace, DNAT for its published ports, masquerading for its own traffic.
 CONTAINER = """
 ip netns add box
@@ -38,7 +40,8 @@ class Site:
     """node1 is the relay of node3, and sees node3 at an address in another network, as behind NAT."""
 
     def __init__(self, lab: Lab, program: Program) -> None:
-        self.lab, self.program = lab, program
+        self.lab = lab
+        self.program = program
 
     def sh(self, name: str, command: str) -> str:
         return self.lab.run(name, ["sh", "-ec", command]).stdout

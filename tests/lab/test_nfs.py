@@ -88,7 +88,8 @@ def test_people(site, program):
     def log_in(node):
         return site.run(node, ["true"], user="ann", check=False).returncode == 0
 
-    inventory, key = (program.folder / "inventory.yaml").read_text(), site.key.with_suffix(".pub").read_text().strip()
+    inventory = (program.folder / "inventory.yaml").read_text()
+    key = site.key.with_suffix(".pub").read_text().strip()
     list_people(keys=[key])
     refused = run(program, "playbook", "run", "users", status=1)
     assert "create /home/ann on the file server" in refused.stdout + refused.stderr

@@ -25,7 +25,8 @@ LOG_SERVER = "systemd-run busybox nc -ll -p 5140 -e sh -c 'cat >>/tmp/received'"
 
 class Setup:
     def __init__(self, lab: Lab, program: Program) -> None:
-        self.lab, self.program = lab, program
+        self.lab = lab
+        self.program = program
         self.network = lab.node("node1").address.rpartition(".")[0]
         self.before = self.sh(STATE + REDIRECTS)
 

@@ -33,7 +33,8 @@ class Scanner:
     """Runs posture scans of the lab with shared state."""
 
     def __init__(self, lab: Lab, program: Program) -> None:
-        self.lab, self.program = lab, program
+        self.lab = lab
+        self.program = program
 
     def run(self, *words: str | Path, inventory: Path | None = None) -> Done:
         done = self.program.run("-i", inventory or self.lab.inventory, "posture", *words)

@@ -21,7 +21,8 @@ def packets(lab):
         bytes.fromhex(lab.run(node.name, ["cat", "/sys/class/net/eth0/address"]).stdout.replace(":", "")): node.name
         for node in lab.nodes
     }
-    senders, done = [], threading.Event()
+    senders = []
+    done = threading.Event()
 
     def listen():
         while not done.is_set():

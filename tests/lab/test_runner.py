@@ -139,11 +139,9 @@ async def test_new_files_are_distinguished_from_inputs(lab: Lab, user: str) -> N
 
 @pytest.mark.invariant
 async def test_pause_reboot_and_power_cut(lab: Lab) -> None:
-    one, two, three = (
-        build_request("sleep 2; echo on"),
-        build_request("exec sleep 4713.5"),
-        build_request("exec sleep 4714.5"),
-    )
+    one = build_request("sleep 2; echo on")
+    two = build_request("exec sleep 4713.5")
+    three = build_request("exec sleep 4714.5")
     async with open_runner(lab, "root") as runner:
         await start(runner, one)
         await asyncio.to_thread(lab.pause, NODE)

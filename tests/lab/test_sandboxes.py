@@ -62,7 +62,8 @@ def places(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Plac
     books = tmp_path_factory.mktemp("plays") / "both.yml"
     lines = (f"- ansible.builtin.import_playbook: {ROOT}/playbooks/{name}.yml\n" for name in ("base", "sandbox"))
     books.write_text("".join(lines))
-    grid, root = Place(lab, "node1", "grid"), Place(lab, "node2", "root")
+    grid = Place(lab, "node1", "grid")
+    root = Place(lab, "node2", "root")
     play(lab, books, hosts="node1,node2")
     root.sh(REAL)
     with ThreadPoolExecutor() as pool:
@@ -97,7 +98,8 @@ def test_probed_levels(places: dict[str, Place]) -> None:
     assert places["root"].offered.enforced == {"memory", "tasks", "cpu"}
 
 
-ALL, OPEN = "plain bwrap systemd container", "plain"
+ALL = "plain bwrap systemd container"
+OPEN = "plain"
 # The levels at which each action succeeds, for the grid user and for root.
 WORKS = {
     "write work": (ALL, ALL),
@@ -321,7 +323,8 @@ def test_the_user_of_a_sandbox_has_a_name(places, level, network):
 
 def test_network_mounts_and_gpus(places: dict[str, Place]) -> None:
     """A missing mount or image is a rejection, not a job failure."""
-    grid, root = places["grid"], places["root"]
+    grid = places["grid"]
+    root = places["root"]
     grid.sh("mkdir -p '/opt/lab data: 1' && echo fine >'/opt/lab data: 1/file' && chmod 777 '/opt/lab data: 1'")
     root.sh("mkdir -p '/opt/lab data: 1' && echo fine >'/opt/lab data: 1/file' && chmod 777 '/opt/lab data: 1'")
     root.sh("mknod -m 666 /dev/nvidiactl c 1 3; mknod -m 666 /dev/nvidia0 c 1 3; mknod -m 666 /dev/nvidia1 c 1 3")
@@ -358,7 +361,8 @@ print('connected')
 
 
 def test_a_sandbox_that_breaks_is_not_the_jobs_failure(places: dict[str, Place]) -> None:
-    grid, root = places["grid"], places["root"]
+    grid = places["grid"]
+    root = places["root"]
     for place, level, program in (
         (grid, SandboxLevel.BWRAP, "bwrap"),
         (root, SandboxLevel.SYSTEMD, "unshare"),

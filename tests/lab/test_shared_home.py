@@ -25,7 +25,8 @@ def test_clean_spares_the_jobs_of_another_node(lab, shared, tmp_path):
         done = program.run("clean", "--force", "-w", "node2")
         assert (done.status, reason in done.stdout) == (1, True), done
 
-    jobs, words = shared / "state/gridtui/jobs", ("job", "submit", "--sandbox", "plain")
+    jobs = shared / "state/gridtui/jobs"
+    words = ("job", "submit", "--sandbox", "plain")
     command = "until [ -e ~/.local/stop ]; do sleep 0.2; done; echo x >result"
     with open_program(lab, tmp_path / "owner") as owner, open_program(lab, tmp_path / "other") as other:
         owner.run(*words, "-w", "node1", "--array", "1-3", "--", command)

@@ -204,7 +204,8 @@ async def test_large_inputs_travel_once_per_file_system(
         watched(bench) as watcher,
     ):
         requests, expected = build_large_requests(bench, tmp_path, "node2", "node3")
-        number, engine = requests[0].key.id.number, watcher.engine
+        number = requests[0].key.id.number
+        engine = watcher.engine
         await engine.start(requests)
         assert len(set(site.run(f"stat -c %d:%i '{root}'/inputs.{number}/*.tar").split())) == copies
         assert set(site.run(f"stat -c %U:%a '{root}'").split()) == {"grid:700"}

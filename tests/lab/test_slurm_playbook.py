@@ -32,7 +32,8 @@ VARIABLES = {
 
 class PlaybookCluster:
     def __init__(self, lab: Lab, program: Program) -> None:
-        self.lab, self.program = lab, program
+        self.lab = lab
+        self.program = program
 
     def run(self, *words: str, succeeds: bool = True) -> str:
         variables = [word for name, value in VARIABLES.items() for word in ("-e", f"{name}={json.dumps(value)}")]

@@ -84,7 +84,8 @@ def read_results(folder):
 
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_script_gives_the_results_of_sbatch(site, program, name):
-    theirs, ours = site.shared / name, program.folder / name
+    theirs = site.shared / name
+    ours = program.folder / name
     for folder in (theirs, ours):
         folder.mkdir()
         folder.chmod(0o777)
@@ -111,7 +112,8 @@ def test_a_job_on_several_nodes(program, options, command):
     assert (
         done := program.run("job", "submit", "--nodes", "2", *options, "--", f"{command} $SLURMD_NODENAME")
     ).status == 0, done
-    status, log = program.run("job", "wait", timeout=120).status, program.run("job", "logs", "1").stdout
+    status = program.run("job", "wait", timeout=120).status
+    log = program.run("job", "logs", "1").stdout
     ranks = dict(re.findall(r"is (\S+) (\S+)", log))
     assert (status, sorted(ranks), len(set(ranks.values()))) == (0, ["0/2", "1/2"], 2), log
 

@@ -43,7 +43,8 @@ may MaxStartups 30:30:100
 pick Ciphers chacha20-poly1305@openssh.com,aes256-ctr,no-such-cipher
 pick PubkeyAcceptedKeyTypes ssh-ed25519
 """
-MAIN, FOLDER = "/etc/ssh/sshd_config", "/etc/ssh/sshd_config.d"
+MAIN = "/etc/ssh/sshd_config"
+FOLDER = "/etc/ssh/sshd_config.d"
 
 
 @dataclass(frozen=True)

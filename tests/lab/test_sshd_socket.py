@@ -37,7 +37,9 @@ class Server:
     """One node, and gridtui with an inventory for any of its ports."""
 
     def __init__(self, lab: Lab, name: str, program: Program) -> None:
-        self.lab, self.name, self.program = lab, name, program
+        self.lab = lab
+        self.name = name
+        self.program = program
 
     def sh(self, command: str) -> str:
         return self.lab.run(self.name, ["sh", "-c", command]).stdout

@@ -96,7 +96,8 @@ async def test_a_plain_user_and_a_full_disk(lab: Lab, tmp_path: Path) -> None:
 
 
 async def test_a_damaged_cache_and_a_deleted_input(lab: Lab, tmp_path: Path) -> None:
-    path, tool = tmp_path / "data", tmp_path / "tool"
+    path = tmp_path / "data"
+    tool = tmp_path / "tool"
     path.write_text("content\n")
     tool.write_text('#!/bin/sh\ncat "$@" && mkdir -p out && cp "$@" out/ && ln -s /etc/shadow out/leak && exit 3\n')
     tool.chmod(0o755)

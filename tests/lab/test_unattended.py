@@ -28,12 +28,11 @@ LIST_CHANNELS = f'cat {JOBS}/run/*/ears/*/main | while read id start; do grep -l
 class Controller(Program):
     def __init__(self, lab, folder):
         super().__init__(folder)
-        self.lab, self.project = lab, folder / "project"
+        self.lab = lab
+        self.project = folder / "project"
         self.project.mkdir()
-        group, container = (
-            yaml.safe_load(lab.inventory.read_text())["lab"],
-            lab.node("node1").container.replace("node1", "$1"),
-        )
+        group = yaml.safe_load(lab.inventory.read_text())["lab"]
+        container = lab.node("node1").container.replace("node1", "$1")
         group["hosts"] = {name: group["hosts"][name] for name in NODES}
         group["vars"] |= {
             "gridtui_slots": 2,
@@ -333,7 +332,8 @@ def test_a_cancel_follows_the_machine_behind_an_alias(laptop):
 
 @pytest.mark.timeout(200)
 def test_inventories_with_the_same_alias_share_no_jobs(laptop):
-    lab, home = assign_aliases(laptop, "lab", a="node1"), assign_aliases(laptop, "home", a="node2")
+    lab = assign_aliases(laptop, "lab", a="node1")
+    home = assign_aliases(laptop, "home", a="node2")
     laptop.call("-i", lab, "job", "submit", "--", "echo lab >>~/ran")
     laptop.call("-i", home, "run", "--", "sleep 4")
     laptop.call("-i", lab, "job", "wait")

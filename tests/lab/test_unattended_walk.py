@@ -62,8 +62,12 @@ class Walk:
     """Attempts are named NUMBER.INDEX.ATTEMPT here."""
 
     def __init__(self, laptop, seed):
-        self.laptop, self.call, self.random = laptop, laptop.call, random.Random(seed)
-        self.numbers, self.cancelled, self.moving = [], set(), set()
+        self.laptop = laptop
+        self.call = laptop.call
+        self.random = random.Random(seed)
+        self.numbers = []
+        self.cancelled = set()
+        self.moving = set()
         self.stopped = {}
         """By submission or node: the attempts that had begun when the request was confirmed."""
         self.undo = []
@@ -204,7 +208,8 @@ class Walk:
 @pytest.mark.timeout(300 + 40 * STEPS)
 def test_a_random_walk(laptop):
     laptop.settings('[jobs]\nreplicas = "node[1-2]"\ngrace = 1')
-    walk, steps = Walk(laptop, SEED), []
+    walk = Walk(laptop, SEED)
+    steps = []
     kinds = [
         "submit",
         "hand_over",

@@ -91,7 +91,8 @@ def account(controller: Lab, request: pytest.FixtureRequest) -> Account:
 
 
 def test_the_timer_checks_nodes(account: Account) -> None:
-    service, timer = account.unit("check"), account.unit("check", "timer")
+    service = account.unit("check")
+    timer = account.unit("check", "timer")
     account.save_settings(disable_rules() + 'uptime = {warn = "1"}')
     account.shell("gridtui cron --systemd --install")
     [found] = account.doctor()
@@ -154,7 +155,8 @@ def test_the_monitor_answers_reloads_and_restarts(account: Account) -> None:
     )
     account.shell("mv key ~/.ssh/id_ed25519")
 
-    first, starts = main_pid(), account.root(f"journalctl -u {service}").count("monitoring 2 nodes")
+    first = main_pid()
+    starts = account.root(f"journalctl -u {service}").count("monitoring 2 nodes")
     account.root(f"systemctl reload {service}")
     until(
         lambda: account.root(f"journalctl -u {service}").count("monitoring 2 nodes") > starts, "no reload", timeout=60
@@ -190,7 +192,8 @@ def test_the_monitor_notifies_from_its_sandbox(account: Account) -> None:
 
 
 def test_refusals_change_nothing(controller: Lab) -> None:
-    root, grid = Account(controller, "root"), Account(controller, "grid")
+    root = Account(controller, "root")
+    grid = Account(controller, "grid")
     root.root(f"rm -f {SUDO_RULE}")
     assert "a system unit needs root" in grid.shell("! gridtui cron --systemd --install 2>&1")
     assert "temporary directories" in root.shell("! XDG_STATE_HOME=/tmp/state gridtui cron --systemd --install 2>&1")

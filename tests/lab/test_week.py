@@ -29,7 +29,8 @@ SLOW_SCRIPT = "echo 'touch /run/installing; while [ -e /run/installing ]; do sle
 
 class Admin:
     def __init__(self, lab, program):
-        self.lab, self.program = lab, program
+        self.lab = lab
+        self.program = program
         self.inventory = program.inventory(lab.inventory.read_text())
         program.env["GRIDTUI_INVENTORY"] = str(self.inventory)
         program.settings(disable_rules())
@@ -58,7 +59,8 @@ class Admin:
         self.inventory.write_text(f"{self.lab.inventory.read_text()}    gridtui_users: {json.dumps(people)}\n")
 
     def list_versions(self, node):
-        rpm, dpkg = "rpm -qa --qf '%{name} %{version}\\n'", "dpkg-query -W -f '${Package} ${Version}\\n'"
+        rpm = "rpm -qa --qf '%{name} %{version}\\n'"
+        dpkg = "dpkg-query -W -f '${Package} ${Version}\\n'"
         return dict(map(str.split, sh(self.lab, node, rpm if node == "node3" else dpkg).splitlines()))
 
     def count_refusals(self):

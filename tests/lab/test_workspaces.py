@@ -123,7 +123,8 @@ def log_in(program, lab, **variables):
 
 @pytest.mark.parametrize("name", PROJECTS)
 def test_three_rounds_give_the_local_results(lab, program, wheels, tmp_path, name):
-    (files, edited, command), project = PROJECTS[name], tmp_path / name
+    files, edited, command = PROJECTS[name]
+    project = tmp_path / name
     write(project, files)
     for words in ("init -q", "add .", "commit -qm 1", "tag v1.2"):
         git(project, *words.split())
@@ -145,7 +146,8 @@ def test_cmake_never_builds_the_sources_of_another_workspace(program, tmp_path):
     def run(command):
         return program.run("run", "-w", "node1", "--", command, cwd=project)
 
-    project, build = tmp_path / "p", "cmake -B build >/dev/null && make -sC build >/dev/null && build/main"
+    project = tmp_path / "p"
+    build = "cmake -B build >/dev/null && make -sC build >/dev/null && build/main"
     write(
         project, PROJECTS["cmake"][0] | {"part.c": '#include "v.h"\nint part(void) { return V; }', "v.h": "#define V 1"}
     )

@@ -34,7 +34,8 @@ NONCE = bytes(range(32))
 
 class SoftwareTpm:
     def __init__(self, folder):
-        self.folder, self._process = folder, None
+        self.folder = folder
+        self._process = None
         self.env = {"TPM2TOOLS_TCTI": f"swtpm:path={folder}/socket", "GRIDTUI_EVENT_LOG": f"{folder}/events"}
 
     def boot(self, events):
@@ -109,7 +110,8 @@ def test_a_node_cannot_borrow_replay_or_edit_a_quote(chip, tmp_path_factory):
         other.boot(tpm.boot())
         assert judge(other.quote()) == judge(other.quote(), enrol=True) == ("invalid",)
         assert forget_baseline("node") and judge(other.quote(), enrol=True) == ("enrolled",)
-    quote, generator = Quote.parse(good), random.Random(4)
+    quote = Quote.parse(good)
+    generator = random.Random(4)
     for _ in range(300):
         data = bytearray(getattr(quote, name := generator.choice(["message", "signature", "values"])))
         data[generator.randrange(len(data))] ^= 1 << generator.randrange(8)
@@ -127,7 +129,8 @@ def test_a_node_cannot_borrow_replay_or_edit_a_quote(chip, tmp_path_factory):
 
 def test_the_event_log_is_read_like_tpm2_eventlog_and_may_be_damaged(chip):
     replayed = yaml.safe_load(chip.run("tpm2_eventlog $GRIDTUI_EVENT_LOG"))["pcrs"]["sha256"]
-    values, log = {pcr: f"{value:064x}" for pcr, value in replayed.items()}, tpm.event_log(tpm.boot())
+    values = {pcr: f"{value:064x}" for pcr, value in replayed.items()}
+    log = tpm.event_log(tpm.boot())
     assert read_events(log, values).keys() == {0, 4, 7, 9}
     generator = random.Random(5)
     for at in range(len(log)):

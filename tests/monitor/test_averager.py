@@ -8,7 +8,8 @@ import pytest
 
 from gridtui.monitor.monitor import _average_pings
 
-NAN, LOST = math.nan, math.inf
+NAN = math.nan
+LOST = math.inf
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,10 @@ class Checks:
     def __init__(self, needed="", thresholds=None):
         node = Node("n1", "n1", thresholds=thresholds or {})
         self.rules = health.rules_by_node([node], Settings())["n1"].undamped()
-        self.needed, self.stored, self.time, self.calls = needed, None, 1.8e9, []
+        self.needed = needed
+        self.stored = None
+        self.time = 1.8e9
+        self.calls = []
         self.state = health.HealthState.blank("n1", self.time)
 
     async def run(self, reply="", after=3600, boot="1", mounts=b"", **slow):
@@ -85,7 +88,9 @@ async def test_disks(before, reply, why):
 
 
 async def test_defects_warn_for_a_day_when_they_are_new():
-    checks, hour, day = Checks("disks"), 3600, 86400
+    checks = Checks("disks")
+    hour = 3600
+    day = 86400
     for device, serial, count, after, boot, text in (
         ("sda", "A", 304, hour, "1", "has 304 grown defects (reported for a day, and again if the count grows)"),
         ("sda", "A", 304, day, "1", ""),
@@ -126,7 +131,8 @@ async def test_no_session_starts_while_the_home_hangs():
 
 
 async def test_a_container_is_gone_only_if_its_own_list_is_complete():
-    checks, crash = Checks("containers"), '0 false =always {"Status": "restarting", "ExitCode": 1}\n@complete\n'
+    checks = Checks("containers")
+    crash = '0 false =always {"Status": "restarting", "ExitCode": 1}\n@complete\n'
     assert len((await checks.run(f"@source podman\nown {crash}@source root-podman\nweb {crash}"))[1]) == 2
     assert len((await checks.run(None))[1]) == 2
     hidden = "@source podman\n@complete\n@source root-podman\n"
@@ -159,7 +165,8 @@ async def test_a_dormant_docker_is_asked_rarely_and_at_once_when_it_starts():
 async def test_a_full_drive_that_turns_private_is_not_unplugged():
     mounts = b"8:1 ext4 rw /\n8:2 ext4 rw /media/a\\040b"
     parts = {"mounts": mounts, "filesystems": filesystems.parse(mounts, b"4096 9 9 9 9 9 /")}
-    checks, full = Checks(), ["disk:/media/a b"]
+    checks = Checks()
+    full = ["disk:/media/a b"]
     assert await checks.run("4096 9 0 0 9 9 /media/a b", **parts) == ([], full)
     assert await checks.run("@denied stat", **parts) == (["/media/a b is not watched: the login cannot reach it"], full)
 

@@ -94,7 +94,8 @@ async def test_only_a_real_pause_makes_a_monitor_distrust_itself(
 
 
 def test_a_posture_report_from_the_future_hides_no_later_one(clocks: SimpleNamespace, tmp_path: Path) -> None:
-    schedule, file = PostureSchedule(), tmp_path / "posture.json"
+    schedule = PostureSchedule()
+    file = tmp_path / "posture.json"
     schedule.summaries["n1"] = PostureDigest(due=time.time() + 2 * DAY, time=time.time() + DAY, score=90)
     assert schedule.list_due(["n1"], time.time(), DAY) == ["n1"]
     later = PostureDigest(due=0.0, time=time.time(), score=40, worse=("root may log in",))

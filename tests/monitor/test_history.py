@@ -50,7 +50,8 @@ def test_round_trips_are_the_last_ones(count: int) -> None:
 @pytest.mark.parametrize("lead", [0, 1, BUFFER_LENGTH - 2, BUFFER_LENGTH, 2 * BUFFER_LENGTH + 1])
 @pytest.mark.parametrize("gap", [0, 1, 3, BUFFER_LENGTH, 9 * BUFFER_LENGTH])
 def test_echoes_that_were_not_sent_are_neither_answered_nor_lost(lead: int, gap: int) -> None:
-    trips, expected = PingBuffer(), [1.0] * lead
+    trips = PingBuffer()
+    expected = [1.0] * lead
     for value in expected:
         trips.add(value)
     before = list(trips.values(gap))

@@ -170,7 +170,8 @@ async def test_a_node_that_filters_pings_is_verified_only_at_first(servers: list
         assert fleet.monitor
         watch = fleet.monitor.watch("n1")
         assert isinstance(watch, watcher.NodeWatcher)
-        watch._ping_answered, watch._pings_lost = False, 0
+        watch._ping_answered = False
+        watch._pings_lost = 0
         doubted = []
         for _ in range(5):
             watch._on_ping("n1", None)
@@ -328,7 +329,8 @@ async def test_closing_in_the_middle_leaves_no_task(servers: list[Sshd]) -> None
 
 async def test_nodes_that_answer_pings_but_refuse_ssh_share_a_retry_rate(monkeypatch):
     monkeypatch.setattr(throttle, "EARLY_RETRIES", 20)
-    attempts, login = Counter(), pool.login
+    attempts = Counter()
+    login = pool.login
 
     async def count(route, *args, **options):
         attempts[route.endpoint.host] += 1
@@ -338,7 +340,8 @@ async def test_nodes_that_answer_pings_but_refuse_ssh_share_a_retry_rate(monkeyp
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         nodes = [Node(f"n{at}", f"127.0.0.{at}", port=closed.getsockname()[1]) for at in range(1, 41)]
-        fleet, started = Fleet(inventory_of(*nodes), quick(replace(NONE, backoff=600, backoff_max=600))), time.time()
+        fleet = Fleet(inventory_of(*nodes), quick(replace(NONE, backoff=600, backoff_max=600)))
+        started = time.time()
         async with watching(fleet) as watched:
             await watched.until(lambda: len(attempts) == 40 and min(attempts.values()) > 3, 60, "retries of each node")
             # Each node has a first attempt, one without a turn, and one after each lost ping.

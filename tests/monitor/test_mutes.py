@@ -55,7 +55,8 @@ def silenced(node: Node, now: float = NOW) -> Mute:
 
 
 def test_mutes_are_shared_through_the_file() -> None:
-    one, other = opened(), opened()
+    one = opened()
+    other = opened()
     assert one.names == set()
     one.add([silenced(WEB)])
     assert other.names == set()
@@ -159,7 +160,8 @@ def test_an_unstored_mute_applies_in_this_process(file: Path, monkeypatch: pytes
 
 
 def test_mutes_begin_and_end_for_all_processes_on_a_full_disk(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    mutes, other = opened(), opened()
+    mutes = opened()
+    other = opened()
     mutes.add([silenced(DB)])
     write = files.write
 
@@ -222,7 +224,8 @@ class Runs:
 
     def __init__(self) -> None:
         self.now = time.time()  # not NOW: acknowledgements use the current time
-        self.mutes, self.states = opened(), {}
+        self.mutes = opened()
+        self.states = {}
         self.ended: dict[str, float] = {}
 
     def check(self, down: bool) -> CheckReport:
@@ -236,7 +239,8 @@ class Runs:
             report = checking.build_report(
                 self.now, exams, settings, {"web": None}, stored, self.mutes, states=self.states
             )
-            self.ended, self.states = stored.ended, stored.states
+            self.ended = stored.ended
+            self.states = stored.states
         return report
 
 
@@ -275,11 +279,13 @@ def test_an_acknowledgement_lasts_until_recovery() -> None:
 )
 def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
     """Each minute, the node has a reboot `s`oon or `l`ater, is `u`p, is down, or has `b`ooted."""
-    fleet, seen = Fleet(inventory_of(WEB), Settings()), ""
+    fleet = Fleet(inventory_of(WEB), Settings())
+    seen = ""
     for minute, state in enumerate(minutes):
         now = NOW + 60 * minute
         due = f"due {NOW + (170 if state == 's' else 9000):.0f}000000 {now}\n" * (state in "sl")
-        parts, metrics = {"reboot": reboot.parse(f"{due}ok".encode())}, {"uptime": 30 if state == "b" else 9999}
+        parts = {"reboot": reboot.parse(f"{due}ok".encode())}
+        metrics = {"uptime": 30 if state == "b" else 9999}
         reach = Reach(now, Layer.TCP, "refused") if state == "-" else Reach(now)
         sample = Sample("web", now, parts=parts, metrics=metrics) if reach.up else None
         exams = {"web": Examination(WEB, reach, RoundTrips(PingMethod.ICMP), sample)}
@@ -293,7 +299,8 @@ def test_a_scheduled_reboot_is_muted(minutes: str, alerts: str) -> None:
 
 
 def test_a_node_that_was_never_checked_can_be_unmuted() -> None:
-    mutes, now = opened(), NOW
+    mutes = opened()
+    now = NOW
     mutes.add([silenced(WEB, NOW)])
 
     def check() -> Verdict:

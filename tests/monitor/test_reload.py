@@ -46,7 +46,8 @@ async def test_only_a_changed_login_reconnects(write: Callable[..., Path]) -> No
     async with watching(fleet) as watched:
         await watched.all_up(list(fleet.nodes))
         await fleet.mute(["same", "gone"], MuteKind.MAINTENANCE)
-        since, memory = fleet.status("same").verdict.since, list(fleet.history("label", "mem"))
+        since = fleet.status("same").verdict.since
+        memory = list(fleet.history("label", "mem"))
         before = await fleet.exec("echo $SSH_CONNECTION")
 
         write(f"same {WARNING}", f"label gridtui_label_a=b {WARNING}", "moved ansible_ssh_extra_args=-x", "new")

@@ -29,7 +29,8 @@ class LinkedNode:
     """Both sides of one node, which the test feeds with simulated samples."""
 
     def __init__(self, main: WorkerLink, child: WorkerLink) -> None:
-        node, pool = Node("n", "n", local=True, vars={"password": "secret"}), Pool(SETTINGS.ssh)
+        node = Node("n", "n", local=True, vars={"password": "secret"})
+        pool = Pool(SETTINGS.ssh)
         self.worker = WorkerMonitor(child, SETTINGS.intervals, SETTINGS.ssh, False)
         rules = health.rules_for(node, SETTINGS)
         self.mirror = MirroredNode(
@@ -37,10 +38,13 @@ class LinkedNode:
         )
         self.mirror.assign(0)
         self.watch = self.worker._reporters["n"].watch
-        self._frames, self._now, nonce = main.receive(), time.time(), probes.new_nonce()
+        self._frames = main.receive()
+        self._now = time.time()
+        nonce = probes.new_nonce()
         self._node = SimProbeLoop(Machine(generate_population(1, 0, True)[0], 0, self._now), lambda: self._now)
         self._node.feed(probes.script(nonce))
-        self._decoder, self._sampler = probes.Decoder(nonce), probes.Sampler("n")
+        self._decoder = probes.Decoder(nonce)
+        self._sampler = probes.Sampler("n")
 
     def add_sample(self, tier: probes.Tier) -> None:
         self._now += 2
@@ -66,7 +70,8 @@ async def linked(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[LinkedNode]:
 
 
 async def test_the_mirror_equals_the_original(linked: LinkedNode) -> None:
-    watch, mirror = linked.watch, linked.mirror
+    watch = linked.watch
+    mirror = linked.mirror
     assert not watch.node.vars
     for step in range(40):
         if step % 11 == 10:

@@ -84,7 +84,11 @@ def compact(writer, now=NOW):
 
 @pytest.mark.parametrize("seed", range(6))
 def test_plots_show_the_recorded_samples(seed, tmp_path):
-    rng, samples, watched, outages, overlaps = random.Random(seed), [], [], [], []
+    rng = random.Random(seed)
+    samples = []
+    watched = []
+    outages = []
+    overlaps = []
     ages = sorted((math.exp(rng.uniform(math.log(200), math.log(89 * DAY))) for _ in range(8)), reverse=True)
     with open_writer(tmp_path / "a.db") as writer:
         for age in ages:
@@ -109,7 +113,8 @@ def test_plots_show_the_recorded_samples(seed, tmp_path):
         for until in (NOW, *(min(NOW, end + rng.uniform(0, seconds / 2)) for _, end in rng.sample(watched, 2))):
             window = Window.ending(until, seconds + 1e-3, rng.randint(20, 120), 2)  # no ties at the edges
             timeline = read_timeline(tmp_path / "a.db", window, ["web1"], frozenset({"cpu", "disk:"}), NOW)
-            (tops, baseline), age = draw(timeline), NOW - window.since
+            tops, baseline = draw(timeline)
+            age = NOW - window.since
             assert draw(timeline, "disk:/home")[0] == tops
             slot = 900 if age > 14 * DAY or window.step >= 900 else 60 if age > 2 * DAY or window.step >= 60 else 10
             for at, top in enumerate(tops):
@@ -144,7 +149,9 @@ def live(monkeypatch):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_plots_show_the_buffered_samples(seed, live):
-    (clock, node), rng, samples = live, random.Random(seed), []
+    clock, node = live
+    rng = random.Random(seed)
+    samples = []
     for _ in range(rng.randint(20, 400)):
         clock.now += rng.choice((2, 2, 2, 0.3, 2.4))
         if rng.random() < 0.02:
@@ -248,7 +255,8 @@ def test_an_export_keeps_peaks_and_objects(redacted, name, tmp_path):
 
 def test_a_recording_of_version_1_is_plotted_and_continued(tmp_path):
     path = Path(shutil.copy(Path(__file__).with_name("recorder") / "version-1.db", tmp_path / "a.db"))
-    window, wanted = Window.ending(NOW, 7 * DAY, 70, 2), frozenset({"cpu", "disk:"})
+    window = Window.ending(NOW, 7 * DAY, 70, 2)
+    wanted = frozenset({"cpu", "disk:"})
 
     def read():
         with closing(sqlite3.connect(path)) as database:

@@ -105,7 +105,8 @@ async def test_a_single_view(sshd: Sshd, tmp_path: Path, monkeypatch: pytest.Mon
 
 async def test_logins_are_coordinated(sshd: Sshd, inner: Sshd, tmp_path: Path) -> None:
     """Both host keys are new, and at first the gateway `sshd` rejects the encrypted key."""
-    key, questions = keygen(tmp_path / "locked", passphrase="secret"), []
+    key = keygen(tmp_path / "locked", passphrase="secret")
+    questions = []
     (tmp_path / "config").write_text(f"IdentityFile {key}\nIdentityAgent none\n")
     sshd.known_hosts.write_text("")
 
@@ -113,7 +114,8 @@ async def test_logins_are_coordinated(sshd: Sshd, inner: Sshd, tmp_path: Path) -
         questions.append(question)
         return "secret"
 
-    names, jump = ["a", "b", "c", "d"], {"proxyjump": f"{sshd.address}:{sshd.port}"}
+    names = ["a", "b", "c", "d"]
+    jump = {"proxyjump": f"{sshd.address}:{sshd.port}"}
     nodes = [Node(name, inner.address, inner.port, ssh_options=jump) for name in names]
     settings = two_workers(sshd.settings(config=str(tmp_path / "config"), host_keys="accept-new"))
     fleet = Fleet(inventory_of(*nodes), settings, ask)
@@ -153,7 +155,8 @@ async def test_a_frozen_worker_is_shown_and_replaced(sshd: Sshd, monkeypatch: py
     fleet = Fleet(inventory_of(sshd.node("a", thresholds=WARNING)), two_workers(sshd.settings()))
     async with watching(fleet) as watched:
         await watched.all_up(["a"], WAIT)
-        since, pid = fleet.status("a").verdict.since, find_worker(fleet, 0)
+        since = fleet.status("a").verdict.since
+        pid = find_worker(fleet, 0)
         os.kill(pid, signal.SIGINT)
         os.kill(pid, signal.SIGSTOP)
         await watched.until(lambda: bool(fleet.controller and fleet.status("a").reach.pending), WAIT, "alert")

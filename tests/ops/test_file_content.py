@@ -61,7 +61,8 @@ def test_invalid_replies(reply):
 def test_draft_is_private_exclusive_and_resumed(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     file = FileContent("node", "/a b.conf", FileEntry("a b.conf", 0o100644), True, b"old")
-    first, second = open_draft(file), open_draft(file)
+    first = open_draft(file)
+    second = open_draft(file)
     assert first.path != second.path
     assert (first.path.name, first.path.stat().st_mode & 0o777) == ("a_b.conf", 0o600)
     second.discard()

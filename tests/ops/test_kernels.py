@@ -5,7 +5,8 @@ import pytest
 from gridtui.monitor.probes.updates import PackageUpdate
 from gridtui.ops.kernels import Kernels, parse_kernels
 
-OLD, NEW = "6.8.0-9-generic", "6.8.0-10-generic"
+OLD = "6.8.0-9-generic"
+NEW = "6.8.0-10-generic"
 MODULE = "linux-modules-nvidia-550"
 DRIVER = PackageUpdate("nvidia-kernel-common-550", "550.90-0ubuntu1", "550.120-0ubuntu1")
 REVISION = PackageUpdate("nvidia-kernel-common-550", "550.90-0ubuntu1", "550.90-0ubuntu2")

@@ -230,7 +230,8 @@ esac
 
 
 async def test_containers_continue_and_leave_no_process(make_sshd: MakeSshd, tmp_path: Path) -> None:
-    path, line = tmp_path / "container.log", "2024-01-01T00:00:00.123456789Z same\n"
+    path = tmp_path / "container.log"
+    line = "2024-01-01T00:00:00.123456789Z same\n"
     for engine in ("docker", "podman"):
         append(tmp_path / engine, ENGINE.replace("LOG", str(path)))
         (tmp_path / engine).chmod(0o755)

@@ -103,8 +103,10 @@ def test_journal_entries(fields: dict[str, Any], texts: list[str] | None) -> Non
 @pytest.mark.parametrize("ordered", [True, False])
 def test_merging_keeps_every_line_and_the_order_of_each_source(ordered: bool) -> None:
     for seed in range(50):
-        rng, merger = random.Random(seed), LogMerger()
-        sources, moments = {}, []
+        rng = random.Random(seed)
+        merger = LogMerger()
+        sources = {}
+        moments = []
         for node in "abcd":
             times = rng.choices(range(20), k=12)
             sources[node] = [LogLine(at, node, "", str(rng.random())) for at in (sorted(times) if ordered else times)]
@@ -128,6 +130,7 @@ async def test_only_the_flooding_source_waits() -> None:
 
 
 def test_the_hour_that_repeats_follows_the_previous_line():
-    oslo, change = find_zone("zoneinfo/Europe/Oslo", "+0100", NOON), 1761440400
+    oslo = find_zone("zoneinfo/Europe/Oslo", "+0100", NOON)
+    change = 1761440400
     assert parse_timestamp("2025-10-26 02:10:00", oslo, NOON, change - 3100) == change - 3000
     assert parse_timestamp("2025-10-26 02:10:00", oslo, NOON, change - 5) == change + 600

@@ -25,7 +25,8 @@ from tests.programs import need
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_user"), pytest.mark.needs("sshd")]
 
 ODD = ["-", "-rf", "a b", "it's", "end\n", "\nstart", "é\udcff", "$(id) `id` %s !x", "*", "[a]\\b", "a -> b", "n" * 255]
-OLD, NEW = b"old\r\n\xff\0 and longer", b"new\r\n\xfe\0"
+OLD = b"old\r\n\xff\0 and longer"
+NEW = b"new\r\n\xfe\0"
 # The kernel's form of user::rw- user:1234:r-- group::--- mask::r-- other::---
 ACL = struct.pack("<I" + "HHi" * 5, 2, 1, 6, -1, 2, 4, 1234, 4, 0, -1, 16, 4, -1, 32, 0, -1)
 

@@ -31,7 +31,8 @@ def du(path, *options):
 def test_a_random_tree(tmp_path, seed, awk):
     if not shutil.which(awk.split()[0]):
         pytest.skip(f"{awk} is not installed")
-    pick, directories = random.Random(seed), [tmp_path]
+    pick = random.Random(seed)
+    directories = [tmp_path]
     for number in range(200):
         path = pick.choice(directories) / f"{pick.choice(NAMES)}{number}{pick.choice(NAMES)}"
         if (kind := pick.randrange(8)) < 2:

@@ -126,7 +126,8 @@ def test_the_last_upgrade(sections, text):
 def test_counting_leaves_no_process_behind(is_abandoned, tmp_path):
     (apt := tmp_path / "apt").write_text(f"#!/bin/sh\n: >$0.started\n{'sleep 600' * is_abandoned}\nexit 1")
     apt.chmod(0o755)
-    env, pipes = {"PATH": f"{tmp_path}:{os.defpath}"}, dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    env = {"PATH": f"{tmp_path}:{os.defpath}"}
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen(COMMAND, shell=True, env=env, start_new_session=True, **pipes) as session:
         session.stdin.write(build_count_input())
         session.stdin.close()

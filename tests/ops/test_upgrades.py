@@ -24,7 +24,8 @@ from gridtui.ops.upgrade_results import UpgradeResult
 from gridtui.settings import Settings
 
 NAMES = [f"n{number}" for number in range(1, 10)]
-APP, DRIVER = PackageUpdate("app", "1", "2"), PackageUpdate("driver", "1", "2")
+APP = PackageUpdate("app", "1", "2")
+DRIVER = PackageUpdate("driver", "1", "2")
 
 
 class World:
@@ -33,10 +34,16 @@ class World:
     def __init__(self, tmp_path, monkeypatch):
         monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
         (path := tmp_path / "hosts").write_text("n[1:9]\nn2 gridtui_parent=n1\nn4 ansible_ssh_common_args='-J n3'\n")
-        self.fleet, self.stop = Fleet.open([path], Settings()), Stop()
-        self.pending, self.last = {name: [APP, DRIVER] for name in NAMES}, {}
-        self.units, self.down = {}, set()
-        self.failing, self.sickening, self.busy, self.log = set(), set(), set(), []
+        self.fleet = Fleet.open([path], Settings())
+        self.stop = Stop()
+        self.pending = {name: [APP, DRIVER] for name in NAMES}
+        self.last = {}
+        self.units = {}
+        self.down = set()
+        self.failing = set()
+        self.sickening = set()
+        self.busy = set()
+        self.log = []
         for module in (updates, upgrades):
             monkeypatch.setattr(module, "Updater", self.create_updater)
         monkeypatch.setattr(upgrades, "SETTLE", ())
@@ -142,7 +149,8 @@ async def test_the_next_run_starts_with_the_node_that_failed(world):
 
 @pytest.mark.parametrize("pending", [[], [APP], [DRIVER]])
 async def test_a_service_that_is_still_down_stops_each_run(world, pending):
-    world.pending["n6"], world.units["n6"] = list(pending), ("web.service",)
+    world.pending["n6"] = list(pending)
+    world.units["n6"] = ("web.service",)
     world.last["n6"] = Upgrade(0, "ok", failed_units=("web.service",))
     for _ in range(2):
         results = await world.upgrade(reboot=True)
@@ -155,7 +163,8 @@ async def test_only_a_node_that_its_upgrade_has_cut_off_stops_the_next_runs(worl
         world.stop.ask()
         await asyncio.Event().wait()
 
-    world.sickening, world.down = {"n2"}, {"n9"}
+    world.sickening = {"n2"}
+    world.down = {"n9"}
     with monkeypatch.context() as patch:
         if is_interrupted:
             patch.setattr(world, "wait", interrupt)
@@ -191,7 +200,8 @@ async def test_a_busy_node_holds_up_only_its_gateway(world):
 
 
 async def test_a_new_problem_stops_the_reboots(world):
-    world.busy, world.sickening = {"n2"}, {"n5"}
+    world.busy = {"n2"}
+    world.sickening = {"n5"}
     results = await world.reboot(NAMES)
     assert [result.status for result in results.values()] == ["in-use", "rebooted", "failed", *["skipped"] * 6]
 
@@ -218,7 +228,8 @@ async def test_a_node_that_its_reboot_has_broken_stops_the_next_runs(world):
     ],
 )
 async def test_a_reboot_waits_for_a_slow_service(world, monkeypatch, problem, seconds, status):
-    now, steps = 0, []
+    now = 0
+    steps = []
 
     async def list_problems(upkeep, name, **_):
         nonlocal now

@@ -100,7 +100,8 @@ async def test_a_real_ssh_server() -> None:
 async def test_invalid_banner(pieces: list[bytes], text: str, close: bool) -> None:
     patience = 10.0
     if not close and "closed" in text:
-        patience, text = 0.5, "received no SSH banner within 0.5 s"
+        patience = 0.5
+        text = "received no SSH banner within 0.5 s"
     async with server(*pieces, close=close) as port:
         with pytest.raises(BannerError) as caught:
             await read_banner("127.0.0.1", port, patience)
@@ -216,7 +217,9 @@ async def test_a_name_without_an_address(host: str) -> None:
 
 async def test_dead_name_server_times_out_without_blocking(monkeypatch: pytest.MonkeyPatch) -> None:
     """Closing the event loop, which waits for its own threads, is not blocked either."""
-    asked, ended, real = threading.Semaphore(0), threading.Event(), socket.getaddrinfo
+    asked = threading.Semaphore(0)
+    ended = threading.Event()
+    real = socket.getaddrinfo
 
     def silent(host: str, *words: Any) -> Any:
         if host.startswith("node") and not words[-1]:

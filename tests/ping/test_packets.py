@@ -12,7 +12,8 @@ from icmplib import ICMPRequest, ICMPv4Socket, ICMPv6Socket
 from gridtui.ping.packets import EchoCodec, EchoFailure, parse_target
 
 FAMILIES = [socket.AF_INET, socket.AF_INET6]
-IDENT, TOKEN = 0x1234, b"\x9c\x01\xff\x00abcd"
+IDENT = 0x1234
+TOKEN = b"\x9c\x01\xff\x00abcd"
 
 
 def wire(family: int = socket.AF_INET, raw: bool = True) -> EchoCodec:

@@ -152,7 +152,8 @@ class Forger:
     def _heard(self) -> None:
         packet = self._ears.recv(2048)
         if packet[20] == 8:
-            source, host = socket.inet_ntoa(packet[12:16]), socket.inet_ntoa(packet[16:20])
+            source = socket.inet_ntoa(packet[12:16])
+            host = socket.inet_ntoa(packet[16:20])
             for data, sender in self._forge(packet[20:], host, "127.99.0.1"):
                 head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(data), 0, 0, 64, 1, 0)
                 self._mouth.sendto(head + socket.inet_aton(sender) + socket.inet_aton(source) + data, (source, 0))
@@ -455,7 +456,8 @@ def test_a_full_queue_is_tried_again(namespace: Namespace, monkeypatch: pytest.M
             assert await pinger.echo("127.0.0.1", 2) is not None
             port = pinger._ports[socket.AF_INET]
             assert not isinstance(port, PingError)
-            real, refused = port._sock, [errno.ENOBUFS, errno.EAGAIN]
+            real = port._sock
+            refused = [errno.ENOBUFS, errno.EAGAIN]
 
             class Full:
                 def sendto(self, *arguments: object) -> int:

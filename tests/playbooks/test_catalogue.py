@@ -65,7 +65,8 @@ def test_only_playbooks_are_listed(tmp_path: Path) -> None:
 
 
 def test_a_duplicate_name_is_reported_and_refused(tmp_path: Path) -> None:
-    own, shipped = write(tmp_path / "own" / "base.yml"), write(tmp_path / "shipped" / "base.yml")
+    own = write(tmp_path / "own" / "base.yml")
+    shipped = write(tmp_path / "shipped" / "base.yml")
     found = catalogue.read([str(tmp_path / "own")], tmp_path / "shipped")
     assert found.warnings == (f"ambiguous playbook base: found {own} and {shipped}",)
     with pytest.raises(UsageError, match="ambiguous"):

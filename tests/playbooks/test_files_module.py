@@ -54,7 +54,8 @@ def test_a_failure_is_one_line_and_leaves_no_temporary_file(tmp_path: Path) -> N
 
 
 def test_a_link_is_replaced_and_its_target_stays(tmp_path: Path) -> None:
-    target, link = tmp_path / "target", tmp_path / "link"
+    target = tmp_path / "target"
+    link = tmp_path / "link"
     target.touch(0o600)
     link.symlink_to(target)
     write({"path": link, "content": ""})

@@ -66,7 +66,8 @@ def test_default_networks(client: str, controller: str, expected: str) -> None:
     ],
 )
 def test_entries_stay_until_the_printed_option_removes_them(node: dict[str, str], kind: str, kept: set[str]) -> None:
-    fresh, first = plan({})[kind], plan(node)
+    fresh = plan({})[kind]
+    first = plan(node)
     assert set(first[kind]) == {*fresh, *kept}
     option = shlex.split(first["notes"][0])[-1].removeprefix("firewall_remove=")
     assert plan(node, remove=option)[kind] == plan(node, remove="all")[kind] == fresh

@@ -75,7 +75,8 @@ class FakeNode:
     async def _process(self, process: asyncssh.SSHServerProcess[str]) -> None:
         assert process.command
         words = shlex.split(preamble.remove_marker(process.command))
-        script, call = words[2], words[4:]
+        script = words[2]
+        call = words[4:]
         given = await process.stdin.read() if re.search(r"sudo -S", script) else ""
         self.calls.append(call)
         status, stdout, stderr = self.answer(call, given)

@@ -29,7 +29,8 @@ class Guard:
     """One node's guard below `root`."""
 
     def __init__(self, shell: tuple[str, ...], root: Path) -> None:
-        self.shell, self.root = shell, root
+        self.shell = shell
+        self.root = root
         self.changes = root / "var/lib/gridtui/changes"
 
     def __call__(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
@@ -232,7 +233,8 @@ def test_a_repeated_rollback_names_a_later_change(guard: Guard, tmp_path: Path) 
 
 
 def test_a_rollback_saves_the_edits_in_its_window(guard: Guard, tmp_path: Path) -> None:
-    ours, theirs = tmp_path / "ours", tmp_path / "their file"
+    ours = tmp_path / "ours"
+    theirs = tmp_path / "their file"
     theirs.write_text("old")
     guard.arm("r1", 600, f"path {ours}", f"path {theirs}")
     ours.write_text("new")
@@ -268,7 +270,8 @@ def test_two_at_once_and_one_of_them_waits(guard: Guard) -> None:
 
 @once
 def test_parts_of_one_run_are_decided_together(guard: Guard, tmp_path: Path) -> None:
-    file, other = tmp_path / "file", tmp_path / "other"
+    file = tmp_path / "file"
+    other = tmp_path / "other"
     file.write_text("1")
     guard.arm("r1", 60, "playbook ssh", f"path {file}")
     timer = guard.timer("r1")
@@ -320,7 +323,8 @@ def test_either_the_timer_or_the_confirmation_wins(guard: Guard, tmp_path: Path)
 @pytest.mark.invariant
 @once
 def test_a_failed_rollback_is_retried(guard: Guard, tmp_path: Path) -> None:
-    file, flag = tmp_path / "file", tmp_path / "flag"
+    file = tmp_path / "file"
+    flag = tmp_path / "flag"
     file.write_text("old")
     guard.arm("r1", 1, f"path {file}", f"after test -e {flag}")
     file.write_text("new")

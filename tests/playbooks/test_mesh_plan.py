@@ -208,7 +208,9 @@ def test_every_packet_has_one_route(names: list[str], data: st.DataObject) -> No
     answer = PLAN.plan(question(members))
     for name in names:
         for other in set(names) - {name}:
-            target, at, steps = ipaddress.ip_address(address(answer, other)[0]), name, 0
+            target = ipaddress.ip_address(address(answer, other)[0])
+            at = name
+            steps = 0
             while at != other:
                 ways = [
                     peer
@@ -216,7 +218,8 @@ def test_every_packet_has_one_route(names: list[str], data: st.DataObject) -> No
                     if any(target in ipaddress.ip_network(one) for one in fields["AllowedIPs"].split(", "))
                 ]
                 assert len(ways) == 1, (at, other)
-                at, steps = ways[0], steps + 1
+                at = ways[0]
+                steps = steps + 1
                 assert steps <= 3
 
 

@@ -53,7 +53,8 @@ def play(shared, tmp_path, monkeypatch):
             "ansible_ssh_transfer_method": "piped",
             **variables,
         }
-        inventory, path = tmp_path / "inventory.json", tmp_path / "play.yml"
+        inventory = tmp_path / "inventory.json"
+        path = tmp_path / "play.yml"
         inventory.write_text(json.dumps({"all": {"hosts": {"n1": node}}}))
         path.write_text(json.dumps([{"hosts": "all", "gather_facts": False, "tasks": tasks}]))
         fleet = Fleet(

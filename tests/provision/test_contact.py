@@ -51,7 +51,8 @@ class PasswordServer(asyncssh.SSHServer):
     """A password server with the given authentication methods and keyboard-interactive prompts."""
 
     def __init__(self, ways: tuple[str, ...], questions: list[list[tuple[str, bool]]]) -> None:
-        self.ways, self.questions = ways, questions
+        self.ways = ways
+        self.questions = questions
         self.tries: list[str] = []
 
     def begin_auth(self, username: str) -> bool:
@@ -350,7 +351,8 @@ def test_an_agent_signs_for_an_encrypted_key(
 
 
 def test_through_a_jump_host(make_sshd: MakeSshd, tmp_path: Path) -> None:
-    jump, inner = make_sshd(), make_sshd()
+    jump = make_sshd()
+    inner = make_sshd()
     both = tmp_path / "both"
     both.write_text(jump.known_hosts.read_text() + inner.known_hosts.read_text())
     inner.authorize(jump.identity)

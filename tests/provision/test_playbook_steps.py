@@ -67,7 +67,8 @@ def test_each_node_gets_its_own_in_its_order(lists: list[list[str]]) -> None:
 
 
 def test_options_win_over_profile_and_inventory() -> None:
-    plan, node = ProvisionPlan(key=Path("k.pub")), Node("n", "n", user="admin", vars={"ansible_ssh_user": "other"})
+    plan = ProvisionPlan(key=Path("k.pub"))
+    node = Node("n", "n", user="admin", vars={"ansible_ssh_user": "other"})
     node_run = NodeProvisioning(
         node,
         ProvisionProfile(vars={"ansible_user": "x", "ansible_ssh_private_key_file": "x"}),

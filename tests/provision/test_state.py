@@ -10,7 +10,8 @@ import pytest
 from gridtui.model import Node
 from gridtui.provision import ProvisionOutcome, ProvisionStatus, ProvisionStep, StepState, state, summary
 
-MACHINE, OTHER = "a" * 32, "b" * 32
+MACHINE = "a" * 32
+OTHER = "b" * 32
 
 
 @pytest.fixture(autouse=True)

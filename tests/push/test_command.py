@@ -26,17 +26,22 @@ WORD = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"])
 @given(st.lists(WORD, min_size=1, max_size=5))
 def test_rsync_splits_rsh_into_the_same_words(words: list[str]) -> None:
     """The rule of rsync(1), `--rsh`: blanks split, quotes keep together, a doubled quote is one."""
-    found, text, position = [], system.rsh(words), 0
+    found = []
+    text = system.rsh(words)
+    position = 0
     while position < len(text):
         assert text[position] == "'"
-        word, position = "", position + 1
+        word = ""
+        position = position + 1
         while True:
             if text[position] == "'" and text[position + 1 : position + 2] == "'":
-                word, position = word + "'", position + 2
+                word = word + "'"
+                position = position + 2
             elif text[position] == "'":
                 break
             else:
-                word, position = word + text[position], position + 1
+                word = word + text[position]
+                position = position + 1
         found.append(word)
         position += 1
         assert text[position : position + 1] in ("", " ")

@@ -37,7 +37,8 @@ from .trees import fill, snapshot_tree
 pytestmark = [pytest.mark.slow, needs_rsync]
 
 LOCKS = Path(f"/tmp/.gridtui-{os.getuid()}")
-SIZE, SLOW = 8 << 20, TransferOptions(rate=128 << 10)
+SIZE = 8 << 20
+SLOW = TransferOptions(rate=128 << 10)
 
 
 def locks(destination: str) -> bool:
@@ -64,7 +65,8 @@ async def sending(server: Sshd, plan: TransferPlan) -> AsyncIterator[Stop]:
 
 @pytest.mark.parametrize("waits", [False, True])
 async def test_two_pushes_to_one_destination(server: Sshd, tmp_path: Path, waits: bool) -> None:
-    small, there = fill(tmp_path / "small", 1000), f"{tmp_path}/there/"
+    small = fill(tmp_path / "small", 1000)
+    there = f"{tmp_path}/there/"
     async with sending(server, TransferPlan((str(fill(tmp_path / "file", SIZE)),), there)) as first:
 
         def on_progress(progress: TransferProgress) -> None:
@@ -115,7 +117,8 @@ async def test_two_pulls_into_one_directory(server: Sshd, tmp_path: Path) -> Non
 def test_unexpected_lock_file_types(server: Sshd, tmp_path: Path, kind: str) -> None:
     """A stale file or a pipe does not block, and a link is not followed."""
     there = f"{tmp_path}/there/"
-    lock, source = LOCKS / command.lock_name(there), fill(tmp_path / "file", 1000)
+    lock = LOCKS / command.lock_name(there)
+    source = fill(tmp_path / "file", 1000)
     plan = TransferPlan((str(source),), there, options=TransferOptions(wait=0, timeout=5))
     LOCKS.mkdir(mode=0o700, exist_ok=True)
     try:
@@ -178,7 +181,8 @@ async def test_without_rsync(bare: Sshd, tmp_path: Path) -> None:
 
 async def test_sftp_does_not_follow_local_links(server: Sshd, tmp_path: Path) -> None:
     """A node that replaces a link by a directory must not cause writes outside its pull directory."""
-    there, outside = tmp_path / "there", tmp_path / "outside"
+    there = tmp_path / "there"
+    outside = tmp_path / "outside"
     outside.mkdir()
     fill(there / "sub" / "file", 10)
     (tmp_path / "here" / "n").mkdir(parents=True)

@@ -105,7 +105,8 @@ def test_an_endless_line_is_dropped() -> None:
 @pytest.mark.slow
 @given(st.lists(st.binary(max_size=200), max_size=20))
 def test_any_bytes_are_taken(pieces: list[bytes]) -> None:
-    report, stderr = RsyncStdout(), RsyncStderr()
+    report = RsyncStdout()
+    stderr = RsyncStderr()
     for piece in pieces:
         report.feed(piece)
         stderr.feed(piece)
@@ -117,7 +118,8 @@ def test_any_bytes_are_taken(pieces: list[bytes]) -> None:
 
 @given(st.integers(0, len(STATS)), st.integers(0, len(STATS)))
 def test_chunk_boundaries_do_not_change_statistics(first: int, second: int) -> None:
-    whole, parts = RsyncStdout(), RsyncStdout()
+    whole = RsyncStdout()
+    parts = RsyncStdout()
     whole.feed(STATS)
     low, high = sorted((first, second))
     for piece in (STATS[:low], STATS[low:high], STATS[high:]):

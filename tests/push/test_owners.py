@@ -15,7 +15,8 @@ from .trees import read_attributes
 
 pytestmark = [pytest.mark.slow, needs_rsync, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
-LAPTOP, SERVICE = (1000, 1000), (33, 34)
+LAPTOP = (1000, 1000)
+SERVICE = (33, 34)
 
 
 @pytest.fixture(params=[SftpMode.NEVER, SftpMode.ONLY], ids=["rsync", "sftp"])
@@ -81,7 +82,8 @@ def create_target(top):
 
 @pytest.mark.parametrize(("name", "to"), [("/.", ""), ("", ""), ("/app.conf", ""), ("/secret", "/app.conf")])
 async def test_the_result_is_that_of_cp(transfer, source, tmp_path, name, to):
-    ours, theirs = create_target(tmp_path / "ours"), create_target(tmp_path / "theirs")
+    ours = create_target(tmp_path / "ours")
+    theirs = create_target(tmp_path / "theirs")
     result = await transfer(f"{source}{name}", f"{ours}{to}")
     assert result.ok, result
     subprocess.run(["cp", "-r", f"{source}{name}", f"{theirs}{to}"], check=True, umask=0o022)  # noqa: ASYNC221
@@ -147,7 +149,8 @@ async def test_a_pull_keeps_local_modes(transfer, source, tmp_path):
     ],
 )
 async def test_a_link_is_named_and_not_replaced(transfer, source, tmp_path, name, to, linked, points_to):
-    target, real = tmp_path / "target", create(tmp_path / "real/file").parent
+    target = tmp_path / "target"
+    real = create(tmp_path / "real/file").parent
     path = link(target / linked, real / points_to)
     before = describe_tree(target), describe_tree(real)
     result = await transfer(f"{source}/{name}", f"{target}/{to}")
@@ -190,7 +193,8 @@ async def test_root_reads_through_no_link_of_another_user(transfer, tmp_path, pa
 @pytest.mark.parametrize(("compared_bytes", "milliseconds"), [(existing.COMPARED_BYTES, 100), (0, 900)])
 async def test_a_change_with_the_same_size_and_second(transfer, tmp_path, monkeypatch, compared_bytes, milliseconds):
     monkeypatch.setattr(precheck, "COMPARED_BYTES", compared_bytes)
-    new, old = create(tmp_path / "new", text="new"), create(tmp_path / "old", text="old")
+    new = create(tmp_path / "new", text="new")
+    old = create(tmp_path / "old", text="old")
     os.utime(old, (5.1, 5.1005))
     os.utime(new, (5, 5.0005 + milliseconds / 1000))
     assert (await transfer(new, old)).files == 1
@@ -209,7 +213,8 @@ def read_extended(top):
 
 @pytest.mark.parametrize(("name", "to"), [("/.", ""), ("/secret", "/app.conf")])
 async def test_acls_and_attributes_stay_as_with_cp(transfer, source, tmp_path, name, to):
-    ours, theirs = create_target(tmp_path / "ours"), create_target(tmp_path / "theirs")
+    ours = create_target(tmp_path / "ours")
+    theirs = create_target(tmp_path / "theirs")
     for top in (ours, theirs):
         os.setxattr(top / "app.conf", "system.posix_acl_access", ACL)
         os.setxattr(top / "shared", "system.posix_acl_default", ACL)
@@ -247,7 +252,8 @@ async def test_a_snapshot_of_hard_links_keeps_its_content(transfer, tmp_path, ha
 @pytest.mark.parametrize("direction", Direction)
 @pytest.mark.parametrize("names", ["a/d/x b/d/x", "a/d b/d", "a/ b/"])
 async def test_two_sources_with_one_name_are_refused(transfer, tmp_path, direction, names):
-    first, second = create(tmp_path / "a/d/x"), create(tmp_path / "b/d/x")
+    first = create(tmp_path / "a/d/x")
+    second = create(tmp_path / "b/d/x")
     sources = [f"{tmp_path}/{name}" for name in names.split()]
     result = await transfer(sources, f"{tmp_path}/out/", direction)
     assert f"{first} and {second} would get the same name" in result.error
@@ -257,7 +263,8 @@ async def test_two_sources_with_one_name_are_refused(transfer, tmp_path, directi
 @only_rsync
 @pytest.mark.parametrize("name", ["x.log", ".x.log"])
 async def test_two_matches_with_one_name_are_refused(transfer, tmp_path, name):
-    first, second = create(tmp_path / "a" / name), create(tmp_path / "b" / name)
+    first = create(tmp_path / "a" / name)
+    second = create(tmp_path / "b" / name)
     result = await transfer(f"{tmp_path}/*/*.log", tmp_path / "out", Direction.PULL)
     assert f"{first} and {second} would get the same name" in result.error
 

@@ -18,7 +18,8 @@ KEY, OTHER = (f"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI{name * 9} {name}@laptop\n"
 @pytest.fixture
 def check(tmp_path):
     """Push `files` (name: text and mode) from a folder of mode 775."""
-    home, source = tmp_path / "people" / "ann", tmp_path / "source"
+    home = tmp_path / "people" / "ann"
+    source = tmp_path / "source"
     for folder in (home / ".ssh", home / ".config", home / "site", source):
         folder.mkdir(parents=True)
     (home / ".ssh/authorized_keys").write_text(KEY)
@@ -145,7 +146,8 @@ async def test_files_that_logins_need(check, name, text, mode, destination, opti
     ],
 )
 def test_lockout_rules(path, owner, mode, text, reason):
-    passwd, settings = "bob:x:1000:1000::/home/bob:/bin/sh", "AuthorizedKeysFile /etc/ssh/keys/%u"
+    passwd = "bob:x:1000:1000::/home/bob:/bin/sh"
+    settings = "AuthorizedKeysFile /etc/ssh/keys/%u"
     logins = NodeLogins.parse(Account("root", "0", "/root"), ["root"], "22", passwd, settings)
     assert logins.depend_on(path)
     found = logins.explain_lockout(PushedFile(path, owner, mode, text), KEY)

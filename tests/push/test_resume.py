@@ -45,7 +45,8 @@ def through(wire: Wire, sshd: Sshd, folder: Path) -> tuple[Node, SshSettings]:
 
 
 async def test_a_link_cut_in_the_middle_and_back(server: Sshd, tmp_path: Path) -> None:
-    source, there = fill(tmp_path / "big", SIZE), tmp_path / "there"
+    source = fill(tmp_path / "big", SIZE)
+    there = tmp_path / "there"
     plan = TransferPlan((str(source),), f"{there}/", options=TransferOptions(timeout=3, wait=30))
     async with Wire(server.port, SIZE // 2) as wire:
         node, settings = through(wire, server, tmp_path)
@@ -64,7 +65,8 @@ async def test_a_link_cut_in_the_middle_and_back(server: Sshd, tmp_path: Path) -
 
 
 async def test_resuming_resends_at_most_one_block(server: Sshd, tmp_path: Path) -> None:
-    source, there = fill(tmp_path / "big", SIZE), tmp_path / "there"
+    source = fill(tmp_path / "big", SIZE)
+    there = tmp_path / "there"
     part = there / PARTIAL_DIRECTORY / "big"
     part.parent.mkdir(parents=True)
     part.write_bytes(source.read_bytes()[: SIZE // 2 + 12345])
@@ -77,7 +79,8 @@ async def test_resuming_resends_at_most_one_block(server: Sshd, tmp_path: Path) 
 
 @pytest.mark.parametrize("times", [1, 2])
 async def test_a_stop_keeps_what_has_arrived(server: Sshd, tmp_path: Path, times: int) -> None:
-    source, there = fill(tmp_path / "big", SIZE), tmp_path / "there"
+    source = fill(tmp_path / "big", SIZE)
+    there = tmp_path / "there"
     plan = TransferPlan((str(source),), f"{there}/", options=TransferOptions(rate=16 << 20, wait=30))
     stop = Stop()
 
@@ -113,7 +116,8 @@ async def test_the_run_timeout(server: Sshd, tmp_path: Path) -> None:
 
 
 async def test_a_server_that_dies_in_the_middle(fresh: Callable[..., Sshd], server: Sshd, tmp_path: Path) -> None:
-    source, mortal = fill(tmp_path / "big", SIZE), fresh()
+    source = fill(tmp_path / "big", SIZE)
+    mortal = fresh()
     plan = TransferPlan((str(source),), f"{tmp_path}/there/", options=TransferOptions(rate=8 << 20))
     dead = False
 

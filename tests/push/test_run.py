@@ -73,7 +73,9 @@ def put(path: str, content: bytes) -> None:
 async def test_unusual_names_survive_push_and_pull(server: Sshd, tmp_path: Path, sftp: SftpMode) -> None:
     from gridtui.ssh import Pool
 
-    here, there, back = tmp_path / "here", tmp_path / "the 'remote' \"side\"\n$x", tmp_path / "back"
+    here = tmp_path / "here"
+    there = tmp_path / "the 'remote' \"side\"\n$x"
+    back = tmp_path / "back"
     here.mkdir()
     for part in HOSTILE:
         os.mkdir(name(here, b"d" + part[:250]))
@@ -107,7 +109,8 @@ def test_any_names(server: Sshd, tmp_path_factory: pytest.TempPathFactory, parts
 
 
 async def test_sparse_files_and_hard_links(server: Sshd, tmp_path: Path) -> None:
-    here, there = tmp_path / "here", tmp_path / "there"
+    here = tmp_path / "here"
+    there = tmp_path / "there"
     here.mkdir()
     with (here / "holes").open("wb") as stream:
         stream.truncate(200 << 20)
@@ -126,7 +129,8 @@ async def test_sparse_files_and_hard_links(server: Sshd, tmp_path: Path) -> None
 
 @pytest.mark.timeout(120)
 async def test_ten_thousand_files(server: Sshd, tmp_path: Path) -> None:
-    here, there = tmp_path / "here", tmp_path / "there"
+    here = tmp_path / "here"
+    there = tmp_path / "there"
     for folder in range(100):
         (here / str(folder)).mkdir(parents=True)
         for number in range(100):
@@ -139,7 +143,8 @@ async def test_ten_thousand_files(server: Sshd, tmp_path: Path) -> None:
 
 
 async def test_a_delta_is_small(server: Sshd, tmp_path: Path) -> None:
-    here, there = fill(tmp_path / "big", 8 << 20), tmp_path / "there"
+    here = fill(tmp_path / "big", 8 << 20)
+    there = tmp_path / "there"
     assert (await push(server, here, f"{there}/")).literal == 8 << 20
     with here.open("r+b") as stream:
         stream.seek(4 << 20)
@@ -360,7 +365,9 @@ async def test_a_rate_for_all(server: Sshd, tmp_path: Path) -> None:
     ],
 )
 async def test_the_destination_keeps_its_mode_and_all_else_is_as_with_rsync(server, tmp_path, sftp, options):
-    source, ours, theirs = tmp_path / "source", tmp_path / "ours", tmp_path / "theirs"
+    source = tmp_path / "source"
+    ours = tmp_path / "ours"
+    theirs = tmp_path / "theirs"
     for path in ("source/private/key", "source/private/a.log", "source/#new\nline", "source/other", "source/swap"):
         fill(tmp_path / path, 10)
     (source / ".gitignore").write_text("*.log\n")
@@ -396,7 +403,8 @@ async def test_the_destination_keeps_its_mode_and_all_else_is_as_with_rsync(serv
     ],
 )
 async def test_aes_is_preferred_if_both_ends_have_it(fresh, tmp_path, monkeypatch, here, there, chosen, cipher):
-    server, cpuinfo = fresh("LogLevel DEBUG1"), tmp_path / "cpuinfo"
+    server = fresh("LogLevel DEBUG1")
+    cpuinfo = tmp_path / "cpuinfo"
     cpuinfo.write_text(f"Features\t: fp asimd evtstrm {'aes ' * there}crc32 cpuid\n")
     script = precheck._load_script().replace("/proc/cpuinfo", str(cpuinfo))
     monkeypatch.setattr(precheck, "_load_script", lambda: script)

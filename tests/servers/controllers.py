@@ -52,7 +52,8 @@ STORAGE_FAULTS = ("full", "out of inodes", "read-only", "not a directory")
 
 class Controller:
     def __init__(self, site, stack):
-        self.site, self.http = site, site.http
+        self.site = site
+        self.http = site.http
         self.monitor = None
         self.fault = None
         folder = site.program.folder

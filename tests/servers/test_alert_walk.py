@@ -27,7 +27,8 @@ CONFIRMING_RUNS = 2
 
 class Walk:
     def __init__(self, controller, rng):
-        self.controller, self.rng = controller, rng
+        self.controller = controller
+        self.rng = rng
         self.down = set()
         self.forgettable = set()
         """Nodes whose outage may have been lost with the state, so that nobody knows that a recovery is due."""

@@ -139,7 +139,8 @@ async def test_an_agent_that_requests_more_than_it_may(grid, tmp_path):
             ("web1", ["exec", "push", "jobs"]),
             ("web2", ["exec"]),
         ]
-        touch, copy = {"command": f"touch {lab}/made"}, {"where": "web1", "destination": f"{lab}/made"}
+        touch = {"command": f"touch {lab}/made"}
+        copy = {"where": "web1", "destination": f"{lab}/made"}
         for tool, arguments, expected in [
             ("exec", {"where": "@*", **touch}, "cannot use exec on here: allowed only on web[1-2]"),
             ("exec", {"where": "cpus>0", **touch}, "cannot use exec on here"),

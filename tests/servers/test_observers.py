@@ -32,10 +32,14 @@ class NodeModel:
     """What the manual promises for one node."""
 
     def __init__(self):
-        self.faults, self.confirmed = set(), set()
+        self.faults = set()
+        self.confirmed = set()
         self.doubted = set()  # the last observation contradicted `confirmed`
-        self.mute, self.acknowledged = "", set()
-        self.boot, self.noticed_boots, self.silenced_boots = 0, set(), set()
+        self.mute = ""
+        self.acknowledged = set()
+        self.boot = 0
+        self.noticed_boots = set()
+        self.silenced_boots = set()
         self.announced = {"mail": set(), "phone": set()}
         self.reported_boots = {"mail": {0}, "phone": {0}}
         self.messages = {"mail": Counter(), "phone": Counter()}
@@ -54,7 +58,8 @@ class NodeModel:
             self.silenced_boots.add(self.boot)
 
     def set_mute(self, kind):
-        self.mute, self.silenced_boots = kind, set()
+        self.mute = kind
+        self.silenced_boots = set()
         self.acknowledged = set(self.visible) if kind == "ack" else set()
 
     def observe(self):
@@ -73,7 +78,8 @@ class NodeModel:
             self.noticed_boots.add(self.boot)
 
     def announce(self, channel):
-        announced, messages = self.announced[channel], self.messages[channel]
+        announced = self.announced[channel]
+        messages = self.messages[channel]
         if self.mute in ("", "ack"):
             new = self.verdict - self.doubted - self.acknowledged - announced
             messages.update(f"+{rule}" for rule in new)
@@ -104,13 +110,17 @@ def find_rule(text):
 
 class Observers:
     def __init__(self, site, rng):  # noqa: F811
-        self.site, self.rng, self.monitors = site, rng, {}
+        self.site = site
+        self.rng = rng
+        self.monitors = {}
         self.models = {name: NodeModel() for name in site.names}
         self.mail = {name: Counter() for name in site.names}
         self.starts = {}
 
     def toggle_fault(self, name):
-        model, rule, machine = self.models[name], self.rng.choice(list(WORDS)), self.site.hosts[name].machine
+        model = self.models[name]
+        rule = self.rng.choice(list(WORDS))
+        machine = self.site.hosts[name].machine
         if rule in model.acknowledged:  # when an acknowledgement ends by itself is tested elsewhere
             return self.toggle_mute(name)
         model.faults ^= {rule}
@@ -150,7 +160,8 @@ class Observers:
             process.wait()
             return
         ours, theirs = pty.openpty()
-        streams, seen = dict.fromkeys(("stdin", "stdout", "stderr"), theirs), bytearray()
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), theirs)
+        seen = bytearray()
         self.monitors[words] = subprocess.Popen(
             [sys.executable, "-c", HURRIED, *words], env=self.site.program.env, **streams
         )
@@ -185,7 +196,8 @@ class Observers:
     def check_by_cron(self, _):
         report = self.check("--changed")
         for node in report["nodes"]:
-            model, mail = self.models[node["name"]], self.mail[node["name"]]
+            model = self.models[node["name"]]
+            mail = self.mail[node["name"]]
             assert {reason["rule"] for reason in node["reasons"] if not reason["soft"]} == model.verdict
             model.announce("mail")
             model.announce("phone")

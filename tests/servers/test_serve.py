@@ -46,7 +46,9 @@ class Served:
             self.running.so_far,
             timeout=90,
         )
-        self.url, self.origin, self.token = found[0].strip(), found[1], found[2]
+        self.url = found[0].strip()
+        self.origin = found[1]
+        self.token = found[2]
 
     def dashboards(self) -> list[int]:
         tasks = Path(f"/proc/{self.running.pid}/task")
@@ -81,7 +83,8 @@ def program(tmp_path: Path) -> Iterator[Program]:
 
 @pytest.fixture(scope="module")
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chrome]:
-    browser, driver = need("chromium"), need("chromedriver")
+    browser = need("chromium")
+    driver = need("chromedriver")
     options = ChromeOptions()
     options.binary_location = browser
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
@@ -102,7 +105,8 @@ def tab(chromium: Chrome, program: Program) -> Iterator[Tab]:
 
 @pytest.mark.invariant
 def test_a_read_only_browser(program: Program, tab: Tab) -> None:
-    served, driver = Served(program), tab.driver
+    served = Served(program)
+    driver = tab.driver
     driver.get(served.origin)
     assert "missing or invalid token" in driver.page_source
     assert served.dashboards() == []

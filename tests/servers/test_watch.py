@@ -36,7 +36,9 @@ class Site:
     """Simulated nodes in a thread of this process, so that a test can count their connections and switch them off."""
 
     def __init__(self, program, http, stack):
-        self.program, self.http, self._stack = program, http, stack
+        self.program = program
+        self.http = http
+        self._stack = stack
         self._loop = asyncio.new_event_loop()
         thread = threading.Thread(target=self._loop.run_forever)
         thread.start()
@@ -116,7 +118,8 @@ def test_check_gives_the_same_result_with_the_monitor(site):
         assert not answered
         assert outline(site.ask("--json", *words)) == outline(direct)
     for form in ("text", "nagios"):
-        ours, direct = site.ask("--format", form), site.check("--format", form, "--direct")[0]
+        ours = site.ask("--format", form)
+        direct = site.check("--format", form, "--direct")[0]
         assert ours.stdout.split(" (")[0] == direct.stdout.split(" (")[0]
         assert "3 of 32 nodes down (9.38 %)" in ours.stdout
         assert "--host-keys accept-new check" in ours.stdout
@@ -209,7 +212,9 @@ def test_300_nodes_failing_at_once_cause_one_message(site):
 
 def test_cron_notifies_and_sends_heartbeats(site):
     site.start_nodes(3)
-    http, run, name = site.http, site.program.run, site.names[0]
+    http = site.http
+    run = site.program.run
+    name = site.names[0]
     assert "UNKNOWN: no notification service is configured; add an Apprise URL to" in run("check", "--notify").stdout
     site.services.write_text(f"{http.url}\n{http.heartbeats}")
     site.switch([name], False)
@@ -252,7 +257,8 @@ def test_jobs_notify_once(site):
 async def test_a_fleet_uses_the_monitor_and_continues_without_it(site, monkeypatch):
 
     site.start_nodes(4)
-    monitor, first = site.watch(), site.names[0]
+    monitor = site.watch()
+    first = site.names[0]
     monkeypatch.setenv("XDG_STATE_HOME", str(site.program.state))
     monkeypatch.setenv("GRIDTUI_CONFIG", str(site.settings))
     await asyncio.to_thread(site.ask)
@@ -376,7 +382,8 @@ async def test_a_monitor_repeats_a_rejected_login_after_a_pause(tmp_path, monkey
         identity = simulation.folder.identity
         key = identity.read_bytes()
         identity.write_bytes(asyncssh.generate_private_key("ssh-ed25519").export_private_key())
-        fleet, stop = Fleet.open(simulation.folder.inventory), asyncio.Future()
+        fleet = Fleet.open(simulation.folder.inventory)
+        stop = asyncio.Future()
         watch = server.WatchServer(fleet, None, lambda text: None)
         running = asyncio.create_task(watch.run(stop))
         try:

@@ -26,7 +26,8 @@ async def test_a_repair_counts_at_once_and_the_age_of_the_rest_is_named(tmp_path
     monkeypatch.setattr(loop, "_PATH", f"{tmp_path}:{os.defpath}")
     (inventory := tmp_path / "inventory.yaml").write_text("all: {hosts: {here: {ansible_connection: local}}}")
     settings = Settings(thresholds=CALM | {"users": "20/"}, intervals=Intervals(fast=0.5, slow=3600))
-    fleet, stop = Fleet.open(inventory, settings), asyncio.Future()
+    fleet = Fleet.open(inventory, settings)
+    stop = asyncio.Future()
     watch = server.WatchServer(fleet, None, lambda text: None)
     running = asyncio.create_task(watch.run(stop))
     options = {"damp": False, "is_unattended": False, "max_runtime": 30, "all_metrics": False}

@@ -11,7 +11,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
 def test_watch_and_cron_continue_at_the_default_place(site):  # noqa: F811
     site.start_nodes(2)
-    program, default = site.program, site.settings.with_name("inventory.yaml")
+    program = site.program
+    default = site.settings.with_name("inventory.yaml")
     program.run("check")
     recording = program.run("history", "about", "--json").json["file"]
     running = site.watch()

@@ -63,7 +63,8 @@ def test_other_programs_have_a_repeatable_duration() -> None:
 
 
 def test_a_spool_ends_freezes_and_loses() -> None:
-    spool, reported = Spool(), []
+    spool = Spool()
+    reported = []
     spool.listeners.add(lambda one: reported.append((one.key[-1], one.state, one.cause)))
     for key, seconds, wall in (("a", 10, None), ("b", 10, 4), ("c", 99, None), ("d", 99, None)):
         spool.start(SimAttempt(key, SimOutcome(seconds, 0, b""), 2.0, "plain", NOW, wall))
@@ -105,7 +106,8 @@ def test_whatever_comes_in_nothing_breaks(pieces: list[bytes], joint: bytes) -> 
 
 def test_a_start_that_is_repeated_starts_nothing() -> None:
     machine = Machine(generate_population(1)[0], 0, NOW)
-    first, second = channel(machine), channel(machine)
+    first = channel(machine)
+    second = channel(machine)
     first.feed(b"0 text aa 1\n=sleep 5\n")
     replies = first.feed(f"x export 'GRIDTUI_CPUS=2'\n2 start {KEY} 0 aa 0 0 - 10 1 0 plain -\n".encode())
     assert replies.decode() == f"@{NONCE} 2 {KEY} running took=0 level=plain\n@{NONCE} 2 .\n"
@@ -120,7 +122,9 @@ def test_a_start_that_is_repeated_starts_nothing() -> None:
 def test_jobs_make_a_machine_busy_and_counters_never_run_backwards() -> None:
     machine = Machine(generate_population(3, calm=True)[2], 0, NOW)
     machine.spool.start(SimAttempt(KEY, SimOutcome(120, 0, b""), 16.0, "plain", NOW))
-    idle, busy, last = Machine(generate_population(3, calm=True)[2], 0, NOW), [], 0.0
+    idle = Machine(generate_population(3, calm=True)[2], 0, NOW)
+    busy = []
+    last = 0.0
     for second in range(1, 240, 3):
         machine.advance(NOW + second)
         idle.advance(NOW + second)

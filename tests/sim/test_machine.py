@@ -64,7 +64,8 @@ def test_counters_never_run_backwards(role: str, faulty: bool, steps: list[float
 def test_ticks_match_activity() -> None:
     machine = Machine(PROFILES["render"], 3, NOW)
     first = figures(proc.stat(machine))
-    area, slices = 0.0, 200
+    area = 0.0
+    slices = 200
     for index in range(slices):
         machine.advance(NOW + (index + 0.5) * 10 / slices)
         area += machine.cpu * 10 / slices
@@ -86,7 +87,8 @@ def test_load_follows_activity_and_heat_follows_load() -> None:
         seen.append((machine.cpu, machine.load1 / machine.profile.hardware.cpus, machine.temperature))
     mean = sum(cpu for cpu, _, _ in seen) / len(seen)
     assert sum(load for _, load, _ in seen) / len(seen) == pytest.approx(mean, rel=0.3)
-    busiest, idlest = max(seen)[0], min(seen)[0]
+    busiest = max(seen)[0]
+    idlest = min(seen)[0]
     assert busiest - idlest > 0.05, "it changes"
     assert max(heat for *_, heat in seen) - min(heat for *_, heat in seen) > 1
     assert all(30 < heat < 95 for *_, heat in seen)
@@ -94,7 +96,8 @@ def test_load_follows_activity_and_heat_follows_load() -> None:
 
 def test_a_boot_starts_afresh() -> None:
     machine = Machine(PROFILES["web"], 1, NOW)
-    old, total = machine.boot_id, machine.cpu_seconds
+    old = machine.boot_id
+    total = machine.cpu_seconds
     machine.boot(NOW + 5)
     machine.advance(NOW + 7)
     assert machine.boot_id != old

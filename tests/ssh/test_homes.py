@@ -25,7 +25,8 @@ def site(tmp_path, monkeypatch):
 
 async def log_in(hangs, source="nas:/home"):
     """Return whether a new process, as from cron, tries the login."""
-    known, is_tried = homes.NetworkHomes(), False
+    known = homes.NetworkHomes()
+    is_tried = False
     with suppress(LoginTimeout):
         await known.check_pause("a@n1")
         async with known.explain("a@n1", may_ask=True):
@@ -48,7 +49,8 @@ async def log_in(hangs, source="nas:/home"):
 )
 async def test_hanging_logins_become_rare(site, source, is_silent, minutes):
     await log_in(hangs=False, source=source)
-    site.is_silent, tried = is_silent, []
+    site.is_silent = is_silent
+    tried = []
     for minute in range(40):
         tried += [minute] * await log_in(hangs=True)
         site.now += 60

@@ -273,7 +273,8 @@ async def test_an_encrypted_key_in_the_agent_needs_no_passphrase(
 async def test_user_certificates(
     make_sshd: MakeSshd, agent: Agent, home: Path, tmp_path: Path, where: str, kind: str
 ) -> None:
-    authority, key = keygen(tmp_path / "authority"), keygen(tmp_path / "key", kind)
+    authority = keygen(tmp_path / "authority")
+    key = keygen(tmp_path / "key", kind)
     sshd = make_sshd(options=[f"TrustedUserCAKeys {authority}.pub"])
     certificate = certify(authority, key, "-n", sshd.user)
     config = f"IdentityFile {key}\n"

@@ -95,7 +95,8 @@ async def test_outputs_that_the_login_shell_joins_have_one_mark(make_sshd: MakeS
 )
 async def test_inputs_outputs_and_files(make_sshd: MakeSshd, tmp_path: Path, shell: str, noise: str) -> None:
     sshd = make_sshd(options=[f'ForceCommand {noise}exec {shell} -c "$SSH_ORIGINAL_COMMAND"'])
-    node, settings = sshd.node("n"), sshd.settings()
+    node = sshd.node("n")
+    settings = sshd.settings()
     source = tmp_path / "it's !a"
     source.write_bytes(bytes(range(256)) * 20_000)
     work = tmp_path / "home !work's" / "work"

@@ -268,7 +268,8 @@ async def test_a_hostile_banner_harms_nothing(make_sshd: MakeSshd, tmp_path: Pat
 
 
 async def test_nodes_behind_a_jump_host_share_its_connection(make_sshd: MakeSshd) -> None:
-    bastion, inner = make_sshd(), make_sshd()
+    bastion = make_sshd()
+    inner = make_sshd()
     both = bastion.known_hosts.read_text() + inner.known_hosts.read_text()
     inner.known_hosts.write_text(both)
     spec = f"{bastion.user}@127.0.0.1:{bastion.port}"
@@ -308,7 +309,8 @@ async def test_encrypted_jump_hosts_have_separate_connections(make_sshd: MakeSsh
 async def test_different_known_hosts_do_not_share_a_jump_host(make_sshd: MakeSshd, home: Path, tmp_path: Path) -> None:
     keygen_once(home)
     bastion, inner = (make_sshd(identity=home / ".ssh" / "id_ed25519") for _ in range(2))
-    both, one = tmp_path / "both", tmp_path / "one"
+    both = tmp_path / "both"
+    one = tmp_path / "one"
     both.write_text(bastion.known_hosts.read_text() + inner.known_hosts.read_text())
     one.write_text(inner.known_hosts.read_text())
     jump = {"proxyjump": f"127.0.0.1:{bastion.port}"}

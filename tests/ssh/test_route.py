@@ -119,7 +119,8 @@ def test_inventory_overrides_ssh_config(node: Node, expected: Endpoint, config: 
 
 def test_the_file_that_the_inventory_names_is_the_one_that_is_read(home: Path, tmp_path: Path) -> None:
     (home / ".ssh" / "config").write_text("Host n\n Port 2201\n")
-    named, ours = tmp_path / "named", tmp_path / "ours"
+    named = tmp_path / "named"
+    ours = tmp_path / "ours"
     named.write_text("Host n\n Port 2202\n")
     ours.write_text("Host n\n Port 2203\n")
     node = Node("n", "n", ssh_options={"config": str(named)})
@@ -343,7 +344,8 @@ def test_unusable_argument_is_a_resolve_error(value: str) -> None:
 
 
 def test_result_is_not_cached_if_files_changed(home: Path) -> None:
-    file, node = home / ".ssh" / "config", Node("n", "n")
+    file = home / ".ssh" / "config"
+    node = Node("n", "n")
     before, after = (f"Host *\n ConnectTimeout {random.randrange(10**6, 10**9)}\n" for _ in range(2))
     file.write_text(before)
     question = ssh_config.build_query(node, SshSettings(), fresh=True)

@@ -148,7 +148,8 @@ def test_a_python_without_memfd_create(tmp_path, monkeypatch):
 
 
 def test_keywords_in_any_case_and_missing_ones(tmp_path, monkeypatch):
-    fake, real = tmp_path / "ssh", shutil.which("ssh")
+    fake = tmp_path / "ssh"
+    real = shutil.which("ssh")
     expected = query_options("a", ["-F", "none", "-l", "Alice"])
     fake.touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")

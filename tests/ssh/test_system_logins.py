@@ -31,7 +31,8 @@ GRACE_TIME = 5
 
 class Prompt:
     def __init__(self, answer):
-        self.answer, self.questions = answer, []
+        self.answer = answer
+        self.questions = []
 
     async def __call__(self, question):
         self.questions.append(question)
@@ -41,7 +42,8 @@ class Prompt:
 @pytest.fixture
 async def passwords(tmp_path):
     """A server that accepts the password `right`. Yields its settings, two logins and the passwords that it got."""
-    tried, connections = [], []
+    tried = []
+    connections = []
 
     class Server(asyncssh.SSHServer):
         def connection_made(self, conn):
@@ -105,7 +107,8 @@ async def test_an_answer_after_the_server_has_given_up_is_not_lost(passwords, mo
 
 async def test_a_question_of_another_process_holds_up_the_login_visibly(passwords):
     settings, (node, _), tried = passwords
-    answer, notes = asyncio.Future(), []
+    answer = asyncio.Future()
+    notes = []
     second = Pool(settings, ask := Prompt("right"), note=lambda node, text: notes.append(text))
     async with Pool(settings, lambda question: answer) as first, second:
         logins = [asyncio.create_task(first.connect(node))]
@@ -148,7 +151,8 @@ async def test_ssh_config_also_forbids_questions_with_a_security_key(
     make_sshd, tmp_path, monkeypatch, option, passphrase, asked
 ):
     monkeypatch.setattr(keys, "sk_available", False)
-    key, path = _SKEd25519Key(b"x" * 32, "ssh:", 1, b"handle"), tmp_path / "sk"
+    key = _SKEd25519Key(b"x" * 32, "ssh:", 1, b"handle")
+    path = tmp_path / "sk"
     path.touch(0o600)
     key.write_private_key(path, passphrase=passphrase)
     key.write_public_key(f"{path}.pub")
@@ -212,7 +216,8 @@ async def test_nodes_and_ports_are_reached_through_a_master(make_sshd, tmp_path)
 
 @pytest.mark.parametrize("kind", ["ed25519", "rsa", "ecdsa"])
 async def test_one_passphrase_serves_pools_and_the_systems_ssh(make_sshd, tmp_path, kind):
-    sshd, ask = make_sshd(identity=keygen(tmp_path / "locked", kind, "phrase")), Prompt("phrase")
+    sshd = make_sshd(identity=keygen(tmp_path / "locked", kind, "phrase"))
+    ask = Prompt("phrase")
     async with ControlMasters(sshd.settings(), ask) as masters:
         assert (await (await masters.open(sshd.node())).run("echo in", timeout=10))[1] == b"in\n"
     async with Pool(sshd.settings(), ask) as pool:
@@ -221,7 +226,8 @@ async def test_one_passphrase_serves_pools_and_the_systems_ssh(make_sshd, tmp_pa
 
 
 async def test_the_lent_keys_join_those_of_the_users_agent(tmp_path, agent):
-    theirs, ask = agent, Prompt("")
+    theirs = agent
+    ask = Prompt("")
     theirs.add(keygen(tmp_path / "theirs"))
     get_unlocked(ask)[b""] = asyncssh.generate_private_key("ssh-ed25519")
     async with serve(ask, str(theirs.socket)) as path, asyncssh.connect_agent(path) as client:

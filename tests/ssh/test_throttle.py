@@ -20,13 +20,15 @@ async def hold(turns: SlotLimiter, gauge: list[int]) -> None:
 
 
 async def test_slots_are_bounded_and_all_waiters_served() -> None:
-    turns, gauge = SlotLimiter(3), list[int]()
+    turns = SlotLimiter(3)
+    gauge = list[int]()
     await asyncio.gather(*(hold(turns, gauge) for _ in range(50)))
     assert (len(gauge), max(gauge), turns.taken) == (50, 3, 0)
 
 
 async def test_cancelled_waiter_passes_its_slot_on() -> None:
-    turns, gauge = SlotLimiter(1), list[int]()
+    turns = SlotLimiter(1)
+    gauge = list[int]()
     async with turns.acquire():
         first, second = (asyncio.create_task(hold(turns, gauge)) for _ in range(2))
         await asyncio.sleep(0)
@@ -36,7 +38,8 @@ async def test_cancelled_waiter_passes_its_slot_on() -> None:
 
 
 async def test_lowered_limit_applies_to_waiters() -> None:
-    turns, gauge = SlotLimiter(4), list[int]()
+    turns = SlotLimiter(4)
+    gauge = list[int]()
     async with turns.acquire(), turns.acquire():
         turns.limit = 1
         waiting = [asyncio.create_task(hold(turns, gauge)) for _ in range(5)]
@@ -48,7 +51,8 @@ async def test_lowered_limit_applies_to_waiters() -> None:
 
 async def test_busy_address_does_not_block_others() -> None:
     gate = LoginThrottle(4, 2)
-    busy, free = ("bastion", 22), ("node", 22)
+    busy = ("bastion", 22)
+    free = ("node", 22)
     release = asyncio.Event()
 
     async def at(address: tuple[str, int]) -> None:
@@ -88,7 +92,8 @@ async def test_hung_logins_release_their_slots() -> None:
 
 
 async def test_low_priority_waiters_come_last() -> None:
-    turns, done = SlotLimiter(1), list[int]()
+    turns = SlotLimiter(1)
+    done = list[int]()
 
     async def one(number: int) -> None:
         async with turns.acquire(last=number < 10):
@@ -105,7 +110,8 @@ async def test_low_priority_waiters_come_last() -> None:
 async def test_waiting_times_are_fair() -> None:
     """Servers disconnect clients that take too long to log in."""
     random.seed(1)
-    turns, places = SlotLimiter(1), dict[int, int]()
+    turns = SlotLimiter(1)
+    places = dict[int, int]()
 
     async def one(number: int) -> None:
         async with turns.acquire():
@@ -121,7 +127,8 @@ async def test_waiting_times_are_fair() -> None:
 
 async def test_dead_servers_delay_others_only_briefly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gridtui.ssh.throttle.CONNECT_SLOT_SECONDS", 0.01)
-    gate, away = LoginThrottle(4, 4), asyncio.Event()
+    gate = LoginThrottle(4, 4)
+    away = asyncio.Event()
     held = [asyncio.create_task(_knock(gate, away)) for _ in range(1000)]
     async with asyncio.timeout(20), gate.connect_slot():
         pass
@@ -135,7 +142,8 @@ async def _knock(gate: LoginThrottle, gone: asyncio.Event) -> None:
 
 
 async def test_dropped_connections_lower_the_limit() -> None:
-    gate, address = LoginThrottle(16, 4), ("node", 22)
+    gate = LoginThrottle(16, 4)
+    address = ("node", 22)
     place = gate.for_address(address)
     async with place.acquire():
         assert not gate.record_drop(address), "alone, it was not our crowd"

@@ -420,7 +420,8 @@ async def _failures(app: Dashboard, pilot: Pilot[int]) -> None:
 
 
 async def _play(app: Dashboard, pilot: Pilot[int], dry: bool = False) -> None:
-    run, fleet = app.navigator.playbook_screen, app.context.fleet
+    run = app.navigator.playbook_screen
+    fleet = app.context.fleet
     assert isinstance(fleet, FakeFleet)
     await until(pilot, lambda: fleet.played and run.run_state.tasks and not (run.running and dry))
     assert run.operation is not None
@@ -478,7 +479,8 @@ async def _job(app: Dashboard, pilot: Pilot[int]) -> None:
     await _array(app, pilot)
     await pilot.press("enter")
     await until(pilot, lambda: isinstance(app.screen, JobScreen) and app.screen.selected_job())
-    screen, lines = app.screen, app.screen.query_one(OutputLines)
+    screen = app.screen
+    lines = app.screen.query_one(OutputLines)
     assert isinstance(screen, JobScreen)
     await until(
         pilot,

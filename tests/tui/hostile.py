@@ -97,7 +97,8 @@ def hostile_fleet() -> FakeFleet:
     fleet = FakeFleet(8, nodes, settings=Settings(guard=GuardSettings(confirm_above=1000)))
     fleet.advance(20)
     for number, (name, fake) in enumerate(fleet.fakes.items()):
-        text, other = texts[number % len(texts)], texts[(number + 7) % len(texts)]
+        text = texts[number % len(texts)]
+        other = texts[(number + 7) % len(texts)]
         assert fake.sample is not None
         assert fake.facts is not None
         fake.sample = _sample(fake.sample, text, other)

@@ -449,7 +449,8 @@ async def test_completions_do_not_cover_the_filter_box() -> None:
         await wait_for_start(app, pilot)
         await pilot.press("slash", "s")
         await until(pilot, lambda: app.screen.query_one(Candidates).region.height > 1)
-        box, candidates = app.screen.query_one("#filter"), app.screen.query_one(Candidates)
+        box = app.screen.query_one("#filter")
+        candidates = app.screen.query_one(Candidates)
         await until(pilot, lambda: candidates.region.bottom == box.region.y)
 
 

@@ -145,7 +145,8 @@ async def commands_help_and_activity(app: Dashboard, pilot: Pilot[int], fleet: F
         await until(pilot, lambda: not isinstance(app.focused, Input))
     screen = app.screen
     assert isinstance(screen, Page)
-    focused, within = app.focused, screen.subview
+    focused = app.focused
+    within = screen.subview
     for theme in ("nord", "gruvbox"):
         # Esc leaves the line, and nothing else.
         await pilot.press("colon", "q")

@@ -75,7 +75,8 @@ async def test_events_of_unknown_nodes() -> None:
     async with app.run_test(size=(120, 40)) as pilot:
         await wait_for_start(app, pilot)
         stranger = Node("stranger", "198.18.99.1")
-        reach, verdict = Reach(fleet.now), Verdict("stranger", State.OK, fleet.now)
+        reach = Reach(fleet.now)
+        verdict = Verdict("stranger", State.OK, fleet.now)
         status = Status(stranger, reach, RoundTrips(PingMethod.ICMP), verdict)
         fleet.emit(StatusUpdated("stranger", status))
         fleet.note("stranger", "was renamed", alarm=True)

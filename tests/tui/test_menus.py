@@ -90,7 +90,8 @@ async def test_the_key_bar_lists_only_keys_that_work():
 @pytest.mark.quick
 async def test_a_form_completes_and_keeps_its_text_after_an_error(tmp_path):
     (tmp_path / "some directory").mkdir()
-    app, answers = StyledHost(), []
+    app = StyledHost()
+    answers = []
 
     async def submit(values):
         if values["level"] == "low":

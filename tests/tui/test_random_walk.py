@@ -22,7 +22,8 @@ from .hostile import lines
 from .screens import list_idle_fields, screen_text, type_text, until
 from .spy import record_changes
 
-SEED, STEPS = os.environ.get("WALK_SEED", "0"), int(os.environ.get("WALK_STEPS", "40"))
+SEED = os.environ.get("WALK_SEED", "0")
+STEPS = int(os.environ.get("WALK_STEPS", "40"))
 KEYS = sorted({key for action in REGISTRY for key in action.key.split(",")} - {"ctrl+z"})
 SIZES = ((80, 24), (120, 35), (200, 60), (60, 16), (40, 9), (20, 5), (1, 1))
 TEXTS = ("exec systemctl", "yum -y update", "nvidia-smi", "ls -R /srv; exit", "rsync -ay a b", "yes", "By Ray")
@@ -90,7 +91,9 @@ async def test_walk(scene, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setattr(Shells, "_begin", lambda *_, **__: None)  # they need a terminal
-    rng, fleet, steps = random.Random(f"{SEED} {scene}"), gallery_fleet(), []
+    rng = random.Random(f"{SEED} {scene}")
+    fleet = gallery_fleet()
+    steps = []
     app = gallery_app(fleet)
     try:
         async with app.run_test(size=SIZES[1], notifications=True) as pilot:

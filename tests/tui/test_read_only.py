@@ -86,7 +86,8 @@ async def test_enter_below_a_dry_run_is_the_key_that_runs_it() -> None:
     async with app.run_test(size=(120, 40)) as pilot:
         await open_scene(app, pilot, "dry-run")
         read_only(fleet)
-        called, screen = record_changes(fleet), app.screen
+        called = record_changes(fleet)
+        screen = app.screen
         app.set_focus(screen.query_one(OutputLines))
         await pilot.press("enter")
         await until(pilot, lambda: any("read-only" in words for words in notifications(app)))

@@ -83,7 +83,8 @@ async def test_a_board_opened_live_shows_recorded_values(fleet: FakeFleet) -> No
         await pilot.press("3")
         await until(pilot, lambda: app.screen.query(LatencyBoard))
         await opened(app, pilot)
-        board, name = app.screen.query_one(LatencyBoard), next(iter(fleet.nodes))
+        board = app.screen.query_one(LatencyBoard)
+        name = next(iter(fleet.nodes))
         assert max(fleet.history(name, "rtt")) < 0.5
         await until(pilot, lambda: board._timeline.track(name, "rtt").summarise()[0] == pytest.approx(1, rel=0.05))
 
@@ -145,7 +146,8 @@ async def test_playback_skips_gaps_and_stops_at_the_end(fleet: FakeFleet) -> Non
         replay = await opened(app, pilot)
         app.history.seek(START - 1230)
         await settled(app, pilot)
-        app.history._speed, app.history._playing = 60.0, True
+        app.history._speed = 60.0
+        app.history._playing = True
         for _ in range(3):
             app.history._tick()
             await settled(app, pilot)
@@ -313,10 +315,8 @@ async def test_mutes_are_replayed(tmp_path: Path) -> None:
     name = next(iter(fleet.nodes))
     tape = RecordingWriter(tmp_path / "a.db", HistorySettings())
     tape.begin(fleet.nodes.values(), START - 600)
-    well, mute = (
-        Verdict(name, State.OK, START - 600),
-        Mute(MuteKind.SILENCED, name, START - 300, START, "ada", "new fans"),
-    )
+    well = Verdict(name, State.OK, START - 600)
+    mute = Mute(MuteKind.SILENCED, name, START - 300, START, "ada", "new fans")
     said = VerdictChanged(START - 300, name, well, replace(well, mute=mute))
     states = [(START - 600, one, (replace(well, node=one), Reach(START - 600))) for one in fleet.nodes]
     tape.add(WriteBatch(states=states, events=[(said, Reach(START - 300))], until=START))

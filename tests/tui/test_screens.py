@@ -42,7 +42,8 @@ async def test_all_nodes_are_listed_before_the_fleet_starts(late: bool) -> None:
     fleet = FakeFleet(5)
     app = make_dashboard(fleet)
     seen_first: list[tuple[bool, list[str]]] = []
-    original, set_timer = fleet.start, app.set_timer
+    original = fleet.start
+    set_timer = app.set_timer
 
     async def start() -> None:
         seen_first.append((fleet.started, table(app).names))

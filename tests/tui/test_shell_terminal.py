@@ -183,7 +183,8 @@ def test_a_disconnected_terminal_terminates_both(sshd: Sshd, tmp_path: Path) -> 
     go_to(terminal, "one")
     terminal.keys("s")
     terminal.wait_for("gridtui: shell on one", "there$", gone="filter one")
-    dashboard, shell = terminal.pid, ssh_of(terminal)
+    dashboard = terminal.pid
+    shell = ssh_of(terminal)
     terminal.close()
     waiting.until(
         lambda: not any(Path(f"/proc/{pid}/cmdline").exists() for pid in (dashboard, shell)),

@@ -89,7 +89,8 @@ async def test_a_field_closes_when_a_click_moves_the_focus(scene, key):
 
 
 async def test_the_plan_of_an_upgrade_waits_for_the_command_line(monkeypatch):
-    may_plan, plan = asyncio.Event(), Updater.plan
+    may_plan = asyncio.Event()
+    plan = Updater.plan
 
     async def plan_slowly(*arguments, **options):
         await may_plan.wait()

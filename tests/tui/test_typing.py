@@ -92,7 +92,8 @@ def selected(shown: str) -> str:
 def test_keys_are_for_the_selected_node_while_the_table_reorders(terminal: Terminal) -> None:
     terminal.keys("j", "j", "j")
     time.sleep(0.5)
-    begun, moved = selected(terminal.screen()), set()
+    begun = selected(terminal.screen())
+    moved = set()
     for key, words in [
         ("Enter", r"[●✖] {}  198"),
         ("x", "{} ❯"),

@@ -94,11 +94,13 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
     for alert in (*grouped.active, *grouped.muted):
         verdict = alert.verdict
         for reason in alert.reasons or [Reason("", verdict.state, "no data", alert.since)]:
-            label, text = reason.state.name if verdict.alert else "maintenance", clean(reason.text)
+            label = reason.state.name if verdict.alert else "maintenance"
+            text = clean(reason.text)
             if count := len(alert.behind):
                 text += f"; {count} node{'' if count == 1 else 's'} behind it: {fleet.fold(alert.behind)}"
             if mute := verdict.mute:
-                label, text = mute.kind.value, f"{describe_mute(mute)}; {text}"
+                label = mute.kind.value
+                text = f"{describe_mute(mute)}; {text}"
             elif reason.key in verdict.acknowledged:
                 label = MuteKind.ACKNOWLEDGED.value
             rows.append((label, alert.node, duration(now - reason.since), reason.key, text))
@@ -118,7 +120,8 @@ class _MuteDuration(Duration):
     """A bare number is seconds, as everywhere. But nobody who types `--for 2` wants two seconds."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        seconds, text = super().convert(value, param, ctx), str(value).strip()
+        seconds = super().convert(value, param, ctx)
+        text = str(value).strip()
         if text.replace(".", "").isdigit():
             if seconds < 60:
                 self.fail(f"`{text}` needs a unit: {text}m, {text}h or {text}d", param, ctx)
@@ -202,7 +205,8 @@ def _change_mutes(
         verdicts = {node.name: node.verdict for node in report.nodes}
         names = list(verdicts)
     else:
-        verdicts, names = {}, run(fleet.selector.choose(where, exclude, ping_only=True))
+        verdicts = {}
+        names = run(fleet.selector.choose(where, exclude, ping_only=True))
     require_selected(names)
     label = "in maintenance" if kind is MuteKind.MAINTENANCE else kind.value
     fleet.alerts.store.refresh()

@@ -175,7 +175,8 @@ def export(context: CliContext) -> int:
 @click.argument("paths", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path, allow_dash=True))
 def import_logs(context: CliContext, paths: tuple[Path, ...]) -> int:
     """Verify logs from `audit export` and store them, so that `list` and `verify` include them. A newer copy must extend the stored one."""
-    trail, status = context.fleet().audit, exits.OK
+    trail = context.fleet().audit
+    status = exits.OK
     for path in paths:
         try:
             if str(path) == "-":

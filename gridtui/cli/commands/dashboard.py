@@ -22,14 +22,17 @@ def dashboard(context: CliContext) -> int:
     fleet = context.fleet(explain=False)
     fleet.live.notifies = True
     context.warn_of_network_state()
-    banner, notice = "", inventory.notice(context.sources)
+    banner = ""
+    notice = inventory.notice(context.sources)
     if fleet.prometheus:
         banner = f"Prometheus {fleet.prometheus.url.split('/')[2]}"
         notice = notice if fleet.inventory.sources else "\n".join(fleet.inventory.warnings)
     elif not fleet.inventory.sources:
-        banner, notice = "no inventory", f"{notice}\nor type :add_node"
+        banner = "no inventory"
+        notice = f"{notice}\nor type :add_node"
     elif not fleet.nodes:
-        banner, notice = "no machines", "\n".join(fleet.inventory.warnings)
+        banner = "no machines"
+        notice = "\n".join(fleet.inventory.warnings)
     status = run(show(fleet, banner, notice, context))
     if not fleet.inventory.sources and not fleet.prometheus:  # unless the first start has saved one
         output.note(inventory.notice(context.sources))

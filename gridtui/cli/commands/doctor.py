@@ -86,7 +86,10 @@ def command(context: CliContext, as_json: bool, trial: Path | None) -> int:
 def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
     yield _check_python()
     yield from _check_libraries()
-    settings, nodes, route, fleet = None, 0, None, None
+    settings = None
+    nodes = 0
+    route = None
+    fleet = None
     try:
         settings = context.settings()
         if context.warnings:
@@ -243,7 +246,8 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
     from ..prompts import passphrase_prompt
 
     async def check(engine: str) -> SetupFinding:
-        name, fix = clean(f"engine {engine}"), _ENGINE_FIXES.get(engine, "check jobs.engine and gridtui_engine")
+        name = clean(f"engine {engine}")
+        fix = _ENGINE_FIXES.get(engine, "check jobs.engine and gridtui_engine")
         try:
             nodes = await fleet.jobs.engine_nodes(engine)
         except GridtuiError as error:
@@ -287,7 +291,8 @@ def _check_programs() -> Iterator[SetupFinding]:
     ):
         path = ansible.find() if program == "ansible-inventory" else shutil.which(program)
         if program == "rsync" and path and find_rsync_problem():
-            path, purpose = None, "the installed one is older than 3.1"
+            path = None
+            purpose = "the installed one is older than 3.1"
         yield SetupFinding(program, bool(path), path or f"not found; {purpose}", _install_command(package), needed)
 
 

@@ -79,11 +79,13 @@ def _format_row(used: int | None, text: str) -> str:
 
 def _format_tree(report: SpaceReport, path: str, depth: int = 0) -> Iterator[str]:
     weigh = attrgetter("files" if report.lacks_inodes else "bytes")
-    directory, least = report.directories[path], SHARE * weigh(report.top)
+    directory = report.directories[path]
+    least = SHARE * weigh(report.top)
     largest = sorted(directory.list_entries(), key=weigh, reverse=True)[:MAX_ROWS]
     entries = [entry for entry in largest if weigh(entry) >= least or not depth]
     for entry in entries:
-        name, below = entry.name, posixpath.join(path, entry.name)
+        name = entry.name
+        below = posixpath.join(path, entry.name)
         # A chain of directories with nothing else in them takes one line.
         while (
             (inner := report.directories.get(below))
@@ -105,7 +107,8 @@ def _format_tree(report: SpaceReport, path: str, depth: int = 0) -> Iterator[str
 
 
 def _format_report(report: SpaceReport) -> Iterator[str]:
-    top, state = report.top, "" if report.status == "ok" else ", incomplete"
+    top = report.top
+    state = "" if report.status == "ok" else ", incomplete"
     yield output.styled(clean(f"{report.node}:{report.path}: {size(top.bytes)} in {top.files:,} files{state}"), "bold")
     yield f"  {report.describe_system()}"
     yield from _format_tree(report, report.path)

@@ -86,7 +86,8 @@ def _print_event(event: Event, width: int, as_json: bool) -> None:
     if as_json:
         output.data(json.dumps(_encode_event(event), ensure_ascii=True, allow_nan=False))
     else:
-        label, before = label_event(event), label_before(event)
+        label = label_event(event)
+        before = label_before(event)
         text = "  ".join(filter(None, (before and f"was {before}", explain_event(event, time.time()))))
         output.data(
             clean(

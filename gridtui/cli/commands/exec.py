@@ -110,7 +110,9 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
         parse_node_count(options.max_failures) if options.max_failures else None,
         options.timeout_all,
     )
-    text, sudo, timeout = join_command(words), options.sudo, options.timeout
+    text = join_command(words)
+    sudo = options.sudo
+    timeout = options.timeout
     last = None
     if options.retry_failed:
         last = log.read_last()
@@ -218,7 +220,8 @@ async def _exec(
             if lines:
                 lines.release()
 
-    timestamp, start = time.time(), time.monotonic()
+    timestamp = time.time()
+    start = time.monotonic()
     prompt = answer_with(password) if password else SudoPrompt(ask) if prompts.has_terminal() else None
     outcomes = await fleet.changes.exec(
         task, names=names, plan=plan, on_lines=lines, on_result=on_result, ask=prompt, stop=stop

@@ -86,7 +86,8 @@ def validate(context: CliContext, as_json: bool) -> int:
         return exits.FAILED
     for text in loaded.warnings:
         output.warning(text)
-    nodes, groups = len(loaded.nodes), len(loaded.groups)
+    nodes = len(loaded.nodes)
+    groups = len(loaded.groups)
     output.data(f"{nodes} node{'' if nodes == 1 else 's'} in {groups} group{'' if groups == 1 else 's'}: valid")
     return exits.OK
 
@@ -152,7 +153,8 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
         interfaces = tuple(str(ipaddress.IPv4Address(interface)) for interface in interfaces)
     except ValueError as error:
         raise UsageError(f"invalid interface: {error}", hint="`ip -4 -brief address` lists the addresses") from None
-    sources, guard = _find_sources(context), context.settings().guard
+    sources = _find_sources(context)
+    guard = context.settings().guard
     loaded = inventory.load(sources) if sources else inventory.localhost()
     hosts = run(browse_hosts(timeout, interfaces))
     places = {(node.address, node.port or 22) for node in loaded.nodes.values()}
@@ -170,7 +172,8 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
             )
             patch = plan_node(loaded, NodeFields(), fields)
             patch.write(guard)
-            loaded, statuses[host] = inventory.load(patch.sources), "added"
+            loaded = inventory.load(patch.sources)
+            statuses[host] = "added"
         else:
             statuses[host] = "new"
     if as_json:

@@ -51,7 +51,8 @@ class _LogPatterns:
 
     def mark(self, text: str) -> str:
         """Show matches in reverse video."""
-        parts, at = [], 0
+        parts = []
+        at = 0
         for start, end in sorted(
             m.span() for pattern in (*self.include, *self.highlight) for m in pattern.finditer(text)
         ):
@@ -150,8 +151,12 @@ class _LogPrinter:
         patterns: _LogPatterns,
         as_json: bool,
     ) -> None:
-        self._context, self._fleet, self._names = context, fleet, names
-        self._query, self._patterns, self._json = query, patterns, as_json
+        self._context = context
+        self._fleet = fleet
+        self._names = names
+        self._query = query
+        self._patterns = patterns
+        self._json = as_json
         self._colours = {name: _NODE_COLOURS[at % len(_NODE_COLOURS)] for at, name in enumerate(names)}
         self._coloured = output.coloured()
         self._width = min(24, max(map(len, names)))
@@ -183,7 +188,8 @@ class _LogPrinter:
         ) as batches:
             async for batch in batches:
                 lines = [line for line in batch if self._patterns.accepts(line.text)]
-                read, shown = read + len(batch), shown + len(lines)
+                read = read + len(batch)
+                shown = shown + len(lines)
                 if document:
                     collected += lines
                 elif lines:
@@ -199,7 +205,8 @@ class _LogPrinter:
     def _format(self, line: LogLine) -> str:
         if self._json:
             return json.dumps({"schema": 1, **_encode(line)})
-        when, node = format_time(line.time), clean(line.node).ljust(self._width)
+        when = format_time(line.time)
+        node = clean(line.node).ljust(self._width)
         if not self._coloured:
             return f"{when} {node} {line.source}: {line.text}"
         level = 0 if line.priority is None or line.priority > 4 else 33 if line.priority == 4 else 31
@@ -209,9 +216,12 @@ class _LogPrinter:
         )
 
     def _on_notice(self, notice: LogNotice) -> None:
-        key, text, problem = (notice.node, notice.source), notice.text, notice.kind != "ready"
+        key = (notice.node, notice.source)
+        text = notice.text
+        problem = notice.kind != "ready"
         if notice.kind != "info":
-            before, self._states[key] = self._states.get(key, "ready"), notice.kind
+            before = self._states.get(key, "ready")
+            self._states[key] = notice.kind
             if before == notice.kind == "unreachable":
                 return
             if notice.kind == "unreachable":

@@ -200,7 +200,8 @@ async def _run(
 ) -> int:
     from .. import playbook_output, prompts
 
-    where, exclude = values["where"], values["exclude"]
+    where = values["where"]
+    exclude = values["exclude"]
     names = [name for name in await fleet.selector.choose(where, exclude) if limit is None or name in limit]
     require_selected(names)
     action = f"Run {'undo ' * plan.undo}{', '.join(playbook.name for playbook in plan.playbooks)} on"
@@ -215,7 +216,8 @@ async def _run(
     )
     interrupts = InterruptHandler("no new tasks will start, and running tasks are interrupted", board.clear)
     stop = interrupts.stop
-    began, start = time.time(), time.monotonic()
+    began = time.time()
+    start = time.monotonic()
     ticking = asyncio.create_task(board.tick())
 
     async def confirm_pause(prompt: str) -> bool:

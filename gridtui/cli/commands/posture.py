@@ -35,7 +35,8 @@ class _PostureFixes:
         """Return the playbook command that fixes a finding on these nodes, or manual instructions."""
         advice, _, arguments = finding.advice.partition("gridtui playbook run ")
         if finding.playbook:
-            advice, arguments = "", finding.playbook
+            advice = ""
+            arguments = finding.playbook
         if not arguments:
             return advice
         words = [*arguments.split(), "-w", self.fold(nodes)]

@@ -103,7 +103,8 @@ async def _provision(
         question = f"Trust all {len(host_keys)} host keys?" if len(host_keys) > 1 else "Trust this host key?"
         return await prompts.confirm_in_run(question, stop)
 
-    began, start = time.time(), time.monotonic()
+    began = time.time()
+    start = time.monotonic()
     try:
         outcomes = await fleet.changes.provision(
             plan,
@@ -136,7 +137,8 @@ def _build_plan(values: dict[str, Any]) -> ProvisionPlan:
     """Build the plan. Prompts for passwords now, so that the run needs no attention later."""
     from ... import provision
 
-    login, root = "password of the first login", "sudo or su password"
+    login = "password of the first login"
+    root = "sudo or su password"
     password = passwords.read_password(login, values["ask_password"], values["password_fd"], "--password-fd")
     become = passwords.read_password(
         root, values["ask_become_pass"], values["become_password_fd"], "--become-password-fd"

@@ -193,7 +193,8 @@ async def run_transfer(
     from ...push import Direction, SftpMode
     from .. import transfer_output
 
-    where, exclude = values["where"], values["exclude"]
+    where = values["where"]
+    exclude = values["exclude"]
     names = await choose_nodes(fleet, where, exclude)
     changing = plan.direction is Direction.PUSH and not plan.options.dry_run
     action = f"Push {'with --delete ' * plan.options.delete}to {plan.destination!r} on"
@@ -203,7 +204,8 @@ async def run_transfer(
 
     board = transfer_output.TransferBoard(len(names))
     interrupts = InterruptHandler("repeat the command to resume the transfer", board.clear, hangup=True)
-    timestamp, start = time.time(), time.monotonic()
+    timestamp = time.time()
+    start = time.monotonic()
     try:
         outcomes = await fleet.changes.push(
             plan,

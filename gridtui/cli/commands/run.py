@@ -197,7 +197,9 @@ async def _follow(
     is_own: bool = False,
 ) -> int:
     """Print the output of each job in turn, and return the first failure's status. `is_own` is False for --attach."""
-    jobs, board, signals = fleet.jobs, wait.JobWaitBoard(), list[int]()
+    jobs = fleet.jobs
+    board = wait.JobWaitBoard()
+    signals = list[int]()
     streams = [
         LivePrinter(stream, (raw and not stream.isatty()) or _is_file(stream)) for stream in (sys.stdout, sys.stderr)
     ]
@@ -287,7 +289,8 @@ async def _follow(
                 raise
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # or the last flush would fail too
             return 128 + signals[0] if signals else _choose_status(ended)
-        leftovers, spec = jobs.leftovers(ids), jobs._queue.spec(ids[0].number)
+        leftovers = jobs.leftovers(ids)
+        spec = jobs._queue.spec(ids[0].number)
     except asyncio.CancelledError:
         return 128 + (signals[-1] if signals else signal.SIGTERM)
     except (SshError, EngineError) as error:
@@ -327,7 +330,8 @@ def _find_logins(fleet: FleetCore, attempt: Attempt, spec: Spec) -> tuple[str, s
     """Return the login that runs a job, and the user's own if that is another. Either may be unknown."""
     if attempt.engine != "ssh" or (node := fleet.nodes.get(attempt.node)) is None:
         return "", ""
-    user, own = spec.user or node.for_jobs().public("user") or "", node.public("user") or "LOGIN"
+    user = spec.user or node.for_jobs().public("user") or ""
+    own = node.public("user") or "LOGIN"
     return user, own if not spec.user and node.job_user not in (None, node.user) else ""
 
 

@@ -17,7 +17,8 @@ def command(context: CliContext, words: tuple[str, ...]) -> int:
     """Print the JSON Schema (2020-12) of a command's --json output: `gridtui schema job list`. Without COMMAND, list the commands."""
     from ..schemas import build_schema, list_commands
 
-    name, names = " ".join(words), list_commands()
+    name = " ".join(words)
+    names = list_commands()
     if not name:
         output.data("\n".join(names))
     elif name in names:

@@ -150,8 +150,10 @@ async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asynci
 
     def reopen(forced: bool) -> FleetCore | None:
         if find_move(fleet.inventory.sources) or find_origin(fleet.inventory) != origin:
-            context.sources, forced = fleet.inventory.sources, True
-        new, old = context.settings(), fleet.access.configured
+            context.sources = fleet.inventory.sources
+            forced = True
+        new = context.settings()
+        old = fleet.access.configured
         changed = describe_monitoring(new) != describe_monitoring(old)
         changed |= jobs and (new.jobs, new.guard) != (old.jobs, old.guard)
         return _open_fleet(context, fleet.access.ask) if forced or changed else None
@@ -183,7 +185,8 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
     from . import check
 
     args, directory, environ, terminal = request
-    fleet, cwd = server.fleet, Path(directory)
+    fleet = server.fleet
+    cwd = Path(directory)
     if _describe_environment(environ, cwd) != _describe_environment(os.environ, Path()):
         raise CheckDeclined("it has other GRIDTUI_* or ANSIBLE_* variables, directories or ansible.cfg")
     context, options = _parse_check(root, args)
@@ -227,7 +230,8 @@ def _describe_environment(environ: Mapping[str, str], cwd: Path) -> object:
         for name, value in environ.items()
         if name.startswith(("GRIDTUI_", "ANSIBLE_")) and name not in _MAY_DIFFER
     }
-    home, ansible = environ.get("HOME", ""), cwd / "ansible.cfg"
+    home = environ.get("HOME", "")
+    ansible = cwd / "ansible.cfg"
     return variables, home, environ.get("XDG_CONFIG_HOME") or f"{home}/.config", ansible.exists() and ansible.resolve()
 
 

@@ -18,7 +18,8 @@ SCHEMA = 1
 
 def render(report: CheckReport) -> str:
     """Render strict JSON (RFC 8259: no NaN or infinity), with one line per node: `indent` would triple the time."""
-    document, encode = encode_report(report), json.JSONEncoder(allow_nan=False).encode
+    document = encode_report(report)
+    encode = json.JSONEncoder(allow_nan=False).encode
     nodes = ",".join(f"\n    {encode(node)}" for node in document["nodes"])
     fields = {name: f"[{nodes}\n  ]" if name == "nodes" else encode(value) for name, value in document.items()}
     return "{\n" + ",\n".join(f'  "{name}": {text}' for name, text in fields.items()) + "\n}\n"

@@ -221,14 +221,18 @@ def render(
 
 def _build_row(nodes: list[NodeReport], text: str, fold: Fold) -> tuple[str, str, str, str]:
     verdict = nodes[0].verdict
-    label, colour = verdict.state.name, _COLOURS[verdict.state]
+    label = verdict.state.name
+    colour = _COLOURS[verdict.state]
     is_acknowledged = False
     if verdict.state is not State.OK and verdict.maintenance:
-        label, colour = "maintenance", "dim"
+        label = "maintenance"
+        colour = "dim"
     elif verdict.blamed is not None:
-        label, colour = "blamed", "dim"
+        label = "blamed"
+        colour = "dim"
     elif verdict.state is not State.OK and verdict.mute is not None:
-        label, colour = verdict.mute.kind.value, "dim"
+        label = verdict.mute.kind.value
+        colour = "dim"
         is_acknowledged = verdict.mute.kind is MuteKind.ACKNOWLEDGED
     text = text or "resolved"
     if verdict.blamed is not None:

@@ -44,7 +44,8 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
     id = JobId.parse(word)
     is_current = not as_yaml and visits.refresh_states(context, [id])
     with open_queue(context) as queue:
-        spec, after = queue.spec(id.number), queue.dependencies(id.number)
+        spec = queue.spec(id.number)
+        after = queue.dependencies(id.number)
         (submission,) = queue.progress(numbers=[id.number])
         if as_yaml:
             _print_yaml(spec, after, queue.jobs(numbers=[id.number]) if submission.array else [])
@@ -162,7 +163,9 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     from ...jobs.placement.rules import format_gpus
     from ...jobs.spec.parsers import format_hours, format_mount, format_sandbox
 
-    needs, sandbox, idle = spec.needs, spec.sandbox, spec.idle
+    needs = spec.needs
+    sandbox = spec.sandbox
+    idle = spec.idle
     requested = [f"{needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}"]
     requested += [f"{size(needs.memory)} of memory"] if needs.memory else []
     requested += [format_gpus(needs)] if needs.gpus else []

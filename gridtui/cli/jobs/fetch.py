@@ -146,7 +146,8 @@ def describe_remaining_files(attempt: Attempt) -> dict[str, Any]:
 def format_fetch_hint(kept: Iterable[tuple[JobId, UnfetchedFiles | None]]) -> str:
     """Return the number of files left on nodes and the command that fetches them; empty if there are none."""
     counts = [(id, files.files) for id, files in kept if files]
-    files, ids = sum(count for _, count in counts), {id for id, _ in counts}
+    files = sum(count for _, count in counts)
+    ids = {id for id, _ in counts}
     if not files:
         return ""
     # The number of an array stands for all its elements.

@@ -32,7 +32,9 @@ class LivePrinter:
     """Writes one stream of a job. Unless `is_raw`, the only control characters that pass are tab, newline and carriage return."""
 
     def __init__(self, stream: TextIO, is_raw: bool = False) -> None:
-        self._stream, self._is_raw, self._pending = stream, is_raw, ""
+        self._stream = stream
+        self._is_raw = is_raw
+        self._pending = ""
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
         self.is_mid_line = self.has_replaced = self._is_pipe = False
         with contextlib.suppress(OSError):
@@ -47,7 +49,9 @@ class LivePrinter:
         if not self._is_pipe:
             self.write(chunk)
             return
-        content, loop, has_room = self._convert(chunk), asyncio.get_running_loop(), asyncio.Event()
+        content = self._convert(chunk)
+        loop = asyncio.get_running_loop()
+        has_room = asyncio.Event()
         for start in range(0, len(content), select.PIPE_BUF):
             if not select.select([], [self._stream], [], 0)[1]:
                 has_room.clear()
@@ -113,7 +117,8 @@ async def follow_job(
 
 async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str], None]) -> None:
     """Report the first few reasons for which jobs are queued again."""
-    numbers, reported = sorted({id.number for id in ids})[:100], set[tuple[str, str]]()
+    numbers = sorted({id.number for id in ids})[:100]
+    reported = set[tuple[str, str]]()
     while len(reported) < _MAX_NOTES:
         for job in jobs.list(numbers=numbers, states=[JobState.QUEUED], limit=_MAX_NOTES):
             if (

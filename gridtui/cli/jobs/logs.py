@@ -99,7 +99,8 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
 
     async with fleet.access.hold_connections():
         for id in ids:
-            splitter, title = LineSplitter(), f"--- {id}" if len(ids) > 1 else ""
+            splitter = LineSplitter()
+            title = f"--- {id}" if len(ids) > 1 else ""
             async for chunk in fleet.jobs.logs(id, attempt, follow, note):
                 if title:
                     output.data(output.styled(title, "bold"))

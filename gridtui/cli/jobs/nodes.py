@@ -81,7 +81,8 @@ async def _apply_drain(
         for name in names:
             await jobs.when_unlocked(partial(jobs.drain, name, reason) if drained else partial(jobs.undrain, name))
         refusals = await jobs.forward_drain(names, drained, reason)
-        accepted, engines = set(names) - refusals.keys(), dict[str, list[str]]()
+        accepted = set(names) - refusals.keys()
+        engines = dict[str, list[str]]()
         for node in await _list_engine_nodes(fleet) if accepted else ():
             if node.name in accepted and bool(node.closed) == drained:
                 engines.setdefault(node.engine, []).append(node.name)
@@ -145,7 +146,8 @@ def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
         unlisted = {*restrictions, *ours, *session_bound} - {node.name for node in nodes}
         nodes += [EngineNode("", name, "") for name in unlisted]
     for node in sorted(nodes, key=lambda node: node.name):
-        name, restriction = node.name, restrictions.get(node.name)
+        name = node.name
+        restriction = restrictions.get(node.name)
         offer = offers[name] if name in offers and offers[name].engine == node.engine else None
         jobs = [job for job in ours.get(name, ()) if not node.engine or job[0].attempt.engine in ("", node.engine)]
         rows.append(
@@ -325,7 +327,8 @@ def _format_state(row: dict[str, Any], is_down: bool, now: float) -> str:
 @as_json
 def usage_command(context: CliContext, since: float, step: float | None, as_json: bool) -> int:
     """Show the average number of CPUs reserved by jobs over time, and the GPU hours of each user and owner of nodes."""
-    back, width = since, step or since / 24
+    back = since
+    width = step or since / 24
     if back / width > _MAX_STEPS:
         raise UsageError(f"cannot show {duration(back)} in steps of {width:g} s: more than {_MAX_STEPS:,} steps")
     until = time.time()
@@ -366,7 +369,8 @@ def _sum_gpu_hours(
     context: CliContext, hours: Sequence[tuple[str, str, float]]
 ) -> tuple[dict[str, float], dict[str, float]]:
     """Sum by user and by the owner of the node, the largest first."""
-    users, owners = defaultdict[str, float](float), defaultdict[str, float](float)
+    users = defaultdict[str, float](float)
+    owners = defaultdict[str, float](float)
     nodes: Mapping[str, Node] = {}
     try:
         nodes = context.fleet().nodes if hours else {}

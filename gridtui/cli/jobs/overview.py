@@ -170,7 +170,8 @@ class _Reasons:
     def _describe_states(self, queue: Queue, submission: SubmissionProgress) -> str:
         if count := sum(id.number == submission.number for id in self._cancelled):
             return "; ".join(filter(None, (f"{count:,} being cancelled", submission.why)))
-        queued, handed = submission.counts.get(JobState.QUEUED, 0), self._handed.get(submission.number)
+        queued = submission.counts.get(JobState.QUEUED, 0)
+        handed = self._handed.get(submission.number)
         count = queue.count_waiting(submission.number) if handed else 0
         if handed and 0 < count < queued and not self._has_dispatcher(submission.number):
             return f"{count:,} not handed over: {handed.unsent or 'not ready to start yet'}"
@@ -183,7 +184,8 @@ class _Reasons:
 
 
 def _job_row(job: Job, reasons: _Reasons) -> tuple[str, ...]:
-    ended, reason = job.state in ENDED, reasons.describe(job)
+    ended = job.state in ENDED
+    reason = reasons.describe(job)
     return (
         str(job.id),
         job.name,
@@ -198,7 +200,8 @@ def _job_row(job: Job, reasons: _Reasons) -> tuple[str, ...]:
 
 
 def _array_row(queue: Queue, submission: SubmissionProgress, reasons: _Reasons) -> tuple[str, ...]:
-    done, jobs = formats.count_ended(submission.counts), submission.jobs
+    done = formats.count_ended(submission.counts)
+    jobs = submission.jobs
     state = overall_state(submission.counts)
     reason = reasons.describe_array(queue, submission)
     text = "; ".join(

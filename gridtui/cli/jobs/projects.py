@@ -91,7 +91,9 @@ def describe_folder(spec: Spec) -> None:
         return
     if not shutil.which("git") and find_repository(Path(spec.project)):
         output.warning("git is not installed, so its tracked files and its global ignore file are not considered")
-    root, sizes, count = spec._root or os.path.realpath(spec.project), Counter[str](), 0
+    root = spec._root or os.path.realpath(spec.project)
+    sizes = Counter[str]()
+    count = 0
     if network_type(Path(root)) or ProjectRecord(root).read().get("scanned"):
         return
     with contextlib.suppress(OSError):  # the submission reports it

@@ -98,7 +98,8 @@ shell_command.allow_interspersed_args = False
 
 
 async def _run_session(fleet: FleetCore, submission: Submission, command: str) -> int:
-    jobs, board = fleet.jobs, JobWaitBoard()
+    jobs = fleet.jobs
+    board = JobWaitBoard()
     running = asyncio.Event()
 
     def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
@@ -154,7 +155,8 @@ async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.
     from ...jobs.runner import installer
     from ...ssh import system
 
-    jobs, messages = fleet.jobs, list[str]()
+    jobs = fleet.jobs
+    messages = list[str]()
     job = jobs.show(id).job
     queue = jobs._require_reach(id.number, "shell", [job.node])
     (request,) = queue.start_requests([AttemptKey(queue.id, id, job.attempt)])
@@ -191,7 +193,8 @@ async def _prepare_session(
     async def get_pool() -> Pool:
         return pool
 
-    key, node = request.key, request.node
+    key = request.key
+    node = request.node
     if node not in fleet.nodes:
         raise UsageError(f"cannot enter job {key.id}: {clean(node)} is not in the inventory")
     login = await JobLogins(get_pool, fleet.settings.ssh).find(fleet.nodes[node], key)
@@ -222,7 +225,8 @@ async def _send_heartbeats(pool: Pool, login: Node, command: str) -> None:
 async def _run_in_foreground(argv: Sequence[str]) -> int:
     """Give a program the terminal, restore the terminal afterwards, and return the status as in `$?`."""
     terminal = sys.stdin.fileno()
-    modes, group = termios.tcgetattr(terminal), os.tcgetpgrp(terminal)
+    modes = termios.tcgetattr(terminal)
+    group = os.tcgetpgrp(terminal)
     for number in (signal.SIGINT, signal.SIGQUIT):
         asyncio.get_running_loop().add_signal_handler(number, lambda: None)  # these signals are meant for the child
     process = await asyncio.create_subprocess_exec(*argv)

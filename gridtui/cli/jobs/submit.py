@@ -130,7 +130,8 @@ def resolve_sbatch_options(fleet: FleetCore, submissions: Sequence[Submission]) 
     """Add the options that `SubmitCommand` could not translate, and apply them for each job's engine. Raises UsageError."""
     from ...jobs.dispatch.routing import EngineRouter
 
-    given, router = click.get_current_context().meta.get(_SBATCH, ()), EngineRouter(fleet.job_view)
+    given = click.get_current_context().meta.get(_SBATCH, ())
+    router = EngineRouter(fleet.job_view)
     resolved = []
     for submission in submissions:
         if sbatch := (*submission.sbatch, *given):
@@ -301,7 +302,9 @@ def _warn_if_normalised(submissions: Sequence[Submission]) -> None:
 
 
 def build_from_options(args: Sequence[str], values: dict[str, Any]) -> Submission:
-    each, parameters, only_idle = values["each"], values["parameters"], values["only_idle"]
+    each = values["each"]
+    parameters = values["parameters"]
+    only_idle = values["only_idle"]
     command, suggested, arguments = _read_command(args)
     given = {name: value for name, value in values.items() if not name.startswith("idle_")}
     details = {name.removeprefix("idle_"): value for name, value in values.items() if name.startswith("idle_")}
@@ -355,7 +358,8 @@ async def _submit(
 
     from ...jobs.dispatch.routing import EngineRouter
 
-    jobs, router = fleet.jobs, EngineRouter(fleet.job_view)
+    jobs = fleet.jobs
+    router = EngineRouter(fleet.job_view)
     jobs.on_warning = output.warning
     no_dispatcher = jobs.dispatcher_info() is None
     detach = no_dispatcher and not wait and visits.is_interactive()

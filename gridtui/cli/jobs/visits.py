@@ -35,7 +35,8 @@ class UnattendedJobs:
 
     def __init__(self, jobs: Jobs, own: Collection[JobId] = ()) -> None:
         active = () if jobs.dispatcher_info() else jobs.list(states=set(JobState) - ENDED, limit=1000)
-        self._jobs, self._ids = jobs, {job.id for job in active if not job.id._is_in(own)}
+        self._jobs = jobs
+        self._ids = {job.id for job in active if not job.id._is_in(own)}
         self._earlier = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
 
     def print_deliveries(self) -> None:
@@ -52,7 +53,8 @@ class UnattendedJobs:
 @contextlib.asynccontextmanager
 async def open_visit(fleet: FleetCore, activity: str, inventory: str = "") -> AsyncIterator[NodeVisit]:
     """`inventory` is the id of the one whose jobs are meant; by default the fleet's."""
-    unattended, warnings = UnattendedJobs(fleet.jobs), set[str]()
+    unattended = UnattendedJobs(fleet.jobs)
+    warnings = set[str]()
 
     def on_warning(text: str) -> None:
         if text not in warnings:
@@ -145,7 +147,8 @@ async def detach(
     fleet: FleetCore, numbers: Sequence[int], *, starts: bool = True, omitted: Collection[str] = ()
 ) -> None:
     """Hand submissions over, and say what runs without this machine. The caller has spoken of the `omitted` nodes."""
-    result, obstacle = None, "the handover was interrupted"
+    result = None
+    obstacle = "the handover was interrupted"
     inventory = fleet.jobs._queue.inventories.find_owner(numbers[0])
     try:
         warn_of_ranks(fleet, numbers)

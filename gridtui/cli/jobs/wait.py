@@ -96,7 +96,8 @@ async def wait_for_jobs(
 
     fleet.jobs.on_warning = note
     task = asyncio.create_task(wait())
-    drawing, reporting = asyncio.create_task(board.tick()), asyncio.create_task(report())
+    drawing = asyncio.create_task(board.tick())
+    reporting = asyncio.create_task(report())
     interrupts.cancel_on_repeat(task)
     try:
         jobs = await task
@@ -142,7 +143,8 @@ def print_summary(jobs: Sequence[Job]) -> None:
 
 def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int]) -> None:
     """Another command may have fetched what the user waits for. So sum up the day before the latest end."""
-    counts, failed = Counter[JobState](), []
+    counts = Counter[JobState]()
+    failed = []
     for submission in recent:
         if submission.number not in awaited and (recent[0].ended or 0) - (submission.ended or 0) < 86400:
             counts.update(submission.counts)

@@ -46,7 +46,8 @@ def offer_key(
     if fleet.settings.guard.read_only:
         output.note("no dedicated key is offered in read-only mode")
         return {}
-    path, sources = get_service_key(), [os.path.realpath(source) for source in fleet.inventory.sources]
+    path = get_service_key()
+    sources = [os.path.realpath(source) for source in fleet.inventory.sources]
     with store.lock(path.name):
         record = service_key.read_record()
         if sources not in record["inventories"] or any(name.startswith(JUMP_HOST) for name in logins):
@@ -73,11 +74,13 @@ def offer_key(
 
 def remove_key(context: CliContext) -> None:
     """Take the key off all nodes, also those that have left the inventory, then delete it. Raises GridtuiError if one still has it."""
-    path, settings = get_service_key(), context.settings()
+    path = get_service_key()
+    settings = context.settings()
     settings.guard.allow_changes()
     os.environ[SERVICE_VARIABLE] = "remove"  # the key can remove itself where the user's agent is not at hand
     with store.lock(path.name):
-        record, known = service_key.read_record(), dict[str, Node]()
+        record = service_key.read_record()
+        known = dict[str, Node]()
         for sources in [*record["inventories"], context.sources]:
             with suppress(GridtuiError):
                 logins = list_logins(FleetCore.open(sources, settings), jobs=True)

@@ -28,7 +28,8 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
 
     Return the exit status. A script that passes no URL gets only warnings, and sends no message each time it runs.
     """
-    settings, interactive = fleet.settings.notify, sys.stdin.isatty() and prompts.has_terminal()
+    settings = fleet.settings.notify
+    interactive = sys.stdin.isatty() and prompts.has_terminal()
     attended = interactive or url is not None
     with ExitStack() as undo:
         if url is None and interactive and not _has_receiver(settings):
@@ -59,7 +60,8 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
                 result.logins[name] = TrialLogin("untrusted", errors[name])
         if changed := [name for name, error in errors.items() if not error]:
             second = run_trial(service, only=changed)  # the others would be rejected again
-            result.logins, result.error = result.logins | second.logins, second.error
+            result.logins = result.logins | second.logins
+            result.error = second.error
     if names := result.select("ok"):
         output.note(f"login: {service.name} can log in to {fold(names)}")
     if fleet.settings.ssh.host_keys == "accept-new":

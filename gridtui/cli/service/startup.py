@@ -24,7 +24,8 @@ class StartupAlert:
     def __init__(
         self, context: CliContext, on_warning: Callable[[str], None], environ: Mapping[str, str] = os.environ
     ) -> None:
-        self._context, self._on_warning = context, on_warning
+        self._context = context
+        self._on_warning = on_warning
         caller = environ.get(SERVICE_VARIABLE) or (context.arguments, environ.get("GRIDTUI_INVENTORY"))
         self._scope = f"startup-{hashlib.sha256(ascii(caller).encode()).hexdigest()[:16]}"
         self._path = state_folder() / f"{self._scope}.json"

@@ -127,7 +127,8 @@ def start_process(argv: Sequence[str], variables: Mapping[str, str], directory: 
 def answer_trial(context: CliContext, path: Path) -> None:
     from ...monitor.notify import Outbox, services
 
-    request, result = store.read_json(path), TrialResult()
+    request = store.read_json(path)
+    result = TrialResult()
     context.follows_move = True  # as the service does
     try:
         fleet = context.fleet(warn=False)
@@ -150,7 +151,8 @@ def list_logins(fleet: FleetCore, jobs: bool) -> dict[str, Node]:
     from ...monitor.attestation import is_enrolled
     from ...ssh.route import RouteCache, build_jump_node
 
-    routes, logins = RouteCache(fleet.settings.ssh), {}
+    routes = RouteCache(fleet.settings.ssh)
+    logins = {}
     for name, node in fleet.nodes.items():
         if node.local or node.ping_only:
             continue

@@ -49,7 +49,8 @@ def refresh_sources(paths: Sequence[Path], settings: SshSettings) -> list[str]:
 
 
 def _refresh(path: Path, static: Sequence[Path], declared: Inventory, settings: SshSettings) -> str:
-    source, seeds = f"serf:{serf_seeds(path)}", _parse_seeds(path)
+    source = f"serf:{serf_seeds(path)}"
+    seeds = _parse_seeds(path)
     files.ensure_state_dir()
     with files.translate_errors(path, "be read"):
         path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -153,7 +154,9 @@ def build_document(
     skipped = []
     entries = (member for member in members if isinstance(member, dict))
     for member in sorted(entries, key=lambda entry: str(entry.get("name"))):
-        name, status, tags = member.get("name"), member.get("status"), member.get("tags")
+        name = member.get("name")
+        status = member.get("status")
+        tags = member.get("tags")
         if status not in ("alive", "failed"):
             continue
         tags = {key: value for key, value in tags.items() if isinstance(value, str)} if isinstance(tags, dict) else {}

@@ -24,7 +24,8 @@ _MAX_IDS = 10
 
 class AuditStep:
     def __init__(self, queue: Queue, fleet: JobView) -> None:
-        self._queue, self._fleet = queue, fleet
+        self._queue = queue
+        self._fleet = fleet
         self._lock = asyncio.Lock()
 
     async def run(self) -> None:

@@ -33,7 +33,8 @@ RETRY_DELAY = 5.0
 
 def find_closed(fleet: JobView, queue: Queue, names: Iterable[str]) -> set[str]:
     """Return those of the nodes that must have no backlog."""
-    restrictions, now = queue.node_restrictions(), time.time()
+    restrictions = queue.node_restrictions()
+    now = time.time()
     return {
         name
         for name in names
@@ -54,7 +55,10 @@ class _Choices:
 
 class BacklogStep:
     def __init__(self, context: DispatchContext, engine: SshEngine) -> None:
-        self._context, self._engine, self._queue, self._tracker = context, engine, context.queue, context.tracker
+        self._context = context
+        self._engine = engine
+        self._queue = context.queue
+        self._tracker = context.tracker
         self._choices: dict[int, _Choices] = {}
         self._stopped: set[AttemptKey] = set()
         """Attempts that are cancelled, held or on a closed node."""
@@ -63,7 +67,8 @@ class BacklogStep:
         engine.find_entry = self._find_entry
 
     def _find_entry(self, request: StartRequest) -> BacklogEntry | None:
-        key, submission = request.key, self._context.handed_over.get(request.key.id.number)
+        key = request.key
+        submission = self._context.handed_over.get(request.key.id.number)
         if submission is None or find_central_option(request.spec):
             return None
         failures = self._queue.handovers.read_failures(key.id)[0] if key.attempt > 1 else 0
@@ -89,7 +94,8 @@ class BacklogStep:
         return list(by_number.values())
 
     def _merge(self, here: ReadyJobs, running: int) -> ReadyJobs:
-        avoid, indices = dict(here.avoid), []
+        avoid = dict(here.avoid)
+        indices = []
         unfailed = (index for index in here.ready if index not in here.avoid)
         self._choices[here.number] = choices = _Choices(unfailed, {}, dict.fromkeys(avoid), bool(here.spec.at_once))
         for node, attempts in self._tracker.backlogs[here.number].items():
@@ -107,7 +113,8 @@ class BacklogStep:
                     continue
                 indices.append(key.id.index)
                 if nodes:
-                    avoid[key.id.index], choices.failed[key.id.index] = nodes, attempt
+                    avoid[key.id.index] = nodes
+                    choices.failed[key.id.index] = attempt
                 else:
                     choices.stored.setdefault(node, deque()).append(attempt)
         if refusing := frozenset(node for number, node in self._refusals if number == here.number):
@@ -117,7 +124,8 @@ class BacklogStep:
 
     def start(self, placement: Placement) -> Placement | None:
         """Start a job of a backlog in this place, preferably one that need not move. Else return the placement of a job that waits here."""
-        number, index = placement.id.number, placement.id.index
+        number = placement.id.number
+        index = placement.id.index
         if (choices := self._choices.get(number)) is None:
             return placement
         if (number, placement.node) in self._refusals:
@@ -140,7 +148,8 @@ class BacklogStep:
         return None
 
     def _spawn_start(self, attempt: TrackedAttempt, placement: Placement) -> None:
-        key, record = attempt.key, self._tracker.node(placement.node)
+        key = attempt.key
+        record = self._tracker.node(placement.node)
         allocation = Allocation(attempt.request.spec.needs, placement.gpus, time.time(), queue=key.queue)
         record.arriving[key] = allocation
         record.version += 1
@@ -153,7 +162,8 @@ class BacklogStep:
                 self._refusals[key.id.number, placement.node] = loop_time() + RETRY_DELAY
             self._context.inbox.has_work.set()
 
-        attempt.send_task, attempt.batch = self._context.spawn(self._start(attempt, placement)), (key,)
+        attempt.send_task = self._context.spawn(self._start(attempt, placement))
+        attempt.batch = (key,)
         attempt.send_task.add_done_callback(on_done)
         self._context.await_at_stop(attempt.send_task)
 
@@ -178,7 +188,8 @@ class BacklogStep:
         if report.phase is Phase.WAITING or report.elapsed:  # the entry's own GPUs apply
             await self._reassign(request.key, replace(placement, gpus=attempt.request.gpus), is_recalled=False)
         elif report.phase is Phase.RUNNING and attempt.handed_over:
-            attempt.request, attempt.placed = request, time.time()
+            attempt.request = request
+            attempt.placed = time.time()
             self._tracker.confirm_handover(attempt, 0.0)
         self._context.inbox.add_reports([report])
 
@@ -199,7 +210,8 @@ class BacklogStep:
             return
         self._tracker.remove(request.key)
         moved = self._tracker.add(request, attempt.user, loop_time(), time.time())
-        moved.send_task, moved.batch = attempt.send_task, attempt.batch
+        moved.send_task = attempt.send_task
+        moved.batch = attempt.batch
         self._engine.assign_login(request)
         if scripts:
             self._context.inbox.add_reports([await self._engine.launch(request, *scripts)])

@@ -200,10 +200,14 @@ class AttemptTracker:
         group = RankGroup(ranks) if request.spec.has_ranks and request.node else None
         self.licences.update(request.spec.licences)
         for attempt in ranks:
-            attempt.group, attempt.placed, attempt.handed_over = group, placed, handed_over
-            key, record = attempt.key, self.node(attempt.node, now)
+            attempt.group = group
+            attempt.placed = placed
+            attempt.handed_over = handed_over
+            key = attempt.key
+            record = self.node(attempt.node, now)
             if not record.attempts:  # the timeout starts with the first attempt
-                record.last_contact, record.unresponsive_for = max(record.last_contact, now), 0.0
+                record.last_contact = max(record.last_contact, now)
+                record.unresponsive_for = 0.0
             self._attempts[key] = record.attempts[key] = attempt
             if handed_over:
                 self.backlogs.setdefault(key.id.number, {}).setdefault(attempt.node, {})[key] = attempt
@@ -287,7 +291,8 @@ class AttemptTracker:
 
     def record_contact(self, node: str, now: float) -> None:
         record = self.node(node, now)
-        record.last_contact, record.unresponsive_for = now, 0.0
+        record.last_contact = now
+        record.unresponsive_for = 0.0
         self.responded.add(node)
 
     @property
@@ -313,7 +318,8 @@ class DispatchInbox:
 
     def __init__(self, has_work: asyncio.Event, by_node: bool) -> None:
         """`by_node` is false if one scheduler reports for all nodes."""
-        self.has_work, self._by_node = has_work, by_node
+        self.has_work = has_work
+        self._by_node = by_node
         self.reports: dict[tuple[AttemptKey, str], AttemptReport] = {}
         """Only the latest report per attempt and node, so that a flood cannot exhaust memory."""
         self.outputs: list[AttemptOutputs] = []

@@ -77,11 +77,18 @@ class Dispatcher:
         replicas: Replicas | None = None,
     ) -> None:
         """`waker` comes from the queue's lease. `on_warning` receives non-fatal errors."""
-        self._queue, self._waker, self.engines, self._fleet, self._on_warning = queue, waker, engines, fleet, on_warning
-        self._settings, self._replicas = fleet.settings.jobs, replicas
+        self._queue = queue
+        self._waker = waker
+        self.engines = engines
+        self._fleet = fleet
+        self._on_warning = on_warning
+        self._settings = fleet.settings.jobs
+        self._replicas = replicas
         self._engine_loops: dict[str, EngineLoop] = {}
-        self._background, self._has_work = DispatchTasks(), asyncio.Event()
-        self._logs, self._router = JobLogStore(queue.id), EngineRouter(fleet)
+        self._background = DispatchTasks()
+        self._has_work = asyncio.Event()
+        self._logs = JobLogStore(queue.id)
+        self._router = EngineRouter(fleet)
         self._reasons = WaitReasons(queue, fleet, self._explain)
         self._audit_step = AuditStep(queue, fleet)
         self._notify_step = NotifyStep(queue, fleet.settings.notify, on_warning)
@@ -177,7 +184,9 @@ class Dispatcher:
         The engines that `starts` accepts first start what fits now. With `awaited`, the `timeout` cuts off neither transfers to nodes nor
         those of the results of these submissions. The `asked` nodes are polled even if their attempts count as lost.
         """
-        deadline, is_starting, rounds = time.monotonic() + timeout, True, 0
+        deadline = time.monotonic() + timeout
+        is_starting = True
+        rounds = 0
         self._is_paused = lambda name: not (is_starting and starts(name))
 
         async def hurry() -> None:
@@ -187,7 +196,8 @@ class Dispatcher:
 
         def is_done() -> bool:
             nonlocal is_starting, rounds
-            loops, is_late = self._engine_loops.values(), time.monotonic() > deadline
+            loops = self._engine_loops.values()
+            is_late = time.monotonic() > deadline
             if (rounds := rounds + 1) == 1:
                 self._background.spawn(hurry())
                 if asked:
@@ -210,7 +220,8 @@ class Dispatcher:
     def _restore(self) -> None:
         """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
         self._queue.clear_wait_reasons()
-        attempts, default = [placed.attempt for placed in self._queue.placed()], self.engines.default
+        attempts = [placed.attempt for placed in self._queue.placed()]
+        default = self.engines.default
         names = {default, *(attempt.engine for attempt in attempts)}
         if names | self._route(self._queue.ready_jobs(time.time()))[0].keys() == {default}:
             self.engines.get(default)
@@ -233,7 +244,8 @@ class Dispatcher:
     def _get_engine_loop(self, name: str) -> EngineLoop:
         if name not in self._engine_loops:
             engine = self.engines.get_or_unavailable(name)
-            tracker, inbox = AttemptTracker(self._licences), DispatchInbox(self._has_work, not engine.self_placing)
+            tracker = AttemptTracker(self._licences)
+            inbox = DispatchInbox(self._has_work, not engine.self_placing)
             context = DispatchContext(
                 self._queue,
                 engine,
@@ -256,11 +268,14 @@ class Dispatcher:
     def _route(self, ready: Iterable[ReadyJobs]) -> tuple[dict[str, list[ReadyJobs]], dict[int, str]]:
         """Return submissions by engine, and why the others have none since the inventory changed."""
         routed: dict[str, list[ReadyJobs]] = defaultdict(list)
-        reasons, spec, engine = {}, None, ""
+        reasons = {}
+        spec = None
+        engine = ""
         for submission in ready:
             try:
                 if submission.spec is not spec:  # thousands of submissions may share one
-                    engine, spec = self._router.engine_for(submission.spec), submission.spec
+                    engine = self._router.engine_for(submission.spec)
+                    spec = submission.spec
                 routed[engine].append(submission)
             except UsageError as error:
                 reasons[submission.number] = str(error)
@@ -328,7 +343,8 @@ class Dispatcher:
 
     async def _find_engine(self, node: str, keys: set[AttemptKey], names: Sequence[str]) -> None:
         """Ask engines for attempts that were stored without one. Guessing would run a job twice if `jobs.engine` has changed."""
-        deadline, unanswered = self._loop.time() + self._settings.lost_after, list(names)
+        deadline = self._loop.time() + self._settings.lost_after
+        unanswered = list(names)
         while keys:
             with contextlib.suppress(StateError, UsageError):
                 for name in tuple(unanswered):

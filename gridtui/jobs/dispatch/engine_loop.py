@@ -38,8 +38,11 @@ class EngineLoop:
 
     def __init__(self, context: DispatchContext, logs: JobLogStore) -> None:
         """Take over the engine's stored attempts, and start watching it."""
-        self._context, self.engine = context, context.engine
-        self._queue, self._tracker, self._inbox = context.queue, context.tracker, context.inbox
+        self._context = context
+        self.engine = context.engine
+        self._queue = context.queue
+        self._tracker = context.tracker
+        self._inbox = context.inbox
         self._fleet = context.fleet
         self.place_step = PlaceStep(self.engine, context.fleet, self._tracker, context.settings.licences)
         self._poll_step: PollStep | ClusterPollStep
@@ -259,7 +262,9 @@ class EngineLoop:
         """Apply reports of current attempts, and remove stale attempts from their nodes."""
         accepted: dict[AttemptKey, AttemptReport] = {}
         resend: dict[str, list[TrackedAttempt]] = defaultdict(list)
-        lost, recalled, strays = list[AttemptKey](), list[AttemptKey](), list[AttemptReport]()
+        lost = list[AttemptKey]()
+        recalled = list[AttemptKey]()
+        strays = list[AttemptReport]()
         reported_by: dict[AttemptKey, str] = {}
         for report in reports:
             if report.key.queue != self._queue.id:
@@ -353,7 +358,8 @@ class EngineLoop:
             if attempt := self._tracker.get(key):
                 self._tracker.mark_ended(attempt)
                 self._fetch_step.start(attempt, reports[key])
-        fetched, unwanted = set(actions.fetch), set(actions.remove)
+        fetched = set(actions.fetch)
+        unwanted = set(actions.remove)
         self._follow(key for key, report in reports.items() if report._is_continued and key not in fetched)
         if self._backlog_step:
             self._backlog_step.drop(report for report in reports.values() if report._is_continued)
@@ -361,7 +367,8 @@ class EngineLoop:
             if report.phase in FINAL_PHASES and key not in fetched:
                 self._untrack(key)
             elif (attempt := self._tracker.get(key)) and attempt.handed_over:
-                attempt.report, self.requests_pending = report, True
+                attempt.report = report
+                self.requests_pending = True
                 self._tracker.node(attempt.node).version += 1
             node = reported_by.get(key, "")
             if (key in unwanted or report.phase is Phase.LOST) and salvage.is_worth_keeping(

@@ -24,7 +24,10 @@ class EngineSet:
         borrowed: Mapping[str, GuardedEngine] = NOTHING,
     ) -> None:
         """`borrowed` is `loaded` of a running dispatcher's set, whose connections are reused while it is open."""
-        self._create, self.default, self._on_warning, self._borrowed = create, default, on_warning, borrowed
+        self._create = create
+        self.default = default
+        self._on_warning = on_warning
+        self._borrowed = borrowed
         self.loaded: dict[str, GuardedEngine] = {}
 
     def get(self, name: str) -> GuardedEngine:
@@ -65,7 +68,8 @@ class _UnloadableEngine:
     self_placing = True
 
     def __init__(self, name: str, reason: str) -> None:
-        self.name, self._reason = name, reason
+        self.name = name
+        self._reason = reason
 
     def capabilities(self, node: str) -> None:
         return None

@@ -65,7 +65,10 @@ class FetchStep:
     ) -> None:
         """`is_available` checks a self-placing engine's scheduler. Errors during its outage do not count."""
         self._is_available = is_available
-        self._context, self._engine, self._inbox, self._logs = context, context.engine, context.inbox, logs
+        self._context = context
+        self._engine = context.engine
+        self._inbox = context.inbox
+        self._logs = logs
         self.verify_step = VerifyStep(context, logs)
         self._slots = asyncio.Semaphore(context.settings.fetches)
         self._active: set[AttemptKey] = set()
@@ -112,7 +115,8 @@ class FetchStep:
 
     def start(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
         """Start fetching, or finish at once if the report already contains everything."""
-        request, key = attempt.request, attempt.key
+        request = attempt.request
+        key = attempt.key
         if key in self._active:
             return
         if report.cause is Cause.EXIT and report.exit is None and report.elapsed is None:
@@ -146,7 +150,8 @@ class FetchStep:
 
     async def _fetch_and_clean_up(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
         """Fetch, then remove partial files of an abandoned attempt from its destination."""
-        key, spec = attempt.key, attempt.request.spec
+        key = attempt.key
+        spec = attempt.request.spec
         try:
             await self._fetch_with_retries(attempt, report)
         finally:
@@ -156,8 +161,13 @@ class FetchStep:
                     await asyncio.to_thread(shutil.rmtree, arrived, ignore_errors=True)
 
     async def _fetch_with_retries(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
-        key, spec = attempt.key, attempt.request.spec
-        failures, delay, reason, note, counted = 0, RETRY_DELAY, "", "", 0
+        key = attempt.key
+        spec = attempt.request.spec
+        failures = 0
+        delay = RETRY_DELAY
+        reason = ""
+        note = ""
+        counted = 0
         fetched: Sequence[str] | None = None
         guard: ReplacementGuard | None = None
         while key in self._active:
@@ -240,7 +250,8 @@ class FetchStep:
 
         Array elements that share a directory never overwrite each other's files.
         """
-        key, spec = attempt.key, attempt.request.spec
+        key = attempt.key
+        spec = attempt.request.spec
         has_succeeded = is_success(report.exit, report.cause)
         if spec.checkpoints:
             await self._stop_checkpoints(key)
@@ -271,7 +282,8 @@ class FetchStep:
             notes += merge.notes
             fetched, counted = [*fetched, *merge.links], counted + len(merge.links)
             if merge.withheld:
-                fetched, emptied = [name for name in fetched if name not in merge.withheld], []
+                fetched = [name for name in fetched if name not in merge.withheld]
+                emptied = []
                 counted -= sum(not name.endswith("/") for name in merge.withheld)
         elif target != into and fetched:
             move = partial(results.move_into_place, into, key, fetched, spec.outputs, _check_conflicts(attempt), guard)
@@ -288,7 +300,9 @@ class FetchStep:
     async def _fetch_files(
         self, attempt: TrackedAttempt, report: AttemptReport, target: Path, log: Path, guard: ReplacementGuard
     ) -> tuple[Sequence[str], Changes | None]:
-        key, spec, engine = attempt.key, attempt.request.spec, self._engine.unguarded
+        key = attempt.key
+        spec = attempt.request.spec
+        engine = self._engine.unguarded
         patterns = _extend_outputs(spec)
         notes = await asyncio.to_thread(_read_notes, spec)
         if not (report._has_changes and isinstance(engine, SshEngine)):
@@ -316,10 +330,13 @@ class FetchStep:
         self, rank: TrackedAttempt, into: Path, known: Sequence[str], guard: ReplacementGuard
     ) -> tuple[Sequence[str], bool]:
         """Add the outputs of a further rank to the `known` ones. Return all, and whether the rank has no other files."""
-        key, spec, count = rank.key, rank.request.spec, rank.report.files
+        key = rank.key
+        spec = rank.request.spec
+        count = rank.report.files
         if count == 0 or rank.report.elapsed is None:
             return known, True
-        arrived, rank.keeps_files = results.incoming_directory(into, key), True
+        arrived = results.incoming_directory(into, key)
+        rank.keeps_files = True
         fetched = await self._engine.fetch(
             rank.node, key, spec.outputs, arrived, self._logs.prepare(key), spec.output_limit
         )
@@ -332,11 +349,14 @@ class FetchStep:
         self, attempt: TrackedAttempt, fetched: Sequence[str], remaining: UnfetchedFiles | None
     ) -> AttemptOutputs:
         """Judge a result, and deliver it if it is accepted."""
-        key, spec = attempt.key, attempt.request.spec
-        verification, source = await self.verify_step.verify(attempt), self._logs.unverified(key)
+        key = attempt.key
+        spec = attempt.request.spec
+        verification = await self.verify_step.verify(attempt)
+        source = self._logs.unverified(key)
         if verification.verdict in (ResultVerdict.PENDING, ResultVerdict.UNDECIDED):
             return AttemptOutputs(key, str(source) if fetched else "", verification=verification)
-        into, notes = self._logs.outputs(key, spec), [verification.note]
+        into = self._logs.outputs(key, spec)
+        notes = [verification.note]
         if fetched:
             guard = ReplacementGuard(into, key.id)
             deliver = partial(

@@ -39,15 +39,21 @@ class HandoverStep:
         power_step: PowerStep,
         sender: StartSender,
     ) -> None:
-        self._context, self._engine, self._queue, self._tracker = context, engine, context.queue, context.tracker
-        self._place_step, self._power_step, self._sender = place_step, power_step, sender
+        self._context = context
+        self._engine = engine
+        self._queue = context.queue
+        self._tracker = context.tracker
+        self._place_step = place_step
+        self._power_step = power_step
+        self._sender = sender
         self._first_seen: dict[int, float] = {}
         self._tried_at = -INTERVAL
         self._errors: dict[tuple[int, str], tuple[float, str]] = {}
         self._locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_waiting = False
-        self._volatile, self._silent = set[str](), set[str]()
+        self._volatile = set[str]()
+        self._silent = set[str]()
 
     @property
     def is_busy(self) -> bool:
@@ -55,7 +61,8 @@ class HandoverStep:
 
     def report_problems(self) -> None:
         """Tell other processes which backlogs would not survive a reboot, and which are out of reach. Raises StateError."""
-        handed, deadline = self._context.handed_over, loop_time() - self._context.settings.lost_after
+        handed = self._context.handed_over
+        deadline = loop_time() - self._context.settings.lost_after
         records = {name: record for name, record in self._tracker.nodes() if record.attempts} if handed else {}
         volatile = {name for name in self._volatile.union(records) if self._engine.forgets_at_boot(name)}
         silent = {
@@ -67,11 +74,14 @@ class HandoverStep:
             self._queue.set_backlog_problems(volatile, silent)
             for name in sorted(silent - self._silent):
                 self._context.on_warning(name, f"no answer; {WAITS_FOR_NODE}")
-            self._volatile, self._silent = volatile, silent
+            self._volatile = volatile
+            self._silent = silent
 
     def fill(self, ready: Sequence[ReadyJobs], nodes: Collection[str]) -> None:
         """Send jobs that are handed over to these nodes, and store why others remain. Raises StateError."""
-        handed, clock, now = self._context.handed_over, loop_time(), time.time()
+        handed = self._context.handed_over
+        clock = loop_time()
+        now = time.time()
         self._first_seen = {submission.number: self._first_seen.get(submission.number, clock) for submission in ready}
         self._errors = {pair: error for pair, error in self._errors.items() if clock < error[0]}
         is_new = self._is_waiting or any(not handed[submission.number].unsent for submission in ready)
@@ -112,7 +122,9 @@ class HandoverStep:
             for (number, node), (_, text) in self._errors.items()
             if number == ready[0].number
         }
-        handed, match, now = self._context.handed_over, self._place_step.match(), time.time()
+        handed = self._context.handed_over
+        match = self._place_step.match()
+        now = time.time()
         for offer in offers:
             if (capabilities := self._engine.capabilities(offer.node)) and capabilities.fleeting:
                 obstacles[offer.node] = f"on {offer.node}, {capabilities.fleeting}"
@@ -138,7 +150,8 @@ class HandoverStep:
         )
 
     def _spawn_store(self, requests: Sequence[StartRequest]) -> None:
-        task, keys = self._context.spawn(self._store(requests)), tuple(request.key for request in requests)
+        task = self._context.spawn(self._store(requests))
+        keys = tuple(request.key for request in requests)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         self._context.await_at_stop(task)
@@ -146,11 +159,14 @@ class HandoverStep:
         for request in requests:
             self._context.inbox.reports.pop((request.key, request.node), None)  # of an attempt that was taken back
             attempt = self._tracker.add(request, user, loop_time(), time.time(), handed_over=True)
-            attempt.send_task, attempt.batch = task, keys
+            attempt.send_task = task
+            attempt.batch = keys
 
     async def _store(self, requests: Sequence[StartRequest]) -> None:
         """The requests belong to one submission and node."""
-        number, node, unsent = requests[0].key.id.number, requests[0].node, [request.key for request in requests]
+        number = requests[0].key.id.number
+        node = requests[0].node
+        unsent = [request.key for request in requests]
         try:
             async with self._locks[node]:
                 if (number, node) in self._errors:

@@ -18,7 +18,9 @@ INTERVAL = 2.0
 
 class NotifyStep:
     def __init__(self, queue: Queue, settings: NotifySettings, on_warning: WarningCallback) -> None:
-        self._queue, self._settings, self._on_warning = queue, settings, on_warning
+        self._queue = queue
+        self._settings = settings
+        self._on_warning = on_warning
         self._change = 0
         self._used = False
         self._error = ""

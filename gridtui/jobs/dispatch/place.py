@@ -42,7 +42,10 @@ class PlaceStep:
         self, engine: Engine, fleet: JobView, tracker: AttemptTracker, licences: Mapping[str, int] = NOTHING
     ) -> None:
         """`licences` has the configured units of each licence."""
-        self._engine, self._fleet, self._tracker, self._licences = engine, fleet, tracker, licences
+        self._engine = engine
+        self._fleet = fleet
+        self._tracker = tracker
+        self._licences = licences
         self._node_error: Callable[[str], str] = getattr(engine, "last_error", lambda _: "")
         self._is_probing: Callable[[str], bool] = getattr(engine, "is_probing", lambda _: False)
         self._planner = Planner()
@@ -61,7 +64,8 @@ class PlaceStep:
 
     def offers(self, names: Iterable[str], restrictions: Mapping[str, NodeRestriction], now: float) -> list[NodeOffer]:
         """Return the offers of those nodes that are still in the inventory, and not assigned to another engine."""
-        known, engine = self._fleet.nodes, self._engine.name
+        known = self._fleet.nodes
+        engine = self._engine.name
         self.machines.refresh()
         return [
             self._offer(name, restrictions.get(name), now)
@@ -70,17 +74,16 @@ class PlaceStep:
         ]
 
     def _offer(self, name: str, restrictions: NodeRestriction | None, now: float) -> NodeOffer:
-        status, capabilities, record = (
-            self._fleet.status(name),
-            self._engine.capabilities(name),
-            self._tracker.node(name),
-        )
+        status = self._fleet.status(name)
+        capabilities = self._engine.capabilities(name)
+        record = self._tracker.node(name)
         lacks_runner = capabilities is None and status.reach.up
         barred_as, barred = self._find_bar(name, restrictions, lacks_runner, now)
         machine = self.machines.get(status.node)
         shunned = restrictions is not None and bool(restrictions.quarantines or restrictions.broken)
         suspect = restrictions is not None and restrictions.wrong_results > 0
-        reach, sample = status.reach, status.sample
+        reach = status.reach
+        sample = status.sample
         if sample is None or now - sample.time > MAX_SAMPLE_AGE:
             cache_key: tuple[object, ...] = ()  # not cached: the message contains the sample's age
         else:
@@ -131,7 +134,9 @@ class PlaceStep:
         self, demands: Collection[tuple[str, Needs]], restrictions: Mapping[str, NodeRestriction]
     ) -> set[str]:
         """Return the nodes where a job with one of these selections and needs may go, judged without contacting them."""
-        now, match, candidates = time.time(), cache(self.match()), set[str]()
+        now = time.time()
+        match = cache(self.match())
+        candidates = set[str]()
         offers = [
             offer
             for offer in self.offers(self._fleet.nodes if demands else (), restrictions, now)
@@ -166,7 +171,8 @@ class PlaceStep:
 
         An empty reservation cancels an earlier one, and makes a shared node report its free resources.
         """
-        before, busy = self._reservations, {rank.node for first in placed for rank in (first, *first.peers)}
+        before = self._reservations
+        busy = {rank.node for first in placed for rank in (first, *first.peers)}
         reservations = reserve_ahead(
             ready,
             self._last_offers,
@@ -252,7 +258,9 @@ class WaitReasons:
     def __init__(
         self, queue: Queue, fleet: JobView, explain: Callable[[Sequence[ReadyJobs]], Mapping[int, WaitReason]]
     ) -> None:
-        self._queue, self._fleet, self._explain = queue, fleet, explain
+        self._queue = queue
+        self._fleet = fleet
+        self._explain = explain
         self._ready_since: dict[int, float] = {}
         """When each submission was first seen ready."""
         self._stored: dict[int, tuple[float, WaitReason]] = {}

@@ -33,7 +33,9 @@ class PollStep:
 
     def __init__(self, context: DispatchContext) -> None:
         self._context = context
-        self._engine, self._fleet, self._tracker = context.engine, context.fleet, context.tracker
+        self._engine = context.engine
+        self._fleet = context.fleet
+        self._tracker = context.tracker
         self._lost_after = context.settings.lost_after
         self.up: set[str] = set()
         self._locked_out: set[str] = set()
@@ -67,7 +69,8 @@ class PollStep:
 
     def want(self, nodes: Collection[str]) -> None:
         """Connect to the nodes where a waiting job may go."""
-        new, self.wanted = self.up.intersection(nodes).difference(self.wanted), nodes
+        new = self.up.intersection(nodes).difference(self.wanted)
+        self.wanted = nodes
         for name in new:
             if self._engine.capabilities(name) is None:
                 self._start_poll(name)
@@ -89,7 +92,8 @@ class PollStep:
                 self._update_reachability(event.status)
 
     def _update_reachability(self, status: Status) -> None:
-        name, self._indirect = status.node.name, status.reach.method is PingMethod.NONE
+        name = status.node.name
+        self._indirect = status.reach.method is PingMethod.NONE
         if name not in self._fleet.nodes:
             self._removed.add(name)
         (self._locked_out.add if status.reach.needs_login else self._locked_out.discard)(name)
@@ -151,7 +155,8 @@ class PollStep:
                 # A dashboard that uses the background monitor opens no connections without a reason.
                 has_reason = is_connected or self._tracker or self.wanted or node in self.abandoned
                 if is_due and (has_reason or not self._fleet.live.attached):
-                    record.polling, record.polled_at = True, now
+                    record.polling = True
+                    record.polled_at = now
                     self._context.spawn(self._sweep(node))
             elif is_connected:
                 record.idle_since = now
@@ -161,7 +166,8 @@ class PollStep:
     def _take_responsive(self) -> set[str]:
         """Return the nodes that responded since the last check."""
         self.up.intersection_update(self._fleet.nodes)  # the inventory may have been reloaded
-        responded, self._tracker.responded = self._tracker.responded, set()
+        responded = self._tracker.responded
+        self._tracker.responded = set()
         return responded.union(filter(self._engine.capabilities, self.up) if self._indirect else self.up)
 
     def _report_outage(self, responsive: Collection[str], elapsed: float, interval: float) -> None:
@@ -186,7 +192,8 @@ class PollStep:
         if not record.attempts and not accepts_engine(self._fleet.nodes.get(node), self._engine.name):
             return
         if not record.polling and (record.polled_at is None or now - record.polled_at >= POLL_RETRY):
-            record.polling, record.polled_at = True, now
+            record.polling = True
+            record.polled_at = now
             self._used.add(node)
             self._context.spawn(self._poll(node))
 
@@ -202,7 +209,8 @@ class PollStep:
             record.polling = False
         if has_attempts:
             record.polling = True
-            reports, queue = await self._poll(node), self._context.queue
+            reports = await self._poll(node)
+            queue = self._context.queue
             with contextlib.suppress(StateError):  # the next sweep tries again
                 has_attempts = self._engine.capabilities(node) is None or any(
                     report.key.queue == queue.id and not queue.controllers.is_orphan(report.key) for report in reports

@@ -34,7 +34,9 @@ _MAX_SUBMISSIONS = 100
 
 class PowerStep:
     def __init__(self, context: DispatchContext, place_step: PlaceStep) -> None:
-        self._context, self._place_step, self._machines = context, place_step, place_step.machines
+        self._context = context
+        self._place_step = place_step
+        self._machines = place_step.machines
         self._fleet = context.fleet
         self.ready: Sequence[ReadyJobs] = ()
         self._waited: set[int] = set()
@@ -85,7 +87,8 @@ class PowerStep:
 
     def _may_wake(self, name: str) -> bool:
         """Whether a node is being woken, or will be for the attempts that it has."""
-        node, attempts = self._fleet.nodes.get(name), self._context.tracker.node(name).attempts.values()
+        node = self._fleet.nodes.get(name)
+        attempts = self._context.tracker.node(name).attempts.values()
         return name in self._waking or bool(
             node
             and attempts
@@ -107,8 +110,10 @@ class PowerStep:
                     record.unresponsive_for = 0.0
 
     def _wake_needed(self, nodes: Sequence[Node]) -> None:
-        now, restrictions = time.time(), self._context.queue.node_restrictions()
-        waited, self._waited = self._waited, {submission.number for submission in self.ready}
+        now = time.time()
+        restrictions = self._context.queue.node_restrictions()
+        waited = self._waited
+        self._waited = {submission.number for submission in self.ready}
         self._considered = {*waited, *(node.name for node in nodes if self._is_off(node))}
         if not (waiting := [submission for submission in self.ready if submission.number in waited]):
             return
@@ -171,7 +176,9 @@ class PowerStep:
 
     def _sleep_unused(self, nodes: Sequence[Node]) -> None:
         for node in nodes:
-            name, record, status = node.name, self._context.tracker.node(node.name), self._fleet.status(node.name)
+            name = node.name
+            record = self._context.tracker.node(node.name)
+            status = self._fleet.status(node.name)
             if record.attempts or not status.reach.up or self._used.get(name, (-1,))[0] != record.version:
                 self._used[name] = record.version, loop_time()
             elif loop_time() - self._used[name][1] >= self._context.settings.sleep_after:

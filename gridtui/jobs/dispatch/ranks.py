@@ -24,7 +24,9 @@ _BEFORE_EXIT = (Cause.INVALID, Cause.REFUSED, Cause.BROKEN, Cause.EVICTED)
 
 class RankStep:
     def __init__(self, context: DispatchContext, logs: JobLogStore) -> None:
-        self._context, self._engine, self._logs = context, context.engine, logs
+        self._context = context
+        self._engine = context.engine
+        self._logs = logs
         self.concluded: list[AttemptReport] = []
         """The final reports of jobs, for the queue."""
 
@@ -68,7 +70,9 @@ class RankStep:
 
     def _advance(self, group: RankGroup) -> None:
         """Move the group to the state that its reports and the clock imply, and act on that state."""
-        first, now, grace = group.ranks[0], loop_time(), self._context.settings.grace
+        first = group.ranks[0]
+        now = loop_time()
+        grace = self._context.settings.grace
         if first.in_flight or group.state is RankState.ENDED:
             return
         running = [rank for rank in group.ranks if rank.report.phase not in FINAL_PHASES]
@@ -81,7 +85,8 @@ class RankStep:
                 rank.keeps_files = bool(rank.report.files)
             first.fetch_task = self._context.spawn(self._conclude(group.ranks))
         if group.state is RankState.RUNNING and (failures or (is_mpi and first not in running)):
-            group.state, group.failed_at = RankState.FAILING, now
+            group.state = RankState.FAILING
+            group.failed_at = now
         awaits_mpirun = is_mpi and first in running and all(report.cause is Cause.EXIT for report in failures)
         stop_at = group.failed_at + (MPI_TIMEOUT if awaits_mpirun else 0.0)
         if group.state is RankState.FAILING and now >= stop_at:
@@ -100,7 +105,8 @@ class RankStep:
         result = _combine_results(ranks)
 
         async def save(rank: TrackedAttempt) -> None:
-            key, spec = rank.key, rank.request.spec
+            key = rank.key
+            spec = rank.request.spec
             try:
                 if not rank.report.no_output:
                     log = self._logs.prepare(key)
@@ -118,7 +124,9 @@ class RankStep:
 
 def _combine_results(ranks: Sequence[TrackedAttempt]) -> AttemptReport:
     """The job ends like the rank that caused its end. `node` is that rank's; output and files are those of rank 0."""
-    reports, first, is_mpi = [rank.report for rank in ranks], ranks[0].report, ranks[0].request.spec.mpi
+    reports = [rank.report for rank in ranks]
+    first = ranks[0].report
+    is_mpi = ranks[0].request.spec.mpi
 
     def weigh(report: AttemptReport) -> tuple[int, float]:
         if is_mpi and report is first and report.cause is Cause.EXIT and not report.exit:

@@ -63,7 +63,8 @@ class EngineRouter:
         """Raises UsageError if the selected nodes leave the engine open, or contradict `spec.engine`."""
         default = self._fleet.settings.jobs.engine
         if self._nodes is not self._fleet.nodes:
-            self._nodes, self._assigned = self._fleet.nodes, {}
+            self._nodes = self._fleet.nodes
+            self._assigned = {}
             self._any_assigned = any(map(assigned_engine, self._nodes.values()))
         if not self._any_assigned:
             return spec.engine or default
@@ -73,7 +74,8 @@ class EngineRouter:
                 self._assigned[spec.where] = {
                     assigned_engine(self._nodes[name]) for name in find_candidates(self._fleet, spec.where)
                 }
-        assigned, engine = self._assigned[spec.where], spec.engine or default
+        assigned = self._assigned[spec.where]
+        engine = spec.engine or default
         if not assigned or "" in assigned or engine in assigned:
             return engine
         if not spec.engine and len(assigned) == 1:

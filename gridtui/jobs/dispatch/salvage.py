@@ -26,7 +26,8 @@ def is_worth_keeping(context: DispatchContext, node: str, report: AttemptReport)
 
 async def keep_files(context: DispatchContext, node: str, report: AttemptReport) -> None:
     """After an error, or if the attempt has to be stopped first, the node reports it again."""
-    engine, key = context.engine, report.key
+    engine = context.engine
+    key = report.key
     with contextlib.suppress(GridtuiError):
         if report.phase not in FINAL_PHASES:
             await engine.terminate(node, [key], grace=0)

@@ -38,8 +38,12 @@ class StartStep:
 
     def __init__(self, context: DispatchContext, place_step: PlaceStep, reachable: Collection[str]) -> None:
         """`reachable` is kept up to date by the poller."""
-        self._context, self._place_step, self._reachable = context, place_step, reachable
-        self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
+        self._context = context
+        self._place_step = place_step
+        self._reachable = reachable
+        self._queue = context.queue
+        self._engine = context.engine
+        self._tracker = context.tracker
         self._ssh = engine if isinstance(engine := context.engine.unguarded, SshEngine) else None
         self._planned: list[Placement] = []
         self._users: Mapping[int, str] = {}
@@ -64,7 +68,8 @@ class StartStep:
 
     def explain(self, ready: Sequence[ReadyJobs]) -> Iterator[tuple[int, WaitReason]]:
         """Yield why each submission is waiting. Raises StateError."""
-        now, place_step = time.time(), self._place_step
+        now = time.time()
+        place_step = self._place_step
         offers = place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
         for submission in ready:
             reading = self._inputs.get(submission.number, {}) is None
@@ -84,7 +89,8 @@ class StartStep:
         """Plan new placements once the previous plan is used up. Raises StateError."""
         if self._planned:
             return
-        now, ready = time.time(), [submission for submission in ready if not self._lacks_secret(submission)]
+        now = time.time()
+        ready = [submission for submission in ready if not self._lacks_secret(submission)]
         known = self._with_known_nodes(self._with_known_inputs(ready), now)
         self.has_considered_all = len(known) == len(ready)
         if known:
@@ -107,7 +113,8 @@ class StartStep:
         if not self._planned:
             return
         now = time.time()
-        planned, self._planned = self._planned, []
+        planned = self._planned
+        self._planned = []
         restrictions = self._queue.node_restrictions()
         closed = {
             node for node, restriction in restrictions.items() if restriction.closed(now)
@@ -200,7 +207,9 @@ class StartSender:
     """Sends start requests with their submission's input snapshot, and puts the replies in the inbox."""
 
     def __init__(self, context: DispatchContext) -> None:
-        self._context, self._queue, self._engine = context, context.queue, context.engine
+        self._context = context
+        self._queue = context.queue
+        self._engine = context.engine
         self._snapshot_lock = asyncio.Lock()
         self._snapshot_errors: dict[int, tuple[float, GridtuiError]] = {}
         """The time and error of each submission's last failed snapshot."""
@@ -234,7 +243,9 @@ class StartSender:
         keys = tuple(attempt.key for attempt in attempts)
         for attempt in attempts:
             for rank in attempt.ranks:
-                rank.send_task, rank.batch, rank.start_error = task, keys, ""
+                rank.send_task = task
+                rank.batch = keys
+                rank.start_error = ""
         return task
 
     async def _send(self, attempts: Sequence[TrackedAttempt]) -> None:
@@ -273,7 +284,9 @@ class RequestStep:
 
     def __init__(self, context: DispatchContext) -> None:
         self._context = context
-        self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
+        self._queue = context.queue
+        self._engine = context.engine
+        self._tracker = context.tracker
 
     def send(self, now: float) -> None:
         """`now` is event loop time. Raises StateError."""
@@ -314,7 +327,8 @@ class RequestStep:
                 and not (attempt.ended or attempt.handed_over)
                 and (attempt.hold_requested != hold or ignored)
             ):
-                attempt.hold_requested, attempt.hold_sent_at = hold, now
+                attempt.hold_requested = hold
+                attempt.hold_sent_at = now
                 to_freeze[attempt.node, hold].append(attempt.key)
         for (node, frozen), keys in to_freeze.items():
             self._context.spawn(self._freeze(node, keys, frozen))

@@ -28,7 +28,10 @@ class NodeSurvey:
 
     def __init__(self, fleet: JobView, queue: Queue, engines: EngineSet, reserved: Mapping[int, str]) -> None:
         """`reserved` has the node that this process's dispatcher reserves for each large submission."""
-        self._fleet, self._queue, self._engines, self._reserved = fleet, queue, engines, reserved
+        self._fleet = fleet
+        self._queue = queue
+        self._engines = engines
+        self._reserved = reserved
 
     async def offers(self, contact: bool) -> list[placement.NodeOffer]:
         node_offers: dict[str, placement.NodeOffer] = {}
@@ -43,7 +46,8 @@ class NodeSurvey:
         return [node_offers[name] for name in self._fleet.nodes if name in node_offers]
 
     async def explain(self, id: JobId) -> Sequence[placement.NodeExplanation]:
-        job, spec = self._queue.job(id), self._queue.spec(id.number)
+        job = self._queue.job(id)
+        spec = self._queue.spec(id.number)
         active = {
             placed.attempt.key.id
             for placed in self._queue.placed()

@@ -44,7 +44,8 @@ async def validate_submissions(
         from ...monitor.notify import Outbox
 
         Outbox(fleet.settings.notify).require_services()
-    valid, owners = [], cache(partial(find_owners, fleet))
+    valid = []
+    owners = cache(partial(find_owners, fleet))
     samples: dict[str, dict[object, Submission]] = {}
     for submission in submissions:
         engine = router.engine_for(submission.spec)
@@ -143,7 +144,8 @@ def _describe_requirements(spec: Spec) -> object:
 
 
 def _build_request(submission: Submission, engine: str, fleet: JobView) -> StartRequest:
-    spec, index = submission.spec, submission.array[0] if submission.array else 1 if submission.each else None
+    spec = submission.spec
+    index = submission.array[0] if submission.array else 1 if submission.each else None
     names = find_candidates(fleet, spec.where) if spec.where.strip() else ()
     allowed = tuple(name for name in names if accepts_engine(fleet.nodes[name], engine))
     key = AttemptKey("00000000", JobId(1, index), 1)

@@ -32,7 +32,8 @@ _NOT_RUNNABLE = (126, 127)
 
 def digest_result(spec: Spec, key: AttemptKey, directory: Path, log: Path) -> str:
     """Hash the names and contents of the outputs, or the log of a job without outputs. Blocks. Raises OSError."""
-    digest, own_file = hashlib.sha256(), ""
+    digest = hashlib.sha256()
+    own_file = ""
     if log.exists() and not spec.outputs:
         digest.update(_digest_file(log))
     elif FUNCTION_OUTPUTS[0] in spec.outputs:
@@ -71,7 +72,8 @@ def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_ow
         return VerificationResult(
             vote, ResultVerdict.CONFIRMED, note, wrong, tuple(vote.attempt for vote in earlier if vote not in wrong)
         )
-    best, runs = max(map(len, owners.values())), len({vote.owner for vote in votes})
+    best = max(map(len, owners.values()))
+    runs = len({vote.owner for vote in votes})
     nodes = ", ".join(vote.node for vote in votes)
     if more_owners and best + rule.limit - runs >= rule.quorum:
         return VerificationResult(vote, ResultVerdict.PENDING, f"{best} of {rule.quorum} results agree; ran on {nodes}")
@@ -82,14 +84,17 @@ def count_votes(rule: Verification, earlier: Sequence[Vote], vote: Vote, more_ow
 
 class VerifyStep:
     def __init__(self, context: DispatchContext, logs: JobLogStore) -> None:
-        self._context, self._logs = context, logs
+        self._context = context
+        self._logs = logs
         self._reported: set[tuple[str, bool]] = set()
         self._owners: tuple[object, dict[str, set[str]]] = None, {}
         """The inventory's nodes, and their owners by selection."""
 
     async def verify(self, attempt: TrackedAttempt) -> VerificationResult:
         """Compare a successful attempt's fetched result with the earlier ones. Raises OutputError."""
-        key, spec, context = attempt.key, attempt.request.spec, self._context
+        key = attempt.key
+        spec = attempt.request.spec
+        context = self._context
         assert spec.verify
         try:
             result = await asyncio.to_thread(digest_result, spec, key, self._logs.unverified(key), self._logs.log(key))

@@ -37,13 +37,16 @@ def pack_inputs(spec: Spec, stream: IO[bytes]) -> None:
             if isinstance(entry, InputFile):
                 if entry.mtime is not None:
                     member.mtime, member.pax_headers = entry.mtime // 10**9, {"mtime": format_time(entry.mtime)}
-                member.mode, member.size = entry.mode, entry.size
+                member.mode = entry.mode
+                member.size = entry.size
                 _add_file(archive, member, sources[entry.digest], entry.digest)
                 continue
             if isinstance(entry, InputDirectory):
-                member.type, member.mode = tarfile.DIRTYPE, entry.mode
+                member.type = tarfile.DIRTYPE
+                member.mode = entry.mode
             else:
-                member.type, member.linkname = tarfile.SYMTYPE, entry.target
+                member.type = tarfile.SYMTYPE
+                member.linkname = entry.target
             archive.addfile(member)
     stream.flush()
 

@@ -83,7 +83,10 @@ class RunnerChannel:
         controller: str = "",
     ) -> None:
         self._controller = controller
-        self._node, self._queue, self._pool, self._reports = node, queue, pool, reports
+        self._node = node
+        self._queue = queue
+        self._pool = pool
+        self._reports = reports
         self._runner: RunnerClient | None = None
         self._lock = asyncio.Lock()
         self._listener: asyncio.Task[None] | None = None
@@ -155,7 +158,8 @@ class RunnerChannel:
     async def _disconnect(self, runner: RunnerClient) -> None:
         if self._runner is runner:
             self._runner = None
-            listener, self._listener = self._listener, None
+            listener = self._listener
+            self._listener = None
             if listener:
                 listener.cancel()
                 await asyncio.gather(listener, return_exceptions=True)

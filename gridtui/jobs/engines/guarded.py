@@ -31,7 +31,8 @@ class GuardedEngine:
     def __init__(self, engine: Engine, on_warning: WarningCallback, name: str = "") -> None:
         """`name` is the registered name, which may differ from the engine's own."""
         self.name = name or engine.name
-        self._engine, self._on_warning = cast("Engine", EngineAdapter(engine)), on_warning
+        self._engine = cast("Engine", EngineAdapter(engine))
+        self._on_warning = on_warning
         self.unguarded = engine
         """For what the protocol does not cover."""
         self.surveys = 0

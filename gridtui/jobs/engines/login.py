@@ -35,13 +35,17 @@ class LoginHost:
     def __init__(
         self, nodes: NodeSource, engine: str, names: str, program: str, test: str = "", *, failover: bool = False
     ) -> None:
-        self._nodes, self._engine, self._program, self._failover = nodes, engine, program, failover
+        self._nodes = nodes
+        self._engine = engine
+        self._program = program
+        self._failover = failover
         self._names = names.replace(",", " ").split()
         self._test = test or f"command -v {program}"
         self._chosen: Node | None = None
         self._stack = AsyncExitStack()
         self._pool: Pool | None = None
-        self._pool_lock, self._search_lock = asyncio.Lock(), asyncio.Lock()
+        self._pool_lock = asyncio.Lock()
+        self._search_lock = asyncio.Lock()
 
     async def find(self) -> Node:
         """Return the first candidate that works. Scripts run as its `for_jobs()`."""
@@ -66,7 +70,8 @@ class LoginHost:
                     return error.message
             return f"{node.name}: {last_line(done.stderr) or f'cannot run {self._program}'}" if done.exit_status else ""
 
-        slots, candidates = asyncio.Semaphore(SEARCH_WIDTH), self._list_candidates()
+        slots = asyncio.Semaphore(SEARCH_WIDTH)
+        candidates = self._list_candidates()
         tasks = [asyncio.create_task(find_problem(node)) for node in candidates]
         try:
             for node, task in zip(candidates, tasks, strict=True):
@@ -169,7 +174,8 @@ def last_line(output: bytes) -> str:
 class _FileReceiver(OutputCollector):
     def __init__(self, target: IO[bytes] | None) -> None:
         super().__init__(1 << 16)
-        self.target, self.size = target, 0
+        self.target = target
+        self.size = 0
         self.error: OutputError | None = None
         self._begun = False
 
@@ -177,7 +183,8 @@ class _FileReceiver(OutputCollector):
         if not self._begun:
             _, mark, rest = (bytes(self.stdout) + data).partition(f"{_MARK}\n".encode())
             super().received(data)
-            data, self._begun = rest, bool(mark)
+            data = rest
+            self._begun = bool(mark)
         self.size += len(data)
         try:
             if self.target:

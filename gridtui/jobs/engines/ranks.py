@@ -55,7 +55,8 @@ class _StartAbortedError(Exception):
 
 class RankStarter:
     def __init__(self, engine: _RankEngine, request: StartRequest) -> None:
-        self._engine, self._ranks = engine, request.split_ranks()
+        self._engine = engine
+        self._ranks = request.split_ranks()
         self._nodes = [engine.find_login(rank.node) for rank in self._ranks]
 
     async def start(self) -> list[AttemptReport]:
@@ -69,7 +70,8 @@ class RankStarter:
         return [AttemptReport(rank.key, Phase.RUNNING, rank.node, level=rank.level, elapsed=0) for rank in self._ranks]
 
     async def _start(self) -> None:
-        ranks, engine = self._ranks, self._engine
+        ranks = self._ranks
+        engine = self._engine
         interfaces = await self._for_all(self._read_interfaces(at) for at in range(len(ranks)))
         addresses = choose_addresses(self._nodes, interfaces)
         port = await self._guard(ranks[0], self._find_port())
@@ -116,13 +118,15 @@ class RankStarter:
         return random.choice([port for port in PORTS if port not in used] or PORTS)  # noqa: S311
 
     async def _test_network(self, at: int, addresses: Sequence[Interface], port: int) -> None:
-        count, node = len(addresses), self._nodes[at]
+        count = len(addresses)
+        node = self._nodes[at]
         partners = {0, *((at + step) % count for step in range(1, _MAX_PARTNERS))} - {at}
         script = Path(__file__).with_name("reach.sh").read_text("utf-8")
         command = portable(script, str(port), *(addresses[other].ip for other in partners))
         done = await (await self._engine.connect(node)).run(command, timeout=30)
         if blocked := sorted(other for other in partners if addresses[other].ip.encode() in done.stdout.split()):
-            machines, names = self._engine.machines, [self._nodes[other].name for other in blocked]
+            machines = self._engine.machines
+            names = [self._nodes[other].name for other in blocked]
             # Placement avoids such pairs, so a second failure means that there are no other nodes.
             is_repeated = any(map(machines.refresh().get(node).cannot_reach, names))
             await asyncio.to_thread(machines.update, [(node, {"blocked": dict.fromkeys(names, time.time())})])
@@ -156,7 +160,9 @@ class RankStarter:
 
     async def _read_daemons(self, addresses: Sequence[str]) -> list[str]:
         """Wait until mpirun has asked for a daemon on each of these nodes (see runner/mpi.sh)."""
-        first, log, delay = self._ranks[0], b"", 0.05
+        first = self._ranks[0]
+        log = b""
+        delay = 0.05
         self._engine.progress[first.key] = "waiting for mpirun"
         while True:
             commands = {host.decode(errors="replace"): text for host, text in MPI_DAEMON.findall(log)}
@@ -177,7 +183,8 @@ def _refuse(rank: StartRequest, reason: str, cause: Cause = Cause.REFUSED) -> _S
 
 def _build_variables(rank: StartRequest, addresses: Sequence[Interface], port: int) -> str:
     """Return what runner/ranks.sh needs."""
-    names, networks = {address.name for address in addresses}, {str(address.address.network) for address in addresses}
+    names = {address.name for address in addresses}
+    networks = {str(address.address.network) for address in addresses}
     values = {
         "GRIDTUI_RANK": rank.key.rank,
         "GRIDTUI_HOSTS": " ".join(address.ip for address in addresses),

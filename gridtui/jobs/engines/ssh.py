@@ -72,7 +72,8 @@ class SshEngine:
     self_placing: ClassVar[bool] = False
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
-        self._nodes, self._queue = nodes, queue
+        self._nodes = nodes
+        self._queue = queue
         self._channels: dict[tuple[object, ...], RunnerChannel] = {}
         """By `login_key`."""
         self._inventory: Mapping[str, Node] = {}
@@ -159,7 +160,8 @@ class SshEngine:
         if staged.mounts and request.level:
             box = replace(request.spec.sandbox, mounts=(*request.spec.sandbox.mounts, *staged.mounts))
             request = replace(request, spec=replace(request.spec, sandbox=box))
-        text, launcher = staged.script, sandbox.build_launcher(request, request.level)
+        text = staged.script
+        launcher = sandbox.build_launcher(request, request.level)
         if request.spec.secrets or request.spec.secret_files:  # a dispatcher may repeat the start of another
             text = f'[ "${{text_secrets-}}" ] || {{ echo "its secret was lost" >&2; exit 1; }}\n{text}'
         if request.spec.checkpoints and not request.key.rank:
@@ -169,12 +171,14 @@ class SshEngine:
     async def launch(self, request: StartRequest, launcher: str, inputs: str) -> AttemptReport:
         node = self._last_logins.get(request.key) or self.find_login(request.node)
         async with self._channel(node).runner() as runner:
-            entry, secrets = self.find_entry(request), self.secrets.values.get(request.key.id.number)
+            entry = self.find_entry(request)
+            secrets = self.secrets.values.get(request.key.id.number)
             return await runner.start(request, launcher, inputs, configured_slots(node), entry, secrets)
 
     async def store(self, request: StartRequest, launcher: str, inputs: str) -> list[AttemptReport]:
         """Like `launch`, but the attempt waits in the node's backlog."""
-        node, entry = self.find_login(request.node), self.find_entry(request) or BacklogEntry()
+        node = self.find_login(request.node)
+        entry = self.find_entry(request) or BacklogEntry()
         async with self._channel(node).runner() as runner:
             return await runner.store(
                 request, launcher, inputs, configured_slots(node), entry._replace(is_stored=False)
@@ -244,7 +248,9 @@ class SshEngine:
 
     async def _stage_files(self, node: Node, request: StartRequest) -> StagedProject:
         """Send inputs and checkpoint, and return the script that puts them in place. Staging logs in separately from the channel."""
-        spec, staged, on_progress = request.spec, StagedProject(), partial(self.progress.__setitem__, request.key)
+        spec = request.spec
+        staged = StagedProject()
+        on_progress = partial(self.progress.__setitem__, request.key)
         is_in_place = await self._runs_in_place(node, request)
         has_workspace = bool(spec._root) and not is_in_place
         if spec.project:
@@ -333,7 +339,8 @@ class SshEngine:
 
     async def fetch_checkpoint(self, node: str, key: AttemptKey) -> None:
         """Store the attempt's newest checkpoint for the next attempt. Raises like `fetch`."""
-        login, store = await self._find_login(self._node(node), key), _open_checkpoints(key)
+        login = await self._find_login(self._node(node), key)
+        store = _open_checkpoints(key)
         async with self._channel(login).runner() as runner:
             generation = await runner.find_checkpoint(key)
             directory = f"{runner.folder(key)}/checkpoint.{generation}"
@@ -442,7 +449,8 @@ class SshEngine:
         self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path, log: Path, limit: int
     ) -> Sequence[str]:
         part = log.with_name(f"{log.name}.part")
-        offset, max_size = 0, limit + LOG_MARGIN
+        offset = 0
+        max_size = limit + LOG_MARGIN
         try:
             with part.open("wb") as stream:
                 while offset < max_size and (data := await self.read(node, key, offset, CHUNK_SIZE)):
@@ -531,7 +539,8 @@ class SshEngine:
         await self._release(node, keys)
 
     async def close(self) -> None:
-        channels, self._channels = list(self._channels.values()), {}
+        channels = list(self._channels.values())
+        self._channels = {}
         await asyncio.gather(*(channel.close() for channel in channels))
         if self._stage:
             await self._stage.close()

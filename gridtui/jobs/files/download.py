@@ -51,7 +51,8 @@ class JobDownload:
 
 async def download(jobs: DownloadSource, id: JobId, into: str, files: bool, attempt: int | None = None) -> JobDownload:
     """Save each log as `job-ID.log` in `into`, which may have placeholders, and with `files` call `Jobs.fetch`. Raises GridtuiError."""
-    result, slots = JobDownload(), asyncio.Semaphore(MAX_OPEN_LOGS)
+    result = JobDownload()
+    slots = asyncio.Semaphore(MAX_OPEN_LOGS)
 
     async def save_logs(node: str, node_jobs: Sequence[Job]) -> None:
         result.nodes.add(node)
@@ -112,7 +113,8 @@ async def _save_log(chunks: AsyncIterator[bytes], path: Path) -> Path:
 
 
 def _move_to_free_name(part: Path, wanted: Path) -> Path:
-    path, number = wanted, 1
+    path = wanted
+    number = 1
     while not (path.is_file() and filecmp.cmp(part, path, shallow=False)):
         try:
             path.touch(exist_ok=False)

@@ -59,7 +59,9 @@ class LeftoverFiles:
     """Implements `Jobs.fetch` and `Jobs.discard`."""
 
     def __init__(self, queue: Queue, engines: EngineSet, concurrency: int) -> None:
-        self._queue, self._engines, self._logs = queue, engines, JobLogStore(queue.id)
+        self._queue = queue
+        self._engines = engines
+        self._logs = JobLogStore(queue.id)
         self._slots = asyncio.Semaphore(concurrency)
         self._rename_lock = asyncio.Lock()
         """Makes checking for a free file name and using it atomic."""
@@ -149,7 +151,9 @@ class LeftoverFiles:
     async def _fetch(
         self, attempt: Attempt, on_node: UnfetchedFiles, outputs: Sequence[str], into: str
     ) -> LeftoverResult:
-        key, node, kept = attempt.key, attempt.node, attempt.kept or on_node
+        key = attempt.key
+        node = attempt.node
+        kept = attempt.kept or on_node
         if not on_node.files:
             await self._record_remaining(attempt, None)
             return LeftoverResult(key, node, error=StagingError(f"{node} no longer has the files of job {key.id}"))

@@ -112,7 +112,8 @@ class JobLogStore:
             path.parent.mkdir(parents=True, exist_ok=True)
             if path.exists() and not path.is_file():
                 raise ValueError("not a regular file")
-            part, guard = path.with_name(f".{path.name}.{key}"), ReplacementGuard(path.parent, key.id)
+            part = path.with_name(f".{path.name}.{key}")
+            guard = ReplacementGuard(path.parent, key.id)
             try:
                 with part.open("wb") as target:
                     for log, feed in logs:
@@ -167,7 +168,8 @@ async def read_streams(
     on_unreachable: Callable[[str], None] | None,
 ) -> AsyncGenerator[tuple[bool, bytes]]:
     """Implement `Jobs.read_streams`. Ranks are read one after the other, and followed together."""
-    readers, logs = _build_readers(queue.spec(id.number)), JobLogStore(queue.id)
+    readers = _build_readers(queue.spec(id.number))
+    logs = JobLogStore(queue.id)
 
     async def read(rank: int) -> AsyncIterator[tuple[bool, bytes]]:
         async for chunk in read_log(queue, logs, engines, id, number, follow, on_unreachable, rank):
@@ -216,8 +218,11 @@ async def read_log(
 ) -> AsyncIterator[bytes]:
     """Yield the raw log of one rank; see `Jobs.logs`."""
     queue.job(id)  # raises UsageError for an unknown job
-    offset, delay, finished = 0, MIN_INTERVAL, 0
-    current, requeues = number, 0
+    offset = 0
+    delay = MIN_INTERVAL
+    finished = 0
+    current = number
+    requeues = 0
     limit = queue.spec(id.number).output_limit
     clock = asyncio.get_running_loop().time
     since: float | None = None
@@ -235,13 +240,18 @@ async def read_log(
         if rank:
             attempt = replace(attempt, key=attempt.key.of_rank(rank), node=attempt.peers[rank - 1])
         if requeues != len(attempt.earlier_nodes):  # the scheduler has started the attempt again, with a new log
-            offset, requeues = 0, len(attempt.earlier_nodes)
+            offset = 0
+            requeues = len(attempt.earlier_nodes)
         if current != job.attempt or (job.state not in PLACED and attempt.ended is not None):
             for chunk in _read_stored(logs, attempt, offset):
                 yield chunk
             if number is not None or not follow:
                 return
-            offset, delay, since, finished, current = 0, MIN_INTERVAL, None, current, None
+            offset = 0
+            delay = MIN_INTERVAL
+            since = None
+            finished = current
+            current = None
             continue
         if job.state in (JobState.RUNNING, JobState.FROZEN):
             try:  # a borrowed engine may be closed between two reads

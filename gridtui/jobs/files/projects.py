@@ -55,7 +55,8 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
             if names.isdisjoint(map(str, Path(name).parents))
         )
         inputs.append(Input(spec.project, PROJECT_INPUT))
-    real, root = os.path.realpath(spec.project), ""
+    real = os.path.realpath(spec.project)
+    root = ""
     if has_workspace and is_sent(spec.project) and "\n" not in real:
         root = spec._root if spec._root and f"{real}/".startswith(f"{spec._root}/") and is_sent(spec._root) else real
     log = spec.log
@@ -98,11 +99,15 @@ class ProjectMerge:
 
     def __init__(self, project: Path, key: AttemptKey, record: Path, guard: ReplacementGuard) -> None:
         """`record` lists what earlier attempts have delivered."""
-        self._project, self._key, self._record, self._guard = project, key, record, guard
+        self._project = project
+        self._key = key
+        self._record = record
+        self._guard = guard
         self._submitted = 0.0
         self._delivered: dict[str, int] = {}
         """The ctime of each file. Names are relative to the project, and may begin with `../`."""
-        self._spec, self._changes = Spec("true"), Changes()
+        self._spec = Spec("true")
+        self._changes = Changes()
         self._history: dict[str, list[Any]] = {}
         """What all jobs have delivered, by the name relative to the root (workspaces/record.py)."""
         self._origins: dict[str, Origin] = {}
@@ -123,7 +128,8 @@ class ProjectMerge:
             self._delivered = dict(files.read_json(self._record)["files"])
         self._guard.earlier.update(self._delivered if self._key.attempt > 1 else ())
         self._spec, self._changes = spec or self._spec, changes or self._changes
-        arrived, record = incoming_directory(self._project, self._key), ProjectRecord(self._spec._root)
+        arrived = incoming_directory(self._project, self._key)
+        record = ProjectRecord(self._spec._root)
         self._history = record.read("delivered").get("files", {}) if self._spec._root else {}
         try:
             with files.translate_errors(self._project, "take the job's files"):
@@ -226,13 +232,17 @@ class ProjectMerge:
 
     def _apply_deletions(self, arrivals: Sequence[str], record: ProjectRecord) -> None:
         """Set aside the products that the job has deleted, and with `delete` its sources. The others stay."""
-        guard, staying, moved, discarded = self._guard, list[str](), list[str](), list[Path]()
+        guard = self._guard
+        staying = list[str]()
+        moved = list[str]()
+        discarded = list[Path]()
         needed = {str(path) for name in arrivals for path in (Path(name), *Path(name).parents)}
         early = {name for name in guard.list_early() if name not in self._changes.files and name not in guard.sent}
         # A journal goes only after its database, and a folder after its contents.
         names = filter(self._is_wanted, {*self._changes.deleted, *early})
         for name in sorted(names, key=lambda name: (-self._locate(name).count("/"), name)):
-            path, sent = self._project / name, guard.sent.get(name)
+            path = self._project / name
+            sent = guard.sent.get(name)
             is_journal = name.endswith(("-wal", "-journal", "-shm")) and list_database(self._project, name)
             is_foreign = os.path.basename(name).startswith(".gridtui-") or f"{name}{INCOMPLETE_SUFFIX}" in needed
             if not os.path.lexists(path) or self._is_in_repository(name) or is_journal or is_foreign:
@@ -286,7 +296,8 @@ class ProjectMerge:
 
     def _merge(self, into: Path, names: Sequence[str], prefix: str) -> None:
         """`prefix` leads from the project to `into`: `../`, or a link."""
-        arrived, guard = incoming_directory(into, self._key), self._guard
+        arrived = incoming_directory(into, self._key)
+        guard = self._guard
         names = self._merge_links(into, self._merge_parent(into, names, prefix), prefix)
         withheld, installed = _find_excluded(
             names, arrived, into, lambda name: self._locate(prefix + name) in self._history
@@ -343,7 +354,8 @@ class ProjectMerge:
 
     def _merge_parent(self, into: Path, names: Sequence[str], prefix: str) -> Sequence[str]:
         """Deliver what the job wrote to `..`, and return the names that are left. No node may write beyond the repository."""
-        source, parent = incoming_directory(into, self._key) / PARENT, into.resolve().parent
+        source = incoming_directory(into, self._key) / PARENT
+        parent = into.resolve().parent
         if not (above := [name.partition("/")[2] for name in names if name.startswith(f"{PARENT}/")]):
             return names
         names = [name for name in names if not name.startswith(f"{PARENT}/")]

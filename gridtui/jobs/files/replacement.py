@@ -44,7 +44,9 @@ class ReplacementGuard:
         """Also set aside what the job has seen."""
         self.is_running = False
         """The job may not have finished writing."""
-        self._into, self._id, self._checkpoints = into, id, checkpoints
+        self._into = into
+        self._id = id
+        self._checkpoints = checkpoints
         self._directory = into / OWN_DIRECTORY / "replaced" / str(id)
         self._digests = DigestCache()
         self._moved: list[str] = []
@@ -200,7 +202,8 @@ def format_names(names: Sequence[str], count: int = 0) -> str:
 
 def find_free_name(wanted: Path) -> Path:
     """Return `out.txt`, or else `out-2.txt` and so on."""
-    path, number = wanted, 1
+    path = wanted
+    number = 1
     while os.path.lexists(path):
         path = wanted.with_stem(f"{wanted.stem}-{(number := number + 1)}")
     return path

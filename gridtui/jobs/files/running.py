@@ -57,7 +57,9 @@ async def fetch_running(
     queue: Queue, engine: SshEngine, attempt: Attempt, outputs: Sequence[str], into: str
 ) -> EarlyFetch:
     """Fetch the files that match `outputs`, or else the job's own outputs, or else all. Raises GridtuiError."""
-    key, spec, logs = attempt.key, queue.spec(attempt.key.id.number), JobLogStore(queue.id)
+    key = attempt.key
+    spec = queue.spec(attempt.key.id.number)
+    logs = JobLogStore(queue.id)
     is_merged = bool(spec.project) and not (into or spec.into)
     into = with_absolute_paths(replace(spec, into=into or spec.into or DEFAULT_DIRECTORY)).into
     directory = logs.outputs(key, spec) if is_merged else expand_placeholders(into, key.id, spec.name)
@@ -70,7 +72,8 @@ async def fetch_running(
         written = _select(listing if folder else "", outputs or spec.outputs, guard)
         if not written:
             return EarlyFetch(directory, MovedFiles((), {}))
-        arrived, fetched = incoming_directory(directory, key), list[str]()
+        arrived = incoming_directory(directory, key)
+        fetched = list[str]()
         try:
             async with _pin_files(engine, attempt, folder, set(written)) as (source, readable):
                 known = {name for name in readable if guard.is_early(directory / name)}
@@ -151,7 +154,8 @@ def _locate_databases(directory: Path, key: AttemptKey) -> Path:
 
 def remove_database_copies(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> None:
     """Remove the copies of the databases that have arrived. Any other may be the only one left."""
-    copies, arrived = _locate_databases(directory, key), set(fetched)
+    copies = _locate_databases(directory, key)
+    arrived = set(fetched)
     for folder, _, names in os.walk(copies, topdown=False):
         with contextlib.suppress(OSError):  # not empty
             for path in (Path(folder, name) for name in names):
@@ -162,7 +166,9 @@ def remove_database_copies(directory: Path, key: AttemptKey, fetched: Sequence[s
 
 def _divert_databases(directory: Path, key: AttemptKey, fetched: Sequence[str]) -> tuple[set[str], str]:
     """Keep SQLite databases away from their real names, where a mere reader would change them. Return their parts and a note."""
-    arrived, copies, parts = incoming_directory(directory, key), _locate_databases(directory, key), set[str]()
+    arrived = incoming_directory(directory, key)
+    copies = _locate_databases(directory, key)
+    parts = set[str]()
     databases = [
         name for name in fetched if list_database(arrived, name)[:1] == [name] and not (arrived / name).is_symlink()
     ]
@@ -192,7 +198,8 @@ def _deliver(
 
 def find_taken(directory: Path, key: AttemptKey, guard: ReplacementGuard) -> ConflictCheck:
     """`job fetch` replaces no file but those that it has fetched earlier."""
-    new, old = os.fsencode(incoming_directory(directory, key)), os.fsencode(directory)
+    new = os.fsencode(incoming_directory(directory, key))
+    old = os.fsencode(directory)
 
     def check(places: Mapping[bytes, bytes]) -> list[bytes]:
         return [

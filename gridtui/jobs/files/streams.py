@@ -15,7 +15,8 @@ class StreamSplitter:
     """Splits a log that arrives in arbitrary chunks."""
 
     def __init__(self) -> None:
-        self._is_stderr, self._pending = False, b""
+        self._is_stderr = False
+        self._pending = b""
 
     def feed(self, chunk: bytes) -> list[tuple[bool, bytes]]:
         """Return (is standard error, data). An empty chunk ends the log."""
@@ -45,7 +46,9 @@ class RankLabeller:
     """Splits the log of one rank like `StreamSplitter`, into whole lines that begin with `[RANK]`. Under MPI, that is the process's rank."""
 
     def __init__(self, rank: int, is_mpi: bool) -> None:
-        self._label, self._is_mpi, self._splitter = b"[%d] " % rank, is_mpi, StreamSplitter()
+        self._label = b"[%d] " % rank
+        self._is_mpi = is_mpi
+        self._splitter = StreamSplitter()
         self._pending = [b"", b""]
 
     def feed(self, chunk: bytes) -> list[tuple[bool, bytes]]:

@@ -127,7 +127,9 @@ class FunctionCalls:
 
     def __init__(self, jobs: Jobs, run: RunOnNodes, probed: bool = True) -> None:
         """`probed` means that the fleet knows which nodes have Python."""
-        self._jobs, self._run, self._probed = jobs, run, probed
+        self._jobs = jobs
+        self._run = run
+        self._probed = probed
         self._pending: set[_PendingCalls] = set()
         self._to_cancel: set[JobId] = set()
         self._cancelling: asyncio.Task[None] | None = None
@@ -175,7 +177,8 @@ class FunctionCalls:
         yield first
         if at_once:  # it holds for each submission by itself
             await asyncio.wait(first)
-        seconds, rest = await self._measure(first), wanted[len(first) :]
+        seconds = await self._measure(first)
+        rest = wanted[len(first) :]
         bundle = int(BUNDLE_SECONDS / max(seconds, 1e-6))
         if bundle > 1:
             slots = at_once or await self.count_slots(options)
@@ -189,7 +192,8 @@ class FunctionCalls:
             if any(time.time() - (job.started or math.inf) > 2 * BUNDLE_SECONDS for job in running):
                 return math.inf
             await asyncio.wait(futures, timeout=POLL_INTERVAL, return_when=asyncio.FIRST_COMPLETED)
-        logs, ended = JobLogStore(self._jobs.queue_id), self._jobs.list(numbers=[futures[0].id.number], states=ENDED)
+        logs = JobLogStore(self._jobs.queue_id)
+        ended = self._jobs.list(numbers=[futures[0].id.number], states=ENDED)
         paths = [logs.log(AttemptKey(self._jobs.queue_id, job.id, job.attempt)) for job in ended]
         return max((seconds for seconds in map(results.read_seconds, paths) if seconds is not None), default=math.inf)
 
@@ -402,7 +406,8 @@ class FunctionCalls:
         spec = self._jobs.show(jobs[0].id if jobs else JobId(number)).spec
         if _ITEMS not in spec.env:
             raise UsageError(f"job {number} is not a function call")
-        left, bundle = int(spec.env[_ITEMS]), int(spec.env[_BUNDLE])
+        left = int(spec.env[_ITEMS])
+        bundle = int(spec.env[_BUNDLE])
         counts = {}
         for job in jobs:
             counts[job.id] = min(bundle, left)
@@ -697,9 +702,11 @@ def _read_outcomes(
     queue: str, jobs: Sequence[Job], pending: _PendingCalls
 ) -> list[tuple[list[Any], results.Differences]]:
     """For each of these ended jobs, read the outcome of each call, and how its surroundings differed."""
-    logs, outcomes_by_job = JobLogStore(queue), []
+    logs = JobLogStore(queue)
+    outcomes_by_job = []
     for job in jobs:
-        key, count = AttemptKey(queue, job.id, job.attempt), len(pending.futures[job.id])
+        key = AttemptKey(queue, job.id, job.attempt)
+        count = len(pending.futures[job.id])
         log = logs.log(key)
         try:
             outcomes = results.read(log, results.locate_file(logs, key, pending.spec), pending.trust)

@@ -98,7 +98,8 @@ async def _supply_uv(run: RunOnNodes, outcomes: Mapping[str, ExecResult]) -> lis
     """Send uv to the nodes that can create no environment, and return those that have got it."""
     from ..workspaces import uv
 
-    by_machine, supplied = dict[str, list[str]](), list[str]()
+    by_machine = dict[str, list[str]]()
+    supplied = list[str]()
     for node, outcome in outcomes.items():
         if outcome.exit == _NEEDS_UV:
             by_machine.setdefault(clean(outcome.stdout.strip(), 30), []).append(node)

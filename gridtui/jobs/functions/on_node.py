@@ -384,7 +384,8 @@ def restore_code(version: str, data: bytes, file: str, name: str, line: int, kno
 
 def find_code(source: str, file: str, name: str, line: int) -> List[CodeType]:  # noqa: UP006
     """Return the functions with this name and first line."""
-    types, stack = [], [compile(source, file, "exec", dont_inherit=True)]
+    types = []
+    stack = [compile(source, file, "exec", dont_inherit=True)]
     while stack:
         code = stack.pop()
         if (code.co_name, code.co_firstlineno) == (name, line):
@@ -568,7 +569,8 @@ def copy_call(function: Any, call: Any) -> Any:
 
 def run(stream: BinaryIO) -> int:
     """Run this job's calls and return the exit status."""
-    version, payload = VERSION, load_calls(PAYLOAD_DIR)
+    version = VERSION
+    payload = load_calls(PAYLOAD_DIR)
     try:
         version = next(payload)
         function, calls = payload
@@ -584,7 +586,8 @@ def run(stream: BinaryIO) -> int:
     needs_copies = SEPARATE in os.environ and (len(calls) > 1 or is_timed)  # copying counts towards the time
     watch_lookups()
     sys.addaudithook(note_written)
-    status, began = 0, time.monotonic()
+    status = 0
+    began = time.monotonic()
     for call in calls:
         try:
             called, (arguments, keywords) = copy_call(function, call) if needs_copies else (function, call)

@@ -91,7 +91,8 @@ def pack_arguments(jobs: Iterable[PackedCalls], limit: float) -> Iterator[tuple[
         size += len(job.data)
         if block and size > limit:
             yield _join_block(block)
-            block, size = [], len(job.data)
+            block = []
+            size = len(job.data)
         block.append(job)
     if block:
         yield _join_block(block)

@@ -126,7 +126,8 @@ class CallFailure:
     """A call that raised or has an unreadable result. `all` means that no call of the job could start."""
 
     def __init__(self, error: Exception, all: bool = False) -> None:
-        self.error, self.all = error, all
+        self.error = error
+        self.all = all
 
 
 def read(log: Path, file: Path, trust: bool) -> list[Any]:

@@ -41,7 +41,8 @@ def plan_backlog(
                 request.spec.needs.cpus / (offer.cpus or 1), len(request.gpus) / (len(offer.gpus) or 1)
             )
     for submission in sorted(ready, key=lambda other: (-other.priority, other.submitted, other.number)):
-        spec, number = submission.spec, submission.number
+        spec = submission.spec
+        number = submission.number
         if reason := find_central_option(spec):
             reasons[number] = f"the nodes cannot apply {reason} by themselves"
             continue
@@ -58,7 +59,8 @@ def plan_backlog(
                 reasons[number] = f"a node takes {MAX_BACKLOG:,} jobs" if lanes else None
                 break
             work[heap[0][1]], name = heap[0]
-            level, limits = choose_level(spec.sandbox, by_name[name].levels), by_name[name].limits
+            level = choose_level(spec.sandbox, by_name[name].levels)
+            limits = by_name[name].limits
             assert level is not None
             gpus = lanes[name][counts[name] % len(lanes[name])]
             placements.append(
@@ -93,7 +95,8 @@ def _list_lanes(spec: Spec, offer: NodeOffer, now: float) -> list[tuple[int, ...
     )
     if offer.closure is Closure.OUTSIDE_HOURS:
         offer = replace(offer, closed="", closure=None)
-    spec, lanes = replace(spec, idle=None, needs=replace(spec.needs, gpu_share=0.0)), list[tuple[int, ...]]()
+    spec = replace(spec, idle=None, needs=replace(spec.needs, gpu_share=0.0))
+    lanes = list[tuple[int, ...]]()
     while len(lanes) < offer.job_slots and not find_obstacles(spec, offer, True, now):
         lanes.append(choose_gpus(spec.needs, offer.gpus) or ())
         offer = after_reserving(offer, spec.needs)

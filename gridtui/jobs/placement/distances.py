@@ -25,7 +25,8 @@ def weigh_transfer(missing: int, offer: NodeOffer) -> int:
 
 def find_latency(one: NodeOffer, other: NodeOffer) -> tuple[float, bool]:
     """Return the seconds of a round trip, infinite through a closed firewall, and whether they were measured."""
-    own, theirs = one.network, other.network
+    own = one.network
+    theirs = other.network
     if other.node in own.blocked or one.node in theirs.blocked:
         return math.inf, True
     if (measured := own.latency.get(other.node, theirs.latency.get(one.node))) is not None:

@@ -173,11 +173,13 @@ _SLOTS_HINT = "gridtui_slots in the inventory sets the CPUs for jobs"
 
 def explain_wait(submission: ReadyJobs, offers: Sequence[NodeOffer], match: NodeMatcher, now: float) -> str:
     """Explain in one line why none of a submission's jobs starts: causes (available nodes first), then a hint."""
-    spec, matching = submission.spec, ""
+    spec = submission.spec
+    matching = ""
     if not offers:
         return "the inventory has no nodes"
     if spec.where:
-        names, matching = frozenset(match(spec.where)), f" that matches `{spec.where}`"
+        names = frozenset(match(spec.where))
+        matching = f" that matches `{spec.where}`"
         offers = [offer for offer in offers if offer.node in names]
         if not offers:
             return f"no node matches `{spec.where}`"
@@ -283,7 +285,8 @@ def _find_cause(submission: ReadyJobs, offer: NodeOffer, now: float) -> _WaitCau
             )
         placed = f"{format_cpus(offer.cpus_placed)} of {format_cpus(offer.cpus)}"
         return _WaitCause(f"jobs hold {placed} cpus on {{}}", "jobs hold the cpus of {}")
-    whole, free = offer.memory, offer.memory_free
+    whole = offer.memory
+    free = offer.memory_free
     if whole is not None and free is not None and free < needs.memory <= whole:
         ours = offer.memory_placed
         if needs.memory <= free + ours:
@@ -341,7 +344,9 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
         held = sum(key in offer.holds for key in inputs)
         parts.append(f"has {('no', 'an older', 'the newest')[held]} workspace of the project")
     elif inputs:
-        missing, total, rate = count_missing(inputs, offer), sum(inputs.values()), offer.network.rate
+        missing = count_missing(inputs, offer)
+        total = sum(inputs.values())
+        rate = offer.network.rate
         parts += [f"holds {size(total - missing)} of {size(total)} of its inputs"] * knows_caches
         if weigh_transfer(missing, offer):
             needed = f"{'' if knows_caches else 'up to '}{duration(max(1, missing / (rate or USUAL_RATE)))}"

@@ -66,7 +66,8 @@ def reserve_ahead(
         waiting,
         key=lambda submission: (-submission.priority, submission.running, submission.submitted, submission.number),
     ):
-        spec, needs = submission.spec, submission.spec.needs
+        spec = submission.spec
+        needs = submission.spec.needs
         names = match(spec.where) if spec.where else competing_queues
         # Each node's offer now, and after those jobs have ended.
         candidates = [
@@ -97,14 +98,17 @@ def reserve_ahead(
     )
     if not _free_fraction(needs, candidates[0][0]):  # a large job that partly fits needs only one node
         wanted *= 1 + int(max(0.0, now - max(submission.submitted, served)) / SPREAD_AFTER)
-    wanted, cost, reservations = min(wanted * spec.nodes, MAX_JOBS), job_weight(needs), dict[str, Reservation]()
+    wanted = min(wanted * spec.nodes, MAX_JOBS)
+    cost = job_weight(needs)
+    reservations = dict[str, Reservation]()
     nodes = deque(later for _, later in candidates[:MAX_RESERVED_NODES])
     while nodes and wanted:
         offer = nodes.popleft()
         largest = max(competing_queues[offer.node], key=held.__getitem__)
         if own_share + EPSILON >= held[largest]:
             continue
-        wanted, own_share = wanted - 1, own_share + cost
+        wanted = wanted - 1
+        own_share = own_share + cost
         held[largest] -= cost
         old = reservations.get(offer.node, Reservation("", ""))
         gpus = (*old.gpus, *(choose_gpus(needs, offer.gpus) or ()))
@@ -117,7 +121,8 @@ def reserve_ahead(
 
 def _queue_shares(offers: Sequence[NodeOffer]) -> dict[str, float]:
     """Return each other queue's share in CPUs. Its next waiting job counts too, so that the order holds between two jobs."""
-    held, upcoming = defaultdict[str, float](float), defaultdict[str, float](float)
+    held = defaultdict[str, float](float)
+    upcoming = defaultdict[str, float](float)
     for offer in offers:
         for reservation in offer.reserved:
             amount = reservation.cpus + GPU_WEIGHT * len(reservation.gpus)
@@ -134,10 +139,8 @@ def _after_placements(
     ready: Sequence[ReadyJobs], offers: Sequence[NodeOffer], placed: Sequence[Placement]
 ) -> tuple[list[ReadyJobs], list[NodeOffer]]:
     """Return the jobs and offers that remain after the placements."""
-    by_number, by_node = (
-        {submission.number: submission for submission in ready},
-        {offer.node: offer for offer in offers},
-    )
+    by_number = {submission.number: submission for submission in ready}
+    by_node = {offer.node: offer for offer in offers}
     for placement in (rank for first in placed for rank in (first, *first.peers)):
         by_node[placement.node] = after_reserving(by_node[placement.node], by_number[placement.id.number].spec.needs)
     for number, count in Counter(other.id.number for other in placed).items():

@@ -30,7 +30,8 @@ class InputLocations:
     """The nodes that have cached each input of one round."""
 
     def __init__(self, inputs: Iterable[InputSizes], offers: Sequence[NodeOffer]) -> None:
-        self._offers, self._with_rate = offers, [node for node, offer in enumerate(offers) if offer.network.rate]
+        self._offers = offers
+        self._with_rate = [node for node, offer in enumerate(offers) if offer.network.rate]
         wanted = frozenset(digest for sizes in inputs for digest in sizes)
         self._nodes: dict[str, list[int]] = {}
         if wanted:
@@ -88,7 +89,8 @@ class CapacityIndex:
         if amount <= 0:
             return
         self.left[node] = left = self.left[node] - amount
-        at, amounts = self._at[node], self._amounts
+        at = self._at[node]
+        amounts = self._amounts
         if at and amounts[at - 1] > left + EPSILON:
             bit = 1 << node
             while at and amounts[at - 1] > left + EPSILON:
@@ -214,7 +216,8 @@ class NodeIndex:
         inputs: Mapping[int, InputSizes] = MappingProxyType({}),
     ) -> None:
         self.offers = offers = sorted(offers, key=lambda offer: offer.node)
-        self._match, self._now = match, now
+        self._match = match
+        self._now = now
         self._number = {offer.node: at for at, offer in enumerate(offers)}
         needs = [submission.spec.needs for submission in ready]
         amounts = {need.cpus for need in needs}
@@ -245,7 +248,8 @@ class NodeIndex:
         self._cache = _ProfileCache()
 
     def profile(self, spec: Spec, inputs: InputSizes | None) -> JobProfile:
-        needs, sandbox = spec.needs, spec.sandbox
+        needs = spec.needs
+        sandbox = spec.sandbox
         # With 100,000 specifications, plain values hash much faster than dataclasses.
         key = (
             needs.cpus,
@@ -286,7 +290,8 @@ class NodeIndex:
 
     def is_full(self) -> bool:
         """Whether no node fits even the smallest request of this round."""
-        cpus, memory = self._cpus, self._memory
+        cpus = self._cpus
+        memory = self._memory
         return not self._open & self._with_slots & cpus.sets[cpus.least] & memory.sets[memory.least]
 
     def fitting(self, profile: JobProfile) -> int:
@@ -399,7 +404,8 @@ class NodeIndex:
             self._memory.take(at, needs.memory)
         if needs.disk:
             self._disk.take(at, needs.disk)
-        old, new = self._full[at], self._step(at)
+        old = self._full[at]
+        new = self._step(at)
         if new != old:
             bit = 1 << at
             self._fullness[old] ^= bit

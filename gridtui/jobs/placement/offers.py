@@ -271,7 +271,8 @@ def build_offer(
     jobs are assumed to be long-running. A `suspect` node has returned a wrong result.
     """
     placed = tuple(shares)
-    sample, facts = status.sample, status.facts
+    sample = status.sample
+    facts = status.facts
     set_slots = configured_slots(status.node)
     cpus = set_slots if set_slots is not None else float(facts.cpus) if facts is not None else 0.0
     load = _background_load(sample, placed, trace) if sample is not None else 0.0
@@ -412,7 +413,8 @@ def _offered_gpus(
     def offer(gpu: Gpu) -> OfferedGpu:
         # Reservations account for jobs. The sample may still show one that has ended.
         users = tuple(dict.fromkeys(process.user or "a hidden user" for process in gpu.processes if not process.job))
-        number, taken = gpu.number, gpu.number in held
+        number = gpu.number
+        taken = gpu.number in held
         is_used = bool(users and held.get(number, 1.0)) or (not taken and gpu.is_loaded)
         busy = number in others or is_used or bool(gpu.problem)
         problem = f"{gpu.title} {gpu.problem}" if gpu.key and gpu.problem else gpu.problem

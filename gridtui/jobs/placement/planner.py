@@ -47,14 +47,16 @@ class _UserQueue:
         self.again: list[_SortKey] = []
 
     def first(self) -> _SortKey:
-        fresh, again = self.fresh, self.again
+        fresh = self.fresh
+        again = self.again
         if fresh and (not again or fresh[-1] < again[0]):
             return fresh[-1]
         return again[0]
 
     def drop(self) -> None:
         """Remove the first submission."""
-        fresh, again = self.fresh, self.again
+        fresh = self.fresh
+        again = self.again
         if fresh and (not again or fresh[-1] < again[0]):
             fresh.pop()
         else:
@@ -62,7 +64,8 @@ class _UserQueue:
 
     def count_running(self) -> None:
         """Count one more running job for the first submission."""
-        fresh, again = self.fresh, self.again
+        fresh = self.fresh
+        again = self.again
         if fresh and (not again or fresh[-1] < again[0]):
             priority, running, submitted, number, turn = fresh.pop()
             heappush(again, (priority, running + 1, submitted, number, turn))
@@ -195,14 +198,13 @@ class _PlacementRound:
         inputs: Mapping[int, InputSizes],
         licences: LicencePool,
     ) -> None:
-        self._nodes, self._now, self._reserve_after, self._before, self._inputs = (
-            node_index,
-            now,
-            reserve_after,
-            kept,
-            inputs,
-        )
-        self._licences, self._served = licences, served
+        self._nodes = node_index
+        self._now = now
+        self._reserve_after = reserve_after
+        self._before = kept
+        self._inputs = inputs
+        self._licences = licences
+        self._served = served
         self._max_reservations = max(1, len(node_index.offers) // NODES_PER_RESERVATION)
         self._reserving_users: set[str] = set()
         self._placements: list[Placement] = []
@@ -248,7 +250,8 @@ class _PlacementRound:
 
     def _place(self, turn: SubmissionTurn, profile: JobProfile) -> bool:
         """Place the submission's next job, and return whether it fits."""
-        node_index, submission = self._nodes, turn.submission
+        node_index = self._nodes
+        submission = turn.submission
         nodes = fitting = node_index.fitting(profile)
         if not fitting:
             return False
@@ -275,14 +278,16 @@ class _PlacementRound:
         return True
 
     def _take(self, id: JobId, turn: SubmissionTurn, profile: JobProfile, node: int) -> Placement:
-        level, offer = profile.levels[node], self._nodes.offers[node]
+        level = profile.levels[node]
+        offer = self._nodes.offers[node]
         assert level is not None
         limits = offer.limits and offer.limits.for_sandbox(turn.submission.spec.sandbox)
         return Placement(id, offer.node, level, self._nodes.take(profile, node), limits)
 
     def _skip(self, turn: SubmissionTurn, profile: JobProfile, fitting: int) -> int:
         """Advance to the next job that has usable nodes, and return them. A job avoids nodes where it failed, if others exist."""
-        node_index, submission = self._nodes, turn.submission
+        node_index = self._nodes
+        submission = turn.submission
         while turn.next < len(submission.ready):
             index = submission.ready[turn.next]
             others = allowed = node_index.of_other_owners(submission.voters.get(index))

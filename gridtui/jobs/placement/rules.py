@@ -217,7 +217,8 @@ def _describe_cpus(requested: float, offer: NodeOffer) -> str:
 def _describe_memory(requested: int, offer: NodeOffer) -> str:
     if offer.memory is not None and requested > offer.memory:
         return f"needs {size(requested)} of memory, has {size(offer.memory)}"
-    free, total = offer.memory_free or 0, offer.memory or 0
+    free = offer.memory_free or 0
+    total = offer.memory or 0
     parts = [f"{size(total)} total", f"{size(offer.memory_placed)} placed"]
     if others := sum(reservation.memory for reservation in offer.reserved):
         parts.append(
@@ -235,7 +236,8 @@ def format_gpus(needs: Needs) -> str:
 
 def _describe_gpus(needs: Needs, offer: NodeOffer) -> str:
     wanted = format_gpus(needs) + (f" with {size(needs.gpu_memory)} free" if needs.gpu_memory else "")
-    cards, problems = find_candidates(needs, offer.gpus), [gpu.problem for gpu in offer.gpus if gpu.problem]
+    cards = find_candidates(needs, offer.gpus)
+    problems = [gpu.problem for gpu in offer.gpus if gpu.problem]
     if not cards and not problems:
         if offer.gpus and not needs.gpu_id:
             return (

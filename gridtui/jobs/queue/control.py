@@ -87,7 +87,8 @@ def release(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
 def prioritise(tx: QueueTransaction, ids: Sequence[JobId], priority: int) -> list[JobId]:
     if priority not in PRIORITIES:
         raise UsageError(f"invalid priority {priority}: must be {PRIORITIES[0]} to {PRIORITIES[-1]}")
-    changed, handed_over = [], []
+    changed = []
+    handed_over = []
     for number in dict.fromkeys(id.number for id in _validate_ids(tx, ids)):
         if tx.cursor.execute(
             "SELECT 1 FROM submission WHERE number = ? AND queued + held = 0 AND engine_queued + engine_held > 0"

@@ -38,7 +38,8 @@ class ControllerRecords:
     """`Queue.controllers`. Methods raise StateError."""
 
     def __init__(self, database: Database, scope: Scope) -> None:
-        self._database, self._inode = database, _read_inode(database.path)
+        self._database = database
+        self._inode = _read_inode(database.path)
         self._scope = scope
 
     def read(self) -> tuple[int, str]:

@@ -54,7 +54,8 @@ _ATTEMPT += ", a.engine, a.engine_id, a.earlier_nodes, a.verdict, a.limits, a.gp
 _PROGRESS = "number, name, user, priority, submitted, stage, is_array, cpus, awaited, started, ended, waits, "
 _PROGRESS += ", ".join(STATES)
 _LABELLED = "(labels <> '{}' AND EXISTS (SELECT 1 FROM json_each(labels) one WHERE instr(lower(one.key || '=' || one.value), ?)))"
-MAX_WORDS, MAX_WORD_LENGTH = 16, 200
+MAX_WORDS = 16
+MAX_WORD_LENGTH = 200
 _PLACED_STATES = ", ".join(f"'{state}'" for state in sorted(PLACED))
 # Without the index hints SQLite scans whole arrays (13 ms for 100,000 elements).
 _ACTIVE_JOBS = "submission s INDEXED BY submission_active CROSS JOIN job j INDEXED BY job_state USING (number)"
@@ -114,9 +115,12 @@ def _page(query: PageQuery) -> tuple[int, int]:
 
 
 def select_jobs(cursor: sqlite3.Cursor, query: JobQuery) -> list[Job]:
-    numbers, states = query.get("numbers", ()), list[str](query.get("states", ()))
+    numbers = query.get("numbers", ())
+    states = list[str](query.get("states", ()))
     states += [state for state in PendingState if SHOWN_STATES[state] in states]
-    where, values, index = [], list[Any](), ""
+    where = []
+    values = list[Any]()
+    index = ""
     if numbers:
         where.append(f"number IN ({_placeholders(numbers)})")
         values += numbers
@@ -138,13 +142,12 @@ def select_jobs(cursor: sqlite3.Cursor, query: JobQuery) -> list[Job]:
         values += node, json.dumps(node)
     direction = "DESC" if query.get("newest") else "ASC"
     order = f"ORDER BY number {direction}, element {direction}"
-    sql, page = " AND ".join(where) or "1", _page(query)
+    sql = " AND ".join(where) or "1"
+    page = _page(query)
     if query.get("skip") and len(numbers) == 1:
         # Count skipped rows in the index, without reading them.
-        sql, values = (
-            f"number = ? AND element IN (SELECT element FROM job WHERE {sql} {order} LIMIT ? OFFSET ?)",
-            [*numbers, *values, *page],
-        )
+        sql = f"number = ? AND element IN (SELECT element FROM job WHERE {sql} {order} LIMIT ? OFFSET ?)"
+        values = [*numbers, *values, *page]
         page = (-1, 0)
     rows = cursor.execute(
         f"SELECT {_JOB} FROM job{index} WHERE {sql} {order} LIMIT ? OFFSET ?", (*values, *page)
@@ -367,8 +370,10 @@ def select_requests(cursor: sqlite3.Cursor, scope: Scope, *requests: str) -> lis
 
 
 def select_progress(cursor: sqlite3.Cursor, query: SubmissionQuery) -> list[SubmissionProgress]:
-    group, numbers = query.get("group"), query.get("numbers", ())
-    where, values = ["1"], list[Any]()
+    group = query.get("group")
+    numbers = query.get("numbers", ())
+    where = ["1"]
+    values = list[Any]()
     if group:
         where.append(f"stage = '{group}'")
     if numbers:
@@ -428,7 +433,8 @@ def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: _Outa
 
 def build_word_filter(words: Collection[str]) -> tuple[str, list[str]]:
     """Build the SQL condition and values for `SubmissionQuery.words`. Scanning 100,000 submissions takes about 100 ms."""
-    parts, values = [], list[str]()
+    parts = []
+    values = list[str]()
     for word in list(words)[:MAX_WORDS]:
         lower = "".join(char.lower() if char.isascii() else char for char in word[:MAX_WORD_LENGTH])
         conditions = ["instr(lower(name), ?)", "instr(lower(user), ?)", _LABELLED, "number = ?"]
@@ -467,10 +473,12 @@ def select_usage(cursor: sqlite3.Cursor, since: float, until: float, step: float
     ):
         held[index] += seconds / step
     for cpus, began, finished in _spanning_attempts(cursor, since, end, step):
-        begin, finish = max(0.0, (began - since) / step), min(float(steps), (finished - since) / step)
+        begin = max(0.0, (began - since) / step)
+        finish = min(float(steps), (finished - since) / step)
         if finish <= begin:
             continue
-        first, last = int(begin), int(finish)
+        first = int(begin)
+        last = int(finish)
         if first == last:
             held[first] += cpus * (finish - begin)
         else:
@@ -478,7 +486,8 @@ def select_usage(cursor: sqlite3.Cursor, since: float, until: float, step: float
             held[last] += cpus * (finish - last)
             edges[first + 1] += cpus
             edges[last] -= cpus
-    whole, means = 0.0, []
+    whole = 0.0
+    means = []
     for index in range(steps):
         whole += edges[index]
         means.append(max(0.0, whole + held[index]))

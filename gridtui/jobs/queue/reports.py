@@ -62,7 +62,8 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
                 continue  # wrong node (shared home, or untrusted); the right one may still report
             if _should_reinstate(report, row):
                 _reinstate(tx, row, key, node, started, actions)
-                row, current = load_row(tx, key.id), True
+                row = load_row(tx, key.id)
+                current = True
         if row is None or not current:
             if row and report._survivors:
                 _record_late_survivors(tx, row, report)
@@ -158,7 +159,8 @@ def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:
 
 
 def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
-    before, row = row, _record_location(tx, row, report)
+    before = row
+    row = _record_location(tx, row, report)
     if report._is_continued:
         row = row._replace(continued=_accept_successor(tx, row))
     if report.phase is Phase.ENDED:
@@ -265,7 +267,8 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
     started = max(row.placed, min(tx.now, tx.now - (report.age or report.elapsed or 0.0)))
     tx.record_start(row.number, started)
     if row.attempt > 1:  # a node may have replaced a lost attempt long before the queue heard of that
-        job, values = "number = ?1 AND element = ?2", (row.number, row.element, row.attempt, started)
+        job = "number = ?1 AND element = ?2"
+        values = (row.number, row.element, row.attempt, started)
         sql = f"UPDATE attempt SET ended = ?4 WHERE {job} AND attempt < ?3 AND continued AND ended > ?4"
         if tx.cursor.execute(sql, values).rowcount:
             tx.cursor.execute(f"UPDATE attempt SET placed = ?4 WHERE {job} AND attempt = ?3", values)

@@ -33,7 +33,8 @@ _STATE_PHRASES = {
 
 def _add_dependencies(tx: QueueTransaction, number: int, after: Sequence[After]) -> str:
     """Store a new submission's dependencies, and return why they can never be met, or "". Raises UsageError."""
-    pending, blocked = 0, ""
+    pending = 0
+    blocked = ""
     for dependency in dict.fromkeys(after):
         if dependency.id.number >= number or not _exists(tx, dependency.id):
             raise UsageError(f"unknown job {dependency.id} in dependency", hint="`gridtui job list` lists them")
@@ -206,7 +207,8 @@ def _elements(array: Sequence[int], each: Sequence[str]) -> Iterator[tuple[int, 
     if len(array) > MAX_ELEMENTS or len(each) > MAX_ELEMENTS:
         raise UsageError(f"array too large: {len(array) or len(each):,} elements, at most {MAX_ELEMENTS:,}")
     if array:
-        least, largest = min(array), max(array)
+        least = min(array)
+        largest = max(array)
         if least < 0 or largest > _MAX_INDEX:
             raise UsageError(f"invalid array index {least if least < 0 else largest}: must be 0 to {_MAX_INDEX}")
         if len(set(array)) != len(array):
@@ -225,7 +227,8 @@ def _elements(array: Sequence[int], each: Sequence[str]) -> Iterator[tuple[int, 
 
 def prune(database: Database, before: float, most: int, limit: int | None = None) -> list[int]:
     """Implement `Queue.prune`, in one transaction."""
-    left, old = most, []
+    left = most
+    old = []
     jobs = " + ".join(STATES)
     rows = database.rows(f"SELECT number, ended, {jobs} FROM submission WHERE stage = 'ended' ORDER BY ended DESC")
     for number, ended, count in rows:

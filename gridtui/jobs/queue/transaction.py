@@ -118,7 +118,8 @@ class QueueTransaction:
     def _count(self, number: int, moves: dict[StoredState, int]) -> None:
         row = self.cursor.execute(f"SELECT stage, {_COUNTS} FROM submission WHERE number = ?", (number,)).fetchone()
         counts = dict(zip(STATES, row[1:], strict=True))
-        old, new_one = row[0], not any(counts.values())
+        old = row[0]
+        new_one = not any(counts.values())
         for state, change in moves.items():
             counts[state] += change
         stage = stage_of(counts)

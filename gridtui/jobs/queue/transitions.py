@@ -119,7 +119,8 @@ def place(
     """Create attempts, skipping jobs that were cancelled, held or placed since planning."""
     requests = []
     for placement in placements:
-        number, element = placement.id.number, element_of(placement.id)
+        number = placement.id.number
+        element = element_of(placement.id)
         row = tx.cursor.execute(
             "SELECT j.state, j.not_before, j.item, s.awaited, s.cpus,"
             " (SELECT coalesce(max(attempt), 0) FROM attempt a WHERE a.number = j.number AND a.element = j.element)"
@@ -197,7 +198,8 @@ def reassign(tx: QueueTransaction, key: AttemptKey, placement: Placement, is_rec
     row = load_row(tx, key.id)
     if row is None or row.attempt != key.attempt or row.state is not PendingState.QUEUED or row.request:
         return False
-    job, gpus = (row.number, row.element), " ".join(map(str, placement.gpus))
+    job = (row.number, row.element)
+    gpus = " ".join(map(str, placement.gpus))
     tx.cursor.execute(
         "UPDATE attempt SET node = ?, level = ?, gpus = ?, limits = ? WHERE number = ? AND element = ? AND attempt = ?",
         (placement.node, placement.level, gpus, _encode_limits(placement), *job, row.attempt),
@@ -554,7 +556,9 @@ def load_requests(tx: QueueTransaction, keys: Sequence[AttemptKey], spec: Callab
         ).fetchone()
         if row and key.queue == tx.queue and row[0] in ACTIVE:
             _, item, node, level, cards, engine, peers = row
-            gpus, peers = tuple(map(int, cards.split())), decode_peers(key.id, peers)
-            item, level = decode_item(item), SandboxLevel(level)
+            gpus = tuple(map(int, cards.split()))
+            peers = decode_peers(key.id, peers)
+            item = decode_item(item)
+            level = SandboxLevel(level)
             requests.append(StartRequest(key, spec(key.id.number), item, node, level, gpus, engine, peers=peers))
     return requests

@@ -75,7 +75,9 @@ def is_reliable(cursor: sqlite3.Cursor, node: str) -> bool:
 
 def record_verification(tx: QueueTransaction, key: AttemptKey, verification: VerificationResult) -> None:
     """Store the verdicts of the job's results, and credit or blame their nodes."""
-    job, vote, verdict = (key.id.number, element_of(key.id)), verification.vote, verification.verdict
+    job = (key.id.number, element_of(key.id))
+    vote = verification.vote
+    verdict = verification.verdict
     where = "WHERE number = ? AND element = ? AND attempt = ?"
     tx.cursor.execute(
         f"UPDATE attempt SET owner = ?, result = ?, verdict = 'pending' {where}",

@@ -17,7 +17,8 @@ class AwaitedJobs:
     """Tracks the jobs of one `Jobs.wait` call."""
 
     def __init__(self, queue: Queue, ids: Sequence[JobId], on_progress: ProgressCallback | None) -> None:
-        self._queue, self._on_progress = queue, on_progress
+        self._queue = queue
+        self._on_progress = on_progress
         self._whole = {id.number for id in ids if id.index is None}
         self._single = {id for id in ids if id.index is not None and id.number not in self._whole}
         for id in ids:

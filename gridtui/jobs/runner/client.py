@@ -157,7 +157,8 @@ class RunnerClient:
             name, _, value = line.decode("utf-8", "replace").partition(" ")
             values.setdefault(name, []).append(value)
         first = {name: texts[0] for name, texts in values.items()}
-        free, known = first.get("free", ""), self.greeting
+        free = first.get("free", "")
+        known = self.greeting
         policy = wire.parse_policy(first.get("policy", ""))
         return Greeting(
             boot=clean(first.get("boot", known.boot), 100),

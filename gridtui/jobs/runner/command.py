@@ -93,13 +93,15 @@ def build_scripts(
         values = {"setup": exports, "command": command, "terminal": "1" if session else ""}
         values["folder"] = spec._folder if request.level and not session else ""  # a sandbox starts in the root
         exports = " ".join(f"gt_{name}={quote(value)}" for name, value in values.items())
-        exports, command = f"{exports} gt_shell={'${SHELL:-/bin/sh}' if has_login else ''}\n", _read_script("project")
+        exports = f"{exports} gt_shell={'${SHELL:-/bin/sh}' if has_login else ''}\n"
+        command = _read_script("project")
     exports = secrets + prologue + exports
     per_element = f"export {quote(*build_variables(request))}" if variables else ""
     if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
         attempt = f"GRIDTUI_ATTEMPT={request.key.attempt}"  # a backlog replaces it for further attempts
         others = (pair for pair in build_variables(request) if pair != attempt)
-        exports, per_element = f"export {quote(*others)}\n{exports}", f"export {attempt}"
+        exports = f"export {quote(*others)}\n{exports}"
+        per_element = f"export {attempt}"
     return JobScripts(_encode(f"{exports}{command}\n"), _encode(script), _encode(per_element))
 
 
@@ -110,7 +112,8 @@ def count_processes(spec: Spec) -> int:
 
 def _wrap_ranks(request: StartRequest, command: str) -> tuple[str, str]:
     """Return what precedes the job's own variables, and the command that replaces the job's."""
-    spec, is_slurm = request.spec, request.engine == "slurm"
+    spec = request.spec
+    is_slurm = request.engine == "slurm"
     prologue = f'export GRIDTUI_DIR="${{0%/*}}" GRIDTUI_SLOTS={count_processes(spec)}\n'
     launcher = "mpi" if spec.mpi else ""
     if not is_slurm:
@@ -120,7 +123,8 @@ def _wrap_ranks(request: StartRequest, command: str) -> tuple[str, str]:
     elif spec.mpi:
         prologue += "export GRIDTUI_SLURM=1\n"
     else:
-        launcher, command = "slurm_ranks", _read_script("ranks") + command
+        launcher = "slurm_ranks"
+        command = _read_script("ranks") + command
     if launcher:
         command = f"GRIDTUI_COMMAND={quote(command)} /bin/sh -c {quote(_read_script(launcher))}"
     return prologue, command
@@ -133,7 +137,8 @@ def _read_script(name: str) -> str:
 
 def build_variables(request: StartRequest) -> list[str]:
     """Return `name=value` pairs for this element and attempt."""
-    key, needs = request.key, request.spec.needs
+    key = request.key
+    needs = request.spec.needs
     pairs: dict[str, object] = {
         "GRIDTUI_JOB": key.id,
         "GRIDTUI_NUMBER": key.id.number,
@@ -163,7 +168,9 @@ def _build_scheduler_variables(request: StartRequest) -> dict[str, object]:
     marks = _find_schedulers(request.spec.command)
     if not marks:
         return variables
-    number, index, name = request.key.id.number, request.key.id.index, request.spec.name
+    number = request.key.id.number
+    index = request.key.id.index
+    name = request.spec.name
     cpus = max(1, int(request.spec.needs.cpus))
     if "#SBATCH" in marks:
         tasks = _count_tasks(request.spec.command)

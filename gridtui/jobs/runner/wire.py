@@ -218,7 +218,8 @@ def encode_limits(request: StartRequest, now: time.struct_time) -> str:
     """Encode the limits and idle policy for `start`, in centiseconds, bytes and thousandths."""
     spec = request.spec
     wall = "-" if spec.needs.wall is None else str(max(1, _round_finite(spec.needs.wall * 100)))
-    grace, idle_policy = 10, "-"
+    grace = 10
+    idle_policy = "-"
     if idle := spec.idle:
         grace = max(0, _round_finite(idle.grace))
         until = "-" if idle.hours is None else str(_count_seconds_left(idle.hours, now) * 100)
@@ -235,7 +236,8 @@ def encode_needs(request: StartRequest, slots: float | None) -> str:
     """Encode millicores, bytes, the node's millicores (`-` for all), `shared` for a part of a GPU, and GPU numbers."""
     requested = request.spec.needs
     # Round down and up, so that rounding never rejects jobs that exactly fill a node.
-    cpus, limit = int(requested.cpus * 1000 + 1e-6), "-" if slots is None else str(math.ceil(slots * 1000))
+    cpus = int(requested.cpus * 1000 + 1e-6)
+    limit = "-" if slots is None else str(math.ceil(slots * 1000))
     return " ".join(map(str, (cpus, requested.memory, limit, *["shared"] * bool(requested.gpu_share), *request.gpus)))
 
 
@@ -265,7 +267,8 @@ def parse_policy(text: str) -> OwnerPolicy | None:
 
 def encode_entry(request: StartRequest, entry: BacklogEntry, now: time.struct_time) -> str:
     """Encode the name of an entry (see backlog.sh), which sorts in the order of starts, and its hours."""
-    spec, key = request.spec, request.key
+    spec = request.spec
+    key = request.key
     position = f"{1000 - entry.priority:04}{key.id.number:09}{key.id.index or 0:09}"
     kind = hashlib.sha256(repr((spec.needs, spec.idle, request.level, request.gpus)).encode()).hexdigest()[:8]
     return f"{position},{kind},{entry.retries},{key} {encode_hours(request, now)}{' stored' * entry.is_stored}"

@@ -37,21 +37,25 @@ class SandboxCapabilities:
 def parse_capabilities(text: str) -> SandboxCapabilities:
     """Parse untrusted output, ignoring unknown lines. Never raises."""
     levels: set[SandboxLevel] = set()
-    limits, engine, unlimited = "", "", ""
+    limits = ""
+    engine = ""
+    unlimited = ""
     enforced: frozenset[str] = frozenset()
     failed: dict[SandboxLevel, str] = {}
     for line in text.splitlines()[:64]:
         if line in _LEVELS:
             levels.add(_LEVELS[line])
         elif match := re.fullmatch(r"limits (scope|tree|ulimit)((?: [a-z]{1,8}){0,8})", line, re.ASCII):
-            limits, enforced = match[1], frozenset(match[2].split()).intersection(LIMITS)
+            limits = match[1]
+            enforced = frozenset(match[2].split()).intersection(LIMITS)
         elif match := re.fullmatch(r"engine (podman|docker)(?: --cgroups=disabled)?", line, re.ASCII):
             engine = match[1]
         elif line.startswith("unlimited "):
             unlimited = clean(line.removeprefix("unlimited ").strip(), 200)
         elif match := re.fullmatch(r"failed (plain|bwrap|systemd) (.*)", line):
             failed[_LEVELS[match[1]]] = clean(match[2].strip(), 200)
-    best, lost = choose_level(Sandbox(), levels), max(failed, default=SandboxLevel.PLAIN)
+    best = choose_level(Sandbox(), levels)
+    lost = max(failed, default=SandboxLevel.PLAIN)
     degraded = ""
     if best is not None and lost > best:
         degraded = f"cannot start the sandbox {lost.word}, jobs get {best.word}: {failed[lost]}"

@@ -70,7 +70,8 @@ def _build_parts(request: StartRequest, level: SandboxLevel) -> tuple[str, str]:
         body = _fill_slots(body, {"mounts": "".join(map(_format_systemd_mount, sandbox.mounts))})
         if not (sandbox.mounts or sandbox.network or request.gpus):
             # A service per job costs 0.1 s of CPU, so these jobs share one, the holder. The hash gives each version its own.
-            holder, held = read_fragment("holder.sh"), read_fragment("held.sh")
+            holder = read_fragment("holder.sh")
+            held = read_fragment("held.sh")
             version = hashlib.sha256((holder + held + service).encode()).hexdigest()[:8]
             variables |= {"box_holder": holder, "box_mark": version}
             body = f'if box_find holder "$levels"; then\n{held}else\n{body}fi\n'

@@ -71,7 +71,8 @@ def parse_indices(text: str, limit: int = MAX_ARRAY_SIZE) -> tuple[int, ...]:
 @renamed_keywords(found="indices")
 def format_indices(indices: Sequence[int]) -> str:
     """The inverse of `parse_indices`, using ranges where possible."""
-    parts, start = [], 0
+    parts = []
+    start = 0
     while start < len(indices):
         step = indices[start + 1] - indices[start] if start + 1 < len(indices) else 0
         end = start

@@ -181,7 +181,8 @@ class _JobFileParser(YamlNodeReader):
     ) -> Submission:
         before = len(self.problems)
         bodies = {word: pairs.pop(word)[1] for word in _BODY_KEYS if word in pairs}
-        command, identity = "", {"name": parsers.suggest_name(key), "key": key} if key else {}
+        command = ""
+        identity = {"name": parsers.suggest_name(key), "key": key} if key else {}
         header: dict[str, Any] = {}
         if len(bodies) != 1:
             self.add_error(node, "cannot combine `run` and `script`" if bodies else "a job needs `run` or `script`", "")

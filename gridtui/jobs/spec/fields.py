@@ -90,7 +90,10 @@ def _parse_where(text: str, _: Path) -> str:
     return text.strip()
 
 
-ONE, MANY, PAIRS, FLAG = FieldShape.ONE, FieldShape.MANY, FieldShape.PAIRS, FieldShape.FLAG
+ONE = FieldShape.ONE
+MANY = FieldShape.MANY
+PAIRS = FieldShape.PAIRS
+FLAG = FieldShape.FLAG
 
 _ALL = (
     JobField(

@@ -217,7 +217,8 @@ def parse_input(text: str, folder: Path) -> Input:
     """Parse `PATH` or `PATH:NAME`. The path need not exist yet."""
     path, colon, inside = text.rpartition(":")
     if not colon:
-        path, inside = text, ""
+        path = text
+        inside = ""
     if not path:
         raise UsageError(f"invalid input {quote_input(text)}", hint="write PATH or PATH:NAME")
     source = make_absolute(path, folder)

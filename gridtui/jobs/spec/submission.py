@@ -83,7 +83,8 @@ class Submission:
 
 def _add_sbatch_options(spec: Spec, options: Sequence[SbatchOption]) -> Spec:
     """The command line overrides the job's engine options, which override `#SBATCH` lines."""
-    header, given = [option for option in options if option.line], [option for option in options if not option.line]
+    header = [option for option in options if option.line]
+    given = [option for option in options if not option.line]
     combined = {**_combine_options(header, spec.needs), **spec.engine_options, **_combine_options(given, spec.needs)}
     if combined.get("ntasks") == "1":
         del combined["ntasks"]
@@ -133,7 +134,9 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
         known.setdefault("output_limit", PROJECT_OUTPUT_LIMIT)
     elif outputs and not into:
         into = str(folder / "job-{number}" / "{index}")
-    array, each, grid = known.get("array", ()), known.get("each"), known.get("grid", {})
+    array = known.get("array", ())
+    each = known.get("each")
+    grid = known.get("grid", {})
     if bool(array) + (each is not None) + bool(grid) > 1:
         raise UsageError("cannot combine `array`, `each` and `grid`", hint="use only one")
     if grid:

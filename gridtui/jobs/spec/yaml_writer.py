@@ -47,7 +47,8 @@ def format_yaml(spec: Spec, *, array: Sequence[int] = (), each: Sequence[str] = 
 
 
 def _format_fields(spec: Spec, array: Sequence[int], each: Sequence[str], after: Sequence[After]) -> Mapping[str, Any]:
-    default, needs = Spec("true"), spec.needs
+    default = Spec("true")
+    needs = spec.needs
     fields: dict[str, Any] = {
         "name": spec.name,
         "run": spec.command,

@@ -55,7 +55,8 @@ def walk_project(
 
     `on_ignored` gets the paths that stay only because of git's rules. Raises OSError, or InputError if git fails.
     """
-    rules, tracked = _Rules(), None
+    rules = _Rules()
+    tracked = None
     if top := find_repository(Path(root)):
         tracked = list_tracked(root)
         for parent in reversed(Path(root).parents):
@@ -86,7 +87,8 @@ def _walk(
                 for entry in entries
                 if not is_set_aside(entry.name) and entry.path not in withheld
             ]
-        folders, ignored = [], set()
+        folders = []
+        ignored = set()
         if tracked is not None:
             ignored = _find_ignored(root, [entry.path for entry, _, _ in children if entry.path not in tracked])
         for entry, rules, is_in_ignored in children:
@@ -94,7 +96,8 @@ def _walk(
                 yield entry  # as most are
                 continue
             is_directory = entry.is_dir(follow_symlinks=False)
-            path, is_tracked = entry.path + "/" * is_directory, False
+            path = entry.path + "/" * is_directory
+            is_tracked = False
             if (is_ignored := (verdict := _match(rules.own, path) if rules.own else None)) is None:
                 is_tracked = entry.path in (tracked or ())
                 git_ignores = bool(rules.git and _match(rules.git, path)) if tracked is None else entry.path in ignored

@@ -63,7 +63,8 @@ def pack_index(entries: Iterable[InputEntry]) -> bytes:
     needed: dict[str, None] = {}
     modes: dict[int, list[bytes]] = {}
     tree: list[tarfile.TarInfo] = [_make_directory("tree", 0o755)]
-    files, times = 0, bytearray()
+    files = 0
+    times = bytearray()
     for entry in entries:
         name = f"tree/{entry.name}"
         if isinstance(entry, InputFile):
@@ -105,17 +106,21 @@ def format_time(nanoseconds: int) -> str:
 
 def _add_file(archive: tarfile.TarFile, name: str, content: bytes) -> None:
     member = tarfile.TarInfo(name)
-    member.size, member.mode = len(content), 0o600
+    member.size = len(content)
+    member.mode = 0o600
     archive.addfile(member, io.BytesIO(content))
 
 
 def _make_directory(name: str, mode: int) -> tarfile.TarInfo:
     member = tarfile.TarInfo(name)
-    member.type, member.mode = tarfile.DIRTYPE, mode
+    member.type = tarfile.DIRTYPE
+    member.mode = mode
     return member
 
 
 def _make_link(name: str, kind: bytes, target: str) -> tarfile.TarInfo:
     member = tarfile.TarInfo(name)
-    member.type, member.linkname, member.mode = kind, target, 0o777
+    member.type = kind
+    member.linkname = target
+    member.mode = 0o777
     return member

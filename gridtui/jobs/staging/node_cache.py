@@ -121,10 +121,13 @@ class NodeCache:
     """`enter(large)` opens a session on the node. `limit` is the cache size in bytes."""
 
     def __init__(self, enter: OpenSession, limit: int, path: str = CACHE) -> None:
-        self._enter, self._limit, self._path = enter, limit, path
+        self._enter = enter
+        self._limit = limit
+        self._path = path
         self._known: frozenset[str] | None = None
         self._directory = ""
-        self._small, self._large = _UploadLane("small"), _UploadLane("large")
+        self._small = _UploadLane("small")
+        self._large = _UploadLane("large")
 
     @property
     def digests(self) -> frozenset[str]:
@@ -170,10 +173,12 @@ class NodeCache:
                 for request in lane.active:
                     _resolve(request.manifest, request.done, failed)
         finally:
-            lane.batch, lane.in_flight = None, frozenset()
+            lane.batch = None
+            lane.in_flight = frozenset()
             for request in (*lane.active, *lane.waiting):
                 request.done.cancel()
-            lane.active, lane.waiting = [], []
+            lane.active = []
+            lane.waiting = []
 
     async def _send_batch(self, lane: _UploadLane) -> Failures:
         async with self._enter(lane is self._large) as link:
@@ -218,7 +223,8 @@ class NodeCache:
             lane.report(f"verifying inputs: {size(lane.size)}")
             full = transfer.cause is Cause.DISK_FULL
             ok, bad, evicted = await self._verify(link, lane, full)
-            stored, mismatched = (stored | ok) - evicted, mismatched | bad
+            stored = (stored | ok) - evicted
+            mismatched = mismatched | bad
             if self._known is not None:
                 self._known -= evicted
             if last or not (evicted if full else transfer.exit in _CONFLICT_EXITS):

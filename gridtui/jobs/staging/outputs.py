@@ -139,7 +139,10 @@ class _OutputMover:
         self, arrived: bytes, into: bytes, renames: Mapping[bytes, bytes], make_room: RoomMaker | None, depth: int
     ) -> None:
         self._above = "above/" * depth
-        self._arrived, self._into, self._renames, self._make_room = arrived, into, renames, make_room
+        self._arrived = arrived
+        self._into = into
+        self._renames = renames
+        self._make_room = make_room
         self._folders: dict[bytes, bool] = {b"": True}
         self.names: list[str] = []
         self.errors: list[str] = []
@@ -182,7 +185,8 @@ class _OutputMover:
         return True
 
     def _move_file(self, name: bytes, result: os.stat_result) -> None:
-        source, destination = os.path.join(self._arrived, name), self._locate(name)
+        source = os.path.join(self._arrived, name)
+        destination = self._locate(name)
         if stat.S_ISLNK(result.st_mode):
             target = os.readlink(source)
             if not link_stays_inside(self._above + os.fsdecode(name), os.fsdecode(target)):

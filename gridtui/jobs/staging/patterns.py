@@ -100,12 +100,14 @@ def build_find_arguments(patterns: Sequence[OutputPattern]) -> list[str]:
     walk: list[list[str]] = []
     take: list[list[str]] = []
     for pattern in patterns:
-        path, depth = ".", 0
+        path = "."
+        depth = 0
         for index, part in enumerate(pattern.parts):
             if part == "**":
                 take.append(["-path", f"{path}/*"])
                 break
-            path, depth = f"{path}/{_widen(part)}", depth + 1
+            path = f"{path}/{_widen(part)}"
+            depth = depth + 1
             # A star in `-path` also matches slashes, so exclude deeper paths.
             exactly = ["-path", path, "!", "-path", "." + "/*" * (depth + 1)]
             if index < len(pattern.parts) - 1:

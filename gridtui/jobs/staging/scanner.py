@@ -157,7 +157,8 @@ def describe_link(root: str, name: str) -> InputSymlink | None:
     A link to an outside directory stays a link: it usually leads to data that the node has at the same path.
     """
     path = os.path.join(root, name)
-    target, folder = os.readlink(path), os.path.dirname(path)
+    target = os.readlink(path)
+    folder = os.path.dirname(path)
     if not link_stays_inside(name, target):
         resolved = os.path.join(folder, target)
         resolved = os.path.normpath(
@@ -265,7 +266,8 @@ class DigestCache:
     def save(self) -> None:
         """Store new digests."""
         with self._lock:
-            new, self._new = self._new, {}
+            new = self._new
+            self._new = {}
         if not new or self._database is None:
             return
         now = int(time.time())

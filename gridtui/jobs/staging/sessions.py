@@ -43,7 +43,8 @@ class StagingSessions:
         self._masters = ControlMasters(settings, ask)
         self._idle = idle
         self._nodes: dict[object, _NodeSessions] = {}
-        self._all, self._large = asyncio.Semaphore(MAX_SESSIONS), asyncio.Semaphore(MAX_SESSIONS)
+        self._all = asyncio.Semaphore(MAX_SESSIONS)
+        self._large = asyncio.Semaphore(MAX_SESSIONS)
         self._closing: dict[object, asyncio.Task[None]] = {}
 
     @asynccontextmanager
@@ -106,7 +107,8 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
     process = await children.start([*link.argv, link.host, command])
     assert process.stdout
     assert process.stderr
-    output, errors = preamble.PreambleFilter(), preamble.PreambleFilter()
+    output = preamble.PreambleFilter()
+    errors = preamble.PreambleFilter()
     tail = asyncio.create_task(_read_tail(process.stderr, errors))
     try:
         async with time_limit(timeout):

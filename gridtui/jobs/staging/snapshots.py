@@ -152,7 +152,10 @@ async def take_snapshots(wanted: Iterable[SnapshotSource]) -> AsyncIterator[Mapp
 
 def load(snapshot: str) -> tuple[Sequence[InputEntry], dict[str, str]]:
     """Return a snapshot in the format of `scan_inputs`. Raises InputError."""
-    root, entries, sources, uncopied = _root(), list[InputEntry](), dict[str, str](), dict[str, str]()
+    root = _root()
+    entries = list[InputEntry]()
+    sources = dict[str, str]()
+    uncopied = dict[str, str]()
     document = _read(root, snapshot)
     for part in document.get("parts", ()):
         own, copies, others = _load_part(root, part)
@@ -214,11 +217,10 @@ def _parse(root: Path, document: Mapping[str, Any]) -> tuple[tuple[InputEntry, .
         InputFile(name, mode, digest, size, mtime)
         for (name, mode, digest, size), mtime in zip_longest(document["files"], document.get("times", ()))
     ]
-    folders, links = (
-        (InputDirectory(*entry) for entry in document["folders"]),
-        (InputSymlink(*entry) for entry in document["links"]),
-    )
-    objects, others = f"{root}/objects/", document["sources"]
+    folders = (InputDirectory(*entry) for entry in document["folders"])
+    links = (InputSymlink(*entry) for entry in document["links"])
+    objects = f"{root}/objects/"
+    others = document["sources"]
     copies = {file.digest: objects + file.digest for file in input_files if file.digest not in others}
     return (*folders, *input_files, *links), copies, others
 
@@ -312,8 +314,10 @@ def prune(needed: Callable[[], Mapping[str, bool]]) -> None:
         if recent and 0 < time.time() - (root / "lock").stat().st_mtime < _PRUNE_INTERVAL:
             return
         os.utime(root / "lock")
-        stored, referenced = set(os.listdir(root / "snapshots")), {**needed(), **recent}
-        kept, used = set[str](), set[str]()
+        stored = set(os.listdir(root / "snapshots"))
+        referenced = {**needed(), **recent}
+        kept = set[str]()
+        used = set[str]()
         pending = sorted(referenced.items(), key=lambda pair: pair[1])
         while pending:
             name, can_start = pending.pop()
@@ -372,7 +376,9 @@ class _SnapshotWriter:
     """A digest function that also copies each new content."""
 
     def __init__(self, root: Path, new: Path, digests: DigestCache) -> None:
-        self._root, self._new, self._digests = root, new, digests
+        self._root = root
+        self._new = new
+        self._digests = digests
         self._written: set[str] = set()
         """Names in `new` that `publish` moves to `root`."""
         with _explain_write_errors(root):

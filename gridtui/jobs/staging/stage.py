@@ -63,7 +63,8 @@ class Stage:
     ) -> None:
         self._sessions = StagingSessions(settings, ask=ask)
         self._digests = DigestCache(state)
-        self._cache_bytes, self._limits = cache, limits or download.OutputLimits()
+        self._cache_bytes = cache
+        self._limits = limits or download.OutputLimits()
         self._by_login: dict[object, NodeCache] = {}
         self._caches: dict[str, NodeCache] = {}
         """The cache of each node's latest login."""

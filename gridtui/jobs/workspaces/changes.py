@@ -41,7 +41,8 @@ class Changes:
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
         root = locate_root(spec, level)
-        folder, changes = os.path.join(root, spec._folder, ""), cls()
+        folder = os.path.join(root, spec._folder, "")
+        changes = cls()
         records = iter(os.fsdecode(content).split("\0"))
         if match := re.fullmatch(r"= ([0-9]{1,11})(?:\.([0-9]{9}))?", next(records)):
             changes.started = int(match[1] + (match[2] or "0" * 9))
@@ -85,7 +86,8 @@ class Changes:
             times |= {name: limited.get(mtime + lag, mtime + lag) for name, mtime in built.items()}
         real = os.path.realpath(arrived)
         for name, (mode, _) in self.files.items():
-            path, before = os.path.join(real, locate_arrival(name)), sent.get(name)
+            path = os.path.join(real, locate_arrival(name))
+            before = sent.get(name)
             with contextlib.suppress(OSError, OverflowError):
                 if stat.S_ISREG(mode) and os.path.realpath(path) == path and os.path.isfile(path):
                     shared = before.mode & 0o022 if isinstance(before, InputFile) else os.stat(path).st_mode & 0o022

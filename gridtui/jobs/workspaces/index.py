@@ -65,7 +65,8 @@ def build_index(
 
     `optional` has names of files and folders. `links` are further entries by their absolute names; without a target, only their parents are.
     """
-    index, prefixes = WorkspaceIndex(), tuple(f"{name}/" for name in optional)
+    index = WorkspaceIndex()
+    prefixes = tuple(f"{name}/" for name in optional)
     times = limit_times((entry.mtime or 0 for entry in entries if isinstance(entry, InputFile)), clock)
 
     def format_entry(entry: InputEntry) -> str:

@@ -75,13 +75,15 @@ class ProjectScan:
 
 def scan_project(source: ProjectSource, read: FileReader, stored: Collection[str]) -> ProjectScan:
     """`stored` has the digests that have a copy. Call it with the record's lock `scan`. Raises InputError or StateError."""
-    record, now = ProjectRecord(source.root), time.time_ns()
+    record = ProjectRecord(source.root)
+    now = time.time_ns()
     if source.is_fresh:
         with record.edit() as state:
             state["generation"] = max(now // 10**9, state.get("generation", 0) + 1)
         with record.edit("delivered") as delivered:
             delivered.clear()
-    state, delivered = record.read(), record.read("delivered")
+    state = record.read()
+    delivered = record.read("delivered")
     reader = _CachingReader(record, read, stored, max(state.get("scanned", 0), state.get("delivered", 0)))
     reader.delivered = {f"{source.root}/{name}": row[0] for name, row in delivered.get("files", {}).items()}
     try:
@@ -98,27 +100,33 @@ class _CachingReader:
 
     def __init__(self, record: ProjectRecord, read: FileReader, stored: Collection[str], newest: int) -> None:
         """Nothing that a job has built from earlier contents is newer than `newest`."""
-        self._record, self._read, self._stored, self._newest = record, read, stored, newest
+        self._record = record
+        self._read = read
+        self._stored = stored
+        self._newest = newest
         self._known: dict[str, list[Any]] = record.read_digests()
         self._seen: dict[str, list[Any]] = {}
         self._is_changed = False
         self.delivered: Mapping[str, int] = {}
 
     def read(self, path: str, name: str, is_copied: bool) -> InputFile:
-        info, known = os.stat(path), self._known.get(path)
+        info = os.stat(path)
+        known = self._known.get(path)
         status = [info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns]
         is_copied = is_copied and info.st_size <= scanner.MAX_COPY_BYTES
         if not known or known[0] != status or (is_copied and known[1] not in self._stored):
             began = time.time_ns()
             digest, info = self._read(path, is_copied)
-            status, mtime = [info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns], max(0, info.st_mtime_ns)
+            status = [info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns]
+            mtime = max(0, info.st_mtime_ns)
             if known and known[1] == digest and known[0][2] == info.st_mtime_ns:
                 mtime = known[2]
             elif known and known[1] != digest and mtime <= self._newest and self.delivered.get(path) != status[3]:
                 mtime = max(mtime, info.st_ctime_ns)  # as after `mv old.c main.c`, which make would not notice
             if began - info.st_ctime_ns < (5 * 10**7 if info.st_ctime_ns % 10**9 else 2 * 10**9):
                 status[0] = 0  # a second write within the same tick of the file clock would go unnoticed
-            known, self._is_changed = [status, digest, mtime], True
+            known = [status, digest, mtime]
+            self._is_changed = True
         self._seen[path] = known
         return InputFile(name, info.st_mode & 0o777 | 0o400, known[1], info.st_size, known[2])
 
@@ -132,7 +140,10 @@ class _CachingReader:
 
 class _Scanner:
     def __init__(self, source: ProjectSource, reader: _CachingReader, record: ProjectRecord) -> None:
-        self._source, self._root, self._reader, self._record = source, source.root, reader, record
+        self._source = source
+        self._root = source.root
+        self._reader = reader
+        self._record = record
         self._tree = FileTree()
         self._entries = self._tree.entries
         self._ignored: list[str] = []
@@ -182,7 +193,8 @@ class _Scanner:
         return any(f"{name}/".startswith(f"{other}/") for other in self._ignored)
 
     def _add_sources(self, top: str) -> None:
-        start, is_copied = len(self._root) + 1, self._source.is_copied
+        start = len(self._root) + 1
+        is_copied = self._source.is_copied
         for _, entry in walk_project(top, lambda path: self._ignored.append(path[start:]), self._withheld):
             if self._all_secrets.has_entry(entry):
                 continue
@@ -222,7 +234,9 @@ class _Scanner:
 
     def _add_products(self, names: Iterable[str]) -> list[str]:
         """Add those that are ignored, and return the folders and files of them that are too large to be sent in any case."""
-        groups, sizes, gone = defaultdict[str, list[str]](list), defaultdict[str, int](int), []
+        groups = defaultdict[str, list[str]](list)
+        sizes = defaultdict[str, int](int)
+        gone = []
         withheld = tuple(f"{path}/" for path in self._withheld)
         for name in sorted(names):
             if name in self._entries or INCOMPLETE_SUFFIX in name or f"{self._root}/{name}/".startswith(withheld):
@@ -240,7 +254,8 @@ class _Scanner:
                 for name in gone:
                     if not os.path.lexists(f"{self._root}/{name}"):
                         delivered["files"].pop(name, None)
-        optional, total = [], 0
+        optional = []
+        total = 0
         for top in sorted(groups, key=sizes.__getitem__):
             if len(self._entries) + len(groups[top]) > scanner.MAX_ENTRIES * 0.9:
                 continue  # they are named with the ignored files

@@ -84,7 +84,9 @@ class WorkspaceSender:
     def __init__(
         self, queue: str, stage: Callable[[], Stage], connect: Callable[[Node], Awaitable[Connection]]
     ) -> None:
-        self._queue, self._stage, self._connect = queue, stage, connect
+        self._queue = queue
+        self._stage = stage
+        self._connect = connect
         self._locks: dict[object, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._staged: dict[object, tuple[object, float, StagedProject]] = {}
         """The last submission by login and project, and when it was sent. The jobs of an array share that."""
@@ -119,7 +121,8 @@ class WorkspaceSender:
         self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
     ) -> StagedProject:
         """`is_alone` means that the job gets the workspace that is free now. Raises SshError, StagingError or InputError."""
-        spec, place = request.spec, (login_key(node), request.spec._root)
+        spec = request.spec
+        place = (login_key(node), request.spec._root)
         submission = request.key.id.number, request.level
         async with self._locks[place]:
             last, sent_at, staged = self._staged.get(place, (None, 0.0, StagedProject()))
@@ -150,7 +153,8 @@ class WorkspaceSender:
     async def _send(
         self, node: Node, request: StartRequest, is_alone: bool, on_progress: ProgressCallback
     ) -> StagedProject:
-        spec, root = request.spec, locate_root(request.spec, request.level)
+        spec = request.spec
+        root = locate_root(request.spec, request.level)
         async with contextlib.AsyncExitStack() as stack:
             if not (snapshot := spec.snapshot):
                 source = ProjectSource.of(spec)
@@ -165,11 +169,13 @@ class WorkspaceSender:
                 for path, data in notes["data"].items()
             }
         directory = f"{survey.values['directory'][0]}/data/sets"
-        names, script = [*sets.values()], ""
+        names = [*sets.values()]
+        script = ""
         if not spec.sandbox.image and await asyncio.to_thread(uv.is_wanted, spec):
             tools, script = await self._send_uv(node, survey, on_progress, bool(request.level))
             names += tools
-        links, hard_links = dict[str, str](), ""
+        links = dict[str, str]()
+        hard_links = ""
         for path, own in sets.items():
             first, *others = _place_data(spec, root, path, entries)
             # A sandbox would take over hard links.
@@ -285,7 +291,8 @@ class WorkspaceSender:
 
 async def measure_workspaces(pool: Pool, logins: Sequence[Node]) -> dict[str, int]:
     """Return the bytes of the workspaces and data sets on each node that has got a project and answers in time."""
-    used, sizes = await asyncio.to_thread(list_used_nodes), {}
+    used = await asyncio.to_thread(list_used_nodes)
+    sizes = {}
 
     async def measure(login: Node) -> None:
         with contextlib.suppress(SshError):
@@ -332,7 +339,8 @@ def _find_missing(
 
 def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: Mapping[str, bytes]) -> bytes:
     """Raises InputChangedError."""
-    contents, stream = dict(contents), io.BytesIO()
+    contents = dict(contents)
+    stream = io.BytesIO()
     for digest, path in paths.items():
         with contextlib.suppress(OSError), scanner.open_nonblocking(path) as source:
             contents[digest] = source.read(sizes[digest])
@@ -341,7 +349,8 @@ def _pack_objects(paths: Mapping[str, str], sizes: Mapping[str, int], contents: 
     with tarfile.open(fileobj=stream, mode="w", format=tarfile.USTAR_FORMAT) as archive:
         for digest, content in contents.items():
             member = tarfile.TarInfo(digest)
-            member.size, member.mode = len(content), 0o400
+            member.size = len(content)
+            member.mode = 0o400
             archive.addfile(member, io.BytesIO(content))
     return stream.getvalue()
 

@@ -98,7 +98,8 @@ def _download(tag: str, digest: str) -> bytes:
     index = next(filter(None, map(os.environ.get, _INDEX_VARIABLES)), "https://pypi.org/simple")
     try:
         with urlopen(f"{index.rstrip('/')}/uv/", timeout=_TIMEOUT) as reply:  # noqa: S310
-            page, links = reply.url, re.findall(r'href="([^"#]*)', reply.read(_MAX_BYTES).decode("utf-8", "replace"))
+            page = reply.url
+            links = re.findall(r'href="([^"#]*)', reply.read(_MAX_BYTES).decode("utf-8", "replace"))
         url = next((html.unescape(link) for link in links if f"uv-{VERSION}-" in link and f"{tag}.whl" in link), "")
         if not url:
             raise ValueError("it does not have this version")

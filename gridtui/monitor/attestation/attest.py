@@ -85,7 +85,8 @@ def evaluate_quote(name: str, output: bytes, nonce: bytes, enrol: bool) -> Attes
     except QuoteError as error:
         return Attestation(name, AttestationStatus.INVALID, str(error))
     now = Baseline(baselines.fingerprint(quote.key), values, read_events(quote.events, values), time.time())
-    before, differences = baselines.load_baseline(name), list[str]()
+    before = baselines.load_baseline(name)
+    differences = list[str]()
 
     def conclude(status: AttestationStatus, why: str = "") -> Attestation:
         return Attestation(name, status, why, now.key, tuple(differences))

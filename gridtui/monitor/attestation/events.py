@@ -17,7 +17,8 @@ from .quotes import SHA256
 
 MAX_EVENTS = 5000
 _MAX_LINES = 10
-_NO_ACTION, _TAGGED = 3, 6
+_NO_ACTION = 3
+_TAGGED = 6
 _TAGS = {0x8F3B22EC: "initrd", 0x8F3B22ED: "kernel command line"}
 """Those of Linux's EFI stub (drivers/firmware/efi/libstub/efistub.h)."""
 _VARIABLES = (0x80000001, 0x80000002, 0x8000000C, 0x800000E0)
@@ -91,7 +92,8 @@ def _parse(stream: io.BytesIO) -> tuple[dict[int, list[BootEvent]], int]:
     for _ in range(MAX_EVENTS):
         if stream.tell() >= len(stream.getbuffer()):
             break
-        pcr, kind = read_number(), read_number()
+        pcr = read_number()
+        kind = read_number()
         digests = {(algorithm := read_number(2)): read(sizes[algorithm]) for _ in range(min(read_number(), 16))}
         data = read(read_number())
         if kind != _NO_ACTION:

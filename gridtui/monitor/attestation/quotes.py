@@ -64,7 +64,8 @@ class Quote:
         if read_sized() != nonce:
             raise QuoteError("wrong nonce: the quote is an old one")
         stream.read(_CLOCK_AND_FIRMWARE_BYTES)
-        banks, algorithm = int.from_bytes(stream.read(4)), int.from_bytes(stream.read(2))
+        banks = int.from_bytes(stream.read(4))
+        algorithm = int.from_bytes(stream.read(2))
         if (banks, algorithm, int.from_bytes(read_sized(1), "little")) != (1, SHA256, sum(1 << pcr for pcr in PCRS)):
             raise QuoteError("the quote covers other registers")
         if len(self.values) != 32 * len(PCRS) or read_sized() != hashlib.sha256(self.values).digest():

@@ -106,7 +106,10 @@ def evaluate(health: HealthState, observation: Observation, rules: Rules) -> Hea
 
 def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rules) -> HealthState | None:
     """A short path for a node that was and remains healthy; None for any other. It reuses the verdict object."""
-    verdict, levels, metrics, history = health.verdict, health.levels, observation.metrics, health.history
+    verdict = health.verdict
+    levels = health.levels
+    metrics = observation.metrics
+    history = health.history
     pause = _measure_pause(health, observation.time, observation.boot_clock)
     if (
         health.source_rules is not rules.metrics  # also excludes stored states
@@ -146,7 +149,8 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
     now = observation.time or observation.reach.time
     pause = max(0.0, _measure_pause(health, now, observation.boot_clock))
     health = _advance_time(_reset_changed_rules(health, rules), now, observation.boot_clock)
-    reach, metrics = observation.reach, observation.metrics
+    reach = observation.reach
+    metrics = observation.metrics
     if reach.pending and reach.error:
         before = health.verdict
         since = before.since if before.state is State.UNKNOWN else now
@@ -155,7 +159,9 @@ def _evaluate_fully(health: HealthState, observation: Observation, rules: Rules)
         return replace(health, verdict=verdict)
     if reach.pending and not health.seen:
         return replace(health, verdict=replace(health.verdict, maintenance=rules.maintenance, mute=None))
-    at_reach, levels, probe = health.reach, health.levels, health.probe
+    at_reach = health.reach
+    levels = health.levels
+    probe = health.probe
     relapses = health.relapses
     if not reach.pending:
         at_reach = _update_reach(at_reach, observation, rules.reach, now, fresh=not health.seen)
@@ -387,7 +393,8 @@ def _update_objects(
     now: float,
 ) -> dict[str, RuleState]:
     """Return the states of those objects of a metric that have a problem. `start` is the previous state of the others."""
-    find_rule, levels = partial(rules.find, metric), {}
+    find_rule = partial(rules.find, metric)
+    levels = {}
     failing = {name for name, level in troubled.items() if level.missing or not level.last_bad_text}
     readings = {} if value is None else read_objects(metric, value, observation.parts, find_rule, failing)
     for name in {**troubled, **readings}:

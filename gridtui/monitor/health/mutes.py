@@ -119,7 +119,8 @@ def is_planned_outage(verdict: Verdict) -> bool:
 
 def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute]:
     """Return the acknowledgement of each problem that has one."""
-    acknowledged, starts = {}, {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
+    acknowledged = {}
+    starts = {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
     for mute in mutes:
         covered = dict(mute.rules)
         for key, state in get_violations(verdict).items() if covered else ():
@@ -214,10 +215,13 @@ def _read_mute(item: Any) -> Mute | None:
     if not isinstance(item, dict):
         return None
     kind = next((kind for kind in MuteKind if kind.value == item.get("hush")), None)
-    node, where, since = item.get("node"), item.get("place"), read_number(item.get("since"))
+    node = item.get("node")
+    where = item.get("place")
+    since = read_number(item.get("since"))
     if kind is None or not isinstance(node, str) or not isinstance(where, str) or since is None:
         return None
-    until, ended = read_number(item.get("until")), read_number(item.get("ended"))
+    until = read_number(item.get("until"))
+    ended = read_number(item.get("ended"))
     # An invalid end time must not make a mute permanent.
     if (item.get("until") is not None and until is None) or (kind is MuteKind.SILENCED and until is None):
         return None

@@ -124,7 +124,8 @@ def bind_policies(settings: Settings, inventory: Inventory) -> tuple[dict[Policy
     """
     from ...inventory import select
 
-    members, warnings = {}, []
+    members = {}
+    warnings = []
     for name, table in settings.policies.items():
         policy = parse_policy(name, table)
         try:

@@ -192,7 +192,8 @@ class Rules:
         return metric not in ("", REACH, PROBE, FLAPPING) and self.find(metric, name) is None
 
     def __post_init__(self) -> None:
-        zones, limits = {}, {}
+        zones = {}
+        limits = {}
         for name, rule in self.metrics.items():
             own = {key: rule for key, rule in self.objects.items() if rule.metric == name}
             zones[name] = _zone(rule, *own.values())
@@ -286,7 +287,8 @@ def rules_for(
     # The live monitor already confirms in three ways that a node is unreachable.
     rules[REACH] = Rule(REACH, raise_after=1, clear_after=1) if live else Rule(REACH)
     rules["oom.kills"] = replace(rules["oom.kills"], raise_after=1)  # an event: a later sample may not show it
-    flapping, changes = True, list[tuple[str, Any, str]]()
+    flapping = True
+    changes = list[tuple[str, Any, str]]()
     for thresholds, where in (
         (settings.thresholds, "settings: thresholds"),
         (node.thresholds, f"node {node.name}: gridtui_thresholds"),

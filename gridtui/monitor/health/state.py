@@ -144,11 +144,13 @@ class HealthState:
         """Never raises. Damaged parts are dropped; an unusable document gives a blank state."""
         if not isinstance(document, dict) or document.get("schema") != SCHEMA or document.get("node") != node:
             return cls.blank(node)
-        since, time = read_number(document.get("since")), read_number(document.get("time"))
+        since = read_number(document.get("since"))
+        time = read_number(document.get("time"))
         state = _read_state(document.get("state"))
         if state is None or since is None or time is None:
             return cls.blank(node)
-        levels, limits = _read_dict(document.get("levels")), _read_dict(document.get("limits"))
+        levels = _read_dict(document.get("levels"))
+        limits = _read_dict(document.get("limits"))
         verdict = Verdict(
             node=node,
             state=state,
@@ -212,7 +214,9 @@ def _read_rule(item: Any, setup: bool = False) -> RuleState | None:
         return None
     if not item:
         return INACTIVE
-    warn, crit, missing = _read_trigger(item.get("warn")), _read_trigger(item.get("crit")), item.get("missing")
+    warn = _read_trigger(item.get("warn"))
+    crit = _read_trigger(item.get("crit"))
+    missing = item.get("missing")
     if warn is None or crit is None or type(missing) is not int or missing < 0:
         return None
     texts = _read_text(item.get("text")), _read_text(item.get("was"))
@@ -260,11 +264,14 @@ def _write_reason(reason: Reason) -> dict[str, Any]:
 def _read_reason(item: Any) -> Reason | None:
     if not isinstance(item, dict):
         return None
-    state, since, rule = _read_state(item.get("state")), read_number(item.get("since")), item.get("rule")
+    state = _read_state(item.get("state"))
+    since = read_number(item.get("since"))
+    rule = item.get("rule")
     if state is None or since is None or not isinstance(rule, str):
         return None
     value = read_number(item.get("value"))
-    text, name = _read_text(item.get("text")), _read_text(item.get("object"))
+    text = _read_text(item.get("text"))
+    name = _read_text(item.get("object"))
     phase = read_phase(item.get("phase"), text)
     return Reason(clean(rule), state, text, since, value, item.get("soft") is True, name, phase=phase)
 

@@ -105,7 +105,9 @@ def find_problems(
     suffix = f" ({clean(selection, 100)})" if selection else ""
     covered = find_covered(policies, verdicts)
     behind = Counter(verdict.blamed for verdict in verdicts.values() if verdict.blamed)
-    problems, fine, doubtful = [], set[Key](), set[Key]()
+    problems = []
+    fine = set[Key]()
+    doubtful = set[Key]()
     for name, verdict in verdicts.items():
         subject = name + suffix if name == CONTROLLER else name
         muted = verdict.maintenance or verdict.mute is not None
@@ -129,7 +131,8 @@ def find_problems(
             fine.add((subject, ""))
 
     def is_fine(key: Key) -> bool:
-        subject, rule = key[0], split_key(key[1])[0]
+        subject = key[0]
+        rule = split_key(key[1])[0]
         if " " in subject:
             return sees(rule) and (key in fine or subject == CONTROLLER + suffix)
         verdict = verdicts.get(subject)
@@ -156,7 +159,8 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
             if not (problem.muted or key in findings.doubtful):
                 known[key] = replace(problem)
             continue
-        old.closed, old.muted = problem.closed, problem.muted
+        old.closed = problem.closed
+        old.muted = problem.muted
         if problem.muted:
             old.resolved = 0.0
             if not old.announced:
@@ -165,9 +169,14 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
             continue
         if old.resolved:
             old.earlier, old.earlier_seconds = old.earlier + 1, old.earlier_seconds + old.resolved - old.since
-            old.since, old.resolved, old.pending = max(problem.since, old.resolved), 0.0, True
+            old.since = max(problem.since, old.resolved)
+            old.resolved = 0.0
+            old.pending = True
         if old.pending or old.state is not problem.state:
-            old.state, old.text, old.behind, old.pending = problem.state, problem.text, problem.behind, True
+            old.state = problem.state
+            old.text = problem.text
+            old.behind = problem.behind
+            old.pending = True
     for key, old in tuple(known.items()):
         if key in findings.problems or old.resolved:
             continue
@@ -193,7 +202,8 @@ def list_unsent_changes(known: Mapping[Key, Problem]) -> list[Problem]:
 def close_removed(known: Mapping[Key, Problem], nodes: Container[str], now: float) -> None:
     for problem in known.values():
         if " " not in problem.subject and problem.subject not in nodes and not problem.resolved:
-            problem.resolved, problem.closed = now, "removed from the inventory"
+            problem.resolved = now
+            problem.closed = "removed from the inventory"
 
 
 def list_urgent(known: Mapping[Key, Problem]) -> list[Problem]:
@@ -213,7 +223,8 @@ def mark_announced(known: dict[Key, Problem], unsent_changes: Iterable[Problem],
             del known[problem.key]
         else:
             problem.pending, problem.announced, problem.known_critical = False, now, problem.state is State.CRITICAL
-            problem.earlier, problem.earlier_seconds = 0, 0.0
+            problem.earlier = 0
+            problem.earlier_seconds = 0.0
 
 
 def list_overdue(known: Mapping[Key, Problem], findings: Findings, before: float) -> list[Problem]:
@@ -240,7 +251,8 @@ def compose(
         groups.setdefault((ending, problem.state, problem.key[1], cause, problem.earlier), []).append(problem)
     lines = [*map(_describe, groups.values()), *events]
     lines.sort(key=lambda line: (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK).index(line.state))
-    texts, title = [_as_text(text, 1500) for *_, text in lines], _as_text(prefix + lines[0].title, 120)
+    texts = [_as_text(text, 1500) for *_, text in lines]
+    title = _as_text(prefix + lines[0].title, 120)
     more = f" (+{len(texts) - 1} more)" if len(texts) > 1 else ""
     if len(texts) > MAX_LINES:
         texts[MAX_LINES:] = [f"and {len(texts) - MAX_LINES} more; see `gridtui alerts` and `gridtui job list`"]

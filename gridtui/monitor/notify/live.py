@@ -92,7 +92,8 @@ def add_report(
     """Track the result of a check. With `thresholds` of its own (`METRIC=RANGE`), it has its own problems."""
     verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)}
     verdicts |= {node.name: node.verdict for node in report.all}
-    scope, own = _scope(inventory), {re.split("[:=]", text)[0].strip() for text in thresholds}
+    scope = _scope(inventory)
+    own = {re.split("[:=]", text)[0].strip() for text in thresholds}
     with ExitStack() as stack:
         try:
             stack.enter_context(spare.lock(f"notify-{scope}", timeout=0.2))
@@ -123,7 +124,9 @@ class LiveNotifier:
     ) -> None:
         """`inventory_error` returns why the inventory's files could not be loaded again, or ''."""
         self._inventory_error = inventory_error
-        self._settings, self._inventory, self._monitor = settings, inventory, monitor
+        self._settings = settings
+        self._inventory = inventory
+        self._monitor = monitor
         self._precedence = precedence
         self._bound: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
         self._policy_states: dict[str, State] = {}
@@ -155,7 +158,8 @@ class LiveNotifier:
             self._log(text)
 
     async def _poll(self) -> None:
-        settings, monitor = self._settings.notify, self._monitor
+        settings = self._settings.notify
+        monitor = self._monitor
         configured = bool(settings.file) or await asyncio.to_thread(settings.path.exists)
         self._has_work = configured or bool(self._settings.policies)
         if not self._has_work:
@@ -242,7 +246,8 @@ class LiveNotifier:
         else:
             due = now - self._looked_at >= IDLE_INTERVAL
         if due:
-            self._unsent_since, self._looked_at = 0.0, now
+            self._unsent_since = 0.0
+            self._looked_at = now
         return due
 
     async def _deliver(self, outbox: Outbox) -> None:

@@ -221,7 +221,9 @@ class Outbox:
 
     def __init__(self, settings: NotifySettings, clock: Callable[[], float] = time.time, dry_run: bool = False) -> None:
         """A dry run stores nothing."""
-        self.settings, self._clock, self.dry_run = settings, clock, dry_run
+        self.settings = settings
+        self._clock = clock
+        self.dry_run = dry_run
         listed = services.read_services(settings)
         self.services = [service for service in listed if service.tag not in HEARTBEATS]
         self.heartbeats = [service for service in listed if service.tag in HEARTBEATS]
@@ -300,7 +302,8 @@ class Outbox:
         or None if a part of it cannot be read.
         """
         with self._edit() as state:
-            now, known = self._clock(), state.problems.setdefault(scope, {})
+            now = self._clock()
+            known = state.problems.setdefault(scope, {})
             if any(problem.rule == alerts.STORAGE for problem in findings.problems.values()):
                 _repeat_if_outdated(state)
             if nodes is not None:
@@ -339,9 +342,11 @@ class Outbox:
         critical = any(problem.state is State.CRITICAL and not problem.resolved for problem in unsent_changes)
         # Warnings must not delay a critical alert.
         counted = [at for at, urgent in state.sent if urgent or not critical]
-        events, limit = state.events, self.settings.limit
+        events = state.events
+        limit = self.settings.limit
         if len(counted) >= limit and not send_now:
-            unsent_changes, events = alerts.list_urgent(known), []
+            unsent_changes = alerts.list_urgent(known)
+            events = []
         if self._is_quiet(now, critical) or not (unsent_changes or events):
             return []
         state.sent.append((now, critical))
@@ -399,10 +404,12 @@ class Outbox:
         failure = state.failures.get(service.id, ServiceFailure())
         if failure.attempts and not (now or failure.is_due(self._clock())):
             return ""
-        error, allowed = "", 1 + (failure.attempts >= SKIP_AFTER)
+        error = ""
+        allowed = 1 + (failure.attempts >= SKIP_AFTER)
         for message in [message for message in state.messages if service in self.list_receivers(message)]:
             if failed := services.send(service, message.title, message.body, message.state, self.settings.timeout):
-                error, allowed = failed, allowed - 1
+                error = failed
+                allowed = allowed - 1
             else:
                 self._mark_delivered(service, message)
             if not allowed or time.monotonic() > deadline:

@@ -66,7 +66,9 @@ def read_services(settings: NotifySettings) -> list[Service]:
 def _parse_line(line: str, path: Path, number: int) -> Service:
     if not (match := _LINE.fullmatch(line)):
         raise SettingsError(f"{path}, line {number}: invalid URL", hint="write one Apprise URL per line")
-    tag, url, scheme = (match[1] or "").lower(), match[2], match[3].lower()
+    tag = (match[1] or "").lower()
+    url = match[2]
+    scheme = match[3].lower()
     if tag not in ("", ESCALATION, *HEARTBEATS):
         raise SettingsError(
             f"{path}, line {number}: unknown tag", hint=f"use {', '.join((ESCALATION, *HEARTBEATS))}, or no tag"
@@ -89,7 +91,8 @@ def parse_url(text: str) -> str:
 
 def add_service(settings: NotifySettings, url: str, undo: ExitStack) -> Service | None:
     """Append a URL to the file, unless it is there. `undo` takes it back. Raises SettingsError or StateError."""
-    path, text = settings.path, ""
+    path = settings.path
+    text = ""
     with files.translate_errors(path, "be written"):
         if not path.exists():
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

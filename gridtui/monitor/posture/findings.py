@@ -27,7 +27,9 @@ from .scan import (
 )
 
 _MAX_VALUE = 200
-HIGH, MEDIUM, LOW = Severity.HIGH, Severity.MEDIUM, Severity.LOW
+HIGH = Severity.HIGH
+MEDIUM = Severity.MEDIUM
+LOW = Severity.LOW
 
 GRADES = ((90, Grade.A), (75, Grade.B), (60, Grade.C), (40, Grade.D), (0, Grade.F))
 """Minimum score of each grade."""
@@ -180,10 +182,13 @@ def drift(node: str, before: Scan, after: Scan, accepted: Collection[str] = ()) 
         after = replace(after, published=None)
     if isinstance(before.sshd, Sshd) and before.sshd.other_logins is None and isinstance(after.sshd, Sshd):
         after = replace(after, sshd=replace(after.sshd, other_logins=None))
-    then, now = assess(node, before, accepted), assess(node, after, accepted)
-    had, has = {finding.id for finding in then.findings}, {finding.id for finding in now.findings}
+    then = assess(node, before, accepted)
+    now = assess(node, after, accepted)
+    had = {finding.id for finding in then.findings}
+    has = {finding.id for finding in now.findings}
     opened, closed = _compare_ports(before, after)
-    old, new = dict(_tracked_settings(before)), dict(_tracked_settings(after))
+    old = dict(_tracked_settings(before))
+    new = dict(_tracked_settings(after))
     return PostureDrift(
         before.time,
         # A finding is new only if its check passed before, and fixed only if its check passes now.
@@ -203,7 +208,8 @@ def _compare_ports(before: Scan, after: Scan) -> tuple[tuple[ListeningPort, ...]
         # Key by socket: only root can see every process name.
         return {(port.protocol, port.address, port.port): port for port in ports if not port.fleeting}
 
-    old, new = listed(before.ports), listed(after.ports)
+    old = listed(before.ports)
+    new = listed(after.ports)
     opened = tuple(port for key, port in new.items() if key not in old)
     return opened, tuple(port for key, port in old.items() if key not in new)
 

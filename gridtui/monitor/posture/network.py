@@ -178,7 +178,8 @@ def published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] 
 
 
 def _rule_ports(rule: str, anywhere: str) -> list[ListeningPort]:
-    numbers, bound = _PORTS.search(rule), _ADDRESS.search(rule)
+    numbers = _PORTS.search(rule)
+    bound = _ADDRESS.search(rule)
     with contextlib.suppress(ValueError):
         address = ipaddress.ip_address(bound[1] if bound else anywhere)
         if numbers and not address.is_loopback:

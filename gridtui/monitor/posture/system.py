@@ -145,7 +145,8 @@ def detection(sections: Mapping[str, bytes]) -> IntrusionDetection:
     if values.get(b"schema") != b"1" or b"end=1" not in rows:
         return IntrusionDetection(False)
     changed = values.get(b"changed", b"")
-    baseline, audit = values.get(b"baseline", b""), values.get(b"audit", b"")
+    baseline = values.get(b"baseline", b"")
+    audit = values.get(b"audit", b"")
     return IntrusionDetection(
         True,
         int(changed) if re.fullmatch(rb"[0-9]{1,9}", changed) else None,
@@ -161,7 +162,8 @@ def reboot(sections: Mapping[str, bytes]) -> PendingReboot | Unsupported:
     if b"file" in rows:
         return PendingReboot(True, "/run/reboot-required exists")
     kernels = {name: clean(value, 80) for name, _, value in (row.partition(b" ") for row in rows) if value}
-    newest, running = kernels.get(b"newest", ""), kernels.get(b"running", "")
+    newest = kernels.get(b"newest", "")
+    running = kernels.get(b"running", "")
     if newest and running and newest != running:
         return PendingReboot(True, f"kernel {newest} is installed, {running} is running")
     return PendingReboot(False)

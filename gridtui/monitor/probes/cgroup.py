@@ -79,7 +79,8 @@ def localise(files: list[bytes], limits: ContainerLimits) -> list[bytes]:
 
 def _rewrite_stat(own: bytes, uptime: float, cpus: float) -> bytes:
     ticks = 10_000 if b"\nuser_usec " in own else 1
-    user, system = _find(rb"user(?:_usec)? #", own), _find(rb"system(?:_usec)? #", own)
+    user = _find(rb"user(?:_usec)? #", own)
+    system = _find(rb"system(?:_usec)? #", own)
     if user is None or system is None:
         return b""
     idle = max(0, int(100 * uptime * cpus) - (user + system) // ticks)
@@ -87,7 +88,8 @@ def _rewrite_stat(own: bytes, uptime: float, cpus: float) -> bytes:
 
 
 def _rewrite_meminfo(meminfo: bytes, own: bytes, limit: int | None) -> bytes:
-    total, charged = _find(rb"MemTotal: +#", meminfo), _find(rb"#$", own)
+    total = _find(rb"MemTotal: +#", meminfo)
+    charged = _find(rb"#$", own)
     if total is None or charged is None:
         return meminfo
     total = min(total, limit // 1024 if limit else total)

@@ -112,20 +112,23 @@ def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Re
         )
     replies = dict(zip(map(clean, pieces[::2]), pieces[1::2], strict=True))
     kinds = dict.fromkeys(replies, "fixed") | kinds
-    readings, errors = {}, {}
+    readings = {}
+    errors = {}
     for name, kind in kinds.items():
         reading, error = _read_disk(name, replies.get(name, b""), counts, now)
         if reading := reading or (None if error else before.readings.get(name)):
             readings[name] = reading
         elif error and name in before.readings:
-            readings[name], errors[name] = UNMEASURED, error
+            readings[name] = UNMEASURED
+            errors[name] = error
         # The volume of a RAID controller has no SMART, but its disks are read.
         elif error and kind != "virtual" and ("," in name or not any("," in other for other in replies)):
             errors[name] = error
     fixed, earlier = ({name for name in disks if disks[name] == "fixed"} for disks in (kinds, before.sources))
     if len(fixed) < len(earlier):  # a replacement may have another name
         for name in sorted(earlier - kinds.keys()):
-            kinds[name], errors[name] = "fixed", "it has disappeared"
+            kinds[name] = "fixed"
+            errors[name] = "it has disappeared"
     spots = tuple(
         BlindSpot(
             "smart.state",
@@ -155,8 +158,11 @@ def _read_disk(name: str, reply: bytes, counts: Counts, now: float) -> tuple[Rea
 
 def parse_containers(output: bytes, before: Result, now: float, uptime: float = math.inf) -> Result:
     """List the containers that have a problem, except those of jobs. `now` is the node's time."""
-    readings, sources = dict.fromkeys(before.readings, UNMEASURED), dict(before.sources)
-    source, complete, spots = "", set(), []
+    readings = dict.fromkeys(before.readings, UNMEASURED)
+    sources = dict(before.sources)
+    source = ""
+    complete = set()
+    spots = []
     # Docker soon forgets its events, and all of them at a reboot.
     events = re.findall(rb"^@stopped (\S{1,100}) (\d{1,11})$", output, re.M)
     stops = {name: time for name, time in before.values.items() if now - time < REMEMBERED}
@@ -181,7 +187,8 @@ def parse_containers(output: bytes, before: Result, now: float, uptime: float = 
                     recent = REMEMBERED if name in before.readings else 0 if terminal == "true" else min(RECENT, uptime)
                     problem = container.find_problem(recent, stops.get(name, 0.0))
                     if problem and not name.startswith("gridtui-"):
-                        readings[name], sources[name] = Reading(1.0, f"container {name} {problem}"), source
+                        readings[name] = Reading(1.0, f"container {name} {problem}")
+                        sources[name] = source
                     elif readings.get(name) is UNMEASURED and sources.get(name, source) == source:
                         del readings[name]
     if complete and not spots:
@@ -209,7 +216,8 @@ class _Container:
 
     def find_problem(self, recent: float, stopped: float) -> str:
         """Without a restart policy, an exit counts for `recent` seconds. `stopped` is the time of the last `docker stop`."""
-        status, code = self.state["Status"], int(self.state["ExitCode"])
+        status = self.state["Status"]
+        code = int(self.state["ExitCode"])
         restarting = f"keeps restarting ({self.restarts} restarts)"
         if status == "restarting" or (status == "running" and self.restarts > 2 and self._age("StartedAt") < WINDOW):
             return restarting
@@ -249,10 +257,13 @@ class _Container:
 def parse_space(output: bytes, points: Iterable[str]) -> Result:
     """The text of each reading has the numbers of `stat -f` for one of the mount points."""
     rows = {clean(name, 256): numbers for numbers, name in re.findall(rb"^((?:\d{1,20} ){6})(/.*)", output, re.M)}
-    why, fix = "`stat -f` fails", FIND_HANG
+    why = "`stat -f` fails"
+    fix = FIND_HANG
     if b"@denied stat\n" in output:
-        why, fix = "the login cannot reach it", _suggest_access(output)
-    readings, spots = {}, []
+        why = "the login cannot reach it"
+        fix = _suggest_access(output)
+    readings = {}
+    spots = []
     for point in points:
         if point in rows:
             readings[point] = Reading(0.0, rows[point].decode().strip())
@@ -262,7 +273,8 @@ def parse_space(output: bytes, points: Iterable[str]) -> Result:
 
 
 def parse_mounts(output: bytes) -> Result:
-    readings, spots = {}, []
+    readings = {}
+    spots = []
     for kind, point, detail in re.findall(rb"^(missing|hung|failed) (/\S*) ?(.*)$", output, re.M):
         name = clean(unescape(point), 256).rstrip("/") or "/"
         if kind == b"missing":

@@ -122,13 +122,15 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
         marker = _MARKER.fullmatch(line)
         if marker and marker[1].decode() == nonce:
             close()
-            engine, output = marker[2].decode(), []
+            engine = marker[2].decode()
+            output = []
             failed, needs_root = marker[4] not in (b"0", None), marker[3] == b"root"
             if marker[3] == b"hidden":
                 hidden.add(engine)
                 engine = ""
             elif engine == "end":
-                complete, engine = True, ""
+                complete = True
+                engine = ""
             elif not failed:
                 engines += [engine] if engine not in engines else []
                 errors.pop(engine, None)

@@ -204,7 +204,8 @@ def parse_cards(text: bytes) -> str:
 
     A card in a bond has two addresses: the bond's, and its own, to which it returns when the node is off.
     """
-    listing, path = text[:FACTS_LIMIT].decode("ascii", "replace"), r"/sys/class/net/([\w.-]{1,15})/"
+    listing = text[:FACTS_LIMIT].decode("ascii", "replace")
+    path = r"/sys/class/net/([\w.-]{1,15})/"
     hardware = set(re.findall(path + "device", listing))
     links = [link for link in re.findall(path + r"lower_([\w.-]{1,15})", listing) if link[0] not in hardware]
     # In a container, a card has no device.
@@ -212,7 +213,8 @@ def parse_cards(text: bytes) -> str:
     macs = sorted(set(re.findall(path + r"[\w/]{1,32}:((?:[0-9a-f]{2}:){5}[0-9a-f]{2})$", listing, re.M)))
     words = []
     for name in dict.fromkeys(line.split()[0] for line in parse_interfaces(text)):
-        level, cards = {name}, set()
+        level = {name}
+        cards = set()
         for _ in range(8):  # the kernel's limit of nesting
             level = {lower for upper, lower in links if upper in level}
             cards |= level & hardware
@@ -290,7 +292,8 @@ class _CpuInfo:
         package = b""
         for line in lines(info, 65536):
             key, _, value = line.partition(b":")
-            key, value = key.strip(), value.strip()
+            key = key.strip()
+            value = value.strip()
             if key == b"processor":
                 logical += 1
             elif key in (b"model name", b"cpu model", b"Model", b"Hardware", b"uarch") and not model:

@@ -77,7 +77,8 @@ def _count(text: str) -> int:
 def _find_errors(files: Files, points: dict[str, str]) -> Found:
     """Linux 6.12 still shows ext4 as `rw` after an error. Both counts are stored on the disk."""
     for device, text in _match(files, "/sys/fs/ext4/([^/]+)/errors_count"):
-        name, count = points.get(files.get(f"/sys/class/block/{device}/dev", ""), f"/dev/{device}"), _count(text)
+        name = points.get(files.get(f"/sys/class/block/{device}/dev", ""), f"/dev/{device}")
+        count = _count(text)
         problem = f"{name} has {count} file system error{'s' * (count != 1)}; run e2fsck on /dev/{device}"
         yield "fs.errors", name, Reading(float(count), problem)
     pools: dict[str, dict[str, int]] = {}
@@ -100,8 +101,10 @@ def _find_errors(files: Files, points: dict[str, str]) -> Found:
 
 def _find_degraded(files: Files) -> Found:
     for array, state in _match(files, "/sys/block/([^/]+)/md/array_state"):
-        folder, name = f"/sys/block/{array}/md", f"/dev/{array}"
-        missing, reading = _count(files.get(f"{folder}/degraded", "")), Reading(0.0)
+        folder = f"/sys/block/{array}/md"
+        name = f"/dev/{array}"
+        missing = _count(files.get(f"{folder}/degraded", ""))
+        reading = Reading(0.0)
         if state == "clear":
             continue
         # The container of a firmware RAID is always inactive.

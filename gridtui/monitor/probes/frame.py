@@ -143,7 +143,8 @@ class Decoder:
         """Add data received at wall-clock time `now` and return the completed blocks."""
         if self._error is not None:
             raise ProbeError(self._error)
-        data, now = data.replace(NEWLINE_SUBSTITUTE, b"\n"), time.time() if now is None else now
+        data = data.replace(NEWLINE_SUBSTITUTE, b"\n")
+        now = time.time() if now is None else now
         try:
             return self._read_whole(data, now) or self._feed(data, now)
         except ProbeError as error:
@@ -156,10 +157,12 @@ class Decoder:
         number = self._answered + 1
         if self._buffer or self._header or number > self._requested or len(data) > self._limit:
             return None
-        head, tail = b"%s%d fast -\n" % (self._begin, number), b"%s%d\n" % (self._end, number)
+        head = b"%s%d fast -\n" % (self._begin, number)
+        tail = b"%s%d\n" % (self._end, number)
         if not data.startswith(head) or not data.endswith(tail) or b"@" in (body := data[len(head) : -len(tail)]):
             return None
-        self._answered, self._stray = number, 0
+        self._answered = number
+        self._stray = 0
         return [Block(number, Tier.FAST, MappingProxyType({FAST_SECTION: body}), None, 0.0, now, now, len(data))]
 
     def _feed(self, data: bytes, now: float) -> list[Block]:
@@ -180,7 +183,8 @@ class Decoder:
         return blocks
 
     def _find_header(self, now: float) -> bool:
-        buffer, begin = self._buffer, self._begin
+        buffer = self._buffer
+        begin = self._begin
         at = buffer.find(begin)
         if at < 0:
             spare = len(buffer) - len(begin) + 1
@@ -218,7 +222,8 @@ class Decoder:
 
     def _find_end(self, now: float) -> Block | None:
         assert self._header is not None
-        buffer, end = self._buffer, self._end
+        buffer = self._buffer
+        end = self._end
         at = buffer.find(end, self._scanned)
         size = at if at >= 0 else len(buffer)
         if size > self._limit:

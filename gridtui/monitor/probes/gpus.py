@@ -184,7 +184,8 @@ def _parse_card(line: bytes) -> Gpu | None:
         return None
     fields, (bus, ecc, *slowdown, mig) = (fields[:-5], fields[-5:]) if len(fields) >= 14 else (fields, [b""] * 5)
     share, total, used, free, celsius, watts = map(_plain, fields[-6:])
-    state, problem = State.CRITICAL, ""
+    state = State.CRITICAL
+    problem = ""
     lacks_instances = False
     if re.search(rb"GPU is lost|requires reset", line) or fields[-5] == b"[Unknown Error]":
         problem = _LOST
@@ -193,9 +194,11 @@ def _parse_card(line: bytes) -> Gpu | None:
             f"has {errors:.0f} uncorrected ECC error{'s' * (errors != 1)}; fix: reboot, and replace it if they return"
         )
     elif b"Active" in slowdown:
-        state, problem = State.WARNING, "slows down because it is too hot; fix: check its fans and the airflow"
+        state = State.WARNING
+        problem = "slows down because it is too hot; fix: check its fans and the airflow"
     elif mig == b"Enabled":
-        state, problem = State.WARNING, _NO_INSTANCES
+        state = State.WARNING
+        problem = _NO_INSTANCES
         lacks_instances = True
     return Gpu(
         clean(b",".join(fields[2:-6]), 64),
@@ -258,7 +261,8 @@ def _add_xml(cards: list[Gpu], text: bytes) -> list[Gpu]:
         return [match[1] if (match := re.search(rb"<%s>(.*?)(?: MiB)?<" % tag, element)) else b"" for tag in tags]
 
     elements = {_find_bus(element[:30]): element for element in text.split(b"<gpu id")[1 : MAX_GPUS + 1]}
-    ids, gpus = (b"gpu_instance_id", b"compute_instance_id"), []
+    ids = (b"gpu_instance_id", b"compute_instance_id")
+    gpus = []
     for card in cards:
         devices, *rest = elements.get(card.bus, b"").split(b"<process_info>", MAX_PROCESSES)
         processes = [
@@ -313,7 +317,8 @@ def _parse_amd(text: bytes, secondary: bool) -> list[Gpu]:
     for _, files in sorted(cards.items(), key=lambda item: int(item[0]))[:MAX_GPUS]:
         if files.get(b"vendor") != b"0x1002":
             continue
-        total, used = _plain(files.get(b"mem_info_vram_total", b"")), _plain(files.get(b"mem_info_vram_used", b""))
+        total = _plain(files.get(b"mem_info_vram_total", b""))
+        used = _plain(files.get(b"mem_info_vram_used", b""))
         celsius = decimal(files.get(b"temp1_input", b""))
         watts = _plain(files.get(b"power1_average", files.get(b"power1_input", b"")))
         own_id = minors.get(files.get(b"dev", b""))
@@ -352,7 +357,8 @@ def _add_owners(cards: Iterable[Gpu], text: bytes) -> list[Gpu]:
     def describe(process: GpuProcess) -> GpuProcess:
         if process.pid not in listed:
             return process
-        (user, age, command), job = listed[process.pid], jobs.get(process.pid, "")
+        user, age, command = listed[process.pid]
+        job = jobs.get(process.pid, "")
         # Root's jobs run under temporary accounts.
         return replace(
             process, user=users.get(job) or clean(user, 32), age=float(age), job=job, command=clean(command.strip())

@@ -63,7 +63,8 @@ def parse_journal(unit: str, status: int | None, stdout: bytes, stderr: bytes) -
         return Journal(unit, error="journalctl is not installed")
     head, _, tail = stdout[:JOURNAL_LIMIT].partition(b"\n\n")
     if stdout.startswith(b"\n"):
-        head, tail = b"", stdout[1:JOURNAL_LIMIT]
+        head = b""
+        tail = stdout[1:JOURNAL_LIMIT]
     state = {
         match[1].decode("ascii"): clean(match[2], 200) for match in map(_FIELD.fullmatch, head.split(b"\n")) if match
     }

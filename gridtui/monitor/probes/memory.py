@@ -57,7 +57,8 @@ def _read_fields(text: bytes, arcstats: bytes) -> tuple[int, int, int, int, int,
         return malformed("MemTotal is 0")
     estimated = top[3] is None
     if estimated:
-        slab, shared = _SLAB.search(text), _SHARED.search(text)
+        slab = _SLAB.search(text)
+        shared = _SHARED.search(text)
         available = unused + buffers + cached + (int(slab[1]) * 1024 if slab else 0)
         available = max(unused, available - (int(shared[1]) * 1024 if shared else 0))
     if arcstats and len(arc := dict(_ARC.findall(arcstats))) == 2:

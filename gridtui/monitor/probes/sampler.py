@@ -59,7 +59,8 @@ def from_json(data: object) -> Counters | None:
     """Restore counters, or return None for invalid data: a damaged state file must cost only one run's rates."""
     if not isinstance(data, dict):
         return None
-    boot_id, uptime = data.get("boot_id"), data.get("uptime")
+    boot_id = data.get("boot_id")
+    uptime = data.get("uptime")
     if not isinstance(boot_id, str) or not boot_id or not isinstance(uptime, float | int) or not 0 <= uptime < 1e12:
         return None
     times = _numbers(data.get("cpu"), 8)
@@ -245,7 +246,9 @@ class Sampler:
         load.measure(out, loadavg)
         if "load" in out and (cpus := cpu.count(stat)):
             out["load.cpu"] = out["load"] / cpus
-        boot_id, before, seconds = "", None, 0.0
+        boot_id = ""
+        before = None
+        seconds = 0.0
         if isinstance(age, uptime.Uptime):
             out["uptime"] = age.seconds
             boot_id = age.boot_id
@@ -280,14 +283,17 @@ class Sampler:
             self._before = after
             return (before, seconds) if seconds > 0 else (None, 0.0)
         if before is not None:
-            self._slow_parts, self._slow_metrics, self._slow = {"taken": NOTHING}, {}, {}
+            self._slow_parts = {"taken": NOTHING}
+            self._slow_metrics = {}
+            self._slow = {}
             self._overhead = None
         self._before = after
         return None, 0.0
 
     def _take_slow(self, block: Block, now: float, sent: float) -> None:
         # Copy, so that earlier samples do not change.
-        parts, taken = dict(self._slow_parts), dict(self._slow_parts["taken"])
+        parts = dict(self._slow_parts)
+        taken = dict(self._slow_parts["taken"])
         for probe in _SLOW:
             if probe.sections[0] in block.sections:
                 value = parse_safely(probe, *(block.sections.get(name, b"") for name in probe.sections))
@@ -297,7 +303,8 @@ class Sampler:
                 self._slow_metrics.pop(probe.name, None)
             else:
                 continue
-            parts[probe.name], taken[probe.name] = value, now
+            parts[probe.name] = value
+            taken[probe.name] = now
         if isinstance(self._container, cgroup.ContainerLimits):
             parts["container_start"] = self._container.started
         self.findings = block.sections.get("findings", self.findings.encode())[:200].decode("ascii", "ignore")

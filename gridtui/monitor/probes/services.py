@@ -99,7 +99,8 @@ def unit_name(text: str) -> str:
         return text
     stem, _, kind = text.rpartition(".")
     if not stem or kind not in _TYPES:
-        stem, kind = text, "service"
+        stem = text
+        kind = "service"
     if not stem or stem[0] in "-@." or stem[-1] == "@" or not re.fullmatch(_NAME, f"{stem}.{kind}"):
         raise UsageError(f"invalid unit name `{clean(text, 60)}`", hint="try `nginx`, `getty@tty1` or `fstrim.timer`")
     return f"{stem}.{kind}"
@@ -167,7 +168,8 @@ def _parse_properties(text: str) -> Service:
         return Service(name, MISSING)
     if state == "failed":
         detail = f"exit {get('ExecMainStatus')}" if get("Result") == "exit-code" else get("Result")
-    since, now = _TIME.search(get("StateChangeTimestamp")), number("Now")
+    since = _TIME.search(get("StateChangeTimestamp"))
+    now = number("Now")
     dependants = tuple(sorted({*f"{get('RequiredBy')} {get('BoundBy')} {get('ConsistsOf')}".split()}))
     return Service(
         name,

@@ -17,7 +17,8 @@ _LINE = re.compile(
 )
 _MILLI = re.compile(rb"-?\d{1,7}")
 # Unconnected sensors report extreme values such as -128 or 255 degrees.
-_LOWEST, _HIGHEST = -55.0, 150.0
+_LOWEST = -55.0
+_HIGHEST = 150.0
 # The analogue inputs of Nuvoton, Winbond and ITE chips. Their other inputs pass on the CPU's own sensor.
 _ANALOGUE = re.compile(r"(?:nct6|w836|it8[5-7])\w* (?:(AUXTIN)\d*|SYSTIN|CPUTIN|temp\d+)$")
 

@@ -95,7 +95,8 @@ def parse_top(text: bytes, count: int = 20) -> tuple[Process, ...]:
             parts.setdefault(name, [])
         elif name:
             parts[name].append(piece)
-    stats, ups = parts.get(b"@stat", []), parts.get(b"@uptime", [])
+    stats = parts.get(b"@stat", [])
+    ups = parts.get(b"@uptime", [])
     if len(stats) != 2 or len(ups) != 2 or b"@end" not in parts:
         raise ProbeError("incomplete process list")
     if stats[1].count(b"\n") > MAX_PROCESSES:

@@ -44,9 +44,12 @@ def parse_source(source: str, secure: bool = False) -> str:
     text = re.split(r"[?#]", text)[0]
     try:
         parts = urlsplit(text if "://" in text else f"//{text}")
-        host, port = (parts.hostname or "").encode("idna").decode(), parts.port
+        host = (parts.hostname or "").encode("idna").decode()
+        port = parts.port
     except ValueError:
-        parts, host, port = urlsplit(""), "", None
+        parts = urlsplit("")
+        host = ""
+        port = None
     scheme = parts.scheme or ("https" if secure or port == 443 else "http")
     valid = kind == "prometheus" and host and scheme in ("http", "https") and re.fullmatch("[!-~]+", host + parts.path)
     if "@" in (text if valid else source):
@@ -114,7 +117,8 @@ class PrometheusClient:
             return None
 
         response, body = self._post(path, urlencode({**form, "timeout": f"{timeout:g}"}), timeout)
-        status, hint = f"HTTP {response.status} {response.reason}", _HINTS.get(response.status, "")
+        status = f"HTTP {response.status} {response.reason}"
+        hint = _HINTS.get(response.status, "")
         if location := response.getheader("Location"):
             raise self.build_error(f"redirected to {location.partition('?')[0]}", _CHECK_URL)
         try:

@@ -35,7 +35,8 @@ class ScrapedNode(MonitoredNode):
 
     def observe(self, exam: Examination, interval: float) -> None:
         """Apply a result. Rules see each scrape once."""
-        before, self._scrape = self._scrape, (exam.counters or {})["scrape"]
+        before = self._scrape
+        self._scrape = (exam.counters or {})["scrape"]
         if before and before == self._scrape and not self.outage:
             return
         if exam.reach.failed:

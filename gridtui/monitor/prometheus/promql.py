@@ -71,7 +71,8 @@ class QueryBuilder:
         return f"irate({self._select(f'node_{name}_total', *matchers)}[{window}s])"
 
     def build_targets(self) -> str:
-        up, clock = self._select("up"), self._select("node_time_seconds")
+        up = self._select("up")
+        clock = self._select("node_time_seconds")
         return _join(
             {
                 "up": f"timestamp({up}) and {up} == 1",
@@ -103,7 +104,8 @@ class QueryBuilder:
         }
 
     def _system(self) -> dict[str, str]:
-        clock, failed = self._select("node_time_seconds"), self._select("node_systemd_unit_state", 'state="failed"')
+        clock = self._select("node_time_seconds")
+        failed = self._select("node_systemd_unit_state", 'state="failed"')
         return {
             **{name: self._gauge(name) for name in _GAUGES},
             **{name: self._gauge(f"memory_{name}_bytes") for name in _MEMORY},
@@ -135,7 +137,8 @@ class QueryBuilder:
         }
 
     def _sensors(self) -> str:
-        hwmon, zones = self._gauge("hwmon_temp_celsius", "chip", "sensor"), self._gauge("thermal_zone_temp", "type")
+        hwmon = self._gauge("hwmon_temp_celsius", "chip", "sensor")
+        zones = self._gauge("thermal_zone_temp", "type")
         return f"({hwmon} or {zones}) > -55 < 150"  # as in `probes.temperatures`
 
     def _hardware(self) -> dict[str, str]:
@@ -163,7 +166,8 @@ class QueryBuilder:
     def build_charts(self, window: int) -> str:
         """Fields are metric names."""
         idle = self._aggregate("avg", f"sum without (mode) ({self._rate(window, 'cpu_seconds', _IDLE)})")
-        available, arc = self._gauge("memory_MemAvailable_bytes"), self._system()["arc"]
+        available = self._gauge("memory_MemAvailable_bytes")
+        arc = self._system()["arc"]
         rates = self._devices(window)
         fields = {
             "cpu": f"clamp_min(100 - 100 * {idle}, 0)",

@@ -133,7 +133,8 @@ class PrometheusReader:
         intervals: dict[str, float] = {}
 
         def add(labels: Labels, value: float) -> None:
-            kind, key = labels.pop(FIELD, ""), self._identify(labels)
+            kind = labels.pop(FIELD, "")
+            key = self._identify(labels)
             if kind == "name":
                 names.setdefault(key, set()).add(labels.get("nodename", ""))
             elif kind == "interval":
@@ -150,7 +151,8 @@ class PrometheusReader:
         if len(targets) > MAX_TARGETS:
             raise self._client.build_error(f"more than {MAX_TARGETS} nodes", "set prometheus.selector")
         # One long pause is a missed scrape, not a new interval.
-        before, self._intervals = self._intervals, intervals
+        before = self._intervals
+        self._intervals = intervals
         return TargetListing(
             now, clock, targets, {key: min(new, before.get(key, new)) for key, new in intervals.items()}
         )
@@ -212,7 +214,8 @@ class PrometheusReader:
                 owners[name].add(target.key)
 
         def add(labels: Labels, value: float) -> None:
-            key, hostname = labels.get(self._label, ""), labels.get("Hostname") or labels.get("hostname", "")
+            key = labels.get(self._label, "")
+            hostname = labels.get("Hostname") or labels.get("hostname", "")
             for keys in (listing.targets.keys() & {key}, owners[split_instance(key)[0]], owners[hostname.lower()]):
                 if len(keys) == 1:
                     series[min(keys)].add("gpu", labels, value)
@@ -273,7 +276,9 @@ class PrometheusReader:
                 charts[name, labels.get(FIELD, "")] = array("f", (values.get(at, math.nan) for at in positions))
 
         self._client.query_range(self._queries.build_charts(listing.window), listing.time - step, step, count, add)
-        self._charts_end, self._charts_step, self.charts = listing.time - step, step, charts
+        self._charts_end = listing.time - step
+        self._charts_step = step
+        self.charts = charts
 
     def extend_history(self, node: str, history: LiveHistory) -> LiveHistory:
         """Put the node's `charts` before its values, until the buffer has dropped any."""

@@ -71,7 +71,8 @@ def find_targets(
 
     def is_presumed(scrape: Scrape) -> bool:
         """A target without metrics is judged by its port and its job."""
-        job, port = scrape.key[1], split_instance(scrape.key[2])[1]
+        job = scrape.key[1]
+        port = split_instance(scrape.key[2])[1]
         by_job = job not in mixed and (job in jobs or _NODE_JOB.fullmatch(job[:200]) is not None)
         return scrape.state == "down" and (by_job or port == _DEFAULT_PORT or (job, port) in ports)
 

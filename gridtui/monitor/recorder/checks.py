@@ -79,7 +79,8 @@ def _choose_segment(writer: RecordingWriter, names: Sequence[str], now: float) -
         (CHECKS, writer.pack_ids(names)),
     )
     span, previous = (rows[0][0], serialiser.loads(rows[0][1])) if rows else (0, {"time": 0, "pause": 0, "interval": 0})
-    pause, interval = now - previous["time"], previous["interval"]
+    pause = now - previous["time"]
+    interval = previous["interval"]
     regular = _is_similar(pause, previous["pause"]) and _MIN_INTERVAL <= pause <= get_longest_pause(MAX_CHECK_INTERVAL)
     if regular and not _is_similar(pause, interval):
         interval = round(pause / STEP) * STEP

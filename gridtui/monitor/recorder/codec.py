@@ -127,7 +127,8 @@ def decode_series(name: str, column: Callable[[str], bytes]) -> list[float]:
 
 def downsample(name: str, codes: bytes, each: int) -> bytes:
     """Average each group of `each` bytes, ignoring gaps; of peaks, take the highest. An incomplete last group is dropped."""
-    scale, is_peak = find_scale(name), name.startswith(PEAK)
+    scale = find_scale(name)
+    is_peak = name.startswith(PEAK)
     out = bytearray(len(codes) // each)
     begin, end = len(codes) - len(codes.lstrip(b"\0")), len(codes.rstrip(b"\0"))  # checks leave most slots empty
     for start in range(begin // each * each, min(end, len(out) * each), each):
@@ -160,7 +161,8 @@ def merge_pieces(pieces: Iterable[tuple[int, Piece]], first: int, slots: int) ->
 def _merge_column(column: bytearray, name: str, at: int, codes: bytes) -> None:
     """Merge `codes` into `column` at slot `at`, dropping values outside it."""
     if at < 0:
-        codes, at = codes[-at:], 0
+        codes = codes[-at:]
+        at = 0
     codes = codes[: max(0, len(column) - at)]
     there = column[at : at + len(codes)]
     if codes.count(0) == len(codes):
@@ -178,7 +180,8 @@ def repeat_values(columns: Sequence[bytearray], begin: int, end: int, most: int)
     for column in columns:
         used |= int.from_bytes(column[begin:end])
     for match in re.finditer(rb"[^\0]\0{1,%d}" % most, used.to_bytes(end - begin)):
-        at, length = begin + match.start(), len(match[0])
+        at = begin + match.start()
+        length = len(match[0])
         for column in columns:
             column[at : at + length] = column[at : at + 1] * length
 
@@ -203,7 +206,8 @@ def pack_piece(piece: Piece) -> tuple[int, bytes, str | None]:
 
 def unpack_piece(slots: int, body: bytes, names: str | None, wanted: frozenset[str] | None = None) -> Piece:
     """Undo `pack_piece`, optionally only for some series; see `is_wanted`. Raises StateError."""
-    content, (count, columns) = inflate(body, slots), _locate_columns(names, wanted)
+    content = inflate(body, slots)
+    count, columns = _locate_columns(names, wanted)
     if len(content) < count * slots:
         raise StateError("the recording is damaged: a column is missing")
     return {name: content[at * slots : (at + 1) * slots] for at, name in columns}

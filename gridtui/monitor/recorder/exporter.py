@@ -143,7 +143,8 @@ def _copy(
             shown = redactor.redact_name(name) if redactor else name
             cursor.execute("INSERT INTO nodes VALUES (?, ?, ?, ?)", (number, shown, body, facts))
         for span, segment in enumerate(recording.list_segments(since, until, recording.until), 1):
-            begin, end = max(since, segment.since), min(until, segment.until)
+            begin = max(since, segment.since)
+            end = min(until, segment.until)
             ids = array("I", [number for number, name in numbers.items() if segment.includes(name)])
             if begin < end and ids:
                 cursor.execute(

@@ -180,7 +180,8 @@ class Recorder:
             status = self._source.status(name)
             self._batch.states.append((self._clock(), name, (status.verdict, status.reach)))
         self._queue_batch()
-        self._batch.begins, self._nodes = self._clock(), nodes
+        self._batch.begins = self._clock()
+        self._nodes = nodes
 
     def add_event(self, event: Event) -> None:
         if isinstance(event, FactsReceived):
@@ -251,7 +252,8 @@ class Recorder:
             await self._snapshot_states(self._clock(), {})
         self._before.clear()
         self._first_verdicts.clear()
-        encoded, objects = {}, {}
+        encoded = {}
+        objects = {}
         async for name in self._iter_names():
             encoded[name] = codec.encode(self._source.read_values(name))
             is_current = encoded[name][codec.INDEX["mem"]] != 0
@@ -268,7 +270,8 @@ class Recorder:
         """Record every node's state, as a starting point for replays."""
         states = []
         async for name in self._iter_names():
-            status, was = self._source.status(name), before.get(name)
+            status = self._source.status(name)
+            was = before.get(name)
             state = (was, Reach(now, was.layer, pending=not was.known)) if was else (status.verdict, status.reach)
             states.append((now, name, state))
         self._batch.states += [state for state in states if state[1] in self._nodes]
@@ -349,7 +352,8 @@ class Recorder:
             return None
         lost = self._writer.find_lost_file()
         if lost:
-            writer, self._writer = self._writer, None
+            writer = self._writer
+            self._writer = None
             writer.close()
         return lost
 
@@ -371,7 +375,8 @@ class Recorder:
 
     def _release_if_requested(self) -> None:
         if self._writer and self._must_yield():
-            writer, self._writer = self._writer, None
+            writer = self._writer
+            self._writer = None
             writer.close()
 
     async def _write(self, writer: RecordingWriter) -> None:

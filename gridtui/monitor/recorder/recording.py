@@ -244,7 +244,8 @@ class Recording:
     ) -> list[tuple[str, int, int, codec.Piece]]:
         """Return node, seconds per slot, first slot and values of what touches these slots. The newest values have a finer step."""
         ids = {number: name for name in names if (number := self._ids.get(name)) is not None}
-        minutes, tens = tier.step // MIDDLE.step, tier.step // FINE.step
+        minutes = tier.step // MIDDLE.step
+        tens = tier.step // FINE.step
         # One snapshot, or a compaction between two queries would hide an hour.
         with self._translate_errors(), self.database.read():
             pieces = list(self._pieces(tier, first, slots, ids, wanted))
@@ -262,7 +263,8 @@ class Recording:
         wanted: frozenset[str] | None,
         unmerged: bool = False,
     ) -> Iterator[tuple[str, int, int, codec.Piece]]:
-        span, names = " AND span > 0" if unmerged else "", "names" if self._has_objects else "NULL"
+        span = " AND span > 0" if unmerged else ""
+        names = "names" if self._has_objects else "NULL"
         sql = f"SELECT start, slots, body, {names} FROM pieces WHERE tier = ? AND start > ? AND start < ? AND node = ?{span} ORDER BY start"  # noqa: S608 - constants only
         bounds = (tier.number, first - tier.window // tier.step, first + slots)
         for node, name in ids.items():
@@ -449,9 +451,14 @@ class RecordingSlice:
         segments: Sequence[Segment],
     ) -> None:
         self.step = step
-        self.since, self.until = float(first * step), float((first + slots) * step)
-        self._first, self._slots = first, slots
-        self._nodes, self._columns, self._states, self._facts = nodes, columns, states, facts
+        self.since = float(first * step)
+        self.until = float((first + slots) * step)
+        self._first = first
+        self._slots = slots
+        self._nodes = nodes
+        self._columns = columns
+        self._states = states
+        self._facts = facts
         self._segments = segments
         self._times = {name: [time for time, _ in rows] for name, rows in states.items()}
 
@@ -500,7 +507,8 @@ class RecordingSlice:
 
 
 def _build_round_trips(metrics: Mapping[str, float], method: PingMethod) -> RoundTrips:
-    rtt, loss = metrics.get("rtt"), metrics.get("loss")
+    rtt = metrics.get("rtt")
+    loss = metrics.get("loss")
     if rtt is None and loss is None:
         return RoundTrips(method)
     received = round(NOMINAL_PINGS * (1 - min(100.0, loss or 0.0) / 100))

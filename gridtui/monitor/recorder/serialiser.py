@@ -164,7 +164,8 @@ def _read_verdict(node: str, data: Mapping[str, Any]) -> Verdict:
     entries = data.get("r", ())
     phases = data.get("p", [None] * len(entries))
     reasons = tuple(_read_reason(entry, phase) for entry, phase in zip(entries, phases, strict=True))
-    layer, blamed = data.get("l"), data.get("b")
+    layer = data.get("l")
+    blamed = data.get("b")
     return Verdict(
         node,
         State(data["s"]),
@@ -227,7 +228,9 @@ def encode_node(node: Node) -> str:
 
 def read_node(name: str, data: Mapping[str, Any]) -> Node:
     try:
-        port, interval, ping = data.get("port"), data.get("interval"), data.get("ping_interval")
+        port = data.get("port")
+        interval = data.get("interval")
+        ping = data.get("ping_interval")
         return Node(
             clean(name),
             clean(str(data.get("address", name))),

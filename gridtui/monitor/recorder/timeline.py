@@ -89,7 +89,9 @@ def _list_periods(
     def add(changes: Sequence[tuple[float, Presence]], at: int, begin: float, end: float) -> int:
         while at < len(changes) and changes[at][0] < end:
             following = changes[at + 1][0] if at + 1 < len(changes) else math.inf
-            start, stop, presence = max(begin, changes[at][0]), min(end, following), changes[at][1]
+            start = max(begin, changes[at][0])
+            stop = min(end, following)
+            presence = changes[at][1]
             if start < stop and presence is not Presence.UNSEEN:
                 if periods and periods[-1][1:] == (start, presence):
                     start = periods.pop().since
@@ -99,7 +101,9 @@ def _list_periods(
             at += 1
         return at
 
-    position, done, handover = 0, since, min(until, live[0][0]) if live else until
+    position = 0
+    done = since
+    handover = min(until, live[0][0]) if live else until
     for segment in segments:
         position = add(recorded, position, max(done, segment.since), min(handover, segment.until))
         done = max(done, segment.until)
@@ -140,13 +144,17 @@ def _read_pieces(
 @lru_cache(16)
 def _list_slots(window: Window, step: int, start: int) -> list[tuple[int, int, int]]:
     """Return each bucket with its slots, counted from `start`. A slot belongs to the bucket with its middle, or to all that it spans."""
-    ratio, slots = window.step / step, []
+    ratio = window.step / step
+    slots = []
     for at in range(window.length):
-        since, until = (window.first + at) * ratio, (window.first + at + 1) * ratio
+        since = (window.first + at) * ratio
+        until = (window.first + at + 1) * ratio
         if ratio < 1:
-            low, high = math.floor(since), math.ceil(until)
+            low = math.floor(since)
+            high = math.ceil(until)
         else:
-            low, high = math.ceil(since - 0.5), math.ceil(until - 0.5)
+            low = math.ceil(since - 0.5)
+            high = math.ceil(until - 0.5)
         slots.append((at, max(0, low - start), max(0, high - start)))
     return slots
 
@@ -156,13 +164,18 @@ class _Buckets:
 
     def __init__(self, window: Window) -> None:
         self._window = window
-        self.sums, self.seconds, self.peaks = [0.0] * window.length, [0.0] * window.length, [-math.inf] * window.length
+        self.sums = [0.0] * window.length
+        self.seconds = [0.0] * window.length
+        self.peaks = [-math.inf] * window.length
 
     def add_run(self, name: str, run: _Run, end: int, is_up: Sequence[bool]) -> None:
         """Add recorded slots to the buckets before `end`."""
-        (step, start, pieces), window, scale = run, self._window, codec.find_scale(name)
+        step, start, pieces = run
+        window = self._window
+        scale = codec.find_scale(name)
         columns = [piece.get(name) or bytes(len(next(iter(piece.values()), b""))) for piece in pieces]
-        means, peak_name = b"".join(columns), codec.PEAK + name
+        means = b"".join(columns)
+        peak_name = codec.PEAK + name
         peaks = b"".join([piece.get(peak_name, own) for piece, own in zip(pieces, columns, strict=True)])
         touched = window.touch(start * step, (start + len(means)) * step)
         is_long = step > max(window.step, FINE.step)  # such a slot would hide an outage within it
@@ -175,9 +188,15 @@ class _Buckets:
     def add_live(self, series: TimedValues, now: float) -> None:
         """A sample describes the time since the one before. The newest also stands until the next is overdue."""
         times, values, interval = series
-        (first, length, step), before, patience = self._window, -math.inf, 2 * interval + 1
-        sums, seconds, peaks, earliest = self.sums, self.seconds, self.peaks, first * step - patience
-        last_narrow, half = len(times) - 1 if step >= patience else 0, interval / 2
+        first, length, step = self._window
+        before = -math.inf
+        patience = 2 * interval + 1
+        sums = self.sums
+        seconds = self.seconds
+        peaks = self.peaks
+        earliest = first * step - patience
+        last_narrow = len(times) - 1 if step >= patience else 0
+        half = interval / 2
         for index, (time, value) in enumerate(zip(times, values, strict=True), 1):
             if time < earliest or value != value or time != time:
                 pass
@@ -190,7 +209,8 @@ class _Buckets:
             else:
                 since = before if 0 < time - before <= patience else time - interval
                 until = now if index == len(times) and 0 < now - time <= patience else time
-                low, high = math.ceil(since / step - 0.5) - first, math.ceil(until / step - 0.5) - first
+                low = math.ceil(since / step - 0.5) - first
+                high = math.ceil(until / step - 0.5) - first
                 if low == high:  # no bucket has its middle in this time
                     low = math.floor((since + until) / 2 / step) - first
                     high = low + 1

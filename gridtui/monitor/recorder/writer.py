@@ -248,7 +248,8 @@ class RecordingWriter:
     def _pieces(self, node: int, hour: int, span: int, piece: codec.Piece) -> list[tuple[object, ...]]:
         if not any(map(any, piece.values())):
             return []
-        each, start = MIDDLE.step // FINE.step, hour * SLOTS_PER_HOUR
+        each = MIDDLE.step // FINE.step
+        start = hour * SLOTS_PER_HOUR
         return [
             (FINE.number, node, start, span, *codec.pack_piece(piece)),
             (MIDDLE.number, node, start // each, span, *codec.pack_piece(codec.shrink_piece(piece, each))),

@@ -92,7 +92,8 @@ class WorkerMonitor:
     """The `NodeHost` of a worker. While the link is congested, it keeps only the newest state of each node."""
 
     def __init__(self, link: WorkerLink, intervals: Intervals, ssh: SshSettings, prompts: bool) -> None:
-        self.intervals, self.skew = intervals, 0.0
+        self.intervals = intervals
+        self.skew = 0.0
         self._link = link
         self._pool = Pool(ssh)
         self._pool.logins = self._logins = RemoteRegistry(self._pool.logins.throttle, link)
@@ -163,7 +164,8 @@ class WorkerMonitor:
 async def _serve(end: socket.socket) -> None:
     # Unlike SIG_IGN, a handler is not inherited by the programs that this process starts.
     signal.signal(signal.SIGINT, lambda *_: None)
-    link, monitor = await WorkerLink.open(end), None
+    link = await WorkerLink.open(end)
+    monitor = None
     async for messages in link.receive():
         for message in messages:
             if monitor is None:

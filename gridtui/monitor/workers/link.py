@@ -36,7 +36,8 @@ class WorkerLink:
     """One end of the socket pair."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer = reader, writer
+        self._reader = reader
+        self._writer = writer
         self._outbox: list[Message] = []
 
     @classmethod
@@ -59,7 +60,8 @@ class WorkerLink:
             self._flush()
 
     def _flush(self) -> None:
-        messages, self._outbox = self._outbox, []
+        messages = self._outbox
+        self._outbox = []
         if messages and not self._writer.is_closing():
             pickler = pickle.Pickler(frame := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
             pickler.dispatch_table = _REDUCERS

@@ -30,7 +30,8 @@ class PingForwarder(PingBuffer):
     __slots__ = ("_link", "_number")
 
     def __init__(self, number: int, link: WorkerLink) -> None:
-        self._number, self._link = number, link
+        self._number = number
+        self._link = link
 
     def add(self, rtt: float | None, time: float = math.nan) -> None:
         if not self._link.congested and not (rtt and math.isnan(rtt)):  # the main process finds gaps itself
@@ -43,14 +44,19 @@ class NodeReporter:
     __slots__ = ("_commands_version", "_link", "_number", "_sample", "_sent", "watch")
 
     def __init__(self, number: int, watch: MonitoredNode, link: WorkerLink) -> None:
-        self.watch, self._number, self._link = watch, number, link
+        self.watch = watch
+        self._number = number
+        self._link = link
         self._sent: dict[str, Any] = {}
         self._sample: Sample | None = None
         self._commands_version: object = None
 
     def report(self) -> None:
-        watch, sent, packed = self.watch, self._sent, None
-        state, sample = watch.state, watch.sample
+        watch = self.watch
+        sent = self._sent
+        packed = None
+        state = watch.state
+        sample = watch.sample
         current: dict[str, Any] = {
             "reach": (watch.reach, watch.method, watch.route),
             "facts": watch.facts,
@@ -58,7 +64,10 @@ class NodeReporter:
             "state": (state.verdict, state.reach, state.probe, state.levels),  # the rest changes with every sample
         }
         if sample is not None and sample is not self._sample:
-            self._sample, parts, metrics, cost = sample, sample.parts, sample.metrics, sample.cost
+            self._sample = sample
+            parts = sample.parts
+            metrics = sample.metrics
+            cost = sample.cost
             assert type(parts) is SampleParts
             assert type(metrics) is SampleMetrics
             current["slow"] = parts.known_devices, parts.slow
@@ -83,7 +92,8 @@ class MirroredNode(MonitoredNode):
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, send: Callable[..., None]) -> None:
         super().__init__(node, rules, host, PingMethod.LOCAL if node.local else PingMethod.ICMP)
-        self._pool, self._send = pool, send
+        self._pool = pool
+        self._send = send
         self._reported = self.reach
         """Differs from `reach` during an outage."""
         self._route: str | None = None
@@ -128,7 +138,8 @@ class MirroredNode(MonitoredNode):
             parts = SampleParts(text, before and Counters(*before), seconds, *self._slow)
             self._store_sample(Sample(self.node.name, time, boot_id, parts, SampleMetrics(metrics, parts), Cost(*cost)))
         if self._reported is not self.reach and not self._reported.pending:
-            self.reach, self.outage = self._reported, ""
+            self.reach = self._reported
+            self.outage = ""
             if self.reach.up:
                 self._pool.wake(self.node)  # for this process's own connection, which runs jobs
         if "facts" in changes:

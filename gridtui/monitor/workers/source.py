@@ -42,7 +42,8 @@ class WorkerSource:
 
     def __init__(self, count: int, settings: SshSettings, pool: Pool) -> None:
         self.workers: list[WorkerProcess] = []
-        self._count, self._pool = count, pool
+        self._count = count
+        self._pool = pool
         self._settings = replace(settings, logins=max(1, settings.logins // count))
         self._places: dict[str, tuple[WorkerProcess, int]] = {}
         self._numbers = itertools.count()
@@ -81,7 +82,9 @@ class WorkerProcess:
         self.link: WorkerLink | None = None
         self.pid = 0
         self._name = f"worker process {number}"
-        self._settings, self._pool, self._host = settings, pool, host
+        self._settings = settings
+        self._pool = pool
+        self._host = host
         self._missed = 0
         """Counted rather than timed, so that a pause of this process does not count."""
         self._requests: dict[int, tuple[asyncio.Task[None], asyncio.Future[SshError]]] = {}
@@ -122,8 +125,11 @@ class WorkerProcess:
             except BaseException:
                 link.close()
                 raise
-        self.link, self.pid, self._missed = link, process.pid, -START_ALLOWANCE
-        ended, watchdog = asyncio.create_task(_describe_exit(process)), asyncio.create_task(self._run_watchdog(link))
+        self.link = link
+        self.pid = process.pid
+        self._missed = -START_ALLOWANCE
+        ended = asyncio.create_task(_describe_exit(process))
+        watchdog = asyncio.create_task(self._run_watchdog(link))
         try:
             await self._follow(link)
         finally:

@@ -74,11 +74,13 @@ def read_records(tail: int = 0) -> list[AuditRecord]:
 def append(records: Sequence[AuditRecord], sign: Callable[[bytes], str] | None = None) -> LogHead:
     """Append entries to this user's log, and sign the last one."""
     files.ensure_state_dir()
-    path, user = own_path(), own_user()
+    path = own_path()
+    user = own_user()
     with files.translate_errors(path, "be written"):
         path.parent.mkdir(mode=0o700, exist_ok=True)
         with files.lock("audit", path.parent, LOCK_TIMEOUT), open(path, "a+b", opener=_open_private) as file:
-            head, bodies = _read_head(file, path.stem), []
+            head = _read_head(file, path.stem)
+            bodies = []
             for record in records:
                 entry = replace(record, time=time.time(), user=user, log=head.log, number=head.number + 1)
                 bodies.append(encode_entry(entry, head.hash))
@@ -96,7 +98,8 @@ def _open_private(path: str, flags: int) -> int:
 
 def _read_head(file: BinaryIO, log: str) -> LogHead:
     """Return the last complete entry's head, and remove what an interrupted write left after it."""
-    size, length = file.seek(0, os.SEEK_END), 4096
+    size = file.seek(0, os.SEEK_END)
+    length = 4096
     while True:
         file.seek(max(0, size - length))
         *lines, partial = file.read().split(b"\n")

@@ -67,12 +67,14 @@ def _compile() -> tuple[list[re.Pattern[str]], list[tuple[re.Pattern[str], re.Pa
 
 def mask_secrets(text: str) -> str:
     """Return one sanitised line, without the values that look like passwords or tokens."""
-    text, (anywhere, by_program) = text[: 2 * MAX_TEXT], _compile()
+    text = text[: 2 * MAX_TEXT]
+    anywhere, by_program = _compile()
     spans = [match.span("secret") for form in anywhere for match in form.finditer(text)]
     for program, form in by_program:
         for call in program.finditer(text):
             spans += [match.span("secret") for match in form.finditer(text, *call.span(1))]
-    parts, position = [], 0
+    parts = []
+    position = 0
     for start, end in sorted(spans):
         if start >= position:
             parts += [text[position:start], "***"]

@@ -39,7 +39,8 @@ class AuditTrail:
         on_warning: Callable[[str], None] | None = None,
     ) -> None:
         self._on_warning = on_warning or (lambda text: access.alarm(None, text))
-        self._access, self._list_login_keys = access, list_login_keys
+        self._access = access
+        self._list_login_keys = list_login_keys
         identities = (node.identity for node in access.nodes.values() if "identity" not in node.encrypted)
         self._signer = SshSigner(access.settings.audit.key, list(filter(None, dict.fromkeys(identities)))[:3])
         self._warning = ""
@@ -133,7 +134,8 @@ class AuditTrail:
         return b"".join(lines)
 
     async def _append(self, records: Sequence[AuditRecord], signed: bool = True) -> LogHead | None:
-        head, warning = None, ""
+        head = None
+        warning = ""
         self._signer.login_keys |= self._list_login_keys()
         try:
             # Shielded, so that a cancelled run still gets its entry.

@@ -102,7 +102,8 @@ def _validate(head: LogHead, user: str, signers: sshsig.SSHAllowedSigners) -> bo
 
 def check_log(name: str, lines: Iterable[bytes], signers: AllowedSigners, own: bool) -> LogReport:
     """Check a log's chain up to its first break, and the signatures up to there."""
-    report, broken = LogReport(name, keys=set(signers.own if own else ())), False
+    report = LogReport(name, keys=set(signers.own if own else ()))
+    broken = False
     allowed: dict[tuple[str, str], bool] = {}
     for number, line in enumerate(lines, 1):
         body, digest, signature = split_line(line)
@@ -110,7 +111,9 @@ def check_log(name: str, lines: Iterable[bytes], signers: AllowedSigners, own: b
         report.hashes.append(digest)
         if broken:
             continue
-        head, parsed, problem = LogHead(name, number, digest, signature), parse_entry(body), None
+        head = LogHead(name, number, digest, signature)
+        parsed = parse_entry(body)
+        problem = None
         key = find_signing_key(head) if signature != UNSIGNED else ""
         if parsed is None or parsed[0].log != name:
             problem = LogProblem("damaged", number, f"line {number} is not an entry of this log")
@@ -134,7 +137,8 @@ def check_log(name: str, lines: Iterable[bytes], signers: AllowedSigners, own: b
                         text += ", or load it with ssh-add"
                     report.problems.append(LogProblem("untrusted", number, text))
             if key:
-                report.signed, report.last_signed = number, head
+                report.signed = number
+                report.last_signed = head
         if problem:
             report.problems.append(problem)
             broken = True
@@ -198,7 +202,8 @@ async def verify_logs(
     paths = {path.stem: path for path in (*log.list_logs(), log.own_path())}
     signers = await asyncio.to_thread(AllowedSigners, settings, signer)
     heads_by_login: dict[tuple[str, str | None], list[LogHead]] = {}
-    result, slots = AuditReport([]), asyncio.Semaphore(MAX_READERS)
+    result = AuditReport([])
+    slots = asyncio.Semaphore(MAX_READERS)
 
     async def ask(login: Node) -> None:
         try:
@@ -247,7 +252,8 @@ def import_log(data: bytes, settings: AuditSettings, signer: SshSigner) -> LogRe
     name = first[0].log
     if any(path.stem == name and not log.is_imported(path) for path in (*log.list_logs(), log.own_path())):
         raise UsageError("cannot import your own log")
-    report, path = check_log(name, lines, AllowedSigners(settings, signer), own=False), log.imported_path(name)
+    report = check_log(name, lines, AllowedSigners(settings, signer), own=False)
+    path = log.imported_path(name)
     if not report.signed and not report.problems:
         report.problems.append(
             LogProblem("untrusted", 1, "no entry is signed; its user must export it with an SSH key")

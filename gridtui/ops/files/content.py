@@ -48,7 +48,9 @@ def diff_contents(before: bytes, after: bytes) -> list[str]:
         *lines, last = data.decode(common, "backslashreplace").split("\n")
         return [*lines, f"{last} (no newline at the end)"] if last else lines
 
-    old, new, lines = split(before), split(after), []
+    old = split(before)
+    new = split(after)
+    lines = []
     for hunk in BoundedMatcher(old, new).get_grouped_opcodes():
         lines.append(f"@@ line {hunk[0][3] + 1}")
         for tag, a, b, c, d in hunk:
@@ -62,17 +64,22 @@ class BoundedMatcher(SequenceMatcher[str]):
 
     def __init__(self, old: list[str], new: list[str]) -> None:
         super().__init__(None, old, new)
-        self._old, self._new = old, new
+        self._old = old
+        self._new = new
 
     def get_matching_blocks(self) -> list[Match]:
-        old, new = self._old, self._new
+        old = self._old
+        new = self._new
         if len(old) * len(new) <= _MAX_EXACT_COST:
             return super().get_matching_blocks()
-        blocks, a, b = [], 0, 0
+        blocks = []
+        a = 0
+        b = 0
         while start := self._find_common_line(a, b):
             a, b = start
             while a < len(old) and b < len(new) and old[a] == new[b]:
-                a, b = a + 1, b + 1
+                a = a + 1
+                b = b + 1
             blocks.append(Match(*start, a - start[0]))
         return [*blocks, Match(len(old), len(new), 0)]
 
@@ -87,5 +94,6 @@ class BoundedMatcher(SequenceMatcher[str]):
             for pair in pairs:
                 if pair in in_old and pair in in_new:
                     return in_old[pair], in_new[pair]
-            a, b = a + 1, b + 1
+            a = a + 1
+            b = b + 1
         return None

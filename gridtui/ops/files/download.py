@@ -41,8 +41,11 @@ class DownloadRun:
     def __init__(
         self, files: NodeFiles, pull: Pull, nodes: Sequence[str], path: str, destination: str, sudo: SudoSession | None
     ) -> None:
-        self._files, self._pull, self._sudo = files, pull, sudo
-        self.path, self.destination = path, destination
+        self._files = files
+        self._pull = pull
+        self._sudo = sudo
+        self.path = path
+        self.destination = destination
         self.downloads = [NodeDownload(node) for node in nodes]
         self._slots = asyncio.Semaphore(push.FANOUT)
 
@@ -93,7 +96,8 @@ class DownloadRun:
             raise FileError("failed", error)
         name = posixpath.basename(self.path) + (".incomplete" if error else "")
         target = Path(self.destination, arrived.parent.name, name)
-        download.saved, download.error = await asyncio.to_thread(_move_to_free_name, arrived, target), error
+        download.saved = await asyncio.to_thread(_move_to_free_name, arrived, target)
+        download.error = error
 
     async def _copy_parts(self, download: NodeDownload, source: FileContent, target: Path) -> None:
         def store(content: FileContent) -> None:
@@ -121,7 +125,8 @@ class DownloadRun:
 
 def _move_to_free_name(source: Path, wanted: Path) -> Path:
     wanted.parent.mkdir(mode=0o700, exist_ok=True)
-    target, numbers = wanted, itertools.count(1)
+    target = wanted
+    numbers = itertools.count(1)
     while True:
         try:  # claim the name first: rename would replace a file
             if source.is_dir() and not source.is_symlink():

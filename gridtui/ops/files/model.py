@@ -175,6 +175,7 @@ def _parse_listing(path: str, reply: str, separator: str) -> DirectoryListing:
     ]
     warning = "" if status == "0" else "some entries vanished or cannot be read"
     if len(entries) > MAX_ENTRIES:
-        entries, warning = entries[:MAX_ENTRIES], f"only the first {MAX_ENTRIES:,} entries are listed"
+        entries = entries[:MAX_ENTRIES]
+        warning = f"only the first {MAX_ENTRIES:,} entries are listed"
     entries += [FileEntry(name, stat.S_IFDIR) for name in set(mounts.split("/")) if name]
     return DirectoryListing(path, entries, warning)

@@ -99,7 +99,8 @@ class FileReader(SourceReader):
 
     async def _list(self, patterns: Iterable[str]) -> tuple[dict[str, _ListedFile], dict[str, str]]:
         """The matching files by inode, and the keys of `_PROBLEMS` by path."""
-        files, problems = {}, {}
+        files = {}
+        problems = {}
         for row in (await self._shell.call("list", *patterns)).decode(errors="surrogateescape").split("\n"):
             kind, _, path = row.partition(" ")
             if kind in _PROBLEMS:
@@ -109,7 +110,9 @@ class FileReader(SourceReader):
         return files, problems
 
     async def _read_backlog(self, file: _ListedFile, files: Collection[_ListedFile]) -> None:
-        wanted, since, memory = self.context.lines, self.convert_since(self._shell), self.context.memory // len(files)
+        wanted = self.context.lines
+        since = self.convert_since(self._shell)
+        memory = self.context.memory // len(files)
         size = min(file.size, memory // 2, (wanted + 1) * LINE)
         count = wanted + 1 if self.query.since is None else min(wanted + 1, 1000)
         while True:  # go back until the lines are older than `since`
@@ -124,7 +127,8 @@ class FileReader(SourceReader):
             lines = await self._parse(position, rows, backlog=True)
             # What follows a line of the period was written in it, whatever its own time says.
             first = next((at for at, line in enumerate(lines) if since <= line.time), len(lines))
-            recent, complete = lines[first:], bool(first)
+            recent = lines[first:]
+            complete = bool(first)
             if (complete and first >= _DISORDER) or count > wanted or len(data) == size:
                 break
             count = min(wanted + 1, count * 10)
@@ -214,11 +218,13 @@ class FileReader(SourceReader):
         return True
 
     async def _parse(self, position: _FilePosition, rows: list[bytes], backlog: bool = False) -> list[LogLine]:
-        now, modified = self._shell.now(), position.file.modified
+        now = self._shell.now()
+        modified = position.file.modified
         lines: list[LogLine] = []
         if position.zone is None and position.offset >= position.file.size:
             position.zone = infer_zone([decode(row) for row in rows[-100:]], self._shell.zone, modified)
-        zone, previous = position.zone or self._shell.zone, position.stamp
+        zone = position.zone or self._shell.zone
+        previous = position.stamp
         for start in range(0, len(rows), 200):
             texts = [decode(row) for row in rows[start : start + 200]]
             stamps = []

@@ -53,7 +53,10 @@ class SourceReader:
     """One source on one node."""
 
     def __init__(self, context: ReaderContext, node: str, source: str) -> None:
-        self.context, self.query, self.node, self.source = context, context.query, node, source
+        self.context = context
+        self.query = context.query
+        self.node = node
+        self.source = source
         self.state: LogNotice | None = None
         self.connected = False
         self.has_backlog = False
@@ -128,13 +131,18 @@ class JournalReader(SourceReader):
             self.inform(f"boot {boot} may be much older: {VOLATILE}")
 
     async def _read_backlog(self, shell: LogShell, call: list[str]) -> None:
-        since, wanted = int(self.convert_since(shell)), self.context.lines
+        since = int(self.convert_since(shell))
+        wanted = self.context.lines
         entries: list[list[LogLine]] = []
-        splitter, newest, space, count = LineSplitter(_MAX_ENTRY), "", self.context.memory, 0
+        splitter = LineSplitter(_MAX_ENTRY)
+        newest = ""
+        space = self.context.memory
+        count = 0
         # Without --reverse, --since and --lines together select the oldest lines.
         async for chunk in shell.stream(*call, "--reverse", f"--lines={wanted + 1}", f"--since=@{since}"):
             for cursor, lines in self._parse(splitter.feed(chunk), backlog=True):
-                newest, count = newest or cursor, count + 1
+                newest = newest or cursor
+                count = count + 1
                 if count <= wanted and (space := space - measure(lines)) >= 0:
                     entries.append(lines)
         self._cursor, self._since, self.has_backlog = newest, max(since, shell.started), True
@@ -148,7 +156,8 @@ class JournalReader(SourceReader):
     async def _read_new(self, shell: LogShell, call: list[str], follow: bool) -> None:
         # Not --after-cursor: it skips an unread entry if the cursor's entry no longer exists.
         start = f"--cursor={self._cursor}" if self._cursor else f"--since=@{self._since}"
-        splitter, last = LineSplitter(_MAX_ENTRY), _identify(self._cursor)
+        splitter = LineSplitter(_MAX_ENTRY)
+        last = _identify(self._cursor)
         async for chunk in shell.stream(*call, "--no-tail", start, follow=follow):
             fresh: list[LogLine] = []
             for cursor, lines in self._parse(splitter.feed(chunk), backlog=False):
@@ -176,11 +185,13 @@ def parse_entry(row: bytes, node: str, backlog: bool) -> tuple[str, list[LogLine
     """The cursor and lines of a journal entry, or None if it is invalid."""
     try:
         entry = json.loads(row)
-        cursor, when = entry["__CURSOR"], int(entry["__REALTIME_TIMESTAMP"]) / 1e6
+        cursor = entry["__CURSOR"]
+        when = int(entry["__REALTIME_TIMESTAMP"]) / 1e6
         if not _CURSOR.fullmatch(cursor) or not 0 <= when < MAX_TIME:
             return None
         source = clean(_field(entry.get("SYSLOG_IDENTIFIER") or entry.get("_COMM") or "journal"), 100)
-        level, message = _field(entry.get("PRIORITY")), _field(entry.get("MESSAGE"))
+        level = _field(entry.get("PRIORITY"))
+        message = _field(entry.get("MESSAGE"))
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
         return None
     priority = int(level) if len(level) == 1 and level in b"01234567" else None
@@ -208,7 +219,8 @@ class ContainerReader(SourceReader):
         before = b""
         while True:
             reply = await shell.call("find_container", self.name)
-            engine, running = "podman" if reply.startswith(b"podman") else "docker", b"true" in reply
+            engine = "podman" if reply.startswith(b"podman") else "docker"
+            running = b"true" in reply
             if not self.has_backlog:
                 self._position = self.convert_since(shell), 0
                 await self._read_lines(shell, engine, f"--tail={self.context.lines + 1}")
@@ -224,7 +236,10 @@ class ContainerReader(SourceReader):
         start, known = newest, count = self._position
         call = ("container", engine, "logs", "--timestamps", f"--since={max(1, int(start) - 1)}", option, self.name)
         backlog: deque[LogLine] = deque()
-        splitter, space, full, error = LineSplitter(), self.context.memory, False, ""
+        splitter = LineSplitter()
+        space = self.context.memory
+        full = False
+        error = ""
         try:
             async for chunk in shell.stream(*call, follow=self.has_backlog):
                 lines = []
@@ -244,11 +259,13 @@ class ContainerReader(SourceReader):
                 backlog += lines
                 space -= measure(lines)
                 while space < 0:
-                    space, full = space + measure([backlog.popleft()]), True
+                    space = space + measure([backlog.popleft()])
+                    full = True
         except ProbeError as failure:
             raise ProbeError(f"{engine}: {error or failure}") from None
         if not self.has_backlog:
-            self._position, self.has_backlog = (newest, count), True
+            self._position = (newest, count)
+            self.has_backlog = True
             extra = max(0, len(backlog) - self.context.lines)
             self.add_backlog(self.name, list(backlog)[extra:], more=bool(extra), full=full)
 

@@ -140,5 +140,6 @@ class LogShell:
                 self._channel.pause()
 
     def closed(self, error: SshError | None) -> None:
-        self._ended, self._error = True, error
+        self._ended = True
+        self._error = error
         self._changed.set()

@@ -49,7 +49,11 @@ class LogStream:
         verify_password: Callable[[Node, RunCommand], Awaitable[str | None]] | None = None,
     ) -> None:
         self._verify_password = verify_password
-        self._query, self._names, self._nodes, self._pool, self._sudo = query, names, nodes, pool, sudo
+        self._query = query
+        self._names = names
+        self._nodes = nodes
+        self._pool = pool
+        self._sudo = sudo
         self._notify = on_notice
         self._inventory = nodes()
         self._context = ReaderContext(
@@ -66,7 +70,8 @@ class LogStream:
         """The time at which the latest backlog arrived."""
 
     async def batches(self) -> AsyncGenerator[Sequence[LogLine], None]:
-        query, context = self._query, self._context
+        query = self._query
+        context = self._context
         delay = DELAY + (context.interval if query.files else 0)
         try:
             for name in dict.fromkeys(self._names):
@@ -99,11 +104,13 @@ class LogStream:
 
     async def _stop_outdated(self) -> None:
         """After a reload, a name may mean another machine, where the position in the log is meaningless."""
-        before, self._inventory = self._inventory, self._nodes()
+        before = self._inventory
+        self._inventory = self._nodes()
         if before is self._inventory:
             return
         for reader, task in list(self._tasks.items()):
-            old, new = before.get(reader.node), self._inventory.get(reader.node)
+            old = before.get(reader.node)
+            new = self._inventory.get(reader.node)
             if not (old and new and login_key(old) == login_key(new)):
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
@@ -137,7 +144,8 @@ class LogStream:
         pause = readers.RETRY
         while node := self._nodes().get(reader.node):
             shell = LogShell(privileges[0], len(privileges) > 1)
-            retry, before = self._query.follow, reader.state
+            retry = self._query.follow
+            before = reader.state
             try:
                 connection = await self._pool.connect(node)
                 reader.connected = True

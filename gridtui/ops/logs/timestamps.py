@@ -54,10 +54,12 @@ def parse_timestamp(text: str, zone: tzinfo, written: float, previous: float = 0
     if text[:1].isspace():
         return None  # a continuation line
     start = key.end() if text.startswith("{") and (key := _JSON_KEY.search(text)) else 0
-    head, first = text[start : start + _HEAD], None
+    head = text[start : start + _HEAD]
+    first = None
     for pattern in _FORMATS:
         if match := pattern.search(head):
-            head, first = head[: match.start()], match
+            head = head[: match.start()]
+            first = match
     if first is None:
         return None
     parts = first.groupdict("")

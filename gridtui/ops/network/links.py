@@ -25,7 +25,8 @@ from ...ssh import Pool, portable
 
 MAX_MATRIX = 16
 """Nodes up to which all pairs are pinged."""
-PING_PARTNERS, BANDWIDTH_PARTNERS = 8, 3
+PING_PARTNERS = 8
+BANDWIDTH_PARTNERS = 3
 _MAX_RUNNING = 64
 
 _PING = """
@@ -84,7 +85,8 @@ async def measure_links(
     bandwidth: bool = False,
 ) -> list[Link]:
     """Ping between the nodes, and store the latencies for placement. A failure is the `error` of its links."""
-    by_name, slots = {node.name: node for node in nodes}, asyncio.Semaphore(_MAX_RUNNING)
+    by_name = {node.name: node for node in nodes}
+    slots = asyncio.Semaphore(_MAX_RUNNING)
     links = [Link(nodes[source].name, nodes[target].name) for source, target in choose_pairs(len(nodes))]
     interfaces: dict[str, Sequence[Interface]] = {}
     errors: dict[str, str] = {}

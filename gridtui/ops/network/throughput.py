@@ -4,7 +4,9 @@ import socket
 import sys
 import time
 
-SECONDS, MAX_BYTES, PATIENCE = 1.5, 256 << 20, 8.0
+SECONDS = 1.5
+MAX_BYTES = 256 << 20
+PATIENCE = 8.0
 
 
 def receive(address: str, port: int) -> None:
@@ -14,7 +16,9 @@ def receive(address: str, port: int) -> None:
         server.listen(1)
         with server.accept()[0] as peer:
             peer.settimeout(PATIENCE)
-            buffer, total, began = bytearray(1 << 20), 0, time.monotonic()
+            buffer = bytearray(1 << 20)
+            total = 0
+            began = time.monotonic()
             while time.monotonic() - began < SECONDS:
                 size = peer.recv_into(buffer)
                 if not size:
@@ -33,7 +37,9 @@ def send(address: str, port: int, rate: int) -> None:
             if time.monotonic() - began > PATIENCE:
                 raise
             time.sleep(0.1)
-    block, total, began = bytes(min(rate // 20 or 1 << 20, 1 << 20)), 0, time.monotonic()
+    block = bytes(min(rate // 20 or 1 << 20, 1 << 20))
+    total = 0
+    began = time.monotonic()
     with peer:
         while total < MAX_BYTES and time.monotonic() - began < SECONDS:
             try:

@@ -85,7 +85,8 @@ class WarmWorker:
         self.busy = True
         self.wrong_password = False
         self.ended = asyncio.Event()
-        self._password, self._asked = password, False
+        self._password = password
+        self._asked = False
         self._channel: Channel | None = None
         self._output = asyncio.StreamReader()
         self._received = 0
@@ -116,7 +117,8 @@ class WarmWorker:
         name = hashlib.sha256(archive).hexdigest().encode() if archive else b""
         parts = os.fsencode(command), data.replace(archive, name, 1), name, b"" if name in self._archives else archive
         self._archives.add(name)
-        self.busy, self._received = True, 0
+        self.busy = True
+        self._received = 0
         self._channel.write(_frame(parts))
         try:
             return await _read(self._output, 3)
@@ -171,7 +173,9 @@ class WarmRelay:
     """Serves one batch of nodes."""
 
     def __init__(self, nodes: Sequence[Node], pool: Pool, settings: SshSettings, run: str, folder: Path) -> None:
-        self._pool, self._settings, self._mark = pool, settings, f"{invocation.RUN_MARKER}={run}"
+        self._pool = pool
+        self._settings = settings
+        self._mark = f"{invocation.RUN_MARKER}={run}"
         self._programs = ("ssh", str(folder / "ssh"))
         self._links: dict[str, list[_NodeWorkers]] = {}
         self._requests: set[asyncio.Task[None]] = set()
@@ -208,7 +212,8 @@ class WarmRelay:
             for workers in self._links.get(request["host"], ()):
                 workers.cold = True
             return _DECLINED
-        link, parsed = self._find(request), parse_command(request["command"])
+        link = self._find(request)
+        parsed = parse_command(request["command"])
         if not link or not parsed or not await self._connect(link):
             return _DECLINED
         user, command = parsed
@@ -244,7 +249,8 @@ class WarmRelay:
             with contextlib.suppress(SshError):
                 options = await asyncio.to_thread(ssh_config.options, link.node, self._settings)
                 if options.keys().isdisjoint(_FORWARDING):
-                    link.connection, link.cold = await self._pool.connect(link.node), False
+                    link.connection = await self._pool.connect(link.node)
+                    link.cold = False
         return bool(not link.cold and link.connection and link.connection.is_open)
 
     async def _run(self, link: _NodeWorkers, user: str, password: str, command: str, data: bytes) -> Reply:

@@ -111,14 +111,17 @@ def read_stamps() -> list[float]:
 
 def is_this_python(path: str) -> bool:
     """Compare the directory too, because it selects a virtual environment."""
-    real, folder = os.path.realpath, os.path.dirname
+    real = os.path.realpath
+    folder = os.path.dirname
     return real(path) == real(sys.executable) and real(folder(path)) == real(folder(sys.executable))
 
 
 def communicate(child: int, data: bytes, stdin: int, stdout: int, stderr: int) -> tuple[bytes, bytes, bytes]:
     """Feed a child and collect its result. As under sshd, the child survives a lost connection: it may be dpkg."""
     output = {stdout: bytearray(), stderr: bytearray()}
-    reading, writing, left = [stdout, stderr], [stdin], memoryview(data)
+    reading = [stdout, stderr]
+    writing = [stdin]
+    left = memoryview(data)
     os.set_blocking(stdin, False)
     while reading or writing:
         readable, writable, _ = select.select([0, *reading], writing, [])
@@ -144,7 +147,9 @@ def communicate(child: int, data: bytes, stdin: int, stdout: int, stderr: int) -
 
 def serve() -> bytes:
     """Answer requests. Returns only in a child, with the wrapper of the module that the child is to run."""
-    importer, stamps, first = Importer(), read_stamps(), True
+    importer = Importer()
+    stamps = read_stamps()
+    first = True
     archives: dict[bytes, bytes] = {}
     sys.meta_path.insert(0, importer)
     with open(os.dup(1), "wb") as replies:
@@ -168,8 +173,11 @@ def serve() -> bytes:
                 data = data.replace(name, archive, 1)
                 warm = importer.prepare(archive)
                 sys.stdout.flush()
-            stdin, stdout, stderr = os.pipe(), os.pipe(), os.pipe()
-            theirs, ours = (stdin[0], stdout[1], stderr[1]), (stdin[1], stdout[0], stderr[0])
+            stdin = os.pipe()
+            stdout = os.pipe()
+            stderr = os.pipe()
+            theirs = (stdin[0], stdout[1], stderr[1])
+            ours = (stdin[1], stdout[0], stderr[0])
             child = os.fork()
             if not child:
                 for number, pipe in enumerate(theirs):

@@ -88,7 +88,8 @@ class FeederAgent:
                     host, rest = _unpack_string(rest)
                     session, _ = _unpack_string(rest)
                     if host in self.hosts:
-                        bound.host, bound.session = host, session
+                        bound.host = host
+                        bound.session = session
                         return bytes([SUCCESS])
                     bound.host = b""  # unknown host: sign nothing more for this client
         except (ValueError, struct.error, IndexError):

@@ -36,9 +36,13 @@ class ControllerFeed:
         self, masters: ControlMasters, member: RelayMember, parts: Path, first: int, skip: frozenset[int]
     ) -> None:
         assert member.ready
-        self._masters, self._node, self._directory, self._parts = masters, member.node, member.ready.directory, parts
+        self._masters = masters
+        self._node = member.node
+        self._directory = member.ready.directory
+        self._parts = parts
         self._prints = member.prints
-        self._first, self._skip = first, skip
+        self._first = first
+        self._skip = skip
         self._queue: asyncio.Queue[int] = asyncio.Queue()
         self._task: asyncio.Task[None] | None = None
 
@@ -76,9 +80,13 @@ class ControllerFeed:
             on_sent(self._node.name, part, await self._send(link, part))
 
     async def _send(self, link: MasterConnection, part: int) -> str:
-        ssh, begin, more = link.argv, "", []
+        ssh = link.argv
+        begin = ""
+        more = []
         if self._prints:
-            ssh, begin, more = preamble.wrap_with_filter(ssh), f"{preamble.BEGIN};", [preamble.BLOCKING]
+            ssh = preamble.wrap_with_filter(ssh)
+            begin = f"{preamble.BEGIN};"
+            more = [preamble.BLOCKING]
         argv = [
             "rsync",
             "-W",
@@ -128,8 +136,12 @@ class RelayLinks:
         on_link: OnLink,
         on_part_failed: OnPartFailed,
     ) -> None:
-        self._swarm, self._members, self._masters, self._packer = swarm, members, masters, packer
-        self._on_link, self._on_part_failed = on_link, on_part_failed
+        self._swarm = swarm
+        self._members = members
+        self._masters = masters
+        self._packer = packer
+        self._on_link = on_link
+        self._on_part_failed = on_part_failed
         self._feeds: dict[str, ControllerFeed] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting: dict[tuple[str, int, int], asyncio.Future[str]] = {}
@@ -214,7 +226,8 @@ class RelayLinks:
         )
 
     async def _link_nodes(self, feeder: str, receiver: str) -> None:
-        source, target = self._members[feeder], self._members[receiver]
+        source = self._members[feeder]
+        target = self._members[receiver]
         assert source.ready
         assert target.ready
         self._grants += 1

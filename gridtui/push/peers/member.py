@@ -82,7 +82,8 @@ class RelayMember:
     """A participating node. `on_message` receives the fields of each line, and `["lost", reason]` when the channel ends."""
 
     def __init__(self, node: Node, number: int, on_message: OnMessage) -> None:
-        self.node, self.number = node, number
+        self.node = node
+        self.number = number
         self.agent = FeederAgent()
         self.ready: ReadyMessage | None = None
         self._on_message = on_message
@@ -92,7 +93,8 @@ class RelayMember:
         self._forward_lock = asyncio.Lock()
         self._rest = b""
         self._ignored = False
-        self._lines, self._since = 0.0, time.monotonic()
+        self._lines = 0.0
+        self._since = time.monotonic()
         self.ended = asyncio.Event()
 
     @property
@@ -177,7 +179,8 @@ class RelayMember:
                 self._on_message(self, fields)
 
     def _ignore(self, reason: str) -> None:
-        self._ignored, self._rest = True, b""
+        self._ignored = True
+        self._rest = b""
         self._on_message(self, ["lost", reason])
 
     def closed(self, error: SshError | None) -> None:

@@ -119,7 +119,9 @@ class ArchivePacker:
     """Writes parts to a private directory in a thread. Leaving the context removes the directory."""
 
     def __init__(self, plan: TransferPlan, manifest: ArchiveManifest, size: int, parent: Path | None = None) -> None:
-        self._plan, self._manifest, self.size = plan, manifest, size
+        self._plan = plan
+        self._manifest = manifest
+        self.size = size
         self._gzip = manifest.uses_gzip(plan)
         self._slots = threading.Semaphore(MAX_PENDING_PARTS)
         self._stopped = threading.Event()
@@ -205,7 +207,8 @@ class ArchivePacker:
                     pad = b""
         text = b"".join(sums)
         info = tarfile.TarInfo("sums")
-        info.size, info.mode = len(text), 0o600
+        info.size = len(text)
+        info.mode = 0o600
         yield self._pack(pad + _encode_header(info) + text + bytes(-len(text) % _TAR_BLOCK + 2 * _TAR_BLOCK))
 
     def _pack(self, data: bytes) -> bytes:
@@ -245,7 +248,10 @@ class _PartWriter:
     def __init__(
         self, directory: Path, size: int, on_part: Callable[[ArchivePart], None], wait_for_slot: Callable[[], None]
     ) -> None:
-        self._directory, self._size, self._on_part, self._wait_for_slot = directory, size, on_part, wait_for_slot
+        self._directory = directory
+        self._size = size
+        self._on_part = on_part
+        self._wait_for_slot = wait_for_slot
         self._count = 0
         self._buffer: list[bytes] = []
         self._buffered = 0
@@ -364,8 +370,10 @@ def _build_rename_command(plan: TransferPlan, source: str, destination: str) -> 
         return ""
     name = plan.sources[0].rstrip("/").rsplit("/", 1)[-1]
     if source.endswith("/"):
-        directory, to = "true", quote(bare)
+        directory = "true"
+        to = quote(bare)
     else:
-        directory, to = f"[ -d {quote(bare)} ]", quote(f"{bare}/{name}")
+        directory = f"[ -d {quote(bare)} ]"
+        to = quote(f"{bare}/{name}")
     source = source.rstrip("/")
     return f"{{ {directory} && [ ! -e {to} ] && [ ! -L {to} ] && mv -nT -- {source} {to} && [ ! -e {source} ] && [ ! -L {source} ]; }} 2>/dev/null"

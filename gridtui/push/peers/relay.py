@@ -66,9 +66,14 @@ class Relay:
         on_progress: OnTransferProgress,
         on_note: Callable[[str], None],
     ) -> None:
-        self._plan, self._pool, self._settings, self._fanout = plan, pool, settings, fanout
-        self._on_progress, self._on_note = on_progress, on_note
-        self._nodes, self._sources = fanout.nodes, PushSources(plan)
+        self._plan = plan
+        self._pool = pool
+        self._settings = settings
+        self._fanout = fanout
+        self._on_progress = on_progress
+        self._on_note = on_note
+        self._nodes = fanout.nodes
+        self._sources = PushSources(plan)
         self._started = time.monotonic()
         self.fallbacks: dict[str, str] = {}
         """The nodes that need a direct transfer, with the reason."""
@@ -260,7 +265,8 @@ class Relay:
             if name in self._members and self._swarm.is_done(name):
                 self._installing.add(name)
                 self._members[name].send("put")
-                size, feeder = self._manifest.size, self._feeder(name)
+                size = self._manifest.size
+                feeder = self._feeder(name)
                 self._on_progress(TransferProgress(name, TransferStage.VERIFYING, size, size, feeder=feeder))
 
     # messages from nodes
@@ -311,10 +317,13 @@ class Relay:
         return False
 
     def _on_installed(self, member: RelayMember, code: str, reason: str) -> None:
-        name, elapsed = member.name, self.elapsed
+        name = member.name
+        elapsed = self.elapsed
         if name not in self._installing or name in self._fanout.results:
             return
-        size, files, feeder = self._manifest.size, self._manifest.files, self._feeder(name)
+        size = self._manifest.size
+        files = self._manifest.files
+        feeder = self._feeder(name)
         if code == "0":
             done = TransferResult(
                 name, TransferStatus.OK, 0, size, size, size, files, seconds=elapsed, via="peers", feeder=feeder

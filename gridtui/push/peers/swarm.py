@@ -190,7 +190,8 @@ class Swarm:
     def on_linked(self, feeder: str, receiver: str, now: float) -> None:
         """Record an open link."""
         if (member := self._members.get(receiver)) and member.feeder == feeder:
-            member.linked, member.last_arrival = True, now
+            member.linked = True
+            member.last_arrival = now
             member.initial_lag = max(0, self._lead(member))
 
     def on_part(self, name: str, part: int, now: float) -> list[Instruction]:
@@ -203,7 +204,8 @@ class Swarm:
                 gaps.append(now - member.last_arrival)
                 del gaps[:-limit]
         member.parts.add(part)
-        member.last_arrival, member.waiting_since = now, None
+        member.last_arrival = now
+        member.waiting_since = None
         return self._drop_shared_parts()
 
     def on_link_failed(self, feeder: str, receiver: str, now: float, reason: str = "") -> list[Instruction]:
@@ -347,7 +349,8 @@ class Swarm:
 
     def _downstream(self, name: str) -> set[str]:
         """Return the node and all nodes fed through it."""
-        reached, queue = {name}, [name]
+        reached = {name}
+        queue = [name]
         while queue:
             for child in self.receivers(queue.pop()):
                 if child not in reached:
@@ -356,7 +359,8 @@ class Swarm:
         return reached
 
     def _tail(self, member: _SwarmNode) -> str:
-        name, seen = member.name, {member.name}
+        name = member.name
+        seen = {member.name}
         while children := [child for child in self.receivers(name) if child not in seen]:
             name = children[0]
             seen.add(name)
@@ -368,7 +372,10 @@ class Swarm:
         instructions: list[Instruction] = []
         if member.feeder == CONTROLLER or member.feeder in self._members:
             instructions.append(Detach(member.feeder, member.name))
-        member.feeder, member.last_arrival, member.linked, member.waiting_since = feeder, now, False, None
+        member.feeder = feeder
+        member.last_arrival = now
+        member.linked = False
+        member.waiting_since = None
         member.gaps.clear()
         return [*instructions, self.build_attach(member.name)]
 

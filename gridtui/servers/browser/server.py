@@ -37,8 +37,10 @@ class BrowserServer(Server):
 
     def __init__(self, argv: Sequence[str], warn: Callable[[str], None]) -> None:
         super().__init__("", ADDRESS, templates_path=Path(__file__).parent)
-        self._argv, self._warn = argv, warn
-        self._token, self._cookie = secrets.token_urlsafe(32), secrets.token_urlsafe(32)
+        self._argv = argv
+        self._warn = warn
+        self._token = secrets.token_urlsafe(32)
+        self._cookie = secrets.token_urlsafe(32)
         self._cookie_name = f"gridtui-{secrets.token_hex(4)}"  # servers on all ports of a host share its cookies
         self._sockets: set[web.WebSocketResponse] = set()
 

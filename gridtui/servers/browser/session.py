@@ -30,7 +30,8 @@ class BrowserSession(AppService):
         super().__init__(
             "", write_bytes=self._send, write_str=socket.send_str, close=self._await_exit, download_manager=downloads
         )
-        self._argv, self._socket = argv, socket
+        self._argv = argv
+        self._socket = socket
         self._stopping = False
         self.error = ""
         """Why the dashboard failed."""

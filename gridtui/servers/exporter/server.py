@@ -32,7 +32,9 @@ class FleetExporter(Collector):
     """The metrics of the selected nodes. Create it on the event loop; `warn` gets alarms and inventory errors."""
 
     def __init__(self, fleet: FleetCore, selection: Selection, warn: Callable[[str], None]) -> None:
-        self._fleet, self._selection, self._warn = fleet, selection, warn
+        self._fleet = fleet
+        self._selection = selection
+        self._warn = warn
         self._loop = asyncio.get_running_loop()
         self._names = selection.resolve(fleet.inventory, fleet.live.status)
         self._selection_error = ""
@@ -91,7 +93,9 @@ class FleetExporter(Collector):
                 yield gauge
 
     async def _build_report(self) -> CheckReport:
-        fleet, started, nodes = self._fleet, time.time(), []
+        fleet = self._fleet
+        started = time.time()
+        nodes = []
         for count, name in enumerate(self._select(), 1):
             if name in fleet.nodes:
                 nodes.append(_report_node(fleet.live.status(name)))

@@ -50,7 +50,8 @@ class AgentAccess:
     """A fleet and the limits of its use. Raises UsageError or SelectionError for invalid options."""
 
     def __init__(self, fleet: FleetCore, options: AccessOptions, warn: Callable[[str], None]) -> None:
-        self.fleet, self.grid = fleet, AsyncGrid(fleet)
+        self.fleet = fleet
+        self.grid = AsyncGrid(fleet)
         visible = _resolve_fixed(options.where, options.exclude, fleet.inventory)
         if not visible:
             raise UsageError("no node is selected", hint="correct -w or -x")

@@ -80,7 +80,8 @@ class Approvals:
         return id
 
     def _take(self, id: str, call: object) -> Change[Any]:
-        pending, fix = self._pending.pop(id, None), "nothing was changed; call again without `confirm`"
+        pending = self._pending.pop(id, None)
+        fix = "nothing was changed; call again without `confirm`"
         if pending is None or time.time() > pending.expires:
             raise UsageError("invalid confirmation: it is unknown, used or expired", hint=fix)
         if pending.call != call:

@@ -149,7 +149,8 @@ async def push(access: AgentAccess, arguments: PushArguments) -> Change[Transfer
         return _report_transfers(await copy(dry_run=False))
 
     targets = describe_targets(access.fleet.nodes[name] for name in names)
-    preview, most = _report_transfers(dry), max(result.size for result in dry.values())
+    preview = _report_transfers(dry)
+    most = max(result.size for result in dry.values())
     effect = f"up to {max(result.files for result in dry.values())} files and {size(most)} per node; {preview.summary}"
     description = f"Copy to {targets}:\nfrom: {clean(source)}\nto: {arguments.destination}\ndry run: {effect}"
     return Change(description, apply, preview.entries)

@@ -31,7 +31,8 @@ from .tools import (
     format_time,
 )
 
-LABEL, ORIGIN = "origin", "agent"
+LABEL = "origin"
+ORIGIN = "agent"
 MAX_SCANNED = 5000
 """The newest jobs that a listing looks at."""
 
@@ -58,7 +59,8 @@ def _find_nodes(access: AgentAccess, job: Job) -> list[str]:
 
 def _build_filter(access: AgentAccess) -> Callable[[Job], bool]:
     """A job is visible if its node is or, before it has one, if all its possible nodes are."""
-    visible, waiting = access.inventory.nodes.keys(), {}
+    visible = access.inventory.nodes.keys()
+    waiting = {}
 
     def is_visible(job: Job) -> bool:
         if job.node or not access.hidden:
@@ -114,7 +116,8 @@ class JobDescription(JobEntry):
 async def job_show(access: AgentAccess, arguments: OneJob) -> Findings[JobDescription]:
     """Show a job's command, state and the reason for that state."""
     details = _find_job(access, arguments.id)
-    job, spec = details.job, details.spec
+    job = details.job
+    spec = details.spec
     entry = JobDescription(
         **_describe(job).model_dump(),
         command=excerpt(Redactor(spec.env.values()).mask_known(spec.command)),
@@ -152,7 +155,8 @@ class SubmitArguments(ChangeArguments):
 
 async def job_submit(access: AgentAccess, arguments: SubmitArguments) -> Change[JobEntry]:
     """Queue a command that runs once, on one of the selected nodes, after confirmation. Does not wait for it."""
-    fleet, names = access.fleet, await access.choose_granted("jobs", arguments.where)
+    fleet = access.fleet
+    names = await access.choose_granted("jobs", arguments.where)
     wall = amounts.parse_positive_duration(arguments.time_limit)
     spec = Spec(
         arguments.command,
@@ -162,7 +166,8 @@ async def job_submit(access: AgentAccess, arguments: SubmitArguments) -> Change[
         Needs(arguments.cpus, amounts.parse_size(arguments.memory), arguments.gpus, wall=wall),
         Sandbox(network=arguments.network),
     )
-    engine, nodes = fleet.jobs.engine_for(spec), [fleet.nodes[name].for_jobs() for name in names]
+    engine = fleet.jobs.engine_for(spec)
+    nodes = [fleet.nodes[name].for_jobs() for name in names]
 
     async def apply() -> Findings[JobEntry]:
         async with fleet.audit.record("job", f"submit: {spec.command}", nodes) as statuses:
@@ -185,7 +190,8 @@ class CancelArguments(OneJob, ChangeArguments):
 
 async def job_cancel(access: AgentAccess, arguments: CancelArguments) -> Change[JobEntry]:
     """Cancel a job that an agent has submitted, after confirmation."""
-    fleet, details = access.fleet, _find_job(access, arguments.id)
+    fleet = access.fleet
+    details = _find_job(access, arguments.id)
     job = details.job
     if job.labels.get(LABEL) != ORIGIN or not (names := _find_nodes(access, job)):
         raise UsageError(f"cannot cancel job {job.id}: it is the user's own job")

@@ -322,7 +322,8 @@ async def history(access: AgentAccess, arguments: HistoryArguments) -> Findings[
 
 def _read_history(path: Path, names: list[str], since: float, metric: str) -> Findings[HistoryEntry]:
     with Recording.open(path) as recording:
-        since, until = max(since, recording.since), time.time()
+        since = max(since, recording.since)
+        until = time.time()
         missing = sum(end - begin for begin, end in recording.gaps(since, until))
         if metric:
             rows = list(_summarise_metric(recording, names, metric, since, until))

@@ -47,7 +47,8 @@ class Redactor:
 
 def find_secrets(inventory: Inventory, warn: Callable[[str], None]) -> set[str]:
     """Return the values of secret variables and of vaults. Blocks: it may run the vault's password program."""
-    opener, problems = vault.Vault(), set()
+    opener = vault.Vault()
+    problems = set()
 
     def walk(value: object, secret: bool) -> Iterator[str]:
         if isinstance(value, documents.VaultValue):

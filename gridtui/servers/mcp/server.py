@@ -39,7 +39,8 @@ class AgentServer:
     """Serves one client."""
 
     def __init__(self, access: AgentAccess, redactor: Redactor) -> None:
-        self._access, self._redactor = access, redactor
+        self._access = access
+        self._redactor = redactor
         self._approvals = Approvals()
         self._calls: set[asyncio.Task[_Reply]] = set()
         access.fleet.audit.for_agent = True
@@ -137,7 +138,8 @@ def _detach_input() -> int:
 
 async def _read_lines(descriptor: int) -> AsyncIterator[str]:
     """Read in a daemon thread. The SDK's own reader cannot be cancelled, so SIGTERM would wait for the client's next line."""
-    loop, lines = asyncio.get_running_loop(), asyncio.Queue[str]()
+    loop = asyncio.get_running_loop()
+    lines = asyncio.Queue[str]()
 
     def read() -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed

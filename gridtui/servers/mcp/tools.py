@@ -88,8 +88,10 @@ class Tool:
     """A function of the access and its arguments. Its name, docstring and types are what the agent sees."""
 
     def __init__(self, function: Callable[[AgentAccess, Any], Awaitable[Any]], grant: str = ""):
-        self.function, self.grant = function, grant
-        self.name, self.description = function.__name__, inspect.getdoc(function)
+        self.function = function
+        self.grant = grant
+        self.name = function.__name__
+        self.description = inspect.getdoc(function)
         types = get_type_hints(function)
         self._arguments: type[Arguments] = types["arguments"]
         self._result: Any = Result.__class_getitem__(get_args(types["return"]))
@@ -104,7 +106,8 @@ class Tool:
             return self._arguments.model_validate(values)
         except ValidationError as error:
             first = error.errors()[0]
-            name, known = ".".join(map(str, first["loc"])), ", ".join(self._arguments.model_fields)
+            name = ".".join(map(str, first["loc"]))
+            known = ", ".join(self._arguments.model_fields)
             if first["type"] == "extra_forbidden":
                 raise UsageError(f"unknown argument `{name}`", hint=f"{self.name} accepts {known}") from None
             raise UsageError(f"invalid argument `{name}`: {first['msg'].lower()}") from None
@@ -163,7 +166,8 @@ def excerpt(text: str, limit: int = MAX_EXCERPT) -> str:
                 return number
         return len(lines)
 
-    head, tail = count_fitting(lines), count_fitting(reversed(lines))
+    head = count_fitting(lines)
+    tail = count_fitting(reversed(lines))
     if head + tail < len(lines):
         lines[head:-tail] = [f"[{len(lines) - head - tail} lines left out]"]
     return "\n".join(lines)

@@ -64,7 +64,9 @@ class _CachedState:
 
 class LiveChecks:
     def __init__(self, fleet: FleetCore, monitor: Monitor, on_error: Callable[[StateError], None]) -> None:
-        self._fleet, self._monitor, self._on_error = fleet, monitor, on_error
+        self._fleet = fleet
+        self._monitor = monitor
+        self._on_error = on_error
         self._states: dict[str, _CachedState] = {}
         self._closing = asyncio.Event()
         self._posture = self._get_state("", "").state.posture
@@ -74,7 +76,9 @@ class LiveChecks:
 
     def retry_logins(self, by_hand: bool = False) -> None:
         """Repeat the rejected logins whose pause is over. `by_hand` allows the second attempt at once, and then the shortest pause."""
-        now, before, self._rejections = time.monotonic(), self._rejections, {}
+        now = time.monotonic()
+        before = self._rejections
+        self._rejections = {}
         if self._fleet.access.ask or self._fleet.prometheus:  # nobody may be there to answer a prompt
             return
         for name in self._fleet.nodes:
@@ -83,7 +87,8 @@ class LiveChecks:
                 last, count = before.get(name, (now, 1))
                 pauses = PAUSES[:2] if by_hand else PAUSES[1:]
                 if now - last >= pauses[min(count, len(pauses)) - 1]:
-                    last, count = now, count + 1
+                    last = now
+                    count = count + 1
                     self._fleet.live.retry(name)
                 self._rejections[name] = last, count
 
@@ -109,9 +114,12 @@ class LiveChecks:
         on_warning: Callable[[str], None],
     ) -> health.CheckReport:
         """Like `Queries.check`. Without `all_metrics`, the costly ones are left out unless they have a rule. Raises CheckDeclined."""
-        fleet, inventory, started = self._fleet, self._fleet.inventory, time.time()
+        fleet = self._fleet
+        inventory = self._fleet.inventory
+        started = time.time()
         chosen = inventories.combine_selections(where, exclude, inventory)
-        names, own = fleet.selector.candidates(chosen), {split_key(key)[0] for key in (*warn, *crit)}
+        names = fleet.selector.candidates(chosen)
+        own = {split_key(key)[0] for key in (*warn, *crit)}
         watches = list(map(self._monitor.watch, names))
         rules = {watch.node.name: watch.rules for watch in watches}
         if own:
@@ -196,7 +204,8 @@ class LiveChecks:
         await self._write(cached)
 
     async def _write(self, cached: _CachedState) -> None:
-        state, path = cached.state, cached.state.path
+        state = cached.state
+        path = cached.state.path
         assert path
         document = state.to_json()
 
@@ -213,7 +222,8 @@ class LiveChecks:
 
     async def scan_posture(self) -> None:
         """Run the posture queries that are due. Checks do not wait for them."""
-        fleet, started = self._fleet, time.time()
+        fleet = self._fleet
+        started = time.time()
         names = [name for name in fleet.nodes if fleet.live.status(name).reach.up]
         state = replace(self._get_state("", "").state, posture=self._posture)
         posture = await asyncio.to_thread(plan_posture, fleet.access, state, names, None, self._on_error)

@@ -90,10 +90,13 @@ class WatchServer:
         jobs: bool = False,
         export: bool = False,
     ) -> None:
-        self._jobs, self._export = jobs, export
+        self._jobs = jobs
+        self._export = export
         self._reported: dict[str, str] = {}
         """The last message about each of those two roles."""
-        self.fleet, self.log, self._on_check = fleet, log, on_check
+        self.fleet = fleet
+        self.log = log
+        self._on_check = on_check
         self.name = watch_socket.identify(find_origin(fleet.inventory))
         self._build = watch_socket.get_build()
         self._files = InventoryWatch(fleet.inventory)
@@ -246,7 +249,8 @@ class WatchServer:
             await asyncio.sleep(pause)
 
     async def _dispatch_jobs(self, report: Callable[[str], None]) -> None:
-        dispatcher, warned = asyncio.create_task(self.fleet.jobs.dispatch()), set[str]()
+        dispatcher = asyncio.create_task(self.fleet.jobs.dispatch())
+        warned = set[str]()
         try:
             while not (await asyncio.wait([dispatcher], timeout=STANDBY_INTERVAL))[0]:
                 report("dispatching jobs")
@@ -346,7 +350,8 @@ class WatchServer:
             writer.close()
 
     async def _attach(self, request: tuple[str, str], reply: Reply, link: WorkerLink) -> None:
-        fleet, (settings, agent) = self.fleet, request
+        fleet = self.fleet
+        settings, agent = request
         assert fleet.live.monitor
         if settings != describe_monitoring(fleet.access.configured) or self.checks.has_other_keys(fleet.nodes, agent):
             raise CheckDeclined

@@ -84,13 +84,16 @@ class ConfigFiles:
         """Collect a host's lines. `own` (`user` and `port`) and `given` take precedence over the files."""
         lines: list[Line] = []
         whole = [*given, *self._lines(host)]
-        host_specific, cacheable = not (self._followed and _PLAIN["hostname"].fullmatch(host)), self._followed
+        host_specific = not (self._followed and _PLAIN["hostname"].fullmatch(host))
+        cacheable = self._followed
         seen = set(own)
         for keyword, value in whole:
             if keyword == "match":
-                host_specific, cacheable = True, cacheable and not _PROGRAM.search(value)
+                host_specific = True
+                cacheable = cacheable and not _PROGRAM.search(value)
             elif keyword == "canonicalizehostname":
-                host_specific, cacheable = True, cacheable and value.lower() == "no"
+                host_specific = True
+                cacheable = cacheable and value.lower() == "no"
             elif keyword in _PLAIN and _PLAIN[keyword].fullmatch(value):
                 if keyword not in seen:
                     own[keyword] = value
@@ -154,7 +157,8 @@ class ConfigFiles:
             line = raw.strip()
             if not line or line[0] == "#" or not (match := _LINE.fullmatch(line)):
                 continue
-            keyword, rest = match[1].lower(), match[2]
+            keyword = match[1].lower()
+            rest = match[2]
             if keyword in ("host", "match"):
                 self._heads.append((keyword, rest))
             if keyword == "host":
@@ -193,7 +197,8 @@ _known: dict[tuple[Path, ...], tuple[float, ConfigFiles]] = {}
 
 def read(paths: Sequence[Path], *, fresh: bool = False) -> ConfigFiles:
     """Return the parsed files, reloading them after a change. Checks at most once per second unless `fresh`."""
-    key, now = tuple(paths), time.monotonic()
+    key = tuple(paths)
+    now = time.monotonic()
     seen, files = _known.get(key, (0.0, None))
     if files and now - seen < RECHECK_SECONDS and not fresh:
         return files

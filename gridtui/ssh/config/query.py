@@ -74,7 +74,8 @@ class ConfigQuery:
     @property
     def own_key(self) -> str:
         """The cache key for this host only."""
-        node, own = self.node, sorted(self.host_config.own.items())
+        node = self.node
+        own = sorted(self.host_config.own.items())
         return _digest((self.host_config.lines, own, node.address, node.user, node.port))
 
 
@@ -101,7 +102,8 @@ def find_cached(query: ConfigQuery) -> Options | None:
 
 def run_query(query: ConfigQuery, stop: threading.Event | None = None) -> Options:
     """Run `ssh -G`, blocking until it finishes or `stop` is set. Raises ResolveError with the file and line of an error."""
-    node, host_config = query.node, query.host_config
+    node = query.node
+    host_config = query.host_config
     if node.is_login_encrypted:
         return _run_encrypted_query(query, stop)
     result = query_options(node.address, [*query.file, *inventory_args(node)], stop)

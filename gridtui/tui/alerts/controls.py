@@ -15,7 +15,8 @@ _NO_TARGET = "no node is selected or marked"
 
 class MuteControls:
     def __init__(self, context: DashboardContext) -> None:
-        self._context, self._app = context, context.app
+        self._context = context
+        self._app = context.app
 
     @property
     def targets(self) -> list[str]:

@@ -20,7 +20,9 @@ def is_listed(event: Event) -> bool:
 
 def format_event(event: Event, name: int, now: float) -> StyledText:
     """Format one event, with `name` cells for the node name. The date appears only if it is not today."""
-    (label, role), before, why = format_kind(event), text.plain(label_before(event)), explain(event, now)
+    label, role = format_kind(event)
+    before = text.plain(label_before(event))
+    why = explain(event, now)
     return (
         (f"{format_time(event, now)}  ", "dim"),
         (text.fit(event.node or "gridtui", name) + "  ", "strong"),
@@ -53,6 +55,7 @@ def format_verdict(value: Verdict) -> Span:
 
 def format_time(event: Event, now: float) -> str:
     then = event_time(event)
-    moment, today = time.localtime(then), time.localtime(now)
+    moment = time.localtime(then)
+    today = time.localtime(now)
     clock = time.strftime("%H:%M:%S", moment)
     return clock if moment[:3] == today[:3] else time.strftime("%m-%d ", moment) + clock

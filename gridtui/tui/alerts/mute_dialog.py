@@ -81,7 +81,8 @@ class MuteScreen(Dialog[tuple[float | None, str] | None]):
 
     @on(Input.Changed, "#typed")
     def _preview(self) -> None:
-        value, now = self.query_one("#typed", Input).value, self.context.clock()
+        value = self.query_one("#typed", Input).value
+        now = self.context.clock()
         self.query_one("#preview", Panel).show(
             lambda width: _wrap_spans(alerts_text.preview_mute(self._kind, value, now), width)
         )

@@ -25,7 +25,9 @@ class AlertNotifier:
         """`ring` rings the bell and `title` sets the terminal's title. None disables either."""
         self.count = 0
         """The number of unmuted alerts."""
-        self._ring, self._title, self._name = ring, title, name
+        self._ring = ring
+        self._title = title
+        self._name = name
         self._active: frozenset[str] = frozenset()
         self._known: frozenset[str] = frozenset()
         self._last_bell = -BELL_INTERVAL
@@ -35,7 +37,8 @@ class AlertNotifier:
         self, statuses: Iterable[Status], clock: Callable[[], float] = time.monotonic, controller: Verdict | None = None
     ) -> None:
         """Count the alerts and ring if one is new. A node's first verdict never rings. `controller` is the controller's own alert."""
-        active, known = [controller.node] if controller else [], [CONTROLLER]
+        active = [controller.node] if controller else []
+        known = [CONTROLLER]
         for status in statuses:
             verdict = status.verdict  # 0.2 µs per healthy node
             if verdict.state is State.OK:

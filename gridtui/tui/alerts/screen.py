@@ -43,7 +43,10 @@ class AlertLines(Lines):
     def set_alerts(
         self, alerts: AlertGroups, mutes: Sequence[Mute], resolved: Sequence[ResolvedAlert], now: float
     ) -> None:
-        self._alerts, self._mutes, self._resolved, self._now = alerts, mutes, resolved, now
+        self._alerts = alerts
+        self._mutes = mutes
+        self._resolved = resolved
+        self._now = now
         self._rebuild_rows()
 
     def tick(self, now: float) -> None:
@@ -229,7 +232,8 @@ class AlertsScreen(Page):
         counts = text.format_summary(self._alerts, self._mutes, len(self._resolved))
         marked: list[StyledText] = [((f"{len(context.marks)} marked", "accent"),)] if len(context.marks) else []
         self.query_one("#summary", TextLine).show(([(("alerts", "title"),), *marked, *counts], self.status_chunks()))
-        detail, row = self.query_one("#detail", TextLine), self.rows.row
+        detail = self.query_one("#detail", TextLine)
+        row = self.rows.row
         lines = wrap("" if row is None else text.explain(row, now), max(10, self.size.width - 2))
         last = 2 if self.has_class("-tall") else 0
         detail.show(*(([((line, "text"),)], ()) for line in (*lines[:last], " ".join(lines[last:]))))

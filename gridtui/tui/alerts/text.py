@@ -29,7 +29,8 @@ _KINDS = {
     State.OK: StateKind.UP,
 }
 
-MUTED_TITLE, RESOLVED_TITLE = "acknowledged, silenced or in maintenance", "recently resolved"
+MUTED_TITLE = "acknowledged, silenced or in maintenance"
+RESOLVED_TITLE = "recently resolved"
 MUTE_TITLES: Mapping[MuteKind, str] = {
     MuteKind.ACKNOWLEDGED: "Acknowledge",
     MuteKind.SILENCED: "Silence",
@@ -76,7 +77,8 @@ AlertRow = Alert | DependentNode | Mute | ResolvedAlert | AlertSection
 
 def find_resolved(events: Iterable[Event]) -> list[ResolvedAlert]:
     """The resolved alerts, newest first. If monitoring was off, an alert resolves when its node is next found healthy."""
-    alerts, last = [], dict[str, Verdict]()
+    alerts = []
+    last = dict[str, Verdict]()
     for event in events:
         if isinstance(event, VerdictChanged):
             before = event.before if event.before.known else last.get(event.node, event.before)

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 class CustomControls:
     def __init__(self, context: DashboardContext) -> None:
-        self._context, self._app = context, context.app
+        self._context = context
+        self._app = context.app
         self._preparing = False
         for command in context.custom.configured.values():
             if command.key:
@@ -55,7 +56,8 @@ class CustomControls:
     def command_custom(self, arguments: str) -> None:
         """`NAME [PARAMETER=VALUE...]`. Opens the form unless all parameters are given."""
         name, _, rest = arguments.partition(" ")
-        command, values = self._context.custom.find(name), split_assignments(rest)
+        command = self._context.custom.find(name)
+        values = split_assignments(rest)
         if command.terminal and self._app.in_browser:
             raise UsageError(NEEDS_TERMINAL)
         command.check_values(values)
@@ -124,7 +126,8 @@ class CustomControls:
         from ..runs.run_screen import THIS_MACHINE
         from .tasks import run_in_terminal
 
-        context, names = self._context, list(task.scripts)
+        context = self._context
+        names = list(task.scripts)
 
         def run() -> None:
             if command.terminal:

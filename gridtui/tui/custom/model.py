@@ -81,7 +81,8 @@ def parse_command(name: str, document: object) -> CustomCommand:
             raise UsageError(f"unknown setting `{plain(key)}`", hint=suggest(key, _TYPES))
         if not isinstance(value, _TYPES[key][0]):
             raise UsageError(f"{key} must be {_TYPES[key][1]}")
-    values, text = dict(document), document.get("command", "")
+    values = dict(document)
+    text = document.get("command", "")
     if not text.strip():
         raise UsageError("missing command")
     if len(text) > MAX_COMMAND_LENGTH or "\0" in text:

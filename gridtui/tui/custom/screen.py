@@ -47,9 +47,12 @@ def _to_document(values: FormValues) -> dict[str, object]:
 
 def open_editor(context: DashboardContext, source: CustomCommand | Task | None = None) -> None:
     """Edit a saved command, or save a task or a new command."""
-    name, description, parameters = "", "", ""
+    name = ""
+    description = ""
+    parameters = ""
     if isinstance(source, CustomCommand):
-        name, description = source.name, source.description
+        name = source.name
+        description = source.description
         parameters = " ".join(
             f"{key}={'|'.join(map(shlex.quote, choices))}" for key, choices in source.parameters.items()
         )

@@ -39,7 +39,8 @@ def build_task(
 ) -> CustomTask:
     """Fill in a command for the first `limit` nodes. Blocks while it reads ssh_config. Raises GridtuiError."""
     command.check_values(parameters)
-    template, routes = command.template, RouteCache(fleet.settings.ssh)
+    template = command.template
+    routes = RouteCache(fleet.settings.ssh)
     nodes = {name: node for name in names if (node := fleet.nodes.get(name)) is not None}
     if not nodes and (not command.local or set(template.names) - set(parameters)):
         raise UsageError("no node is selected")

@@ -50,10 +50,14 @@ class Placeholder(NamedTuple):
 
 def _scan(text: str) -> Iterator[tuple[re.Match[str], str, int]]:
     """Yield each token that may be a placeholder, with its quoting context and the start of its simple command (XCU 2.2, 2.7.4)."""
-    stack, at, start = [""], 0, 0
+    stack = [""]
+    at = 0
+    start = 0
     documents: list[re.Match[str]] = []
     while match := _TOKEN.match(text, at):
-        piece, inside, at = match[0], stack[-1], match.end()
+        piece = match[0]
+        inside = stack[-1]
+        at = match.end()
         before = text[max(0, match.start() - 1) : match.start()]
         if match["name"] or match["escaped"]:
             yield match, inside, start
@@ -99,7 +103,8 @@ class CommandTemplate:
         self._parts: list[str | Placeholder] = []
         self.ignored: list[str] = []
         """Words in braces that are not placeholders."""
-        done, reparses = 0, _REPARSES.search(text)
+        done = 0
+        reparses = _REPARSES.search(text)
         for match, context, start in _scan(text):
             name = match["name"] or match["escaped"][1:-1]
             close = [name] if name.startswith(LABEL) else difflib.get_close_matches(name, known, 1, 0.8)

@@ -82,7 +82,9 @@ class FilesScreen(TablePage[FileEntry]):
 
     def __init__(self, node: str, path: str) -> None:
         super().__init__(_COLUMNS, lambda entry: entry.name)
-        self._node, self._sudo, self._order = node, SudoSwitch(), 0
+        self._node = node
+        self._sudo = SudoSwitch()
+        self._order = 0
         self._listing = DirectoryListing("")
         self._wanted = path or "~"
         """The path that a reload opens: the last one that failed, otherwise the listed one."""
@@ -101,7 +103,8 @@ class FilesScreen(TablePage[FileEntry]):
         return (self._node,)
 
     def summary(self) -> list[StyledText]:
-        listing, count = self._listing, len(self._listing.entries)
+        listing = self._listing
+        count = len(self._listing.entries)
         matches = f"{len(self.table.rows):,} of " if self.filter else ""
         notes = [
             (
@@ -151,13 +154,15 @@ class FilesScreen(TablePage[FileEntry]):
 
     def on_screen_resume(self) -> None:
         edits = self.context.feed.fleet.files.edits
-        before, self._last_edit = self._last_edit, edits[-1] if edits else None
+        before = self._last_edit
+        self._last_edit = edits[-1] if edits else None
         if before is not self._last_edit and self._listing.path:
             self._open(self._listing.path)
 
     def _open(self, path: str, select: str = "") -> None:
         async def run() -> None:
-            files, sudo = self.context.fleet.files, self._sudo
+            files = self.context.fleet.files
+            sudo = self._sudo
             try:
                 opened = await files.open(self._node, path, sudo.session)
             except GridtuiError as error:
@@ -183,14 +188,16 @@ class FilesScreen(TablePage[FileEntry]):
     async def _show_listing(self, listing: DirectoryListing, select: str = "") -> None:
         rows = await asyncio.to_thread(lambda: sorted(listing.entries, key=_ORDERS[self._order][1]))
         first = int(listing.path != "/")
-        rows, cursor = [PARENT] * first + rows, None
+        rows = [PARENT] * first + rows
+        cursor = None
         if listing.path != self._listing.path:
             self.filter = ""
             self.context.navigator.forward.clear()
             self.table.set_columns(_COLUMNS)
             self.table.scroll_to(y=0, animate=False)
             cursor = next((at for at, entry in enumerate(rows) if entry.name == select), first)
-        self._listing, self._wanted = listing, listing.path
+        self._listing = listing
+        self._wanted = listing.path
         self.set_rows(rows, "empty directory", cursor)
         self.table.pin_cursor()
         self.show_breadcrumbs()

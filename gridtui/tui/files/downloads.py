@@ -29,7 +29,8 @@ def ask_destination(context: DashboardContext, node: str, marked: Sequence[str],
 
     def create_run(values: FormValues) -> DownloadRun:
         nodes = marked if values.get("from") == "marked" else [node]
-        destination, fleet = os.path.abspath(os.path.expanduser(values["to"])), context.feed.fleet
+        destination = os.path.abspath(os.path.expanduser(values["to"]))
+        fleet = context.feed.fleet
         return DownloadRun(fleet.files, fleet.changes.push, nodes, path, destination, sudo.session)
 
     async def preview(values: FormValues) -> list[Span]:
@@ -77,14 +78,16 @@ class DownloadScreen(TablePage[NodeDownload]):
 
     def __init__(self, run: DownloadRun) -> None:
         super().__init__(_COLUMNS, lambda download: download.node)
-        self._run, self._finished = run, False
+        self._run = run
+        self._finished = False
 
     @property
     def breadcrumb(self) -> str:
         return "download"
 
     def summary(self) -> list[StyledText]:
-        saved, total = sum(bool(download.saved and not download.error) for download in self.rows), len(self.rows)
+        saved = sum(bool(download.saved and not download.error) for download in self.rows)
+        total = len(self.rows)
         result = f"saved from {saved} of {text.plural(total, 'node')}", "ok" if saved == total else "text"
         return [format_location("", self._run.path, self.size.width), (result,)]
 

@@ -36,7 +36,8 @@ async def edit_file(
 ) -> None:
     """Open the editor and then the review. An unsaved draft goes straight to the review."""
     content.require_editable()
-    draft, screen = await asyncio.to_thread(open_draft, content), None
+    draft = await asyncio.to_thread(open_draft, content)
+    screen = None
     started = time.monotonic()
     try:
         if (data := await asyncio.to_thread(draft.read)) != content.data:
@@ -82,7 +83,11 @@ class FileReviewScreen(TextPage):
         on_saved: Callable[[], None],
     ) -> None:
         super().__init__()
-        self._current, self._data, self._source, self._sudo, self._on_saved = content, data, source, sudo, on_saved
+        self._current = content
+        self._data = data
+        self._source = source
+        self._sudo = sudo
+        self._on_saved = on_saved
         self._draft = source if isinstance(source, Draft) else None
         self._counts: StyledText = ()
         self._conflict = self._busy = self._ended = False
@@ -158,8 +163,11 @@ class FileReviewScreen(TextPage):
             self._start("save", self._save)
 
     async def _save(self) -> None:
-        context, before, sudo = self.context, self._current, self._sudo.session
-        files, path = context.fleet.files, format_name(before.path)
+        context = self.context
+        before = self._current
+        sudo = self._sudo.session
+        files = context.fleet.files
+        path = format_name(before.path)
         if self._draft and (data := await asyncio.to_thread(self._draft.read)) != self._data:
             self._data = data  # an editor in another window is still open
             await self._show_diff()

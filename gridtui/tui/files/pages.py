@@ -41,7 +41,8 @@ def format_name(name: str) -> str:
 
 def format_location(node: str, path: str, width: int) -> StyledText:
     """`node:/path` in about half of the width. A long path loses its start."""
-    shown, space = format_name(path), max(12, width // 2)
+    shown = format_name(path)
+    space = max(12, width // 2)
     if (excess := text.width(shown) - space) > 0:
         shown = "…" + text.window(shown, excess + 1, space)
     return ((f"{text.plain(node)}:" if node else "", "accent"), (shown, "strong"))
@@ -87,7 +88,8 @@ class FileLines(OutputLines):
     def show_match(self, index: int) -> None:
         """Go to a line, and scroll sideways to its first match."""
         before = self.page.line(index).expandtabs().lower().partition(self.needle.lower())[0]
-        column, space = text.width(before), self.size.width - 12
+        column = text.width(before)
+        space = self.size.width - 12
         self._start = 0 if column + len(self.needle) < space else column - space // 2
         self.move_cursor(index)
         self.shift(0)
@@ -159,7 +161,10 @@ class FileDiffScreen(TextPage):
 
     def __init__(self, path: str, common: str, other: str, diff: Sequence[str]) -> None:
         super().__init__()
-        self._path, self._common, self._other, self._diff = path, common, other, diff
+        self._path = path
+        self._common = common
+        self._other = other
+        self._diff = diff
         self._counts = count_changes(diff)
 
     @property

@@ -63,7 +63,10 @@ class FileVersionsScreen(TablePage[VersionRow]):
 
     def __init__(self, nodes: Sequence[str], path: str, sudo: SudoSwitch, view: Callable[[FileContent], None]) -> None:
         super().__init__(_COLUMNS, lambda row: (row.first.digest, row.first.state, row.first.reason))
-        self._names, self._path, self._sudo, self._view = nodes, path, sudo, view
+        self._names = nodes
+        self._path = path
+        self._sudo = sudo
+        self._view = view
         self._versions: dict[str, FileVersion] = {}
         self._stale = False
         self._preview = FileLines(id="preview")
@@ -185,7 +188,9 @@ class FileVersionsScreen(TablePage[VersionRow]):
             except GridtuiError as error:
                 preview.set_lines((), "text", f"no preview: {error}")
 
-        row, preview, differs = self.table.selected, self._preview, self.applies("diff_file")
+        row = self.table.selected
+        preview = self._preview
+        differs = self.applies("diff_file")
         if (shown := row and (row.first, self.rows[0].first.digest)) != self._previewed:
             self._previewed = shown
             preview.border_title = "diff against the first row" if differs else "preview"

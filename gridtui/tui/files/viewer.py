@@ -28,7 +28,11 @@ class FileActions:
     def __init__(
         self, page: DetailPage, node: str, sudo: SudoSwitch, path: Callable[[str], str], reload: Callable[[], None]
     ) -> None:
-        self._page, self._node, self._sudo, self._path, self._reload = page, node, sudo, path, reload
+        self._page = page
+        self._node = node
+        self._sudo = sudo
+        self._path = path
+        self._reload = reload
 
     def applies(self, action: str) -> bool:
         needs_file = action in ("edit_file", "undo_edit", "follow_file", "download_file", "compare_file")
@@ -49,7 +53,9 @@ class FileActions:
             self._reload()
 
     def _change(self, action: str, verb: str) -> None:
-        page, context, path = self._page, self._page.context, self._path(action)
+        page = self._page
+        context = self._page.context
+        path = self._path(action)
 
         async def run() -> None:
             content = await context.fleet.files.read(self._node, path, self._sudo.session)
@@ -79,7 +85,8 @@ class FileActions:
         def view(content: FileContent) -> None:
             app.push_screen(FileScreen(content, path, self._sudo))
 
-        app, nodes = self._page.app, self._with_marked()
+        app = self._page.app
+        nodes = self._with_marked()
         if path := self._path("compare_file"):
             nodes = nodes if len(nodes) > 1 else list(self._page.context.fleet.nodes)
             app.push_screen(FileVersionsScreen(nodes, path, self._sudo, view))
@@ -99,7 +106,9 @@ class FileScreen(TextPage):
 
     def __init__(self, content: FileContent, path: str, sudo: SudoSwitch) -> None:
         super().__init__()
-        self._file, self._path, self._sudo = content, path, sudo
+        self._file = content
+        self._path = path
+        self._sudo = sudo
         self._encoding = detect_encoding(content.data)
         self._actions = FileActions(self, content.node, sudo, lambda _: path, lambda: self._load(self._file.part))
 

@@ -246,7 +246,8 @@ def _reason(data: CellData, width: int) -> StyledText:
 def _users(data: CellData, width: int) -> StyledText:
     usage = data.usage(data.status)
     role = "faint" if data.stale else "accent" if usage.users else "ok" if usage.word == "free" else "dim"
-    content, more = f" {usage}", f" +{len(usage.users) - 1}"
+    content = f" {usage}"
+    more = f" +{len(usage.users) - 1}"
     if usage.users[1:] and text.width(content) > width:
         content = text.fit(f" {usage.users[0]}", width - len(more)).rstrip() + more
     return ((text.fit(content, width), role),)
@@ -305,7 +306,8 @@ def _rtt_key(status: Status) -> float | None:
     return status.trips.last
 
 
-_RTT_MEAN, _LOSS_MEAN = ColumnTotal("rtt", rounding.round_trip), ColumnTotal("loss", rounding.loss)
+_RTT_MEAN = ColumnTotal("rtt", rounding.round_trip)
+_LOSS_MEAN = ColumnTotal("loss", rounding.loss)
 COLUMNS: tuple[FleetColumn, ...] = (
     FleetColumn("name", "NODE", 10, 0, _name, lambda status: status.node.name, descending=False, about="node name"),
     FleetColumn("state", "STATE", 1, 1, _state, _state_key, descending=False, about="health"),

@@ -27,7 +27,8 @@ from ..page import Page
 from .metrics import METRICS, WITH_HISTORY, DisplayMetric, build_chart, list_series
 from .rows import node_cells
 
-MIN_NODES, MAX_NODES = 2, 6
+MIN_NODES = 2
+MAX_NODES = 6
 
 LETTERS = "ABCDEF"
 """Each node has the same letter and colour in every plot and column."""
@@ -144,12 +145,15 @@ def _row(metric: DisplayMetric, values: Sequence[float | None], column: int) -> 
     for value in values:
         shown = text.fit(metric.form(value), width, right=True)
         parts.append((shown, "faint" if value is None else "text"))
-        words, role = "", "dim"
+        words = ""
+        role = "dim"
         if value is not None and len(known) > 1:
             if value == best:
-                words, role = f" {BEST}", "ok"
+                words = f" {BEST}"
+                role = "ok"
             else:
-                words, role = f" {difference(metric, value, median)}", _difference_role(metric, value, median)
+                words = f" {difference(metric, value, median)}"
+                role = _difference_role(metric, value, median)
         parts.append((text.fit(words, column - width - 1) + " ", role))
     return tuple(parts)
 
@@ -323,7 +327,8 @@ class CompareScreen(Page):
         legend = format_legend(names, [display_state(status) for status in statuses], self.size.width, self.chosen)
         self.query_one("#summary", TextLine).show((legend, self.status_chunks()))
         self.plots.update(changed)
-        body, plots = self.query_one(CompareBody), self.query_one("#plots")
+        body = self.query_one(CompareBody)
+        plots = self.query_one("#plots")
         if (body.children[0] is plots) == context.time_view.is_default:  # once the user asks for them, they come first
             body.sort_children(key=lambda child: (child is plots) == context.time_view.is_default)
         chosen = self.chosen
@@ -335,7 +340,8 @@ class CompareScreen(Page):
         return PlotRequest(tuple(self.names), list_series(*self._plots), cells)
 
     def _draw_plots(self) -> None:
-        timeline, axis = self.plots.timeline, self.plots.build_axis(self.names, self.node)
+        timeline = self.plots.timeline
+        axis = self.plots.build_axis(self.names, self.node)
         for metric, plot in self._plots.items():
             curves = [
                 Curve(

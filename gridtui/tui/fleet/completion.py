@@ -116,7 +116,8 @@ class SelectionIndex:
                 stems.setdefault((match[1], match[3], padded), set()).add(int(match[2]))
         sets: dict[str, int] = {}
         for (before, after), numbers, pad in _merge_padded(stems):
-            first, last = min(numbers), max(numbers)
+            first = min(numbers)
+            last = max(numbers)
             if len(numbers) > 1 and last - first + 1 == len(numbers):
                 sets[f"{before}[{first:0{pad}d}-{last:0{pad}d}]{after}"] = len(numbers)
         return sets
@@ -168,7 +169,10 @@ class LastToken:
 
 def last_token(text: str) -> LastToken:
     """Never raises: invalid text gives the kind `nothing`."""
-    at, wanted, depth, bare = 0, True, 0, ""
+    at = 0
+    wanted = True
+    depth = 0
+    bare = ""
     while True:
         while at < len(text) and text[at].isspace():
             at += 1
@@ -177,13 +181,18 @@ def last_token(text: str) -> LastToken:
         char = text[at]
         if not wanted:
             if char == ")" and depth:
-                depth, at, bare = depth - 1, at + 1, ""
+                depth = depth - 1
+                at = at + 1
+                bare = ""
             elif char in OPERATORS:
-                wanted, at, bare = True, at + 1, ""
+                wanted = True
+                at = at + 1
+                bare = ""
             else:
                 return LastToken("nothing", at)
         elif char in "(!":
-            depth, at = depth + (char == "("), at + 1
+            depth = depth + (char == "(")
+            at = at + 1
         elif char in ",&^)\"'=<>~|;":
             return LastToken("nothing", at)
         elif match := _CONDITION.match(text, at):
@@ -191,7 +200,9 @@ def last_token(text: str) -> LastToken:
             end = _value_end(text, start)
             if end is None or end == len(text):
                 return LastToken("value", start, text[start:], match[1])
-            wanted, at, bare = False, end, ""
+            wanted = False
+            at = end
+            bare = ""
         else:
             end = _word_end(text, at)
             if end is None or end == len(text):

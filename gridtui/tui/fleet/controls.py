@@ -26,7 +26,9 @@ class FilterControls:
     """The filter box. While its text is invalid, the last valid filter stays active."""
 
     def __init__(self, page: Page, nodes: NodeView) -> None:
-        self._page, self._nodes, self.context = page, nodes, nodes.context
+        self._page = page
+        self._nodes = nodes
+        self.context = nodes.context
         self._before = ""
         """The filter that was active when the box was opened."""
 
@@ -148,7 +150,9 @@ class MarkControls:
     """Mark nodes, and compare the marked ones."""
 
     def __init__(self, page: Page, nodes: NodeView) -> None:
-        self._page, self._nodes, self.context = page, nodes, nodes.context
+        self._page = page
+        self._nodes = nodes
+        self.context = nodes.context
         self._anchor: str | None = None
         """The node marked last, where a range starts."""
 
@@ -167,7 +171,8 @@ class MarkControls:
             self.redraw()
 
     def action_mark(self) -> None:
-        names, marks = self._nodes.selected_nodes, self.context.marks
+        names = self._nodes.selected_nodes
+        marks = self.context.marks
         if names:
             marks.toggle_all(names)
             if names[0] in marks:
@@ -241,7 +246,9 @@ class ViewControls:
     """Choose columns, and save and restore views."""
 
     def __init__(self, page: Page, nodes: NodeView) -> None:
-        self._page, self._nodes, self.context = page, nodes, nodes.context
+        self._page = page
+        self._nodes = nodes
+        self.context = nodes.context
 
     def restore_columns(self) -> None:
         names = self.context.storage.get("columns").get("names")
@@ -301,7 +308,9 @@ class ViewControls:
             self._nodes.selection = view.filter
         except SelectionError as error:
             self.context.app.warn(f"cannot apply the view's filter: {text.plain(error.message)}")
-        self._nodes.sort, self._nodes.descending, self._nodes.grouping = view.sort, view.descending, ""
+        self._nodes.sort = view.sort
+        self._nodes.descending = view.descending
+        self._nodes.grouping = ""
         try:
             self._nodes.group_by(view.group)
         except UsageError as error:

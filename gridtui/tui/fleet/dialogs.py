@@ -34,7 +34,8 @@ class ViewLines(Lines):
 
     def set_views(self, views: Mapping[str, SavedView], settings: frozenset[str]) -> None:
         """`settings` names the views that come from the settings file."""
-        self._views, self._settings = list(views.items()), settings
+        self._views = list(views.items())
+        self._settings = settings
         self.reload_lines(len(self._views))
 
     @property
@@ -199,7 +200,8 @@ class ColumnLines(Lines):
 
     def move(self, step: int) -> None:
         """Move the column, and the cursor with it."""
-        here, there = self.cursor, self.cursor + step
+        here = self.cursor
+        there = self.cursor + step
         if 0 <= there < len(self.names):
             self.names[here], self.names[there] = self.names[there], self.names[here]
             self.chosen = [name for name in self.names if name in self.chosen]
@@ -227,7 +229,8 @@ class ColumnsScreen(ModalScreen[None]):
 
     def __init__(self, controls: ViewControls, table: FleetTable) -> None:
         super().__init__()
-        self._controls, self._table = controls, table
+        self._controls = controls
+        self._table = table
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):

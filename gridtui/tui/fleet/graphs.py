@@ -16,7 +16,8 @@ from ..kit.plot import Plot
 from ..kit.text import fit, plain
 from .metrics import BY_NAME, build_chart
 
-MIN_HEIGHT, MAX_HEIGHT = 7, 30
+MIN_HEIGHT = 7
+MAX_HEIGHT = 30
 MIN_WIDTH = 38
 INTERVAL = 15.0
 """Seconds between redraws. Every cell of a plot moves, so each redraw costs as much traffic as seconds of the table."""
@@ -50,7 +51,8 @@ class FleetGraphs(Horizontal):
             self.request = PlotRequest(tuple(fleet.nodes), frozenset(names), width // len(names) - MARGIN, interval)
 
     def draw(self, plots: PagePlots, node: str | None) -> None:
-        timeline, nodes = plots.timeline, self.request.nodes
+        timeline = plots.timeline
+        nodes = self.request.nodes
         if self._means[0] is not timeline:
             tracks = {name: combine_tracks(timeline.track(node, name) for node in nodes) for name in _METRICS}
             if timeline.window.until - timeline.window.since < 600:  # the table names the busiest node of the present

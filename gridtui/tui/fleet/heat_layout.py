@@ -130,19 +130,27 @@ def format_tile(
 ) -> tuple[TileSpan, ...]:
     """A tile without its cursor cell. An unreachable node shows its state instead of the metric."""
     if metric.name == "state" or state.no_data:
-        glyph, role, surface = state.glyph, state.role, _STATE_SURFACES.get(state.role, "group")
+        glyph = state.glyph
+        role = state.role
+        surface = _STATE_SURFACES.get(state.role, "group")
         label = STATE_LABELS[state.kind]
         if text.width(label) > size.value:
             label = ""  # the glyph is enough
     elif value is None:
-        glyph, role, surface, label = text.UNKNOWN, "faint", "group", text.UNKNOWN
+        glyph = text.UNKNOWN
+        role = "faint"
+        surface = "group"
+        label = text.UNKNOWN
     else:
         step = scale.step(value)
-        glyph, role = BARS[step], shade(step)
-        surface, label = role, metric.form(value)
+        glyph = BARS[step]
+        role = shade(step)
+        surface = role
+        label = metric.form(value)
     is_value = role == surface
     if unhealthy := state.kind in (StateKind.CRITICAL, StateKind.WARNING):
-        role, surface = state.role, _STATE_SURFACES[state.role]
+        role = state.role
+        surface = _STATE_SURFACES[state.role]
     parts = [(glyph * size.bars, role, surface)]
     if size.name:
         name_role = state.role if unhealthy else "dim" if state.no_data else "text"
@@ -164,7 +172,8 @@ def format_card(
     first = format_tile(status.node.name, state, value, metric, scale, grid.tile)
     if grid.lines == 1:
         return [first]
-    (_, role, surface), width = first[0], grid.tile.cells - 1
+    _, role, surface = first[0]
+    width = grid.tile.cells - 1
     share = None if value is None or metric.name == "state" or state.no_data else 100 * scale.share(value)
     filled, rest = text.bar(share, width)
     bar = ((filled, role, surface), (rest, "track", surface))
@@ -244,7 +253,8 @@ def next_position(
             row -= 1
             at = len(grid.rows[row].names) - 1
         elif at >= max(1, len(grid.rows[row].names)) and row < last:
-            row, at = row + 1, 0
+            row = row + 1
+            at = 0
         at = max(0, min(at, len(grid.rows[row].names) - 1))
         return row, at, at
     row = max(0, min(last, row + rows))

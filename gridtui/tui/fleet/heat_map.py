@@ -76,7 +76,8 @@ class HeatMap(Lines):
             self._lay_out(self.node, self.group)
 
     def show(self, lines: Sequence[Line]) -> None:
-        here, group = self.node, self.group
+        here = self.node
+        group = self.group
         before = set(self.names)
         self._lines = lines
         self._measure(at_once=before != set(self.names))
@@ -100,7 +101,8 @@ class HeatMap(Lines):
         """The scale and states of all nodes, so that colours do not change while scrolling."""
         kinds: set[StateKind] = set()
         values: list[float] = []
-        value, follows = self._metric.value, self._metric.high is None
+        value = self._metric.value
+        follows = self._metric.high is None
         for batch in batches(self.names):
             for name in batch:
                 status = self._status(name)
@@ -111,8 +113,10 @@ class HeatMap(Lines):
         return fit_scale(self._metric, values), tuple(sorted(kinds))
 
     def _lay_out(self, here: str | None, group: str | None) -> None:
-        width, height = self.scrollable_content_region.width or 80, max(1, self.size.height - self.HEADER_LINES)
-        before, self._grid = self._grid, heat_layout.arrange_tiles(self._lines, self._metric, width, height)
+        width = self.scrollable_content_region.width or 80
+        height = max(1, self.size.height - self.HEADER_LINES)
+        before = self._grid
+        self._grid = heat_layout.arrange_tiles(self._lines, self._metric, width, height)
         place = self._grid.place(here) if here is not None else self._row(lambda header: header.key == group)
         if place is None and here is not None:
             place = self._row(lambda header: header.folded and here in header.members)
@@ -182,7 +186,8 @@ class HeatMap(Lines):
 
     def _build_rows(self) -> None:
         count = max(1, TILES_PER_FRAME // self._grid.columns)
-        batch, self._due = self._due[:count], self._due[count:]
+        batch = self._due[:count]
+        self._due = self._due[count:]
         for index in batch:
             rendered = self._build_row(index)
             if rendered != self._rows.get(index):
@@ -193,7 +198,9 @@ class HeatMap(Lines):
             self.set_timer(FRAME_INTERVAL, self._build_rows)
 
     def _build_row(self, index: int) -> list[RenderedRow]:
-        grid, row, metric = self._grid, self._grid.rows[index], self._metric
+        grid = self._grid
+        row = self._grid.rows[index]
+        metric = self._metric
         cards = []
         for name in row.names:
             status = self._status(name)
@@ -217,7 +224,8 @@ class HeatMap(Lines):
         return heat_layout.format_legend(self._metric, self._scale, self.size.width, self._kinds)
 
     def render_line(self, y: int) -> Strip:
-        colours, width = palette(self.app), self.size.width
+        colours = palette(self.app)
+        width = self.size.width
         index, part = divmod(y - self.HEADER_LINES + self.scroll_offset.y, self._grid.lines)
         if y < self.HEADER_LINES or index >= len(self._grid.rows):
             return super().render_line(y)

@@ -72,7 +72,8 @@ def list_cells(track: Track, loss: Track, presence: Sequence[Presence], split: i
     cells: list[float | Presence] = []
     for at in range(0, len(presence), split):
         buckets = slice(at, at + split)
-        peak, worst = track.summarise(buckets)[1], max(presence[buckets])
+        peak = track.summarise(buckets)[1]
+        worst = max(presence[buckets])
         is_lost = any(percent >= MIN_LOSS for percent in loss.means[buckets])
         cells.append(worst if worst > Presence.UP else math.inf if is_lost else peak if peak == peak else worst)
     return cells
@@ -120,7 +121,8 @@ def format_row(
     indent = (INDENT * depth)[: layout.name // 2]
     parts: list[Span] = [(f"{indent}{state.glyph} ", state.role)]
     parts.append((text.fit(name, layout.name - len(indent)), "dim" if state.no_data else "text"))
-    lost, quiet = stats.lost, "faint" if state.no_data else "dim"
+    lost = stats.lost
+    quiet = "faint" if state.no_data else "dim"
     values = {"min": stats.minimum, "med": stats.median, "p95": stats.p95, "max": stats.maximum}
     cells = {column: (metric.form(value), "faint" if value is None else quiet) for column, value in values.items()}
     cells["now"] = word or (
@@ -212,22 +214,31 @@ class LatencyBoard(FleetLines):
             return  # loaded for another width
         if timeline is not self._timeline or axis.cursor != self._axis.cursor:
             peaks = (timeline.track(name, self._metric.name).peaks for name in timeline.nodes)
-            self._scale, self._rows = fit_scale(self._metric, chain.from_iterable(peaks)), {}
-        self._timeline, self._axis = timeline, axis
+            self._scale = fit_scale(self._metric, chain.from_iterable(peaks))
+            self._rows = {}
+        self._timeline = timeline
+        self._axis = axis
         self.refresh(Region(0, 0, self.size.width, self.HEADER_LINES))
         self.update_lines()
 
     def parts(self, index: int) -> StyledText:
-        line, layout, metric = self._lines[index], self._board_layout, self._metric
+        line = self._lines[index]
+        layout = self._board_layout
+        metric = self._metric
         if isinstance(line, GroupHeader):
             return format_group(line, metric, layout)
-        status, timeline, cursor = self._status(line), self._timeline, self._axis.locate_cursor(self._split)
-        track, loss = timeline.track(line, metric.name), timeline.track(line, "loss" * (metric.name == "rtt"))
+        status = self._status(line)
+        timeline = self._timeline
+        cursor = self._axis.locate_cursor(self._split)
+        track = timeline.track(line, metric.name)
+        loss = timeline.track(line, "loss" * (metric.name == "rtt"))
         if line not in self._rows and line in timeline.nodes:
             cells = list_cells(track, loss, timeline.list_presence(line), self._split)
             stats = compute_stats(track, loss, timeline.measure_availability([line]))
             self._rows[line] = stats, format_cells(cells, self._scale, cursor.start // self._split if cursor else None)
-        state, value, word = display_state(status), metric.value(status, None), None
+        state = display_state(status)
+        value = metric.value(status, None)
+        word = None
         if cursor:
             value = (
                 peak
@@ -268,7 +279,8 @@ class LatencyBoard(FleetLines):
         if layout.timeline != self._board_layout.timeline:
             self._timeline = Timeline(Window(0, 0, 1.0))
             self._axis = TimeAxis(self._timeline.window)
-        self._board_layout, self._rows = layout, {}
+        self._board_layout = layout
+        self._rows = {}
         self._strips.clear()
         self._line_cache.clear()
         self.refresh()

@@ -46,7 +46,8 @@ class NodeView:
     """The page composes the table. The map and the board are mounted on first use."""
 
     def __init__(self, page: Page, context: DashboardContext, on_change: Callable[[], None]) -> None:
-        self._page, self.context = page, context
+        self._page = page
+        self.context = context
         self.on_change = on_change
         """Redraws the lines above and below the pane."""
         self.layout: LayoutName = "table"
@@ -58,7 +59,8 @@ class NodeView:
         self._search: NodeSearch | None = None
         self._groups = group_keys(context.fleet.nodes.values())
         self._paths = group_paths(context.fleet.nodes)
-        self.sort, self.descending = "problems", False
+        self.sort = "problems"
+        self.descending = False
         self.grouping = ""
         """The grouping; empty for none."""
         self.folded: frozenset[str] = frozenset()
@@ -233,7 +235,8 @@ class NodeView:
         """Switch the layout and keep the selected node."""
         if layout == self.layout:
             return
-        node, group = self.pane.node, self.pane.group
+        node = self.pane.node
+        group = self.pane.group
         self.layout = layout
         if layout != "table" and layout not in self._metric_panes:
             pane = self._metric_panes[layout] = self.create_pane(layout)
@@ -396,7 +399,8 @@ class NodeView:
     def command_sort(self, query: str) -> None:
         """Sort by a column; a leading `-` reverses its default direction. Raises UsageError."""
         name = query.strip()
-        other, name = name.startswith("-"), name.removeprefix("-")
+        other = name.startswith("-")
+        name = name.removeprefix("-")
         if name not in SORTS:
             raise UsageError(f"cannot sort by `{text.plain(name)}`", hint=suggest(name, SORTS))
         self.sort_by(name)

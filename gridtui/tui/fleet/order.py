@@ -108,7 +108,8 @@ class _GroupTotals:
     def group(
         self, title: str, key: str = "", members: Sequence[str] = (), depth: int = 0, folded: bool = False
     ) -> GroupHeader:
-        totals, known = self._totals, self._known
+        totals = self._totals
+        known = self._known
         means = {name: totals[name] / known[name] for name in ("rtt", "loss", *_MEANS) if known[name]}
         sums = {name: totals[name] for name in _SUMS if known[name]}
         worst = self._worst[1] if self._worst is not None else None
@@ -233,7 +234,8 @@ def find_parents(lines: Sequence[Line]) -> list[GroupHeader | None]:
             continue
         parents.append(None)
         if line.gateway:
-            bundle, left = line, 0 if line.folded else len(line.members)
+            bundle = line
+            left = 0 if line.folded else len(line.members)
         else:
             group = line
     return parents

@@ -59,7 +59,8 @@ def fit_causes(causes: list[str], width: int) -> str:
     if text.width(whole := "; ".join(causes)) <= width:
         return whole
     more = f" +{len(causes) - 1}" if len(causes) > 1 else ""
-    first, width = causes[0], width - len(more)
+    first = causes[0]
+    width = width - len(more)
     for pattern, replacement in _ABBREVIATIONS:
         if text.width(first) > width:
             first = pattern.sub(replacement, first)

@@ -31,7 +31,8 @@ def traffic(value: float | None) -> str:
     if value < 1000:
         return "<1k"
     exact = text.amount(value)
-    number, unit = float(exact[:-1]), exact[-1]
+    number = float(exact[:-1])
+    unit = exact[-1]
     return exact if number < 10 and unit != "k" else f"{number:.0f}{unit}"
 
 

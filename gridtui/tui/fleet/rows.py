@@ -112,7 +112,8 @@ def header_row(layout: TableLayout, sort: str, descending: bool) -> StyledText:
         title = column.title if width > 1 else ""
         role = "header"
         if column.name == sort:
-            title, role = f"{'▼' if descending else '▲'}{title}", "header-sort"
+            title = f"{'▼' if descending else '▲'}{title}"
+            role = "header-sort"
         parts.append((column.align(title, width) + " " * layout.gap, role))
     return _merge_spans(parts, layout.width - GUTTER)
 
@@ -143,7 +144,8 @@ def _merge_spans(parts: Sequence[Span], width: int) -> StyledText:
         take = text.width(content)
         if take > left:
             label = content.rstrip()
-            content, take = text.fit(label if text.width(label) <= left else content, left), left
+            content = text.fit(label if text.width(label) <= left else content, left)
+            take = left
         left -= take
         if joined and (joined[-1][1] == role or not content.strip()):
             joined[-1] = (joined[-1][0] + content, joined[-1][1])

@@ -75,7 +75,8 @@ class FleetScreen(Page):
         return [self.nodes, self.filter, self.marks, self.views, NodeActions(self.context, lambda: self.targets)]
 
     def applies(self, action: str) -> bool:
-        nodes, marked = self.nodes, len(self.context.marks)
+        nodes = self.nodes
+        marked = len(self.context.marks)
         match action:
             case "fold":
                 return bool(nodes.headers and (nodes.grouping or nodes.foldable))
@@ -204,7 +205,8 @@ class FleetScreen(Page):
 
     def _apply_totals(self, total: SlicedWork[GroupHeader]) -> None:
         self._pending_totals = None
-        self._total, self._totals_seconds = total.result, total.elapsed
+        self._total = total.result
+        self._totals_seconds = total.elapsed
         self._totals_at = time.monotonic()
         self.nodes.reveal_columns(self._total)
 
@@ -235,12 +237,14 @@ class FleetScreen(Page):
         ]
         order = summary.format_order(self.nodes.sort, self.nodes.descending, self.nodes.grouping)
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, order))
-        line, news = self.query_one("#absence", TextLine), context.absence.chunks
+        line = self.query_one("#absence", TextLine)
+        news = context.absence.chunks
         line.display = bool(news) and context.feed.replay is None
         line.show((news, [((context.key("events"), "key"), (" events", "dim"))] * wide))
 
     def _arrange_plots(self, changed: bool = False) -> None:
-        context, room = self.context, self.size.height - OTHER_LINES - bool(self.context.absence.chunks)
+        context = self.context
+        room = self.size.height - OTHER_LINES - bool(self.context.absence.chunks)
         lines = room - max(len(context.fleet.nodes), len(self.nodes.lines), MIN_TABLE_LINES)
         if not context.time_view.is_default:  # the user has asked for them
             lines = max(lines, min(max(MIN_HEIGHT + 1, room // 3), room - 2))
@@ -298,7 +302,8 @@ class FleetScreen(Page):
         if self.nodes.filter_error is not None:
             line.show(([((text.strip(), role),) for text, role in format_error(self.nodes.filter_error)], ()))
             return
-        now, status = self.context.clock(), self.context.feed.status
+        now = self.context.clock()
+        status = self.context.feed.status
         if (name := self.nodes.node) is not None:
             login = [((self.context.key("retry"), "key"), (" logs in", "text"))] * status(name).reach.needs_login
             line.show((summary.describe_node(status(name), now), login))
@@ -373,7 +378,8 @@ class FleetScreen(Page):
     def action_users(self) -> None:
         self.context.navigator.open_users(self.context.marks.targets(self.nodes.shown))
 
-    command_services, command_processes = action_services, action_processes
+    command_services = action_services
+    command_processes = action_processes
 
     def action_jobs(self) -> None:
         self.context.navigator.open_jobs()

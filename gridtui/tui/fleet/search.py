@@ -40,7 +40,8 @@ class NodeSearch:
         usage: Callable[[Status], Usage] = lambda status: Usage(),
     ) -> None:
         self.nodes = nodes
-        self._status, self._usage = status, usage
+        self._status = status
+        self._usage = usage
         self.columns: Sequence[str] = ()
         """The columns that show why the last search matched."""
         self.names_column = False
@@ -54,7 +55,8 @@ class NodeSearch:
     def find(self, words: str) -> Work[list[str]]:
         """The nodes that match every word, in inventory order."""
         phrases = self._phrases(search_words(words))
-        texts, names = self._texts, []
+        texts = self._texts
+        names = []
         # The name of a column shows it for all nodes, unless the inventory uses that word.
         titles = [
             word for word in phrases if word in _TITLES and not any(f"\n{word}" in text for text in texts.values())

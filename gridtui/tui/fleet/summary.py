@@ -119,7 +119,8 @@ def recording_warning(error: str) -> list[StyledText]:
 
 def describe_node(status: Status, now: float) -> list[StyledText]:
     """A node's state with duration and reasons, or its hardware if it is healthy."""
-    state, verdict = display_state(status), status.verdict
+    state = display_state(status)
+    verdict = status.verdict
     chunks: list[StyledText] = [
         (
             (f"{state.glyph} ", state.role),

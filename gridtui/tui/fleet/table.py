@@ -149,14 +149,16 @@ class FleetTable(FleetLines):
         self._posture = posture
         self._sort = ""
         self._asked: Sequence[str] = ()
-        self._history, self._usage = history, usage
+        self._history = history
+        self._usage = usage
         self.hidden_columns = OPTIONAL
         self.column_layout = arrange_columns(80, 10)
 
     def set_sort(self, column: str, asked: Sequence[str] = ()) -> None:
         """Keep the sort column visible, and those that the filter has asked for."""
         if (column, asked) != (self._sort, self._asked):
-            self._sort, self._asked = column, asked
+            self._sort = column
+            self._asked = asked
             self.lay_out()
 
     def choose(self, columns: Sequence[str]) -> None:
@@ -233,7 +235,8 @@ class TableHeader(Widget):
 
     def show(self, layout: TableLayout, sort: str, descending: bool) -> None:
         if (layout, (sort, descending)) != (self._column_layout, self._sort):
-            self._column_layout, self._sort = layout, (sort, descending)
+            self._column_layout = layout
+            self._sort = (sort, descending)
             self.refresh()
 
     def render_line(self, y: int) -> Strip:

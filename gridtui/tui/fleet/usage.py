@@ -57,7 +57,8 @@ def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
     users |= {process.user for gpu in gpus for process in gpu.processes}
     if names := sorted(users - {""}):
         return Usage(names)
-    cpu, kinds = sample.metrics.get("cpu"), {use.kind for use in uses or ()}
+    cpu = sample.metrics.get("cpu")
+    kinds = {use.kind for use in uses or ()}
     if (users and kinds != {"unknown"}) or is_loaded(status):
         return Usage(word="busy")
     is_usable = state.kind in (StateKind.UP, StateKind.WARNING) and status.reach.up
@@ -98,7 +99,8 @@ class UsageSurvey:
 
     def update(self, is_asked: bool, is_shown: bool) -> None:
         """Unless the user has asked, a large fleet is left alone, and so is one that the background monitor watches."""
-        fleet, now = self._feed.fleet, time.monotonic()
+        fleet = self._feed.fleet
+        now = time.monotonic()
         if self._feed.replay is not None or fleet.live.ping_method is PingMethod.NONE:
             return
         is_cheap = len(fleet.nodes) <= MAX_UNASKED_NODES and not fleet.live.attached
@@ -106,7 +108,8 @@ class UsageSurvey:
             self._checked_at, now, queued_at = now, self._feed.wall_clock(), _read_queue_time()
 
             def is_due(name: str) -> bool:
-                status, asked_at = self._feed.status(name), self._asked_at(name)
+                status = self._feed.status(name)
+                asked_at = self._asked_at(name)
                 may_have_job = asked_at < queued_at <= now and self.read(status).word == "free"
                 pause = max(ASKED_INTERVAL, len(fleet.nodes) / 10) if is_asked or may_have_job else INTERVAL
                 return abs(now - asked_at) > pause and bool(status.reach.up and status.sample)
@@ -121,7 +124,8 @@ class UsageSurvey:
             self._tasks[name] = asyncio.create_task(self._ask(name))
 
     async def _ask(self, name: str) -> None:
-        asked_at, uses = self._feed.wall_clock(), None
+        asked_at = self._feed.wall_clock()
+        uses = None
         with suppress(GridtuiError, KeyError):  # the node is down or removed, which the table shows
             uses = await self._feed.fleet.queries.list_uses(name)
         if not self._is_current(name) or uses != self._answers[name][1]:

@@ -46,7 +46,8 @@ class ForwardsScreen(TablePage[PortForward]):
 
     def __init__(self, nodes: Sequence[str], spec: str = "") -> None:
         super().__init__(_COLUMNS, lambda forward: forward)
-        self._default_nodes, self._spec = nodes, spec
+        self._default_nodes = nodes
+        self._spec = spec
 
     @property
     def breadcrumb(self) -> str:
@@ -81,7 +82,8 @@ class ForwardsScreen(TablePage[PortForward]):
         """Add a forward to every node, or to none."""
         if not 0 < len(nodes) <= MAX_NODES:
             raise UsageError(f"cannot forward to {len(nodes)} nodes", hint=f"select 1 to {MAX_NODES}")
-        forwards, added = self.context.fleet.forwards, []
+        forwards = self.context.fleet.forwards
+        added = []
         try:
             for node in nodes:
                 added.append(await forwards.add(node, spec))  # noqa: PERF401 - the partial list is needed below

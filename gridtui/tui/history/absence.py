@@ -23,7 +23,8 @@ MIN_PAUSE = 60.0
 """Seconds by which the clock must jump to count as a closed laptop or a suspended program."""
 MIN_UNWATCHED = 70.0
 """Seconds. The last minute of another monitor is not written yet."""
-TICK, SAVE_TICKS = 5.0, 60
+TICK = 5.0
+SAVE_TICKS = 60
 READS = 6
 """One in each tick: the first logins find reboots and problems that nobody saw."""
 MAX_INVENTORIES = 20
@@ -31,7 +32,8 @@ MAX_INVENTORIES = 20
 
 class Absence:
     def __init__(self, feed: StatusFeed, storage: DashboardStorage) -> None:
-        self._feed, self._storage = feed, storage
+        self._feed = feed
+        self._storage = storage
         self.chunks: Sequence[StyledText] = ()
         """Empty without an absence, and once it is dismissed."""
         self._reads = 0
@@ -42,7 +44,8 @@ class Absence:
         return ":".join(str(source.absolute()) for source in self._feed.fleet.inventory.sources)
 
     def dismiss(self) -> None:
-        self.chunks, self._reads = (), 0
+        self.chunks = ()
+        self._reads = 0
 
     def save(self) -> None:
         """Remember that the user has seen this inventory until now."""
@@ -52,12 +55,15 @@ class Absence:
 
     async def follow(self) -> None:
         """Run while the dashboard is open."""
-        fleet, clock = self._feed.fleet, self._feed.wall_clock
-        seen, self._is_following = self._storage.get("seen").get(self._key), True
+        fleet = self._feed.fleet
+        clock = self._feed.wall_clock
+        seen = self._storage.get("seen").get(self._key)
+        self._is_following = True
         for tick in itertools.count():
             now = clock()
             if isinstance(seen, float | int) and 0 < seen < now - MIN_PAUSE * bool(tick):
-                period, self._reads = (seen, now), READS
+                period = (seen, now)
+                self._reads = READS
             if not tick % SAVE_TICKS:
                 self.save()
             if self._reads:
@@ -84,8 +90,10 @@ def _read_absence(
 
 def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) -> list[StyledText]:
     """`since Mon 18:02: web1 down for 12 min; db2 rebooted; …`, the worst first. `jobs` have succeeded and failed."""
-    since, news = timeline.window.since, []
-    down, watched = {}, 0.0
+    since = timeline.window.since
+    news = []
+    down = {}
+    watched = 0.0
     for name, node in timeline.nodes.items():
         lengths = [(presence, max(0.0, min(end, until) - start)) for start, end, presence in node.periods]
         watched = max(watched, sum(seconds for _, seconds in lengths))

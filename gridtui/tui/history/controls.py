@@ -129,7 +129,9 @@ class Playhead(Widget):
 
 class ReplayControls:
     def __init__(self, context: DashboardContext, home: FleetScreen) -> None:
-        self._app, self._feed, self._home = context.app, context.feed, home
+        self._app = context.app
+        self._feed = context.feed
+        self._home = home
         self._view = context.time_view
         self.replay: Replay | None = None
         self._playing = self._opening = False

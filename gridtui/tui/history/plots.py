@@ -43,13 +43,16 @@ class PagePlots:
     """The page composes `bar`, calls `update` whenever its request may have changed, and draws in `on_draw`."""
 
     def __init__(self, page: Screen[None], request: Callable[[], PlotRequest], on_draw: Callable[[], None]) -> None:
-        self._page, self._request, self._on_draw = page, request, on_draw
+        self._page = page
+        self._request = request
+        self._on_draw = on_draw
         self.bar = TextLine("raised", cut=True, id="time")
         self.timeline = Timeline(Window(0, 0, 1.0))
         self.note = ""
         """Stands in for missing values."""
         self._shown: tuple[object, ...] = ()
-        self._split, self._now = 2, 0.0
+        self._split = 2
+        self._now = 0.0
         self._due = self._rested = 0.0
         self._error = ""
         self.is_loading = False
@@ -62,20 +65,27 @@ class PagePlots:
 
     def update(self, changed: bool = False) -> None:
         """`changed`: a state has changed, which shows as soon as the last load is paid off."""
-        context, request = self._context, self._request()
-        view, replay = context.time_view, context.feed.replay
+        context = self._context
+        request = self._request()
+        view = context.time_view
+        replay = context.feed.replay
         self._due = min(self._due, self._rested) if changed else self._due
         wanted = (request, view.seconds, view.until, replay and replay.time * request.cells * 2 // view.seconds)
         if request.cells and not self.is_loading and (wanted != self._shown or time.monotonic() >= self._due):
-            self.is_loading, self._shown = True, wanted
+            self.is_loading = True
+            self._shown = wanted
             self._page.run_worker(self._load(request), group="plots")
 
     async def _load(self, request: PlotRequest) -> None:
         context = self._context
-        view, fleet, now = context.time_view, context.fleet, context.clock()
+        view = context.time_view
+        fleet = context.fleet
+        now = context.clock()
         live: dict[str, LiveHistory] = {}
         window = Window.ending(view.until or now, view.seconds, request.cells, request.split)
-        has_jobs, log, started = context.feed.replay is None, fleet.live.log(), time.process_time()
+        has_jobs = context.feed.replay is None
+        log = fleet.live.log()
+        started = time.process_time()
 
         def read(has_files: bool) -> Timeline:
             from ...jobs.queue.timeline import list_job_marks  # too slow for the first paint
@@ -90,12 +100,14 @@ class PagePlots:
             for names in batches(request.nodes):
                 live |= fleet.live.copy_histories(names, request.series)
                 await asyncio.sleep(0)
-            self.timeline, self._error = await asyncio.to_thread(read, True), ""
+            self.timeline = await asyncio.to_thread(read, True)
+            self._error = ""
         except GridtuiError as error:
             self.timeline, self._error = await asyncio.to_thread(read, False), plain(str(error))
         finally:
             self.is_loading = False
-        self._split, self._now = request.split, now
+        self._split = request.split
+        self._now = now
         self.note = "no values" if fleet.settings.history.on else "no values; history.on is false"
         self._rested = time.monotonic() + min(MAX_INTERVAL, BACKOFF_FACTOR * (time.process_time() - started))
         interval = MAX_INTERVAL if view.until else max(request.interval, min(window.step, MAX_INTERVAL))
@@ -120,7 +132,8 @@ class PagePlots:
         return axis
 
     def _describe(self, axis: TimeAxis, nodes: Sequence[str], selected: str | None) -> list[StyledText]:
-        view, timeline = self._context.time_view, self.timeline
+        view = self._context.time_view
+        timeline = self.timeline
         chunks: list[StyledText] = [((RANGE_LABELS[view.seconds], "title"),)]
         if self._error:
             chunks.append(((self._error, "warning"),))
@@ -213,7 +226,8 @@ class PagePlots:
         return self._context.time_view.seconds / (self._request().cells or 30)
 
     def _move_cursor(self, cells: int) -> None:
-        view, step = self._context.time_view, self._measure_cell()
+        view = self._context.time_view
+        step = self._measure_cell()
         start = view.cursor or view.until or self._context.clock()
         self.point_at((math.floor(start / step) + 0.5 + cells * bool(view.cursor)) * step)
 

@@ -24,7 +24,8 @@ from ..kit.text import StyledText
 class ChecklistLines(Lines):
     def __init__(self, rows: Sequence[tuple[str, str]], ticked: set[int]) -> None:
         super().__init__()
-        self._rows, self.ticked = rows, ticked
+        self._rows = rows
+        self.ticked = ticked
         self._detail_width = max(text.width(detail) for _, detail in rows)
         self._name_width = max(text.width(name) for name, _ in rows)
 
@@ -51,7 +52,10 @@ class Checklist(Question[list[int] | None]):
 
     def __init__(self, title: str, note: str, rows: Sequence[tuple[str, str]], verb: str, ticked: bool = False) -> None:
         super().__init__()
-        self._title, self._note, self._verb, self._takes_enter = title, text.plain(note), verb, not ticked
+        self._title = title
+        self._note = text.plain(note)
+        self._verb = verb
+        self._takes_enter = not ticked
         self._lines = ChecklistLines(rows, set(range(len(rows) * ticked)))
         self._lines.styles.height = len(rows)
 

@@ -27,7 +27,9 @@ _EMPTY_BANNERS = ("no inventory", "no machines")
 
 class InventoryControls:
     def __init__(self, context: DashboardContext, navigator: Navigator) -> None:
-        self._context, self._app, self._navigator = context, context.app, navigator
+        self._context = context
+        self._app = context.app
+        self._navigator = navigator
         self._fleet = context.feed.fleet
         self._banner = context.banner
         self._error: GridtuiError | None = None
@@ -73,7 +75,8 @@ class InventoryControls:
                     self._app.clear_notifications()
                 if changes or always_report or self._error:
                     self._app.notify(plain(f"{changes or 'no changes'}{hint}"), title="Inventory reloaded")
-                after, self._error = self._fleet.inventory, None
+                after = self._fleet.inventory
+                self._error = None
                 # Without the position, which moves with every edit above it.
                 known = {text.partition(": ")[2] for text in before.warnings}
                 if warning := next((text for text in after.warnings if text.partition(": ")[2] not in known), ""):
@@ -108,7 +111,8 @@ class InventoryControls:
         from ...inventory.edit import NodeFields
 
         # Groups carry the login, so suggest those of the selected node.
-        inventory, selected = self._fleet.inventory, self._selected()
+        inventory = self._fleet.inventory
+        selected = self._selected()
         groups = NodeFields.read(inventory, selected[0]).groups if selected and inventory.sources else ()
         self._open_form(NodeFields(), NodeFields(name, groups=groups))
 

@@ -88,7 +88,9 @@ def parse_form(values: FormValues) -> NodeFields:
 
 def _split(text: str) -> list[str]:
     words = shlex.shlex(text, posix=True)
-    words.whitespace, words.whitespace_split, words.commenters = " ,", True, ""
+    words.whitespace = " ,"
+    words.whitespace_split = True
+    words.commenters = ""
     try:
         return list(words)
     except ValueError as error:
@@ -96,7 +98,8 @@ def _split(text: str) -> list[str]:
 
 
 def _format_label(label: tuple[str, str]) -> str:
-    name, value = label[0], shlex.quote(label[1])
+    name = label[0]
+    value = shlex.quote(label[1])
     return f"{name}='{value}'" if "," in value and value == label[1] else f"{name}={value}"
 
 
@@ -144,7 +147,8 @@ class PatchScreen(Question[bool | None]):
 
     def __init__(self, description: str, lines: Sequence[Span]) -> None:
         super().__init__()
-        self._title, self._lines = f"{description[:1].upper()}{description[1:]}?", lines
+        self._title = f"{description[:1].upper()}{description[1:]}?"
+        self._lines = lines
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box") as box:

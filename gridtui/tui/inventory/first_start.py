@@ -26,7 +26,9 @@ MAX_WAIT = 6
 
 class FirstStart:
     def __init__(self, context: DashboardContext, reload: Callable[[Sequence[Path]], Awaitable[None]]) -> None:
-        self._context, self._app, self._reload = context, context.app, reload
+        self._context = context
+        self._app = context.app
+        self._reload = reload
         self._fleet = cast("FleetCore", context.feed.fleet)
         self._asked: set[NewHostKey] = set()
         self.changed = asyncio.Event()
@@ -58,7 +60,8 @@ class FirstStart:
 
         if not (hosts := await asyncio.to_thread(list_aliases, self._fleet.settings.ssh.config)):
             return
-        path, names = config_folder() / "inventory.yaml", list(hosts)
+        path = config_folder() / "inventory.yaml"
+        names = list(hosts)
         shown = Path("~", path.relative_to(Path.home())) if path.is_relative_to(Path.home()) else path
         self._app.clear_notifications()
         note = f"These hosts are in your ssh_config. gridtui connects only to those that you tick, and saves them in {shown}."

@@ -65,7 +65,9 @@ def confirm_change(
 
 def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallback) -> None:
     """Drain a node, or undrain it if it is drained or quarantined. The change is then forwarded to the node's engines."""
-    queue, page, engines = context.queue, context.app.screen, ""
+    queue = context.queue
+    page = context.app.screen
+    engines = ""
     known = queue.availability.get(node)
     drain = known is None or not (known.drained or known.quarantined or known.wrong_results)
     with queue.reading():

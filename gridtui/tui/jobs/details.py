@@ -140,7 +140,8 @@ def format_reasons(job: Job, width: int) -> list[StyledText]:
 
 
 def format_requirements(spec: Spec, width: int, engine: str = "") -> list[StyledText]:
-    needs, box = spec.needs, spec.sandbox
+    needs = spec.needs
+    box = spec.sandbox
     resources = [f"{needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}"]
     resources += [f"{in_bytes(needs.memory)} of memory"] if needs.memory else []
     if needs.gpus:
@@ -190,7 +191,8 @@ def _input(name: str, path: str) -> str:
 def _idle(idle: Idle) -> str:
     conditions = [f"no user activity for {text.age(idle.after)}", f"load per core below {idle.load:g}"]
     if idle.hours is not None:
-        begin, end = idle.hours.begin, idle.hours.end
+        begin = idle.hours.begin
+        end = idle.hours.end
         conditions.append(f"{begin // 60:02}:{begin % 60:02} to {end // 60:02}:{end % 60:02}")
     conditions += ["also on battery"] if idle.battery else []
     return ", ".join(conditions)

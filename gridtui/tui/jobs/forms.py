@@ -31,7 +31,8 @@ PREVIEW_DELAY = 0.15
 """Seconds without typing before the preview reads files and asks nodes."""
 PREVIEW_LIFETIME = 10.0
 """Seconds for which the eligible nodes are reused while the requirements stay the same."""
-EVERYTHING, LOGS_ONLY = "logs and files", "only logs"
+EVERYTHING = "logs and files"
+LOGS_ONLY = "only logs"
 
 
 def _current_directory() -> Path:
@@ -156,7 +157,8 @@ class SubmitForm:
             if withheld := await asyncio.to_thread(describe_withheld, submission.spec):
                 context.app.warn(withheld)
         jobs = context.queue.jobs
-        before, jobs.on_warning = jobs.on_warning, context.app.warn
+        before = jobs.on_warning
+        jobs.on_warning = context.app.warn
         try:
             self._submitted = list(zip(await jobs.submit_all(submissions), submissions, strict=True))
         finally:
@@ -184,14 +186,17 @@ class DownloadForm:
 
     def __init__(self, context: DashboardContext, id: JobId, attempt: int | None) -> None:
         """`attempt` selects the log; None is the newest. Raises GridtuiError."""
-        self._context, self._id, self._attempt = context, id, attempt
+        self._context = context
+        self._id = id
+        self._attempt = attempt
         jobs = self._jobs = context.queue.jobs
         some = jobs.list(numbers=[id.number], limit=1) if id.index is None else ()
         self._details = jobs.show(some[0].id if some else id)
         self._left = [attempt for attempt in jobs.leftovers([id]) if attempt.kept]
 
     def open(self) -> None:
-        job, spec = self._details.job, self._details.spec
+        job = self._details.job
+        spec = self._details.spec
         into = (spec.into or "job-{number}/{index}").replace("{number}", str(job.id.number))
         if job.id == self._id:
             into = os.path.normpath(into.replace("{index}", "" if job.id.index is None else str(job.id.index)))
@@ -201,7 +206,8 @@ class DownloadForm:
         self._context.app.push_screen(FormScreen(f"Download job {self._id}", fields, self._start, self._preview))
 
     async def _preview(self, values: FormValues) -> Sequence[Span]:
-        job, spec = self._details.job, self._details.spec
+        job = self._details.job
+        spec = self._details.spec
         if job.id == self._id:
             lines = [(f"Saves the log{'' if job.state in ENDED else ' so far'} as job-{job.id}.log.", "text")]
         else:
@@ -221,7 +227,8 @@ class DownloadForm:
         self._context.app.run_worker(self._download(into, values.get("content") == EVERYTHING), group="job-download")
 
     async def _download(self, into: str, files: bool) -> None:
-        context, title = self._context, f"download job {self._id}"
+        context = self._context
+        title = f"download job {self._id}"
         slow = context.app.set_timer(1, lambda: context.app.notify(f"downloading job {self._id} in the background"))
         try:
             result = await download(self._jobs, self._id, into, files, self._attempt)

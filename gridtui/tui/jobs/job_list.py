@@ -86,7 +86,8 @@ class SubmissionSource(JobListSource):
     views = job_text.SUBMISSION_TABS
 
     def __init__(self, queue: QueueSnapshot, clock: Callable[[], float]) -> None:
-        self._queue, self._clock = queue, clock
+        self._queue = queue
+        self._clock = clock
         self._filtered_counts: Mapping[SubmissionStage, int] = {}
 
     def read(self) -> None:
@@ -126,7 +127,9 @@ class ElementSource(JobListSource):
     views = job_text.ELEMENT_TABS
 
     def __init__(self, queue: QueueSnapshot, clock: Callable[[], float], number: int) -> None:
-        self._queue, self._clock, self.number = queue, clock, number
+        self._queue = queue
+        self._clock = clock
+        self.number = number
         self.progress: SubmissionProgress | None = None
         self.command = ""
 
@@ -204,13 +207,15 @@ class PagedRows(Generic[Segment, Row]):
         return next((index for index, row in self._rows.items() if matches(row)), None)
 
     def _pages(self, first: int, last: int) -> range:
-        first, last = max(0, first), min(self.count, last)
+        first = max(0, first)
+        last = min(self.count, last)
         return range(first // PAGE_SIZE, -(-last // PAGE_SIZE)) if first < last else range(0)
 
     def _read_page(self, first: int, last: int) -> None:
         start = 0
         for segment, size in self._segments:
-            begin, end = max(first, start), min(last, start + size)
+            begin = max(first, start)
+            end = min(last, start + size)
             if begin < end:
                 for offset, row in enumerate(self._load(segment, begin - start, end - begin)[: end - begin]):
                     self._rows[begin + offset] = row
@@ -262,7 +267,8 @@ class JobLines(NodeLines):
 
     def __init__(self, pages: PagedRows[Any, Any], source: JobListSource, *, id: str | None = None) -> None:
         super().__init__(id=id)
-        self._pages, self._source = pages, source
+        self._pages = pages
+        self._source = source
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         if (row := self._pages.row(index)) is None:
@@ -295,7 +301,8 @@ class JobLines(NodeLines):
 
     def prefetch_range(self) -> tuple[int, int]:
         """The visible rows, plus one screen above and below."""
-        first, height = max(0, self.scroll_offset.y), max(1, self.size.height)
+        first = max(0, self.scroll_offset.y)
+        height = max(1, self.size.height)
         return max(0, first - height), min(self._pages.count, first + 2 * height)
 
     @property

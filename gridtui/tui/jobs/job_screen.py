@@ -183,7 +183,9 @@ class JobScreen(JobPage):
         number = attempt.key.attempt if attempt is not None else None
         if number != self._streamed_attempt:
             self._streamed_attempt = number
-            self._tail, self._drawn, self._following = OutputTail(), -1, True
+            self._tail = OutputTail()
+            self._drawn = -1
+            self._following = True
             if number is not None:
                 self.run_worker(self._stream_output(self._tail, number), group="output", exclusive=True)
 
@@ -250,7 +252,8 @@ class JobScreen(JobPage):
 
     def _find(self, step: int, including: bool) -> None:
         """Go to the next match, wrapping around."""
-        lines, page = self._search.output, self._search.output.page
+        lines = self._search.output
+        page = self._search.output.page
         if not lines.needle:
             self.show_message("no search text", "text")
             return
@@ -283,7 +286,8 @@ class JobScreen(JobPage):
         return self.has_class("-nodes")
 
     def _switch_view(self, nodes: bool) -> None:
-        self._next_explanation, self._placement_error = 0.0, ""
+        self._next_explanation = 0.0
+        self._placement_error = ""
         if nodes != self._shows_nodes:
             self.set_class(nodes, "-nodes")
             if self.focused is self._search.box:
@@ -293,7 +297,8 @@ class JobScreen(JobPage):
                 self.set_focus(self._table if nodes else self._search.output)
 
     def _show_sentence(self, shown: JobDetails) -> None:
-        context, widget = self.context, self.query_one("#sentence", Static)
+        context = self.context
+        widget = self.query_one("#sentence", Static)
         key = "" if context.read_only else context.key("release")
         sentence = text.plain(placement.describe_wait(shown, context.queue.holder is not None, key))
         if sentence != widget.content:
@@ -301,7 +306,8 @@ class JobScreen(JobPage):
 
     def _format_selected_row(self, width: int) -> list[StyledText]:
         """The whole row, if the table truncates it."""
-        table, row = self._table, self._table.selected
+        table = self._table
+        row = self._table.selected
         if row is None or not self._shows_nodes or not any("…" in span for span, _ in table.parts(table.cursor)):
             return []
         spans = ((row.folded, "strong"), (row.reason, "text"))
@@ -314,7 +320,8 @@ class JobScreen(JobPage):
             self.run_worker(self._explain(self._details.spec.where), group="placement")
 
     async def _explain(self, where: str) -> None:
-        queue, rows = self.context.queue, []
+        queue = self.context.queue
+        rows = []
         try:
             rows = placement.group_nodes(await queue.jobs.explain(self.job_id), where, self.context.fleet.fold)
             self._placement_error = ""

@@ -176,7 +176,8 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
                 self.run_worker(partial(self._ask, engine), group="engines")  # type: ignore[arg-type]
 
     async def _ask(self, engine: str) -> None:
-        jobs, before = self.context.queue.jobs, self.listings.get(engine, EngineListing())
+        jobs = self.context.queue.jobs
+        before = self.listings.get(engine, EngineListing())
         started = self._due[engine] = time.monotonic()
         try:
             nodes = (
@@ -208,12 +209,14 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
     async def _merge(self) -> None:
         while await self._outdated.wait():
             self._outdated.clear()
-            jobs, now = await self._read_queue(), self.context.clock()
+            jobs = await self._read_queue()
+            now = self.context.clock()
             self._poll()
             restricted = {
                 name: restriction.closed(now) for name, restriction in self.context.queue.availability.items()
             }
-            listings, feed = dict(self.listings), self.context.feed
+            listings = dict(self.listings)
+            feed = self.context.feed
             busy = {name for name in feed.fleet.nodes if is_loaded(feed.status(name))}
             rows = await asyncio.to_thread(build_rows, listings, jobs, restricted, busy)
             self._totals = await asyncio.to_thread(format_totals, rows)
@@ -286,7 +289,8 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
     @on(Lines.Chosen)
     def action_open(self) -> None:
         """A node outside the inventory has no page, so offer its jobs."""
-        row, navigator = self.table.selected, self.context.navigator
+        row = self.table.selected
+        navigator = self.context.navigator
         if row is None:
             return
         if row.node.name in self.context.fleet.nodes:

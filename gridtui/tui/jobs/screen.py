@@ -70,7 +70,8 @@ class JobsScreen(JobPage):
         self._suggestions: list[Word] = []
         """Completions for the filter."""
         self._selected_id: JobId | None = None
-        queue, clock = context.queue, context.clock
+        queue = context.queue
+        clock = context.clock
         self._list: JobListSource = (
             SubmissionSource(queue, clock) if number is None else ElementSource(queue, clock, number)
         )
@@ -129,7 +130,8 @@ class JobsScreen(JobPage):
 
     def _reload(self) -> None:
         """Reload the list. The cursor follows its job if that is among the loaded rows."""
-        lines, pages = self._lines, self._pages
+        lines = self._lines
+        pages = self._pages
         self._selected_id = None if lines.row is None else self._list.id(lines.row)
         view = self._list.views[self._tab]
         pages.reset([(segment, self._list.size(segment)) for segment in view.segments])
@@ -150,7 +152,8 @@ class JobsScreen(JobPage):
         self.show()
 
     def show(self) -> None:
-        queue, now = self.context.queue, self.context.clock()
+        queue = self.context.queue
+        now = self.context.clock()
         first, second = self._array_summary(now) if self.number is not None else self._queue_summary(now)
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
         sizes = [sum(map(self._list.size, view.segments)) for view in self._list.views]
@@ -401,7 +404,8 @@ class JobsScreen(JobPage):
             self.show()
 
     def action_mark_failed(self) -> None:
-        row, queue = self._lines.row, self.context.queue
+        row = self._lines.row
+        queue = self.context.queue
         # The lines of an array may not have been read yet.
         number = self.number if row is None else self._list.id(row).number
         if number is None:

@@ -54,7 +54,8 @@ def free_cpus(statuses: Iterable[Status]) -> float:
     """The CPUs of all reachable nodes, minus their load."""
     free = 0.0
     for status in statuses:
-        sample, facts = status.sample, status.facts
+        sample = status.sample
+        facts = status.facts
         if status.reach.up and sample is not None and facts is not None and facts.cpus:
             load = sample.metrics.get("load")
             if load is not None:
@@ -103,7 +104,8 @@ class CpuUsageHistory:
             if self._slow_queries >= MAX_SLOW_QUERIES:
                 self._floor = first
         elif seconds < FAST_QUERY:
-            self._query_steps, self._slow_queries = min(MAX_QUERY_STEPS, self._query_steps * 2), 0
+            self._query_steps = min(MAX_QUERY_STEPS, self._query_steps * 2)
+            self._slow_queries = 0
 
     def record_used(self, now: float, first: int, cpus: Sequence[float]) -> None:
         """Record the CPUs that jobs used, starting at step `first`."""
@@ -192,7 +194,8 @@ class QueueSnapshot:
         """Read the totals if a read is due, and return whether it was."""
         if not self.due():
             return False
-        self._read_seconds, self.error = 0.0, ""
+        self._read_seconds = 0.0
+        self.error = ""
         with self.reading():
             jobs = self.jobs
             self.counts, self.groups = jobs.counts(), jobs.groups()
@@ -215,7 +218,9 @@ class QueueSnapshot:
             return
         from ...jobs.model import PLACED
 
-        self.node, self._read_seconds, self.error = name, 0.0, ""
+        self.node = name
+        self._read_seconds = 0.0
+        self.error = ""
         with self.reading():
             self.availability = self.jobs.node_restrictions()
             self.on_node = self.jobs.list(node=name, states=PLACED, limit=MAX_NODE_JOBS)
@@ -227,7 +232,8 @@ class BackgroundDispatcher:
 
     def __init__(self, jobs: Callable[[], Jobs], on_demand: bool = False) -> None:
         """`on_demand` leaves the queue to others while it has no jobs."""
-        self._jobs, self._on_demand = jobs, on_demand
+        self._jobs = jobs
+        self._on_demand = on_demand
         self._task: asyncio.Task[None] | None = None
         self._stop = Stop()
         self._stopping = asyncio.Event()
@@ -242,7 +248,8 @@ class BackgroundDispatcher:
         """Stop gracefully, or by force after a timeout. Jobs on nodes continue. Idempotent."""
         self._stop.ask()
         self._stopping.set()
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is None:
             return
         done, _ = await asyncio.wait([task], timeout=STOP_TIMEOUT)

@@ -176,7 +176,8 @@ class TextLine(Widget):
     def show(self, *rows: tuple[Sequence[StyledText], Sequence[StyledText]]) -> None:
         """Set each line as (left chunks, right chunks)."""
         if rows != self._rows:
-            before, self._rows = self._rows, rows
+            before = self._rows
+            self._rows = rows
             if len(before) != len(rows):
                 self.refresh()
             else:

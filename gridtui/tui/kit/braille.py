@@ -42,7 +42,8 @@ def draw_curve(values: Sequence[float], width: int, rows: int, low: float, high:
     NaN leaves a gap. `fill` also fills the area below the line. Values are clamped to `low`..`high`.
     """
     grid: DotGrid = [[0] * width for _ in range(rows)]
-    dots_x, dots_y = width * 2, rows * 4
+    dots_x = width * 2
+    dots_y = rows * 4
     recent = values[-dots_x:] if dots_x > 0 else ()
     top = dots_y - 1
     if top < 0:
@@ -57,15 +58,19 @@ def draw_curve(values: Sequence[float], width: int, rows: int, low: float, high:
         # Clamp before scaling, or the product may overflow.
         y = top - round((min(max(value, low), high) - low) / span * top) if span > 0 else top
         x = start + offset
-        cell, column = x >> 1, x & 1
+        cell = x >> 1
+        column = x & 1
         if fill:
-            first, last = y, top
+            first = y
+            last = top
         elif before is None or before == y:
             first = last = y
         elif before < y:
-            first, last = before + 1, y
+            first = before + 1
+            last = y
         else:
-            first, last = y, before - 1
+            first = y
+            last = before - 1
         for dot in range(first, last + 1):
             grid[dot >> 2][cell] |= _BITS[dot & 3][column]
         before = y

@@ -119,7 +119,8 @@ class ForwardHistory:
         if not self.ahead:
             return False
         step = self.ahead.pop()
-        before, self._reopening = self._reopening, True
+        before = self._reopening
+        self._reopening = True
         try:
             step.reopen()
         finally:
@@ -129,6 +130,7 @@ class ForwardHistory:
     def clear(self) -> None:
         """Discard all steps, unless one is being reopened."""
         if not self._reopening:
-            ahead, self.ahead = self.ahead, []
+            ahead = self.ahead
+            self.ahead = []
             for step in ahead:
                 step.discard()

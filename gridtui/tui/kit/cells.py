@@ -120,13 +120,16 @@ class CellWriter:
     """Collects output. It tracks the cursor and the pen, to send only their changes. It starts and ends with the default pen."""
 
     def __init__(self, width: int, features: TerminalFeatures) -> None:
-        self._width, self._features = width, features
+        self._width = width
+        self._features = features
         self._parts: list[str] = []
         self._pen = Pen()
-        self._x, self._y = width, -9
+        self._x = width
+        self._y = -9
 
     def move(self, x: int, y: int) -> None:
-        down, right = y - self._y, x - self._x
+        down = y - self._y
+        right = x - self._x
         ways = [move_to(x, y)]
         if 0 < down < 4:
             ways.append("\r" + ("\v" if self._features.vertical_tab else "\n") * down + (sequence(x, "C") if x else ""))
@@ -135,7 +138,8 @@ class CellWriter:
             across = "\b" * -right if -4 < right <= 0 else sequence(abs(right), "C" if right > 0 else "D")
             ways.insert(0, "\v" * down + across)
         self._parts.append(min(ways, key=len))
-        self._x, self._y = x, y
+        self._x = x
+        self._y = y
 
     def write(self, text: str, pen: Pen, width: int | None) -> None:
         """`cells` is how far the cursor moves, if that is certain."""
@@ -147,12 +151,15 @@ class CellWriter:
     def move_lines(self, count: int, deleted: int, inserted: int) -> None:
         """Delete lines and insert as many, which scrolls the lines in between."""
         self._parts += move_to(0, deleted), sequence(count, "M"), move_to(0, inserted), sequence(count, "L")
-        self._x, self._y = 0, inserted
+        self._x = 0
+        self._y = inserted
 
     def _select(self, pen: Pen) -> None:
-        old, codes = self._pen, []
+        old = self._pen
+        codes = []
         if not set(old.attributes) <= set(pen.attributes):
-            old, codes = Pen(), ["0"]
+            old = Pen()
+            codes = ["0"]
         self._pen = pen = Pen(pen.attributes, pen.background, pen.colour or old.colour)
         codes += [code for code in pen.attributes if code not in old.attributes]
         codes += [new for new, before in zip(pen[1:], old[1:], strict=True) if new != before]

@@ -117,7 +117,8 @@ class Chart:
         return parts
 
     def _draw_body(self, curves: Sequence[Curve], axis: TimeAxis, rows: int, note: str) -> list[list[Span]]:
-        columns, cursor = axis.window.length // 2, axis.locate_cursor()
+        columns = axis.window.length // 2
+        cursor = axis.locate_cursor()
         known = [value for curve in curves for series in curve.track for value in series if value == value]
         high, share, labels = 1.0, None, [""] * rows
         if known and self.scale:
@@ -129,7 +130,8 @@ class Chart:
         dots = [[0] * columns for _ in range(rows)]
         roles = [["track"] * columns for _ in range(rows)]
         glyphs: list[dict[int, Span]] = [{} for _ in range(rows)]
-        lines, peaks = [], []
+        lines = []
+        peaks = []
         for number, curve in enumerate(curves):
             means, tops = ([share(v) if v == v else v for v in series] if share else series for series in curve.track)
             peaks.append(
@@ -154,10 +156,12 @@ class Chart:
         for y in range(rows):
             chars = list(braille.row_text(dots[y]))
             for x, (char, role) in glyphs[y].items():
-                chars[x], roles[y][x] = char, role
+                chars[x] = char
+                roles[y][x] = role
             if cursor:
                 x = cursor.start // 2
-                chars[x], roles[y][x] = "│" if chars[x] == " " else chars[x], "strong"
+                chars[x] = "│" if chars[x] == " " else chars[x]
+                roles[y][x] = "strong"
             label = [(fit(labels[y], LABEL_WIDTH, right=True), "faint"), ("┤" if labels[y] else "│", "track")]
             body.append(label + join_cells(chars, roles[y]))
         return body
@@ -165,7 +169,8 @@ class Chart:
 
 def read_curve(curve: Curve, axis: TimeAxis, latest: float) -> tuple[float, float]:
     """Return the value that a legend shows, infinite for lost pings, and its peak."""
-    window, buckets = axis.window, axis.locate_cursor()
+    window = axis.window
+    buckets = axis.locate_cursor()
     if is_latest := not buckets and window.length * window.step <= latest:
         newest = range(window.length - 1, window.length - 4, -1)  # the last cell reaches into the future
         at = next(
@@ -181,7 +186,8 @@ def read_curve(curve: Curve, axis: TimeAxis, latest: float) -> tuple[float, floa
 
 def draw_axis(axis: TimeAxis, split: int = 2) -> tuple[list[Span], str]:
     """Return the baseline with outages and marks, and the clock times that go below it. A cell has `split` buckets."""
-    window, presence = axis.window, axis.presence or [Presence.UP] * axis.window.length
+    window = axis.window
+    presence = axis.presence or [Presence.UP] * axis.window.length
     cells = [PRESENCE[max(presence[at : at + split])] for at in range(0, window.length, split)]
     labels = ""
     for x, label in list_ticks(window.since, window.step * split, len(cells)):
@@ -215,7 +221,9 @@ def join_cells(chars: Sequence[str], roles: Sequence[str]) -> list[Span]:
     """Blank cells join the previous span: fewer spans paint faster."""
     role = "track"
     owners = [role := role if char == " " else cell_role for char, cell_role in zip(chars, roles, strict=True)]
-    spans, text, start = [], "".join(chars), 0
+    spans = []
+    text = "".join(chars)
+    start = 0
     for role, group in groupby(owners):
         spans.append((text[start : (start := start + len(list(group)))], role))
     return spans
@@ -232,7 +240,8 @@ def describe_period(
     watched = sum(timeline.count_seconds(nodes).values()) / max(1, len(nodes))
     if (share := 100 * watched / max(1.0, min(now, axis.window.until) - axis.window.since)) < 99:
         chunks.append((("watched ", "dim"), ("<1%" if 0 < share < 1 else f"{share:.0f}%", "text")))
-    shown, kinds = set(axis.presence[: axis.window.locate(now)]), {mark.kind for mark in axis.marks}
+    shown = set(axis.presence[: axis.window.locate(now)])
+    kinds = {mark.kind for mark in axis.marks}
     shown |= set(axis.presence) - {Presence.UNSEEN}  # nobody has watched the future
     signs = [(PRESENCE[presence], label) for presence, label in PRESENCE_LABELS.items() if presence in shown]
     signs += [(sign, str(kind)) for kind, sign in MARKS.items() if kind in kinds]

@@ -45,7 +45,8 @@ def rank(typed: str, word: str) -> int | None:
     """Rank a match, ignoring case: 0 exact, 1 prefix, 2 prefix of a part (`mem.free`), 3 substring, 4 subsequence, None no match."""
     if not typed:
         return 1
-    lower, want = word.lower(), typed.lower()
+    lower = word.lower()
+    want = typed.lower()
     if lower == want:
         return 0
     if lower.startswith(want):

@@ -48,7 +48,8 @@ class Dialog(ModalScreen[AnswerT]):
 
     def withdraw(self) -> None:
         """Close without an answer, and ignore what the user is still typing."""
-        self._withdrawn, self._answers = True, [None]
+        self._withdrawn = True
+        self._answers = [None]
         if self.is_running:
             self.call_later(self._leave)
 
@@ -152,7 +153,8 @@ class SecretScreen(Dialog[str | None]):
     def _submitted(self, event: Input.Submitted) -> None:
         event.stop()
         box = self.query_one(SecretInput)
-        secret, box.value = box.value, ""
+        secret = box.value
+        box.value = ""
         if self.is_active:
             self.dismiss(secret or None)
 

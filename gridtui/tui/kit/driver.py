@@ -86,7 +86,8 @@ class TerminalOutput:
         with self._changed:
             self._waiting.append(text)
             if self._thread is None:
-                self._ending, self._progress = False, time.monotonic()
+                self._ending = False
+                self._progress = time.monotonic()
                 self._thread = threading.Thread(target=self._run, name="terminal-output", daemon=True)
                 self._thread.start()
             self._changed.notify_all()
@@ -227,7 +228,8 @@ class TerminalDriver(LinuxDriver):
 
     def set_title(self, message: str) -> None:
         """Set the title until exit or suspension. The text is not sanitised."""
-        before, self._title = self._title, message
+        before = self._title
+        self._title = message
         if not self._suspended and not self.behind:
             self.write(f"{'' if before else _PUSH_TITLE}\x1b]2;{message}\x07")
 

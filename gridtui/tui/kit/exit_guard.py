@@ -32,7 +32,9 @@ class ExitGuard:
 
         `hung_up` runs on the event loop when the terminal disconnects; only the session leader and the foreground group get SIGHUP.
         """
-        self._exit_status, self._hung_up, self._abandon = status, hung_up, abandon
+        self._exit_status = status
+        self._hung_up = hung_up
+        self._abandon = abandon
         self._loop = asyncio.get_running_loop()
         self._wake, self._waker = os.pipe()
         os.set_blocking(self._waker, False)
@@ -65,7 +67,8 @@ class ExitGuard:
         """Start the timeout, or shorten it on a later request. A forced exit uses `status`. Safe in a signal handler."""
         now = time.monotonic()
         if self._status is None:
-            self._status, self._since = status, now
+            self._status = status
+            self._since = now
         elif now - self._since > POLL_INTERVAL:
             self._limit = min(self._limit, now - self._since + REPEAT_TIMEOUT)
         self._wake_thread()

@@ -60,7 +60,8 @@ class FieldInput(PrintableInput):
             self.select_all()
 
     async def list_completions(self) -> list[Completion]:
-        typed, field = self.value, self.field
+        typed = self.value
+        field = self.field
         completions = [Completion(choice, choice) for choice in field.choices]
         if field.complete is not None:
             completions += await asyncio.to_thread(field.complete, typed)
@@ -84,7 +85,9 @@ class FormScreen(Dialog[FormValues | None]):
         preview: Callable[[FormValues], Awaitable[Sequence[Span]]] | None = None,
     ) -> None:
         super().__init__()
-        self._title, self._submit, self._preview = title, submit, preview
+        self._title = title
+        self._submit = submit
+        self._preview = preview
         self._fields = fields
         self._submitting = False
 
@@ -214,7 +217,8 @@ class MenuScreen(Dialog[None]):
 
     def __init__(self, title: str, entries: Sequence[MenuEntry]) -> None:
         super().__init__()
-        self._title, self.entries = title, entries
+        self._title = title
+        self.entries = entries
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box") as box:

@@ -22,7 +22,8 @@ STAGED_BYTES = 2000
 _GRAPHICS = re.compile(r"(?: |\x1b\[\d*[bX]|[\u2500-\u259f\u2800-\u28ff])+")
 _UNKNOWN: Cell = ("", Pen(), False)
 _ERASE = "\x1b[K"
-_text, _irregular = itemgetter(0), itemgetter(2)
+_text = itemgetter(0)
+_irregular = itemgetter(2)
 
 
 class _CellRun(NamedTuple):
@@ -38,7 +39,8 @@ class _CellRun(NamedTuple):
 
 class FrameBuffer:
     def __init__(self, width: int, height: int) -> None:
-        self.width, self.height = width, height
+        self.width = width
+        self.height = height
         self._wanted = [[blank(Pen())] * width for _ in range(height)]
         self._shown: list[list[Cell]] = []
         self._frame = 0
@@ -57,7 +59,8 @@ class FrameBuffer:
 
     def put(self, x: int, y: int, cells: list[Cell], urgent: bool = False) -> bool:
         """Return whether anything changed."""
-        row, end = self._wanted[y], min(self.width, x + len(cells))
+        row = self._wanted[y]
+        end = min(self.width, x + len(cells))
         if row[x:end] == cells:
             return False
         # Half of a wide character becomes a space.
@@ -87,7 +90,8 @@ class FrameBuffer:
         runs: list[_CellRun] = []
         lines = self.urgent if self.urgent and budget < math.inf else self.pending
         for y in sorted(lines, key=lambda y: (self._painted[y], y)):
-            old, new = self._shown[y], self._wanted[y]
+            old = self._shown[y]
+            new = self._wanted[y]
             if old != new:
                 if budget <= 0:
                     break
@@ -126,8 +130,11 @@ class FrameBuffer:
         if not shift:
             return
         ends = [end for y, source in moves if source - y == shift for end in (y, source)]
-        top, bottom, lines = min(ends), max(ends) + 1, abs(shift)
-        before, gap = self._shown[top:bottom], [[_UNKNOWN] * self.width] * lines
+        top = min(ends)
+        bottom = max(ends) + 1
+        lines = abs(shift)
+        before = self._shown[top:bottom]
+        gap = [[_UNKNOWN] * self.width] * lines
         after = before[lines:] + gap if shift > 0 else gap + before[:-lines]
 
         def differences(rows: list[list[Cell]]) -> int:
@@ -194,7 +201,9 @@ def _update(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures
 
 def _changes(y: int, old: list[Cell], new: list[Cell], features: TerminalFeatures) -> list[_CellRun]:
     spans: list[tuple[Pen, int, int]] = []
-    pen, start, end = Pen(), 0, 0
+    pen = Pen()
+    start = 0
+    end = 0
     for x in compress(count(), map(ne, old, new)):
         own = new[x][1]
         if end and x - end < MOVE_BYTES:
@@ -205,10 +214,13 @@ def _changes(y: int, old: list[Cell], new: list[Cell], features: TerminalFeature
             joint = own if not pen.colour and blank(own)[1] == pen else pen
             usable = joint, blank(joint)[1]
             if own in usable and (x == end or all(cell[1] in usable and cell[0] <= "~" for cell in new[end:x])):
-                pen, end = joint, x + 1
+                pen = joint
+                end = x + 1
                 continue
         spans.append((pen, start, end))
-        pen, start, end = own, x, x + 1
+        pen = own
+        start = x
+        end = x + 1
     spans.append((pen, start, end))
     return [_encode(pen, y, start, "".join(map(_text, new[start:end])), features) for pen, start, end in spans[1:]]
 

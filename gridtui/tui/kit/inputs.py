@@ -56,7 +56,9 @@ class Candidates(Widget):
         self, owner: Widget, completions: Sequence[Completion], chosen: int | None = None, error: StyledText = ()
     ) -> None:
         self.owner = owner
-        self._completions, self._chosen, self._error = completions, chosen, error
+        self._completions = completions
+        self._chosen = chosen
+        self._error = error
         self._place()
         # The input may not have its final position yet.
         self.call_after_refresh(self._place)
@@ -65,7 +67,9 @@ class Candidates(Widget):
         """Hide the list, unless another input has taken it over."""
         if self.owner is owner:
             self.owner = None
-            self._completions, self._chosen, self._error = (), None, ()
+            self._completions = ()
+            self._chosen = None
+            self._error = ()
             self.display = False
 
     def _place(self) -> None:
@@ -88,7 +92,8 @@ class Candidates(Widget):
         return min(MAX_VISIBLE_COMPLETIONS, max(0, (self.screen.size.height - 2) // SCREEN_FRACTION))
 
     def render_line(self, y: int) -> Strip:
-        colours, cells = palette(self.app), self.size.width
+        colours = palette(self.app)
+        cells = self.size.width
         if self._error:
             if y == 0:
                 return strip(((" ", "text"), *self._error), colours, cells, "raised")
@@ -162,7 +167,9 @@ class CompletingInput(PrintableInput):
         """With `submits_when_left`, a click on a list acts like Enter. The input must then hide itself."""
         super().__init__(placeholder=placeholder, select_on_focus=False, id=id)
         self._submits_when_left = submits_when_left
-        self._complete, self._submit, self._cancel = complete, on_submit, on_cancel
+        self._complete = complete
+        self._submit = on_submit
+        self._cancel = on_cancel
         self._get_history = history
         self._completions: Sequence[Completion] = ()
         self._chosen: int | None = None
@@ -300,7 +307,8 @@ class CompletingInput(PrintableInput):
 
     def _recall(self, line: str) -> None:
         self._write(line)
-        self._completions, self._chosen = [], None
+        self._completions = []
+        self._chosen = None
         self._show()
 
     def action_submit_line(self) -> None:

@@ -76,17 +76,20 @@ def build_keymap(keys: Mapping[str, str], custom: Collection[object] = ()) -> di
             )
         parts = [part.strip() for part in (key.split(",") if key != "," else ["comma"])]
         checked[RENAMED.get(name, name)] = ",".join(_parse_key(part, where) for part in parts)
-    keymap, custom_keys = dict(checked), {_name_key(key) for key in custom if isinstance(key, str)}
+    keymap = dict(checked)
+    custom_keys = {_name_key(key) for key in custom if isinstance(key, str)}
     taken: dict[tuple[Scope, str], str] = {}
     for action in sorted(REGISTRY, key=lambda action: action.name not in checked):
-        name, screens = action.name, sorted(_active_screens(action))
+        name = action.name
+        screens = sorted(_active_screens(action))
         wanted = checked.get(name, action.key).split(",")
         if action.is_added and name not in checked:
             free = [key for key in wanted if not any(taken.get((scope, key)) in checked for scope in screens)]
             if action.added is Added.AFTER_CUSTOM:
                 free = [key for key in free if key not in custom_keys]
             if free != wanted:
-                keymap[name], wanted = ",".join(free) or _NO_KEY, free
+                keymap[name] = ",".join(free) or _NO_KEY
+                wanted = free
         for key, scope in product(wanted, screens):
             first = taken.setdefault((scope, key), name)
             if (

@@ -145,7 +145,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
 
         `at_once` repaints in a single frame, for changes that the user is waiting for.
         """
-        before, visible = self._cursor, self._in_view(self._cursor)
+        before = self._cursor
+        visible = self._in_view(self._cursor)
         if count != self._count:
             if not self._count:
                 self.post_message(self.Filled())
@@ -179,7 +180,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         """Record which line is now under the cursor."""
         key = self.line_key(self._cursor) if self._cursor < self._count else None
         if key != self._cursor_key:
-            before, self._cursor_key = self._cursor_key, key
+            before = self._cursor_key
+            self._cursor_key = key
             moved = automatic and before is not None and self.find(before) != self._cursor
             self._note_displaced(before if moved else None)
 
@@ -280,7 +282,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             if index <= 1:
                 self.scroll_to(y=0, animate=False)  # a group's header above the first node
             return
-        before, self._cursor = self._cursor, index
+        before = self._cursor
+        self._cursor = index
         self._track_cursor()
         self.repaint_line(before)
         self.repaint_line(index)
@@ -297,7 +300,8 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
         return max(0, index)
 
     def _show_cursor(self) -> None:
-        first, height = self.scroll_offset.y, self.size.height - self.HEADER_LINES
+        first = self.scroll_offset.y
+        height = self.size.height - self.HEADER_LINES
         if height <= 0:
             return
         # A header right above the cursor stays in view.

@@ -199,7 +199,10 @@ class OutputTail:
         """Incremented on every change."""
 
     def restart(self) -> None:
-        self._lines, self._partial, self._size, self.dropped = [], b"", 0, 0
+        self._lines = []
+        self._partial = b""
+        self._size = 0
+        self.dropped = 0
         self.changes += 1
 
     def set_note(self, note: str) -> None:

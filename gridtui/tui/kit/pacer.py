@@ -84,9 +84,11 @@ class FramePacer:
         if not self.measured:
             return 0 if urgent else self._last.time + min(RETRY, self._last.size / SILENT_RATE) - now
         round_trip = min(self._round_trips)
-        empty, size = self._replied - round_trip, 0
+        empty = self._replied - round_trip
+        size = 0
         for frame in self._unanswered:
-            empty, size = max(empty, frame.time) + frame.size / self.rate, size + frame.size
+            empty = max(empty, frame.time) + frame.size / self.rate
+            size = size + frame.size
             if now > empty + round_trip + OVERDUE or size > WINDOW * (1 + urgent):
                 return self._last.time + max(RETRY, self._last.size / min(self.rate, SILENT_RATE)) - now
         return empty - now + (-LEAD if urgent else min(RETRY, self._last.size / self.rate))

@@ -47,7 +47,9 @@ _PROBE = f"\x1b[m{move_to(0, 1)}─\x1b[2b\v{_QUERY}\x1b[2J"
 class TerminalPainter:
     def __init__(self, write: Callable[[str], None], blocked: Callable[[], bool], colours: ColorSystem) -> None:
         """`blocked` tells whether earlier output still waits to be written."""
-        self._write, self._blocked, self._colours = write, blocked, colours
+        self._write = write
+        self._blocked = blocked
+        self._colours = colours
         self._loop = asyncio.get_running_loop()
         self._buffer = FrameBuffer(0, 0)
         self._pacer = FramePacer()
@@ -75,7 +77,8 @@ class TerminalPainter:
 
     def stop(self, reading: Callable[[], bool]) -> None:
         """Stop painting, and block until the last reply was read. It would otherwise be typed into the next program."""
-        active, self._active = self._active, False
+        active = self._active
+        self._active = False
         end = self._probed + PROBE_TIMEOUT if self._asked is None else time.monotonic() + REPLY_TIMEOUT
         while active and reading() and time.monotonic() < end:
             if self._answered is not None and self._asked in (None, self._answered):
@@ -89,7 +92,8 @@ class TerminalPainter:
         self._paint_in(_POLL)
 
     def note_input(self) -> None:
-        self._last_input, self._expected = time.monotonic(), True
+        self._last_input = time.monotonic()
+        self._expected = True
 
     def note_reply(self, x: int, y: int) -> None:
         """Called in the input thread with a reported cursor position."""
@@ -115,7 +119,8 @@ class TerminalPainter:
             width, height = update.region.size
             parts = [(0, y, line) for y, line in enumerate(update.strips)]
         else:
-            width, height = max(chain(*update.chop_ends[:1]), default=0), len(update.chops)
+            width = max(chain(*update.chop_ends[:1]), default=0)
+            height = len(update.chops)
             parts = [
                 (x, y, [strip])
                 for y, left, right in update.spans
@@ -133,8 +138,10 @@ class TerminalPainter:
         if len(changed) > height / 2:
             if not self._expected:
                 self._large_changes.append(time.monotonic())
-            self._expected, self._streamed = False, changed
-        self._cursor, self._features.synchronise = cursor, synchronise
+            self._expected = False
+            self._streamed = changed
+        self._cursor = cursor
+        self._features.synchronise = synchronise
         self._paint()
 
     def _paint_in(self, seconds: float) -> None:
@@ -143,13 +150,16 @@ class TerminalPainter:
         self._timer = self._loop.call_later(seconds, self._paint)
 
     def _paint(self) -> None:
-        buffer, pacer = self._buffer, self._pacer
+        buffer = self._buffer
+        pacer = self._pacer
         while self._active and buffer.pending:
-            now, urgent = time.monotonic(), bool(buffer.urgent)
+            now = time.monotonic()
+            urgent = bool(buffer.urgent)
             streaming = now - self._large_changes[0] < STREAM_TIME
             budget = pacer.budget((STREAM_SLICE if streaming else URGENT_SLICE) if urgent else ROUTINE_SLICE)
             if streaming and not pacer.measured:
-                urgent, budget = False, SILENT_RATE * STREAM_SLICE
+                urgent = False
+                budget = SILENT_RATE * STREAM_SLICE
             if (delay := _POLL if self._blocked() else pacer.delay(urgent, now)) > 0:
                 self._paint_in(delay)
                 return

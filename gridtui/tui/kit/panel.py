@@ -40,7 +40,8 @@ class Panel(Widget):
     def show(self, make: Callable[[int], Sequence[StyledText]]) -> None:
         """Replace the text. An empty panel is hidden."""
         self._make = make
-        before, self._lines = self._lines, list(make(max(1, self._width - 1))) if self._width else list(make(40))
+        before = self._lines
+        self._lines = list(make(max(1, self._width - 1))) if self._width else list(make(40))
         self.display = bool(self._lines)
         if len(before) != len(self._lines):
             # Invalidate Textual's cached height, which is stale if an earlier layout has not been reported yet.

@@ -46,11 +46,15 @@ class Plot(Widget):
     def show(self, curves: Sequence[Curve], axis: TimeAxis, note: str = "") -> None:
         """`note` is shown if there are no values."""
         if (curves, axis, note) != (self._curves, self._axis, self._note):  # gaps are equal, being the same NaN object
-            self._curves, self._axis, self._note, self._key = curves, axis, note, None
+            self._curves = curves
+            self._axis = axis
+            self._note = note
+            self._key = None
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
-        colours, (width, height) = palette(self.app), self.size
+        colours = palette(self.app)
+        width, height = self.size
         if (key := (colours, self.chart, width, height)) != self._key and self._axis:
             self._key = key
             lines = self.chart.draw(self._curves, self._axis, width, height, self._note)

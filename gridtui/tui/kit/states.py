@@ -101,7 +101,8 @@ _RETURNING = DisplayState(StateKind.WARNING, "returning")
 
 def display_state(status: Status) -> DisplayState:
     """A verdict takes several samples to confirm. Until then, an unreachable node is shown as `failing`."""
-    reach, verdict = status.reach, status.verdict
+    reach = status.reach
+    verdict = status.verdict
     if reach.needs_login:
         return _NEEDS_LOGIN
     if reach.pending and verdict.layer is None:

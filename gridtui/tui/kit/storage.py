@@ -26,7 +26,8 @@ class DashboardStorage:
 
     def __init__(self, on_error: Callable[[GridtuiError], None] = lambda error: None, persistent: bool = True) -> None:
         """Unless `persistent`, changes stay in memory."""
-        self._on_error, self._persistent = on_error, persistent
+        self._on_error = on_error
+        self._persistent = persistent
         self._documents: dict[str, dict[str, Any]] = {}
         self._dirty: set[str] = set()
         self._reported: set[str] = set()
@@ -137,7 +138,8 @@ class InputHistory:
 
     def reset(self) -> None:
         """End browsing, so that `older` starts at the latest line again."""
-        self._at, self._draft = None, ""
+        self._at = None
+        self._draft = ""
 
     def older(self, typed: str) -> str | None:
         """The previous line that starts with the text typed before browsing, or None."""

@@ -39,7 +39,8 @@ class ForegroundProgram:
     def __init__(self, argv: Sequence[str], keys: int = 0, screen: int = 2) -> None:
         """`keys` and `screen` are the terminal's input and output descriptors."""
         self._argv = argv
-        self._keys, self._screen = keys, screen
+        self._keys = keys
+        self._screen = screen
         self._process: subprocess.Popen[bytes] | None = None
         self._modes: list[Any] | None = None
         self.orphaned = False
@@ -51,7 +52,8 @@ class ForegroundProgram:
         Cancellation terminates the program. Raises UsageError if it cannot start.
         """
         try:
-            before, own_group = termios.tcgetattr(self._keys), os.tcgetpgrp(self._keys)
+            before = termios.tcgetattr(self._keys)
+            own_group = os.tcgetpgrp(self._keys)
         except (OSError, termios.error):
             raise UsageError(f"cannot run {self._argv[0]}: not on the controlling terminal") from None
         status: int | None = -signal.SIGHUP

@@ -130,7 +130,8 @@ def age(value: float | None) -> str:
         return f"{left // 60}m"
     if left < 86400:
         return f"{left // 3600}h {left % 3600 // 60}m"
-    days, hours = left // 86400, left % 86400 // 3600
+    days = left // 86400
+    hours = left % 86400 // 3600
     return f"{days}d {hours}h" if days < 100 else f"{days}d"
 
 
@@ -199,12 +200,14 @@ def window(text: str, start: int, width: int) -> str:
 def wrap(text: str, cells: int) -> list[str]:
     """Wrap sanitised text to a width, preferably after spaces and commas."""
     lines: list[str] = []
-    line, space = "", cells
+    line = ""
+    space = cells
     for piece in re.findall(r"[^ ,]*[ ,]?", text):
         needed = width(piece)
         if needed > space and line:
             lines.append(line.rstrip())
-            line, space = "", cells
+            line = ""
+            space = cells
         while needed > cells:
             head = window(piece, 0, cells)
             lines.append(head)

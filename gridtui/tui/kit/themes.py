@@ -201,7 +201,8 @@ class Palette:
             bold = False
         else:
             variable, mix, bold = _ROLES[role]
-            over, share = variable, 0.0
+            over = variable
+            share = 0.0
         if self._ansi:
             # The 16 ANSI colours cannot be blended, so use dim and reverse.
             return Style(

@@ -133,7 +133,8 @@ class PaneSession:
         add = _chain(*_PANE_SETUP, ("new-session", "-d", "-s", self._name, "-x", "240", "-y", "120"))
         starts = []
         for at, (name, argv) in enumerate(commands.items()):  # one call each: tmux limits a command to 16 kB
-            title, channel = re.sub(r"[^\w.@:-]", "_", name), f"{self._name}-{at}"
+            title = re.sub(r"[^\w.@:-]", "_", name)
+            channel = f"{self._name}-{at}"
             wait = f"tmux wait-for {channel} || exit; unset TMUX; sleep {at // LOGINS_PER_SECOND}; "
             pane = (*add, "/bin/sh", "-c", wait + window_script(argv, title, variables))
             await _tmux(*_PANE_SERVER, *_chain(pane, ("set", "-p", *target, "@node", title), tile))

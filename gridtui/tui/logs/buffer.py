@@ -83,8 +83,10 @@ class LogBuffer:
 
     def flush(self) -> None:
         """Append the waiting rows. Only a backlog goes between older rows: new lines stay visible even if a node's clock is slow."""
-        fresh, self.waiting = self.waiting, []
-        self._size, self._waiting_size = self._size + self._waiting_size, 0
+        fresh = self.waiting
+        self.waiting = []
+        self._size = self._size + self._waiting_size
+        self._waiting_size = 0
         if backlog := sorted((row for row in fresh if row.line.backlog), key=_TIME):
             self.rows = list(heapq.merge(self.rows, backlog, key=_TIME))
             fresh = [row for row in fresh if not row.line.backlog]

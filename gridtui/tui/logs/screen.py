@@ -50,7 +50,8 @@ class LogsScreen(DetailPage):
 
     def __init__(self, nodes: Sequence[str], query: LogQuery) -> None:
         super().__init__()
-        self.names, self.log_query = list(nodes), query
+        self.names = list(nodes)
+        self.log_query = query
         self.buffer, self.lines = LogBuffer(), LogLines(lambda: self.context.clock())
         self._highlight = LogFilter()
         self._states: dict[tuple[str, str], LogNotice] = {}
@@ -113,7 +114,9 @@ class LogsScreen(DetailPage):
     def _start(self) -> None:
         if self.context.refuses("logs"):
             return
-        self._reading, self._states, self.lines.paused = True, {}, False
+        self._reading = True
+        self._states = {}
+        self.lines.paused = False
         self._node_set = plain(self.context.fleet.fold(self.names))
         self.buffer.clear()
         self.lines.set_nodes(self.names)
@@ -121,10 +124,8 @@ class LogsScreen(DetailPage):
         self.show_message("")
 
     async def _read(self) -> None:
-        fleet, query = (
-            self.context.fleet,
-            replace(self.log_query, follow=self.log_query.until is None, merge_backlog=False),
-        )
+        fleet = self.context.fleet
+        query = replace(self.log_query, follow=self.log_query.until is None, merge_backlog=False)
         if query.lines is None and query.since is None:
             query = replace(query, lines=min(BACKLOG_LINES, MAX_ROWS // len(self.names)))
         try:
@@ -208,7 +209,9 @@ class LogsScreen(DetailPage):
         return len(silent - down)
 
     def _summary(self, ready: int, connecting: int) -> list[StyledText]:
-        query, waiting, total = self.log_query, len(self.buffer.waiting), len(self.names)
+        query = self.log_query
+        waiting = len(self.buffer.waiting)
+        total = len(self.names)
         state = ("▸ following", "ok") if ready and query.until is None else ("", "text")
         if self.lines.paused:
             state = (f"‖ paused, {waiting:,}{'+' * self.buffer.is_full} new" if waiting else "‖ paused", "warning")
@@ -283,7 +286,9 @@ class LogsScreen(DetailPage):
         self.show_breadcrumbs()
 
     def action_next_match(self, step: int = 1) -> None:
-        rows, start, words = self.lines.rows, self.lines.row_index(self.lines.cursor), self._highlight.words
+        rows = self.lines.rows
+        start = self.lines.row_index(self.lines.cursor)
+        words = self._highlight.words
         for distance in range(1, len(rows) + 1):
             at = (start + step * distance) % len(rows)
             if any(word in rows[at].searched for word in words):
@@ -332,7 +337,8 @@ class LogsScreen(DetailPage):
 
     def action_log_source(self) -> None:
         async def submit(values: FormValues) -> None:
-            query, selection = sources.parse_fields(values, self.context.clock()), values["nodes"]
+            query = sources.parse_fields(values, self.context.clock())
+            selection = values["nodes"]
             names = self.names if selection in ("", self._node_set) else self.context.fleet.selector.select(selection)
             if not names:
                 raise UsageError(f"no node matches `{selection}`")

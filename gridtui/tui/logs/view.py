@@ -64,16 +64,21 @@ class LogLines(Lines):
 
     def set_rows(self, rows: Sequence[LogRow]) -> None:
         """Show other rows, or the same list after rows were appended. While paused, the cursor stays on its row."""
-        selected, cursor, offset = self.selected, self.cursor, self.cursor - self.scroll_offset.y
+        selected = self.selected
+        cursor = self.cursor
+        offset = self.cursor - self.scroll_offset.y
         self._fit_columns(rows[len(self._starts) - 1 :] if rows is self.rows else rows)
         shape = (self.wrapped, self._text_cells)
         if rebuilt := rows is not self.rows or shape != self._shape:
-            self.rows, self._shape, self._starts = rows, shape, [0]
+            self.rows = rows
+            self._shape = shape
+            self._starts = [0]
         starts = self._starts
         for row in rows[len(starts) - 1 :]:
             starts.append(starts[-1] + (-(-len(row.text) // self._step(row)) or 1 if self.wrapped else 1))
         if not self.paused or (rebuilt and selected not in rows):
-            cursor, offset = starts[-1], 0
+            cursor = starts[-1]
+            offset = 0
         elif rebuilt:
             cursor = starts[rows.index(selected)]
         with self.prevent(self.Moved):
@@ -102,7 +107,8 @@ class LogLines(Lines):
 
     def parts(self, index: int) -> StyledText:
         at = self.row_index(index)
-        row, piece = self.rows[at], index - self._starts[at]
+        row = self.rows[at]
+        piece = index - self._starts[at]
         line = row.line
         labels = (
             (self._format_time(line.time), "faint"),
@@ -121,13 +127,15 @@ class LogLines(Lines):
 
     def _format_time(self, when: float) -> str:
         """The time of day for today's lines, otherwise the date."""
-        text, width = format_time(when), self._columns[0]
+        text = format_time(when)
+        width = self._columns[0]
         if text[:10] == format_time(self._clock())[:10]:
             return text[11 : 11 + width]
         return time.strftime("%b %d %H:%M" if width > 8 else "%b %d", time.localtime(when))
 
     def _mark(self, row: LogRow, start: int, length: int) -> list[Span]:
-        text, priority = row.text[start : start + length], row.line.priority
+        text = row.text[start : start + length]
+        priority = row.line.priority
         roles = [_PRIORITY_ROLES.get(6 if priority is None else priority, "text")] * len(text)
         for pattern, role in self._marks:
             margin = len(pattern.pattern)  # a match may cross the edge

@@ -53,10 +53,13 @@ class SpaceScreen(TablePage[SpaceRow]):
     def __init__(self, node: str, path: str = "", by_files: bool = False) -> None:
         """Without a `path`, it shows the fullest file system."""
         super().__init__(COLUMNS, lambda row: row.directory or row.name)
-        self.node, self._path, self._by_files = node, path, by_files
+        self.node = node
+        self._path = path
+        self._by_files = by_files
         self._reports: list[SpaceReport] = []
         """The scans, the latest last. A directory that was too small to be described gets its own."""
-        self._view, self._sudo = VIEWS[0], False
+        self._view = VIEWS[0]
+        self._sudo = False
 
     @property
     def selected_nodes(self) -> Sequence[str]:

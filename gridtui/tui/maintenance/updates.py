@@ -43,7 +43,8 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
     breadcrumb = "updates"
 
     def __init__(self, nodes: Sequence[str], rollout: Rollout, by_package: bool = False) -> None:
-        self._rollout, self._by_package = rollout, by_package
+        self._rollout = rollout
+        self._by_package = by_package
         super().__init__(nodes, self._list_columns(), lambda row: row.package if row.package.name else row.nodes)
 
     def _list_columns(self) -> list[TableColumn[UpdateRow]]:

@@ -73,7 +73,8 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
 
     def build_rows(self, replies: Mapping[str, NodeAccounts], problems: Mapping[str, str]) -> list[AccountRow]:
         groups = group_accounts(replies[node] for node in self.nodes if node in replies)
-        differing, fold = find_differing_uids(account for account, _ in groups), self.context.fleet.fold
+        differing = find_differing_uids(account for account, _ in groups)
+        fold = self.context.fleet.fold
         return [AccountRow(account, nodes, fold(nodes), account.name in differing) for account, nodes in groups]
 
     def list_notes(self) -> Mapping[str, str]:

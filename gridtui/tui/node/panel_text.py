@@ -46,7 +46,10 @@ class LazyRows(Sequence[PanelRow]):
         search_text: Callable[[Any], str],
         key: Callable[[Any], str],
     ) -> None:
-        self._items, self._parts, self._search_text, self._key = items, make, search_text, key
+        self._items = items
+        self._parts = make
+        self._search_text = search_text
+        self._key = key
 
     def __len__(self) -> int:
         return len(self._items)

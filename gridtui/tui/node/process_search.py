@@ -76,7 +76,8 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         return await asyncio.to_thread(self._limit, node, await self.context.fleet.queries.top(node, MAX_PROCESSES))
 
     def _limit(self, node: str, matches: Sequence[Process]) -> ProcessReply:
-        quota, words = max(1, MAX_ROWS // len(self.nodes)), search_words(self.filter)
+        quota = max(1, MAX_ROWS // len(self.nodes))
+        words = search_words(self.filter)
         rows = [NodeProcess(node, process) for process in processes.sort_processes(matches, *self._order)]
         if len(rows) <= quota:
             return ProcessReply(rows, True)

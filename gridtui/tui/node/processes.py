@@ -175,7 +175,8 @@ class SignalScreen(Dialog[str | None]):
 
     def __init__(self, title: str, description: str) -> None:
         super().__init__()
-        self._title, self._description = title, description
+        self._title = title
+        self._description = description
 
     def compose(self) -> ComposeResult:
         with Vertical(id="box"):

@@ -38,7 +38,8 @@ class NodeQuery:
 
     def __init__(self, on_change: Callable[[], None], clock: Callable[[], float] | None = None) -> None:
         """With a `clock`, results are dated, and a failure keeps the last value."""
-        self._on_change, self._clock = on_change, clock
+        self._on_change = on_change
+        self._clock = clock
         self.result: QueryResult | None = None
         self.rested_at = 0.0
         """The earliest monotonic time for an automatic repeat."""
@@ -53,13 +54,15 @@ class NodeQuery:
     def reset(self) -> None:
         """Discard the result, including one that is still on its way."""
         self._generation += 1
-        self.result, self._in_progress = None, False
+        self.result = None
+        self._in_progress = False
 
     async def run(self, query: Callable[[], Awaitable[Any]], if_empty: str = "") -> None:
         """Run the query unless it is in progress. An error becomes the result's message, as does `if_empty` for an empty value."""
         if self._in_progress:
             return
-        generation, started = self._generation, time.monotonic()
+        generation = self._generation
+        started = time.monotonic()
         self._in_progress = True
         if self.result is None:
             self.result = LOADING

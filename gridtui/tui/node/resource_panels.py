@@ -213,7 +213,8 @@ def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
     fullest = sorted(value, key=lambda filesystem: -filesystem.percent)
     longest = max((text.width(filesystem.mount) for filesystem in fullest[:MAX_LINES]), default=8)
     label = max(8, min(20 if width < 80 else 40, longest + 1, width // 3))
-    rows, reasons = [], data.status.verdict.reasons
+    rows = []
+    reasons = data.status.verdict.reasons
     roles = {
         reason.object: STATE_ROLES[reason.state] for reason in reasons if reason.rule == "disk" and not reason.soft
     }

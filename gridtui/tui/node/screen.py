@@ -65,7 +65,8 @@ class NodeScreen(Page):
         self._journal = NodeQuery(self._query_changed)
         self._unit = ""
         self._order = ("cpu", False)
-        self._tree, self._shift = False, 0
+        self._tree = False
+        self._shift = 0
         self._expanded: list[str] = []
         """The stack of expanded panels; the last one is visible."""
         self._events: tuple[Event, ...] = ()
@@ -130,7 +131,8 @@ class NodeScreen(Page):
     # ---- display ----
 
     def update_view(self, changed: bool) -> None:
-        context, node = self.context, self.node
+        context = self.context
+        node = self.node
         status = context.feed.fresh_status(node)
         if changed:
             log = context.fleet.live.log()
@@ -153,14 +155,16 @@ class NodeScreen(Page):
         timeline = self.plots.timeline.nodes.get(self.node)
         if timeline is None or not self.plots.bar.display:
             return
-        axis, note = self.plots.build_axis([self.node]), self.plots.note
+        axis = self.plots.build_axis([self.node])
+        note = self.plots.note
         if self._expanded:
             curves = plots.build_mount_curves(timeline, self.query_one(ExpandedPanel).lines.key)
             self.query_one("#expanded-plot", Plot).show(curves, axis, note)
             return
         status = self.context.feed.status(self.node)
         for name in plots.CHARTS:
-            plot, curves = self.query_one(f"#plot-{name}", Plot), plots.build_curves(timeline, name)
+            plot = self.query_one(f"#plot-{name}", Plot)
+            curves = plots.build_curves(timeline, name)
             plot.display = plots.is_shown(name, curves, status)
             plot.show(curves, axis, note)
 
@@ -199,7 +203,10 @@ class NodeScreen(Page):
     def _summarise(self, status: Status) -> None:
         context = self.context
         now = context.clock()
-        style, verdict, sample, facts = display_state(status), status.verdict, status.sample, status.facts
+        style = display_state(status)
+        verdict = status.verdict
+        sample = status.sample
+        facts = status.facts
         first: list[StyledText] = [
             ((f"{style.glyph} ", style.role), (text.plain(self.node), "strong")),
             ((text.plain(status.node.public("address")), "dim"),),
@@ -272,7 +279,8 @@ class NodeScreen(Page):
 
     def _leave(self) -> None:
         """Collapse the top panel and add it to the forward history."""
-        expanded, unit = tuple(self._expanded), self._unit
+        expanded = tuple(self._expanded)
+        unit = self._unit
         self.context.navigator.forward.push(ForwardStep(self.subview, lambda: self._restore(expanded, unit)))
         self._collapse()
 
@@ -333,7 +341,8 @@ class NodeScreen(Page):
     def _refresh_processes(self) -> None:
         if not self.is_current:
             return
-        feed, pause = self.context.feed, 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
+        feed = self.context.feed
+        pause = 0.0 if "processes" in self._expanded else OVERVIEW_PAUSE
         if self._processes.active:
             is_due = time.monotonic() >= self._processes.rested_at + pause
         else:  # with Prometheus, nobody has asked for a login

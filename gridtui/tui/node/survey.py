@@ -151,7 +151,8 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         return "" if reach.up else "still connecting" if reach.pending else "unreachable"
 
     def _poll(self) -> None:
-        now, due = time.monotonic(), []
+        now = time.monotonic()
+        due = []
         for node in self.nodes:
             if obstacle := self._find_obstacle(node):
                 self._set_problem(node, obstacle)

@@ -219,7 +219,8 @@ def format_users(status: Status, cells: int) -> list[StyledText]:
 
 def users_rows(data: PanelData, width: int) -> list[PanelRow]:
     """Who or what uses the node. Samples add where terminal logins come from, and how long they have been idle."""
-    logins, result = probe_value(data.status, "users"), data.uses
+    logins = probe_value(data.status, "users")
+    result = data.uses
     listed = {login.user for login in logins}
     uses = [use for use in (result and result.value) or () if use.kind != "terminal" or use.user not in listed]
     lines = format_users(data.status, width) if logins or all(use.kind == "unseen" for use in uses) else []

@@ -213,7 +213,10 @@ class ExpandedPanel(Vertical):
         return bool(self._words)
 
     def open(self, spec: PanelSpec, data: PanelData) -> None:
-        self.spec, self._words, self._cache_key, self._fresh = spec, (), None, True
+        self.spec = spec
+        self._words = ()
+        self._cache_key = None
+        self._fresh = True
         self.query_one(Input).display = False
         self.set_class(spec.name == "filesystems", "-plotted")
         self.lines.rows = ()
@@ -223,7 +226,8 @@ class ExpandedPanel(Vertical):
 
     def set_data(self, data: PanelData) -> None:
         self._data = data
-        spec, width = self.spec, self.lines.size.width - 3
+        spec = self.spec
+        width = self.lines.size.width - 3
         if spec is None or width <= 0:
             return
         cache_key = spec.cache_key(data), data.status.node.name, width, self._words
@@ -260,7 +264,8 @@ class ExpandedPanel(Vertical):
 
     @on(Lines.Moved)
     def _show_command(self) -> None:
-        line, width = self.query_one("#expanded-detail", TextLine), max(8, self.size.width - 2)
+        line = self.query_one("#expanded-detail", TextLine)
+        width = max(8, self.size.width - 2)
         line.set_class(self.process is not None, "-shown")
         if process := self.process:
             command = text.plain(process.command) or "no command line"

@@ -59,7 +59,8 @@ class PostureScreen(TablePage[Finding]):
             self.action_recheck()
 
     def applies(self, action: str) -> bool:
-        nodes, finding = self.context.fleet.nodes, self.table.selected
+        nodes = self.context.fleet.nodes
+        finding = self.table.selected
         if action == "fix":
             return self.node in nodes and finding is not None and bool(finding.playbook)
         if action == "recheck":
@@ -86,7 +87,9 @@ class PostureScreen(TablePage[Finding]):
         return [((text.plain(self.node), "title"),), *chunks]
 
     def show(self) -> None:
-        report, now, findings = self._report, self.context.clock(), self.table
+        report = self._report
+        now = self.context.clock()
+        findings = self.table
         posture = report.posture
         self.fill(posture.findings if posture else (), "no findings" if posture else "not checked yet")
         findings.styles.max_height = max(1, findings.count) + findings.HEADER_LINES

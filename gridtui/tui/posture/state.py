@@ -19,7 +19,8 @@ class PostureCache:
     """The newest report of each node, stored or requested here."""
 
     def __init__(self, app: BaseApp, feed: StatusFeed) -> None:
-        self._app, self._feed = app, feed
+        self._app = app
+        self._feed = feed
         self._reports: dict[str, PostureReport] = {}
         self._stale: set[str] = set()
         self._checking = False
@@ -49,9 +50,11 @@ class PostureCache:
 
     def reload_nodes(self) -> None:
         """Forget the reports of nodes that left the inventory or now name another machine."""
-        before, self._nodes = self._nodes, self._feed.fleet.nodes
+        before = self._nodes
+        self._nodes = self._feed.fleet.nodes
         for name in list(self._reports):
-            old, new = before.get(name), self._nodes.get(name)
+            old = before.get(name)
+            new = self._nodes.get(name)
             if old is None or new is None or (old.address, old.port) != (new.address, new.port):
                 del self._reports[name]
 

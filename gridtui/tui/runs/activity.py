@@ -46,7 +46,10 @@ OK_STATUSES = frozenset(
     | {"confirmed", "unchanged", "opened"}
 )
 """Statuses that need no retry."""
-_TIME_WIDTH, _KIND_WIDTH, _COUNT_WIDTH, _DURATION_WIDTH = 9, 9, 10, 7
+_TIME_WIDTH = 9
+_KIND_WIDTH = 9
+_COUNT_WIDTH = 10
+_DURATION_WIDTH = 7
 MAX_STORED = 200
 MAX_FILE_BYTES = 1 << 20
 """With pushes to thousands of nodes, this limit is reached before `MAX_STORED`."""
@@ -299,7 +302,8 @@ def store_entries(entries: Sequence[Activity]) -> None:
 
 
 def _document(entries: Iterable[Activity]) -> str:
-    items, space = list[str](), MAX_FILE_BYTES
+    items = list[str]()
+    space = MAX_FILE_BYTES
     for entry in reversed(list(entries)[-MAX_STORED:]):
         item = json.dumps(_to_json(entry), ensure_ascii=False, separators=(",", ":"))
         space -= len(item.encode())
@@ -324,11 +328,14 @@ def _to_json(entry: Activity) -> dict[str, Any]:
 
 def _from_json(item: Any) -> Activity | None:
     try:
-        kind, started, seconds = ActivityKind(item["kind"]), float(item["began"]), item["seconds"]
+        kind = ActivityKind(item["kind"])
+        started = float(item["began"])
+        seconds = item["seconds"]
         names = _names(item["names"])
         seconds = None if seconds is None else float(seconds)
         ended = tuple((clean(str(status), 40), int(count)) for status, count in item["ended"])
-        what, note = clean(str(item["what"]), MAX_TEXT_LENGTH), clean(str(item["note"]), MAX_TEXT_LENGTH)
+        what = clean(str(item["what"]), MAX_TEXT_LENGTH)
+        note = clean(str(item["note"]), MAX_TEXT_LENGTH)
         failed = _names(item["failed"])
     except (KeyError, TypeError, ValueError, OverflowError):
         return None

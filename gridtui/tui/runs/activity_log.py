@@ -59,7 +59,9 @@ class ActivityLog:
     """One per dashboard."""
 
     def __init__(self, feed: StatusFeed, shells: Shells, storage: DashboardStorage) -> None:
-        self._feed, self._shells, self._storage = feed, shells, storage
+        self._feed = feed
+        self._shells = shells
+        self._storage = storage
         self._operations: list[Operation] = []
         self._changes: list[Activity] = []
         self._logged: Sequence[joblog.LoggedRun] = ()
@@ -114,11 +116,14 @@ class ActivityLog:
         """
         names = tuple(names)
         if isinstance(error, str):
-            failed, note, status = names if error else (), error, "refused" if error else "done"
+            failed = names if error else ()
+            note = error
+            status = "refused" if error else "done"
             counts = count_statuses([status] * max(1, len(names)))
         else:
             names = tuple(dict.fromkeys((*names, *error)))
-            failed, note = tuple(error), "; ".join(list(dict.fromkeys(error.values()))[:3])
+            failed = tuple(error)
+            note = "; ".join(list(dict.fromkeys(error.values()))[:3])
             counts = count_statuses("failed" if name in error else "done" for name in names)
         entry = Activity(object(), kind, description, self._feed.now(), names, len(names))
         self._changes.append(replace(entry, status_counts=counts, failed=failed, note=note))
@@ -135,7 +140,8 @@ class ActivityLog:
 
     async def _save(self) -> None:
         while self._unsaved:
-            entries, self._unsaved = self._unsaved, []
+            entries = self._unsaved
+            self._unsaved = []
             try:
                 await asyncio.to_thread(activity.store_entries, entries)
             except GridtuiError as error:
@@ -147,12 +153,14 @@ class ActivityLog:
         """Read the other sources if a poll is due, and return whether they changed. Files are read in a thread."""
         if self._reading or time.monotonic() < self._next:
             return False
-        self._reading, self.error = True, ""
+        self._reading = True
+        self.error = ""
         started = time.monotonic()
         try:
             changed = await self._read()
         except GridtuiError as error:
-            self.error, changed = str(error), True
+            self.error = str(error)
+            changed = True
         finally:
             self._reading = False
             now = time.monotonic()
@@ -172,7 +180,8 @@ class ActivityLog:
         return changed
 
     def _read_files(self) -> tuple[Sequence[joblog.LoggedRun], Sequence[tuple[Path, Activity]], Sequence[Activity]]:
-        logged, runs = joblog.read_all(), self._feed.source.queries.playbook_runs()
+        logged = joblog.read_all()
+        runs = self._feed.source.queries.playbook_runs()
         old = [
             *((logged_run.path, _log_entry(logged_run)) for logged_run in logged),
             *((run.folder, stored_run_entry(run)) for run in runs),
@@ -299,7 +308,8 @@ def operation_from_log(logged: joblog.LoggedRun) -> ExecOperation:
     for outcome in logged.outcomes:
         operation.results.add(outcome)
     operation.duration = _longest(logged)
-    operation.output_missing, operation.log = True, logged.path
+    operation.output_missing = True
+    operation.log = logged.path
     return operation
 
 

@@ -47,7 +47,8 @@ class ActivityLines(NodeLines):
         self.placeholder = (("no activity yet", "dim"),)
 
     def set_entries(self, entries: Sequence[Activity], now: float) -> None:
-        self._entries, self._now = entries, now
+        self._entries = entries
+        self._now = now
         self.reload_lines(len(entries))
 
     def line_key(self, index: int) -> Hashable:
@@ -113,7 +114,8 @@ class ActivityScreen(NodeListPage):
             self.show()
 
     def show(self) -> None:
-        context, now = self.context, self.context.clock()
+        context = self.context
+        now = self.context.clock()
         entries = context.activity.entries()
         self._entries = activity.select_entries(entries, TABS[self._tab])
         self._lines.set_entries(self._entries, now)
@@ -149,7 +151,8 @@ class ActivityScreen(NodeListPage):
         recent = entry.running and now < self._details_valid_until
         if cached is not None and (cached[0] == entry or (recent and cached[0].id == entry.id)):
             return cached[2]
-        activity_log, fold = self.context.activity, self.context.fleet.fold
+        activity_log = self.context.activity
+        fold = self.context.fleet.fold
         lines = activity.format_details(entry, fold, activity_log.nodes_by_status(entry), width)
         self._details_cache = entry, width, lines
         self._details_valid_until = now + DETAILS_BACKOFF * (time.perf_counter() - now)
@@ -264,7 +267,9 @@ class ActivityScreen(NodeListPage):
 
     def _repeat(self, entry: Activity, names: Collection[str]) -> None:
         """Repeat an entry on its own screen, which asks for confirmation."""
-        known, source, context = self._known(sorted(names, key=list(entry.names).index)), entry.source, self.context
+        known = self._known(sorted(names, key=list(entry.names).index))
+        source = entry.source
+        context = self.context
         if isinstance(source, ExecOperation) and isinstance(source.task, CustomTask) and source.task.local:
             self._exec(source.task, list(names))
         elif not known:

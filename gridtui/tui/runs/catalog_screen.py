@@ -228,7 +228,8 @@ class PlaybooksScreen(DetailPage):
     def show(self) -> None:
         self._list.set_playbooks(self._playbooks, self._marked)
         if self._wanted and self._playbooks:
-            wanted, self._wanted = self._wanted, ""
+            wanted = self._wanted
+            self._wanted = ""
             self._list.move_cursor(
                 next((at for at, playbook in enumerate(self._playbooks) if playbook.name == wanted), self._list.cursor)
             )
@@ -238,7 +239,8 @@ class PlaybooksScreen(DetailPage):
             "Playbooks", [((f"{len(self._playbooks)} available", "dim"),)]
         )
         self.query_one("#chosen", TitledPane).set_title(", ".join(playbook.name for playbook in chosen))
-        about, options = self.query_one("#about", Panel), self.query_one("#how", Panel)
+        about = self.query_one("#about", Panel)
+        options = self.query_one("#how", Panel)
         about.show(lambda width: [line for playbook in chosen for line in describe_playbook(playbook, width)])
         key = self.context.key
         plan = replace(self._plan, playbooks=chosen)

@@ -133,7 +133,8 @@ class ExecScreen(RunScreen):
         self.set_focus(prompt)
 
     def reset_options(self) -> None:
-        self._sudo, self._timeout = False, None
+        self._sudo = False
+        self._timeout = None
 
     def options(self) -> list[str]:
         return ["as root"] * self._sudo + ([f"timeout {text.age(self._timeout)}"] if self._timeout else [])
@@ -216,8 +217,10 @@ class ExecScreen(RunScreen):
         if self.operation is None:
             self._show_suggestions()
             return
-        groups, results = self._groups, self._results
-        group, common = groups.group, results.most_common()
+        groups = self._groups
+        results = self._results
+        group = groups.group
+        common = results.most_common()
         key = groups.key
         if group is None:
             replaced = self._shown != (RUNNING_KEY,)
@@ -313,7 +316,8 @@ class ExecScreen(RunScreen):
     ) -> None:
         """Run a task. A `retry` keeps the results of the other nodes, and `ask` forces or skips the confirmation."""
         self._keeps_prompt = at_prompt
-        stop, local = Stop(), _is_local(task)
+        stop = Stop()
+        local = _is_local(task)
         names = tuple(names if local else self._known(names))
         title = "Run this command again?" if retry or ask else "Run this command?"
         if retry and isinstance(task, CustomTask) and task.confirm:
@@ -324,7 +328,8 @@ class ExecScreen(RunScreen):
     async def _execute(self, task: Task, names: Sequence[str], stop: Stop, again: bool) -> None:
         if not isinstance(task, CustomTask):
             self.query_one(Prompt).remember(task.command)
-        started, now = time.time(), self.context.clock()
+        started = time.time()
+        now = self.context.clock()
         operation = self.operation
         if again and isinstance(operation, ExecOperation) and not operation.output_missing:
             operation.restart(names, now)
@@ -430,7 +435,9 @@ class ExecScreen(RunScreen):
 
     def _find_in_groups(self, step: int) -> tuple[GroupKey, int] | None:
         """The first match in the following or preceding groups. The current group is searched last."""
-        groups, key, common = self._results.groups(), self._groups.key, self._results.most_common()
+        groups = self._results.groups()
+        key = self._groups.key
+        common = self._results.most_common()
         at = next((index for index, group in enumerate(groups) if group.key == key), -1 if step > 0 else 0)
         for distance in range(1, len(groups) + 1):
             group = groups[(at + step * distance) % len(groups)]

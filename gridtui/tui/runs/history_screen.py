@@ -63,7 +63,8 @@ class RunsScreen(TablePage[Activity]):
         return [((plural(len(self.rows), "stored run"), "title"),)]
 
     def show(self) -> None:
-        context, entry = self.context, self.table.selected
+        context = self.context
+        entry = self.table.selected
         self.table.update_lines()
         self.query_one("#about").visible = entry is not None
         if entry is not None:

@@ -85,7 +85,8 @@ class Operation:
             and cached.started == self.started
         ):
             return cached
-        names, ended = tuple(self.all_nodes()), self.statuses()
+        names = tuple(self.all_nodes())
+        ended = self.statuses()
         self._entry = Activity(
             id(self),
             self.kind,
@@ -162,7 +163,9 @@ class ExecOperation(Operation):
 
     def restart(self, names: Sequence[str], now: float) -> None:
         """Start again on some nodes. The others keep their results."""
-        self.names, self.started, self.duration = tuple(names), now, None
+        self.names = tuple(names)
+        self.started = now
+        self.duration = None
 
     def describe(self) -> str:
         return f"{'sudo ' if self.task.sudo else ''}{self.task.command}"
@@ -179,7 +182,8 @@ class PushOperation(Operation):
 
     def __init__(self, plan: TransferPlan, peers: bool, names: Sequence[str], started: float) -> None:
         super().__init__(names, started)
-        self.plan, self.peers = plan, peers
+        self.plan = plan
+        self.peers = peers
         self.progress: dict[str, TransferProgress] = {}
         self.done: dict[str, TransferResult] = {}
 
@@ -228,8 +232,10 @@ class PlaybookOperation(Operation):
         guarded: bool = False,
     ) -> None:
         super().__init__(names, started)
-        self.plan, self.state = plan, run_state
-        self.stored, self.guarded = stored, guarded
+        self.plan = plan
+        self.state = run_state
+        self.stored = stored
+        self.guarded = guarded
 
     @property
     def folder(self) -> Path | None:

@@ -45,7 +45,8 @@ class PathPrompt(Prompt):
         self, placeholder: str, list_names: Callable[[str], Awaitable[Sequence[str]]], *, several: bool = False, id: str
     ) -> None:
         super().__init__(placeholder, id=id)
-        self._list_names, self._several = list_names, several
+        self._list_names = list_names
+        self._several = several
         self._directory: str | None = None
         self._names: Sequence[str] = ()
         self._listed = asyncio.Event()
@@ -73,7 +74,9 @@ class PathPrompt(Prompt):
         if not self.is_mounted or self.screen.focused is not self:
             return
         if (directory := self._split()[1]) != self._directory:
-            self._directory, self._names, self.problem = directory, (), "reading…"
+            self._directory = directory
+            self._names = ()
+            self.problem = "reading…"
             self._listed.clear()
             self.run_worker(self._list, group="paths", exclusive=True)  # type: ignore[arg-type]
         self.post_message(self.Listed())

@@ -51,7 +51,9 @@ class TaskGrid(SingleNodeLines):
         """Show this run's nodes in this order."""
         cursor = None if run_state is self._run_state else 0
         if run_state is not self._run_state:
-            self._run_state, self._chosen, self._leftmost = run_state, None, 0
+            self._run_state = run_state
+            self._chosen = None
+            self._leftmost = 0
         if names != self._names:
             self._names = tuple(names)
             self._longest = max(map(width, names), default=8)

@@ -32,7 +32,10 @@ from .run_screen import RunScreen
 
 REBUILD_BACKOFF = 20
 """Wait this many times a page's build time before rebuilding it: 10,000 different diffs take longer than a tick."""
-LOG, FAILURES, CHANGES, NODE = "log", "failures", "changes", "node"
+LOG = "log"
+FAILURES = "failures"
+CHANGES = "changes"
+NODE = "node"
 
 _MAX_LOSSES = 6
 
@@ -96,7 +99,9 @@ class PlaybookScreen(RunScreen):
 
     def show_operation(self, operation: Operation) -> None:
         super().show_operation(operation)
-        self.result_seen, self._user_chose_view, self._dry_run_of = True, False, None
+        self.result_seen = True
+        self._user_chose_view = False
+        self._dry_run_of = None
         run_state = self.run_state
         self._set_view(FAILURES if run_state.failed() else CHANGES if run_state.changed() else LOG)
 
@@ -185,10 +190,12 @@ class PlaybookScreen(RunScreen):
         self.set_focus(self._grid)
 
     def applies(self, action: str) -> bool:
-        operation, run_state = self._playbook_operation, self.run_state
+        operation = self._playbook_operation
+        run_state = self.run_state
         if operation is None:
             return action in ("background", "runs") or "playbook" not in BY_NAME[action].scopes
-        plan, repeatable = operation.plan, not self.running and not operation.stored
+        plan = operation.plan
+        repeatable = not self.running and not operation.stored
         match action:
             case "inspect":
                 return self.focused is self._grid
@@ -209,7 +216,8 @@ class PlaybookScreen(RunScreen):
         return super().applies(action)
 
     def show(self) -> None:
-        run_state, grid = self.run_state, self._grid
+        run_state = self.run_state
+        grid = self._grid
         failed = run_state.failed()
         bad = set(failed)
         names = [*failed, *(name for name in run_state.names if name not in bad)] if failed else run_state.names
@@ -246,7 +254,9 @@ class PlaybookScreen(RunScreen):
 
     def _update_pane(self) -> None:
         """Rebuild the lower pane if its content has changed. Throttled during a run."""
-        run_state, pane, now = self.run_state, self._pane, time.monotonic()
+        run_state = self.run_state
+        pane = self._pane
+        now = time.monotonic()
         self._head()
         state = run_state.log_count if self._view == LOG else run_state.version + len(run_state.outcomes)
         if self._view == NODE:
@@ -294,7 +304,8 @@ class PlaybookScreen(RunScreen):
         self.query_one("#lower", TitledPane).set_title(title, chunks)
 
     def _set_view(self, view: str, name: str = "") -> None:
-        self._view, self._inspected = view, name
+        self._view = view
+        self._inspected = name
 
     @on(Lines.Moved)
     def _moved(self) -> None:
@@ -398,13 +409,15 @@ class PlaybookScreen(RunScreen):
 
     def action_roll_back(self) -> None:
         """Use the nodes' guards if the run had them, otherwise the playbook's undo tasks."""
-        plan, result = self.plan, self.run_state.result
+        plan = self.plan
+        result = self.run_state.result
         if plan is None or result is None or self.running or plan.check:
             self.set_message("nothing to roll back", "text")
         elif any(playbook.cuts for playbook in plan.playbooks) or (
             self._playbook_operation is not None and self._playbook_operation.guarded
         ):
-            stop, names = Stop(), tuple(self._known(self.run_state.names))
+            stop = Stop()
+            names = tuple(self._known(self.run_state.names))
             lines = [(playbook_text.plan_title(plan), "strong"), ("The nodes restore their previous state.", "text")]
             self.request_run(
                 "Roll back this run?", names, lines, stop, lambda: self._roll_back(result.run, names), ask=True
@@ -416,7 +429,8 @@ class PlaybookScreen(RunScreen):
         self.show()
 
     async def _roll_back(self, run: str, names: tuple[str, ...]) -> None:
-        context, run_state = self.context, self.run_state
+        context = self.context
+        run_state = self.run_state
         if self.operation is not None:
             self.operation.duration = None  # running again
         self._set_view(LOG)

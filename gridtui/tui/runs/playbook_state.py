@@ -205,7 +205,8 @@ class PlaybookRunState:
             self._add_to_group(self.failures, (column, result.state, ""), result, column, "")
 
     def _store_output(self, result: TaskResult, column: int) -> None:
-        text, diff = self._intern(result.text), self._intern(result.diff)
+        text = self._intern(result.text)
+        diff = self._intern(result.diff)
         self._results.setdefault(result.node, {})[column] = text, diff
         if result.state in _FATAL_STATES or result.state is TaskState.IGNORED:
             self._add_to_group(self.failures, (column, result.state, text), result, column, text)

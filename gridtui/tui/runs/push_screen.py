@@ -124,7 +124,9 @@ class PushScreen(RunScreen):
         return not (action == "edit_paths" and self.running) and super().applies(action)
 
     def show(self) -> None:
-        pushed, done, table = self._pushed, self._done, self._table
+        pushed = self._pushed
+        done = self._done
+        table = self._table
         names = self.operation_nodes() if pushed is not None else ()
         if not self.running:
             # Failures first, then changes; the sort is stable.
@@ -151,7 +153,9 @@ class PushScreen(RunScreen):
 
     def _show_lower(self) -> None:
         """Show the matching paths while the user types, otherwise the changes of a dry run on the selected node."""
-        pane, table, prompt = self.query_one("#lower", TitledPane), self._table, self.focused
+        pane = self.query_one("#lower", TitledPane)
+        table = self._table
+        prompt = self.focused
         lines = self.query_one(OutputLines)
         lines.can_focus, table.can_focus = table.dry, bool(self._pushed or self.running)
         pane.display = split = table.dry or self._pushed is None or isinstance(prompt, PathPrompt)
@@ -163,7 +167,8 @@ class PushScreen(RunScreen):
         if isinstance(prompt, PathPrompt):
             where = THIS_MACHINE if prompt.id == "sources" else self._sample_node() or "the nodes"
             pane.set_title(f"Paths on {where}", [(("Tab completes", "dim"),)])
-            matches, self._shown = prompt.matches(), prompt
+            matches = prompt.matches()
+            self._shown = prompt
             lines.set_output(OutputText([("text", matches) if matches else ("dim", [prompt.problem])]), True)
         elif (done := self._done.get(table.node or "")) is not self._shown:
             self._shown = done
@@ -213,7 +218,8 @@ class PushScreen(RunScreen):
         self._submit(dry=False)
 
     def _submit(self, dry: bool) -> None:
-        sources, destination = self.query_one("#sources", Prompt), self.query_one("#destination", Prompt)
+        sources = self.query_one("#sources", Prompt)
+        destination = self.query_one("#destination", Prompt)
         try:
             try:
                 paths = [os.path.expanduser(word) for word in shlex.split(sources.value)]
@@ -229,7 +235,9 @@ class PushScreen(RunScreen):
     def _request(
         self, title: str, plan: TransferPlan, names: Sequence[str], peers: bool, ask: bool | None = None
     ) -> None:
-        stop, names, dry = Stop(), self._known(names), plan.options.dry_run
+        stop = Stop()
+        names = self._known(names)
+        dry = plan.options.dry_run
         run = partial(self._execute, plan, names, peers, stop)
         self.request_run(
             title, names, [(describe_transfer(plan), "strong")], stop, run, ask=not dry and ask, harmless=dry

@@ -62,10 +62,8 @@ class ExecResultGroup:
         sample = self.sample
         error = sample.stderr or (summary.describe_failure(sample) if sample.error else "").encode(errors="replace")
         output = (sample.stdout or error) if sample.ok else (error or sample.stdout)
-        lines, usual = (
-            output[:PREVIEW_BYTES].strip().split(b"\n"),
-            set(common.sample.stdout[:PREVIEW_BYTES].strip().split(b"\n")),
-        )
+        lines = output[:PREVIEW_BYTES].strip().split(b"\n")
+        usual = set(common.sample.stdout[:PREVIEW_BYTES].strip().split(b"\n"))
         return sanitise_line(next((line for line in lines if line not in usual), lines[0])).expandtabs()
 
     @property
@@ -184,7 +182,8 @@ class ResultGroupLines(NodeLines):
         self._name_width = 0
 
     def set_groups(self, groups: Sequence[ExecResultGroup], running: Iterable[str]) -> None:
-        before, self._groups = self._groups, {group.key: group for group in groups}
+        before = self._groups
+        self._groups = {group.key: group for group in groups}
         self._unfinished = tuple(running)
         self._folded = {key: cached for key, cached in self._folded.items() if before[key] is self._groups.get(key)}
         self._open &= {*self._groups, RUNNING_KEY}

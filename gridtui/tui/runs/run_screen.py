@@ -50,7 +50,8 @@ class NodeListPage(DetailPage):
         raise NotImplementedError
 
     def applies(self, action: str) -> bool:
-        nodes, known = self.rows.selected_nodes, self.context.fleet.nodes
+        nodes = self.rows.selected_nodes
+        known = self.context.fleet.nodes
         match action:
             case "show_node" | "shell":
                 return len(nodes) == 1 and all(name in known for name in nodes)
@@ -234,7 +235,8 @@ class RunScreen(NodeListPage):
     def on_screen_resume(self) -> None:
         self.show()
         if self._pending_call is not None:
-            call, self._pending_call = self._pending_call, None
+            call = self._pending_call
+            self._pending_call = None
             call()
 
     @on(events.DescendantFocus)
@@ -253,7 +255,8 @@ class RunScreen(NodeListPage):
 
     def show_lines(self, counts: Sequence[StyledText], more: Sequence[StyledText] = ()) -> None:
         """Update everything but the lists. `counts` follow the operation's name, and `more` the title of the results."""
-        describe, operation = self.context.marks.describe, self.operation
+        describe = self.context.marks.describe
+        operation = self.operation
         title = text.plain(operation.describe() if operation else f"{self.NOUN} on {describe(self.names)}")
         space = max(24, self.app.size.width - 2 - sum(text.total_width(chunk) + GAP for chunk in counts))
         first: StyledText = ((text.fit(title, min(space, text.width(title))), "title"),)
@@ -304,7 +307,8 @@ class RunScreen(NodeListPage):
 
         `ask` forces or skips the confirmation; by default it is needed above `guard.confirm_above` nodes.
         """
-        fleet, known = self.context.fleet, self._known(names)
+        fleet = self.context.fleet
+        known = self._known(names)
 
         def confirmed() -> None:
             if gone := [name for name in known if name not in fleet.nodes]:

@@ -156,7 +156,9 @@ class TransferLines(SingleNodeLines):
         self, names: Sequence[str], progress: Mapping[str, TransferProgress], done: Mapping[str, TransferResult]
     ) -> None:
         """Show these nodes in this order."""
-        self._names, self._progress, self._done = names, progress, done
+        self._names = names
+        self._progress = progress
+        self._done = done
         self.reload_lines(len(names))
 
     def parts(self, index: int) -> StyledText:

@@ -51,7 +51,8 @@ class HiddenContainers:
     """Asks for the sudo password, so that a page can list root's containers."""
 
     def __init__(self, page: SurveyPage[Any, Any]) -> None:
-        self._page, self._context = page, page.context
+        self._page = page
+        self._context = page.context
 
     @property
     def nodes(self) -> list[str]:
@@ -63,7 +64,8 @@ class HiddenContainers:
 
     def action_sudo(self) -> None:
         async def unlock() -> None:
-            fleet, nodes = self._context.feed.fleet, self.nodes
+            fleet = self._context.feed.fleet
+            nodes = self.nodes
             try:
                 await fleet.access.find_sudo_password([fleet.nodes[node] for node in nodes])
             except GridtuiError as error:
@@ -82,7 +84,8 @@ def open_unit_logs(context: DashboardContext, nodes: Sequence[str], name: str) -
 
 def describe_effect(verb: str, service: Service) -> str:
     """The expected transition, such as `failed → active`; '' if the verb does not apply."""
-    state, boot = service.state, service.boot
+    state = service.state
+    boot = service.boot
     if state == MISSING or (service.engine and verb not in containers.VERBS):
         return ""
     match verb:

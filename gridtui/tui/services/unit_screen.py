@@ -87,7 +87,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         """With a `verb`, that change is proposed for all nodes. Raises UsageError for an invalid name."""
         self.unit = unit_name(unit)
         super().__init__(nodes, _COLUMNS, lambda row: row.node)
-        self._proposal, self._report_change = verb, on_change
+        self._proposal = verb
+        self._report_change = on_change
         self.table.marked = lambda row: row.node in self.context.marks
 
     @property
@@ -108,7 +109,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
     @property
     def targets(self) -> list[str]:
         """Marks on nodes outside this page do not count."""
-        marks, known = self.context.marks, self.context.fleet.nodes
+        marks = self.context.marks
+        known = self.context.fleet.nodes
         return [node for node in self.nodes if node in marks and node in known] or super().targets
 
     def applies(self, action: str) -> bool:
@@ -174,7 +176,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         self._proposal = ""  # a late dialog would take keys that are meant for the page
 
     def _propose(self) -> None:
-        verb, self._proposal = self._proposal, ""
+        verb = self._proposal
+        self._proposal = ""
         if verb and self.is_active:
             self._request(verb, self.nodes)
 

@@ -93,7 +93,8 @@ def build_dispatcher(queue: Queue, waker: WakeSocket, engine: MemoryEngine, grid
 @asynccontextmanager
 async def dispatching(queue: Queue, world: World, grid: FakeFleet) -> AsyncIterator[Dispatcher]:
     """Run a dispatcher for the duration of the context."""
-    stop, engine = Stop(), MemoryEngine(world)
+    stop = Stop()
+    engine = MemoryEngine(world)
     with queue.lease() as waker:
         made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
@@ -118,7 +119,8 @@ def ended(queue: Queue) -> bool:
 
 
 async def test_jobs_run_and_their_logs_are_stored(queue: Queue, world: World, grid: FakeFleet) -> None:
-    well, badly = queue.submit(Spec("echo hi")), queue.submit(Spec("echo no >&2; exit 3"))
+    well = queue.submit(Spec("echo hi"))
+    badly = queue.submit(Spec("echo no >&2; exit 3"))
     async with dispatching(queue, world, grid):
         later = queue.submit(Spec("true"))
         await async_until(lambda: ended(queue))
@@ -202,7 +204,8 @@ async def test_a_job_released_without_a_dispatcher_resumes(
 async def test_a_lost_request_is_sent_again(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    number, reported = queue.submit(Spec("sleep 600")), 0
+    number = queue.submit(Spec("sleep 600"))
+    reported = 0
     real = MemoryEngine.freeze
 
     async def freeze(self: MemoryEngine, node: str, keys: Sequence[AttemptKey], frozen: bool) -> None:
@@ -256,8 +259,12 @@ async def test_a_poll_that_predates_a_resent_start_is_ignored(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replies overtake each other: the attempt was unknown when polled, but exists now."""
-    asked, gate = asyncio.Event(), asyncio.Event()
-    real_start, real_poll, starts, held = MemoryEngine.start, MemoryEngine.poll, 0, False
+    asked = asyncio.Event()
+    gate = asyncio.Event()
+    real_start = MemoryEngine.start
+    real_poll = MemoryEngine.poll
+    starts = 0
+    held = False
 
     async def start(self: MemoryEngine, requests: Sequence[StartRequest]) -> Sequence[AttemptReport]:
         nonlocal starts
@@ -671,7 +678,8 @@ async def test_partial_outputs_of_a_lost_node_are_removed(
     """They are in a shared directory, which a later job may use as input."""
     grid.with_jobs(lost_after=0.3)
     monkeypatch.setattr(publisher, "RETRY_DELAY", 0.01)
-    fetch, into = MemoryEngine.fetch, tmp_path / "into"
+    fetch = MemoryEngine.fetch
+    into = tmp_path / "into"
 
     async def break_off(
         engine: MemoryEngine, node: str, key: AttemptKey, patterns: Sequence[str], to: Path, *rest: Any
@@ -730,7 +738,8 @@ async def test_a_newer_attempt_does_not_overwrite_a_reinstated_result(
 ) -> None:
     """Its outputs are being fetched when the earlier attempt turns out to have succeeded."""
     grid.with_jobs(lost_after=0.5)
-    asked, gate = asyncio.Event(), asyncio.Event()
+    asked = asyncio.Event()
+    gate = asyncio.Event()
 
     async def fetch(
         self: MemoryEngine,
@@ -883,7 +892,8 @@ async def test_old_submissions_are_pruned_with_their_logs(
     async with dispatching(queue, world, grid):
         await async_until(lambda: ended(queue))
     [attempt] = queue.attempts(JobId(old))
-    log, out = JobLogStore(queue.id).log(attempt.key), Path(attempt.fetched) / "out"
+    log = JobLogStore(queue.id).log(attempt.key)
+    out = Path(attempt.fetched) / "out"
     assert (log.read_text(), out.read_text()) == ("old\n", "old\n")
     places = [log.parent, log.parent.with_name(str(other))]
     assert all(place.exists() for place in places)
@@ -925,7 +935,8 @@ async def test_a_log_that_could_not_be_stored_is_fetched(
         raise StateError("the state folder cannot be written: No space left on device")
 
     monkeypatch.setattr(JobLogStore, "write", write)
-    spoken, unanswered = queue.submit(Spec("echo hi")), queue.submit(Spec("true"))
+    spoken = queue.submit(Spec("echo hi"))
+    unanswered = queue.submit(Spec("true"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: ended(queue))
     assert [state(queue, number) for number in (spoken, unanswered)] == ["succeeded", "succeeded"]
@@ -957,7 +968,9 @@ async def test_an_unreachable_node_does_not_block_other_fetches(
     """It has more results than fetch slots, and the outage takes long to detect."""
     grid.with_jobs(fetches=2)
     monkeypatch.setattr(publisher, "RETRY_DELAY", 0.01)
-    real, away, tried = MemoryEngine.fetch, "n1", 0
+    real = MemoryEngine.fetch
+    away = "n1"
+    tried = 0
 
     async def fetch(self: MemoryEngine, node: str, *rest: Any) -> Sequence[str]:
         nonlocal tried
@@ -1046,7 +1059,9 @@ async def test_session_bound_nodes_are_published(queue: Queue, world: World, gri
 
 async def test_only_nodes_where_a_job_may_go_are_contacted(queue, world, grid, monkeypatch):
     monkeypatch.setattr(poller, "IDLE_AFTER", 0.1)
-    polled, disconnected, poll = set(), set(), MemoryEngine.poll
+    polled = set()
+    disconnected = set()
+    poll = MemoryEngine.poll
 
     async def record_poll(engine, node, keys):
         polled.add(node)

@@ -42,7 +42,8 @@ class Still(FakeFleet):
 
 class Bench:
     def __init__(self, world: World) -> None:
-        self.grid, self.tracker = Still(), AttemptTracker()
+        self.grid = Still()
+        self.tracker = AttemptTracker()
         self.engine = MemoryEngine(world)
         self.grounds = dict.fromkeys(self.grid.nodes, NodeCapabilities(frozenset({SandboxLevel.PLAIN}), 1 << 30))
         self.engine.capabilities = lambda node: replace(self.grounds[node])  # type: ignore[method-assign]

@@ -34,13 +34,15 @@ from ..fake_fleet import FakeFleet
 
 NAMES = ("n1", "n2", "n3")
 ALIVE = (Phase.WAITING, Phase.RUNNING, Phase.FROZEN)
-GRACE, LOST_AFTER = 5.0, 60.0
+GRACE = 5.0
+LOST_AFTER = 60.0
 
 
 class RankEngine:
     """Starts ranks as the engine `ssh` does: all reserve their nodes, then all run. They execute nothing."""
 
-    name, self_placing = "ranks", False
+    name = "ranks"
+    self_placing = False
 
     def __init__(self) -> None:
         self.ranks: dict[AttemptKey, AttemptReport] = {}
@@ -118,7 +120,9 @@ class Cluster:
     """Three nodes, and a dispatcher that the test runs round by round."""
 
     def __init__(self, queue: Queue) -> None:
-        self.queue, self.engine, self.now = queue, RankEngine(), 1000.0
+        self.queue = queue
+        self.engine = RankEngine()
+        self.now = 1000.0
         self.fleet = FakeFleet(NAMES).with_jobs(grace=GRACE, lost_after=LOST_AFTER)
         self._tasks = DispatchTasks()
         self._tasks.task_group = asyncio.get_running_loop()  # a TaskGroup would belong to the fixture's task
@@ -140,7 +144,8 @@ class Cluster:
     async def restart(self) -> None:
         await self.stop()
         self.engine.reports, self.tracker = asyncio.Queue(), AttemptTracker()
-        fleet, inbox = self.fleet, DispatchInbox(asyncio.Event(), by_node=True)
+        fleet = self.fleet
+        inbox = DispatchInbox(asyncio.Event(), by_node=True)
         engine = GuardedEngine(self.engine, fleet.alarm)
         context = DispatchContext(
             self.queue, engine, fleet, fleet.settings.jobs, fleet.alarm, self.tracker, inbox, self._tasks.spawn
@@ -227,16 +232,22 @@ class Walk:
     """Disturbs one job at random, and checks after each round what must always hold."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:
-        self.cluster, self.engine, self.random = cluster, cluster.engine, random.Random(seed)
-        self.is_mpi, self.is_cancelled = seed % 2 == 1, False
+        self.cluster = cluster
+        self.engine = cluster.engine
+        self.random = random.Random(seed)
+        self.is_mpi = seed % 2 == 1
+        self.is_cancelled = False
         self.may_stop: set[int] = set()
         """The attempts that have a reason to end early."""
         self.result: JobState | None = None
 
     async def disturb(self) -> None:
-        cluster, engine, choose = self.cluster, self.engine, self.random.choice
+        cluster = self.cluster
+        engine = self.engine
+        choose = self.random.choice
         running = [key for key in engine.list_alive() if engine.ranks[key].phase is Phase.RUNNING]
-        key, is_harmful = choose(running) if running else None, False
+        key = choose(running) if running else None
+        is_harmful = False
         events = {"none": 16, "succeed": 5, "fail": 2, "reboot": 1, "forget": 1, "disconnect": 2, "connect": 4}
         events |= {"restart": 3, "hold": 1, "release": 3, "cancel": 0.3, "interrupt": 0.2}
         match self.random.choices(list(events), list(events.values()))[0]:
@@ -268,7 +279,8 @@ class Walk:
             self.may_stop.add(cluster.queue.job(cluster.id).attempt)
 
     def check(self) -> None:
-        engine, job = self.engine, self.cluster.queue.job(self.cluster.id)
+        engine = self.engine
+        job = self.cluster.queue.job(self.cluster.id)
         ranks = [rank for key, rank in engine.ranks.items() if key.attempt == job.attempt]
         if not self.is_cancelled:
             assert {key.attempt for key in engine.stopping} <= self.may_stop, "stopped without a reason"
@@ -293,7 +305,8 @@ class Walk:
 @pytest.mark.invariant
 @pytest.mark.parametrize("seed", range(24))
 async def test_a_random_walk_ends_with_a_true_result_and_empty_nodes(cluster: Cluster, seed: int) -> None:
-    walk, engine = Walk(cluster, seed), cluster.engine
+    walk = Walk(cluster, seed)
+    engine = cluster.engine
     await cluster.submit(Spec("true", nodes=3, mpi=walk.is_mpi, retries=3))
     for _ in range(60):
         await walk.disturb()

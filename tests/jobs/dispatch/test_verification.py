@@ -78,7 +78,8 @@ def test_the_digest_covers_names_contents_and_links_but_not_the_log(tmp_path):
     assert digest(100, {"a": "1"}) == digest(101, {"a": "1"})
 
 
-GOOD, BAD = b"\ngridtui-result:R09PRA==\n", b"\ngridtui-result:QkFE\n"
+GOOD = b"\ngridtui-result:R09PRA==\n"
+BAD = b"\ngridtui-result:QkFE\n"
 NOISE = b"late output\n" * 500
 
 

@@ -92,7 +92,9 @@ class Watcher:
     """An engine and the reports that it has sent."""
 
     def __init__(self, bench: Bench) -> None:
-        self.engine, self.node, self._bench = bench.make(), bench.node, bench
+        self.engine = bench.make()
+        self.node = bench.node
+        self._bench = bench
         self.pause = 0.05 if bench.node else 0.3
         self.reported: dict[AttemptKey, list[AttemptReport]] = {}
         self._task = asyncio.create_task(self._listen())
@@ -271,7 +273,8 @@ class EngineContract:
         engine.add(await engine.engine.start([request]))
         report = await engine.until(request.key, Phase.ENDED)
         assert report.exit == 5, report
-        log, into = tmp_path / "kept" / "log", tmp_path / "into"
+        log = tmp_path / "kept" / "log"
+        into = tmp_path / "into"
         log.parent.mkdir()
         names = await engine.engine.fetch(
             report.node, request.key, request.spec.outputs, into, log, request.spec.output_limit
@@ -295,7 +298,8 @@ class EngineContract:
         node = (await engine.until(request.key, Phase.ENDED)).node
         assert (await engine.until(request.key, Phase.ENDED)).files == 1
         assert (await engine.until(nothing.key, Phase.ENDED)).files == 0
-        log, into = tmp_path / "log", tmp_path / "into"
+        log = tmp_path / "log"
+        into = tmp_path / "into"
         await engine.engine.fetch(node, request.key, (), into, log, 1000)
         for _ in range(2):
             left = await keeping.files(node, request.key)
@@ -312,10 +316,8 @@ class EngineContract:
 
     async def test_forget_removes_attempts(self, bench: Bench, engine: Watcher, tmp_path: Path) -> None:
         beats = bench.path(tmp_path)
-        ended, runs = (
-            bench.build_request("true"),
-            bench.build_request(f"trap '' TERM; echo begun; while sleep 0.1; do echo >> {beats}; done"),
-        )
+        ended = bench.build_request("true")
+        runs = bench.build_request(f"trap '' TERM; echo begun; while sleep 0.1; do echo >> {beats}; done")
         await engine.engine.start([ended, runs])
         await engine.until(ended.key, Phase.ENDED)
         await engine.read(runs.key, 6)
@@ -331,7 +333,8 @@ class EngineContract:
                     break
 
     async def test_an_unreachable_node_gives_no_report(self, bench: Bench, engine: Watcher) -> None:
-        before, during = bench.build_request(LONG), bench.build_request("true")
+        before = bench.build_request(LONG)
+        during = bench.build_request("true")
         await engine.engine.start([before])
         await engine.until(before.key, Phase.RUNNING)
         bench.away(True)

@@ -75,14 +75,20 @@ def matches(item, query):
 
 class FakeCluster:
     def __init__(self, folder):
-        self.folder, self.kubeconfig = folder, folder / "kubeconfig"
+        self.folder = folder
+        self.kubeconfig = folder / "kubeconfig"
         self.objects = {resource: {} for resource in (*SCHEMAS, "events")}
-        self.history, self.compacted, self.pages = [], 0, []
-        self.token, self.away, self.forbidden = "first", False, set()
+        self.history = []
+        self.compacted = 0
+        self.pages = []
+        self.token = "first"
+        self.away = False
+        self.forbidden = set()
         self.requests = []
         self.faults = []
         """A pattern for `METHOD URL`, and a status or a coroutine function to run first. Each applies once."""
-        self.tasks, self.failures = set(), []
+        self.tasks = set()
+        self.failures = []
 
     async def __aenter__(self):
         self.folder.mkdir()
@@ -127,7 +133,8 @@ class FakeCluster:
     def save(self, resource, item, event="MODIFIED"):
         metadata = item["metadata"]
         if "uid" not in metadata:
-            metadata["uid"], event = str(uuid.uuid4()), "ADDED"
+            metadata["uid"] = str(uuid.uuid4())
+            event = "ADDED"
         metadata["resourceVersion"] = str(len(self.history) + 1)
         self.history.append((resource, {"type": event, "object": copy.deepcopy(item)}))
         self.objects[resource][metadata["name"]] = item
@@ -223,7 +230,8 @@ class FakeCluster:
 
     async def watch(self, resource, query, reader, writer):
         writer.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")
-        seen, end = int(query["resourceVersion"]), datetime.now(UTC) + timedelta(seconds=int(query["timeoutSeconds"]))
+        seen = int(query["resourceVersion"])
+        end = datetime.now(UTC) + timedelta(seconds=int(query["timeoutSeconds"]))
         while not self.away and not reader.at_eof() and datetime.now(UTC) < end:
             if seen < self.compacted:
                 writer.write(b'{"type": "ERROR", "object": {"code": 410, "message": "too old resource version"}}\n')
@@ -276,7 +284,8 @@ class FakeCluster:
 
     async def run_index(self, job, index):
         owner = {"apiVersion": "batch/v1", "kind": "Job", **{key: job["metadata"][key] for key in ("name", "uid")}}
-        pod, name = copy.deepcopy(job["spec"]["template"]), f"{owner['name']}-{index}-{uuid.uuid4().hex[:5]}"
+        pod = copy.deepcopy(job["spec"]["template"])
+        name = f"{owner['name']}-{index}-{uuid.uuid4().hex[:5]}"
         if self.objects["resourcequotas"]:
             message = f'Error creating: pods "{name}" is forbidden: exceeded quota: none, requested: pods=1'
             self.save(
@@ -306,8 +315,10 @@ class FakeCluster:
         self.save("pods", pod, "DELETED")
 
     async def run_pod(self, pod):
-        spec, status = pod["spec"], pod["status"]
-        spec["nodeName"], status["conditions"] = "node1", []
+        spec = pod["spec"]
+        status = pod["status"]
+        spec["nodeName"] = "node1"
+        status["conditions"] = []
         volumes = {volume["name"]: volume for volume in spec["volumes"]}
         for mount in spec["containers"][0]["volumeMounts"]:
             (path := self.resolve(pod, mount["mountPath"])).mkdir(parents=True)

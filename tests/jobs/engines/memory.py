@@ -78,7 +78,8 @@ class World:
 
     def __init__(self, folder: Path, names: Sequence[str], rng: random.Random | None = None, loss: float = 0.0) -> None:
         self.machines = {name: Machine(name, folder / name) for name in names}
-        self.rng, self.loss = rng or random.Random(0), loss
+        self.rng = rng or random.Random(0)
+        self.loss = loss
         self.ran: Counter[JobId] = Counter()
         """Processes started for each job."""
         self.starts: Counter[AttemptKey] = Counter()
@@ -135,7 +136,8 @@ class World:
         code = await held.process.wait()
         if held.gone:
             return
-        held.exit, held.phase = (code if code >= 0 else 128 - code), Phase.ENDED
+        held.exit = code if code >= 0 else 128 - code
+        held.phase = Phase.ENDED
         self.broadcast(self.report(machine, held))
 
     def broadcast(self, report: AttemptReport) -> None:
@@ -165,7 +167,8 @@ class World:
         """Kill the node's running attempts and report them as lost."""
         for held in self.machines[name].spool.values():
             if held.phase is not Phase.ENDED:
-                held.gone, held.phase = True, Phase.LOST
+                held.gone = True
+                held.phase = Phase.LOST
                 self.kill(held)
 
     def kill(self, held: SpooledAttempt, number: int = signal.SIGKILL) -> None:
@@ -272,7 +275,8 @@ class MemoryEngine:
             part = log.with_suffix(".part")
             part.write_bytes(held.output[:limit])
             part.replace(log)
-        work, names = held.folder / "work", []
+        work = held.folder / "work"
+        names = []
         for path in sorted({path for pattern in patterns for path in work.glob(pattern) if path.is_file()}):
             target = into / path.relative_to(work)
             target.parent.mkdir(parents=True, exist_ok=True)

@@ -33,7 +33,10 @@ class MemoryCluster:
         self.down = self.paused = False
         self.operator = True
         """Whether the login may suspend jobs and drain nodes."""
-        self.starts, self.validated, self.polled, self.freezes = [], [], [], []
+        self.starts = []
+        self.validated = []
+        self.polled = []
+        self.freezes = []
         self._open = True
         self._task = asyncio.create_task(self._schedule())
 
@@ -56,13 +59,15 @@ class MemoryCluster:
                 for name in request.allowed or self.closed:
                     if self.closed.get(name) == "" and name not in request.excluded:
                         await self.world.start(self.world.machines[name], request)
-                        job.node, job.started = name, time.monotonic()
+                        job.node = name
+                        job.started = time.monotonic()
                         break
 
     async def requeue(self, key):
         """Fail the job's node."""
         job = self.jobs[key]
-        node, job.node = job.node, ""
+        node = job.node
+        job.node = ""
         self.closed[node] = "down"
         await self.nodes.remove(node, [key])
 
@@ -88,7 +93,9 @@ class MemoryCluster:
 
 
 class MemoryClusterEngine:
-    name, self_placing, can_hold = "batch", True, True
+    name = "batch"
+    self_placing = True
+    can_hold = True
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -116,7 +123,8 @@ class MemoryClusterEngine:
             raise UsageError("unknown option")
 
     async def start(self, requests):
-        cluster, reports = self.cluster, []
+        cluster = self.cluster
+        reports = []
         cluster.starts.append(requests)
         for at, request in enumerate(() if cluster.down else requests):
             if request.spec.engine_options.keys() - {"partition"}:

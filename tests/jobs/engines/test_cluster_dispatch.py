@@ -24,8 +24,10 @@ OUTAGE = "the engine batch is unavailable: connection refused"
 
 
 async def test_a_waiting_job_is_queued_with_the_reason_and_gets_its_log(site):
-    site.fleet.nodes, site.cluster.paused = {}, True
-    id, jobs = await site.submit("echo hi"), site.jobs
+    site.fleet.nodes = {}
+    site.cluster.paused = True
+    id = await site.submit("echo hi")
+    jobs = site.jobs
     async with site.dispatching():
         await site.until(id, "queued", "PENDING Resources")
     [progress] = jobs.progress(words=["queued"])
@@ -56,12 +58,14 @@ async def test_hold_release_and_cancel_in_the_engine(site):
 
 
 async def test_only_a_request_undoes_an_administrators_hold(site):
-    site.cluster.paused, site.cluster.operator = True, False
+    site.cluster.paused = True
+    site.cluster.operator = False
     id = await site.submit()
     async with site.dispatching():
         await site.until(id, "queued", "PENDING Resources")
         [job] = site.cluster.jobs.values()
-        job.held, site.cluster.paused = "JobHeldAdmin", False
+        job.held = "JobHeldAdmin"
+        site.cluster.paused = False
         await site.until(id, "held", "PENDING JobHeldAdmin")
         await site.polls()
         assert not site.cluster.freezes
@@ -96,7 +100,8 @@ async def test_freezing_is_unsupported_refused_or_done(site, monkeypatch):
 @pytest.mark.invariant
 async def test_an_outage_loses_nothing(site, monkeypatch):
     site.fleet.with_jobs(lost_after=0.01)
-    fetched, cancelled = await site.submit(site.gated), await site.submit("exec sleep 600")
+    fetched = await site.submit(site.gated)
+    cancelled = await site.submit("exec sleep 600")
 
     async def fail_at_fetch(*_):
         site.cluster.down = True
@@ -144,7 +149,8 @@ async def test_cancelling_during_an_outage(site, short_outage):
 
 async def test_an_omitted_report_is_no_outage_and_calls_cover_all_nodes(site, monkeypatch):
     ids = [await site.submit("exec sleep 600", where=node) for node in ("c1", "c2")]
-    poll, end = AsyncMock(return_value=[]), AsyncMock()
+    poll = AsyncMock(return_value=[])
+    end = AsyncMock()
     async with site.dispatching():
         await async_until(lambda: site.jobs.counts() == {"running": 2})
         monkeypatch.setattr(MemoryClusterEngine, "poll", poll)
@@ -187,7 +193,8 @@ async def test_a_start_that_timed_out_is_repeated_with_its_keys(site, monkeypatc
 
 
 async def test_a_requeue_is_recorded(site):
-    id, chunks = await site.submit(site.gated), []
+    id = await site.submit(site.gated)
+    chunks = []
 
     async def follow():
         async for chunk in site.jobs.logs(id, follow=True, on_unreachable=site.warnings.append):
@@ -242,7 +249,8 @@ async def test_an_invalid_job_fails_without_retries(site):
 async def test_a_selection_waits_for_samples_and_for_a_match(site, monkeypatch):
     monkeypatch.setattr(launcher, "SAMPLE_TIMEOUT", 600)
     site.fleet.unsampled = {"c2"}
-    some, none = await site.submit(where="@cluster&load<1"), await site.submit(where="load>1")
+    some = await site.submit(where="@cluster&load<1")
+    none = await site.submit(where="load>1")
     async with site.dispatching():
         await site.until(some, "queued", "nodes are being checked")
         await site.polls()
@@ -269,7 +277,8 @@ async def test_arrays_stay_arrays_and_starve_nothing(site, monkeypatch):
     monkeypatch.setattr(poller, "POLL_INTERVAL", 30)
     monkeypatch.setattr(poller, "POLL_RETRY", 3)
     site.gate.touch()
-    inputs, full = (Input(str(site.gate), "in"),), {"partition": "full"}
+    inputs = (Input(str(site.gate), "in"),)
+    full = {"partition": "full"}
     await site.submit(array=range(5000), inputs=inputs, engine_options=full)
     await site.submit(array=range(9), at_once=3, engine_options=full)
     async with site.dispatching():
@@ -284,7 +293,8 @@ async def test_arrays_stay_arrays_and_starve_nothing(site, monkeypatch):
 
 
 async def test_arrays_shrink_to_the_limit_of_the_site(site, monkeypatch):
-    start, sizes = MemoryClusterEngine.start, []
+    start = MemoryClusterEngine.start
+    sizes = []
 
     async def limit(self, requests):
         sizes.append(len(requests))

@@ -118,7 +118,9 @@ def test_an_archive_cannot_write_outside(tmp_path):
 
 async def test_login_host():
     nodes = Nodes({}, SshSettings())
-    login, data, copy = LoginHost(nodes, "slurm", "", "sh"), os.urandom(3 << 20), io.BytesIO()
+    login = LoginHost(nodes, "slurm", "", "sh")
+    data = os.urandom(3 << 20)
+    copy = io.BytesIO()
     try:
         assert (await login.run('printf %s "$1"', ODD)).stdout == ODD.encode()
         await login.transfer("cat", source=io.BytesIO(data), target=copy)

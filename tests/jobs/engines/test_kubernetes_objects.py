@@ -26,7 +26,8 @@ from gridtui.jobs.model import (
 from gridtui.settings import JobSettings, KubernetesSettings
 from tests.jobs.engines.fake_kubernetes import Refused, check_schema
 
-KEY, BATCH = AttemptKey("c0ffee00", JobId(1), 1), "0123456789abcdef"
+KEY = AttemptKey("c0ffee00", JobId(1), 1)
+BATCH = "0123456789abcdef"
 
 
 def build_job(**values):

@@ -97,9 +97,11 @@ def queue() -> Iterator[Queue]:
 
 
 async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queue: Queue, world: World) -> None:
-    grid, waiting = FakeFleet(("n1",)), dict[AttemptKey, StartRequest]()
+    grid = FakeFleet(("n1",))
+    waiting = dict[AttemptKey, StartRequest]()
     number = queue.submit(Spec("echo $GRIDTUI_INDEX"), array=range(1, 21))
-    stop, engine = Stop(), Elsewhere(world, waiting)
+    stop = Stop()
+    engine = Elsewhere(world, waiting)
     with queue.lease() as waker:
         made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
@@ -119,7 +121,8 @@ async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queu
         await task
     await engine.close()
     with queue.lease() as waker:  # a new dispatcher takes over the waiting jobs
-        stop, engine = Stop(), Elsewhere(world, waiting)
+        stop = Stop()
+        engine = Elsewhere(world, waiting)
         task = asyncio.create_task(build_dispatcher(queue, waker, engine, grid).run(stop))
         while not ended(queue):
             await engine.admit(2)

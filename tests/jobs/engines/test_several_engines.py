@@ -169,8 +169,12 @@ async def test_a_node_that_prometheus_lacks_is_closed(site, monkeypatch):
 async def test_random_requests_outages_and_crashes(site, monkeypatch, seed):
     monkeypatch.setattr(transitions, "retry_delay", lambda _: 0)
     monkeypatch.setattr(start, "RESEND_AFTER", 0.2)
-    rng, jobs, cluster, cancelled = random.Random(seed), site.jobs, site.cluster, set()
-    first, failing = await site.submit(array=range(8), at_once=3), await site.submit("false", range(3), retries=1)
+    rng = random.Random(seed)
+    jobs = site.jobs
+    cluster = site.cluster
+    cancelled = set()
+    first = await site.submit(array=range(8), at_once=3)
+    failing = await site.submit("false", range(3), retries=1)
     await site.submit(array=range(2), engine="ssh")
     last = await jobs.submit(Spec("true", engine="batch"), array=range(3), after=[After(first, AfterCondition.ANY)])
     ids = [job.id for job in jobs.list()]
@@ -208,7 +212,8 @@ async def test_random_requests_outages_and_crashes(site, monkeypatch, seed):
 
 async def test_a_broken_engine_stops_only_its_own_jobs(site, monkeypatch):
     monkeypatch.setattr(MemoryClusterEngine, "poll", lambda *_: 1 / 0)
-    broken, unloadable = await site.submit(), await site.submit(engine="")
+    broken = await site.submit()
+    unloadable = await site.submit(engine="")
     fine = await site.submit(engine="ssh")
     site.fleet.with_jobs(engine="pbs")
     async with site.dispatching():

@@ -177,7 +177,8 @@ def test_rejections(status: int, text: str, kind: type) -> None:
 
 
 async def test_an_array_is_either_confirmed_or_abandoned() -> None:
-    first, second = SlurmJournal(), SlurmJournal()
+    first = SlurmJournal()
+    second = SlurmJournal()
     await first.add(SlurmArray("late", "grid", "node1", "grid", "/x"), {KEY: None})
     assert await second.abandon([KEY]) == [KEY]
     await second.add(SlurmArray("again", "grid", "node1", "grid", "/x"), {KEY: None})

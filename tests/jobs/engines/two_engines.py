@@ -34,7 +34,9 @@ class InventoryFleet(FakeFleet):
     def __init__(self, path):
         super().__init__(())
         real = Fleet.open([path])
-        self.inventory, self.nodes, self.candidates = real.inventory, real.nodes, real.candidates
+        self.inventory = real.inventory
+        self.nodes = real.nodes
+        self.candidates = real.candidates
         self.unsampled = set()
 
     def select(self, text):
@@ -52,11 +54,11 @@ class Site:
     def __init__(self, folder):
         (folder / "inventory.yaml").write_text(INVENTORY)
         self.fleet = InventoryFleet(folder / "inventory.yaml")
-        self.world, self.cluster = (
-            World(folder / "world", ["n1", "c1", "c2"]),
-            MemoryCluster(folder / "cluster", ["c1", "c2"]),
-        )
-        self.jobs, self.warnings, self.gate = Jobs(self.fleet), [], folder / "go"
+        self.world = World(folder / "world", ["n1", "c1", "c2"])
+        self.cluster = MemoryCluster(folder / "cluster", ["c1", "c2"])
+        self.jobs = Jobs(self.fleet)
+        self.warnings = []
+        self.gate = folder / "go"
         self.jobs.on_warning = self.warnings.append
         self.gated = f"echo begun; until [ -e {self.gate} ]; do sleep 0.05; done"
 
@@ -103,7 +105,8 @@ async def site(tmp_path, monkeypatch):
         (place, "REASON_MAX_AGE", 0.0),
     ):
         monkeypatch.setattr(module, name, seconds)
-    site, real = Site(tmp_path), engines.create_engine
+    site = Site(tmp_path)
+    real = engines.create_engine
 
     def create(name, *rest):
         if name == "ssh":

@@ -11,7 +11,8 @@ from gridtui.jobs.placement import NodeOffer, OwnerActivity
 
 NOW = 1_790_000_000.0
 GB = 1 << 30
-ONE, ANY = Needs(), Sandbox()
+ONE = Needs()
+ANY = Sandbox()
 ALL = frozenset({SandboxLevel.PLAIN, SandboxLevel.BWRAP, SandboxLevel.SYSTEMD})
 
 

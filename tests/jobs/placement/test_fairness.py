@@ -16,7 +16,8 @@ from gridtui.jobs.placement import LicenceUnits, NodeOffer, OfferedGpu, Planner,
 
 from .builders import GB, NOW, node, nothing, submission
 
-BEAT, LOOK = 10, 2
+BEAT = 10
+LOOK = 2
 
 
 def held(queue: str, cpus: float = 4, **more: Any) -> Reservation:

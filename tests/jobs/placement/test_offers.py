@@ -194,7 +194,8 @@ class Kernel:
     """The load average as the kernel keeps it: every 5 s, with a time constant of 60 s (kernel/sched/loadavg.c)."""
 
     def __init__(self) -> None:
-        self.time, self.load = NOW, 0.0
+        self.time = NOW
+        self.load = 0.0
 
     def until(self, when: float, running: float) -> None:
         while self.time + 5 <= when:
@@ -210,7 +211,10 @@ class Kernel:
 )
 def test_a_trace_separates_job_load_from_background_load(changes: list[tuple[int, int]], others: int) -> None:
     """For any sequence of starts and ends, the estimate is within 0.2 CPUs."""
-    kernel, trace, now, cpus = Kernel(), LoadTrace(), NOW, 0
+    kernel = Kernel()
+    trace = LoadTrace()
+    now = NOW
+    cpus = 0
     kernel.load = others
     for steps, next_cpus in changes:
         trace.record(cpus, now)

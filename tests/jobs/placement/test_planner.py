@@ -185,7 +185,8 @@ def test_licences_are_shared_by_all() -> None:
         ({"abaqus": 1}, 0, "licence abaqus: not in the settings"),
         ({"matlab": 1}, 3, ""),
     ):
-        many, units = asking(submission(1, 2), licences=asked), {"matlab": LicenceUnits(4, used)}
+        many = asking(submission(1, 2), licences=asked)
+        units = {"matlab": LicenceUnits(4, used)}
         assert limit_obstacle(many, units) == why
         assert len(plan([many], [node("a", 32)], nothing, {}, NOW, licences=units)) == (not why)
 
@@ -207,7 +208,8 @@ def test_licences_are_reserved_after_a_long_wait() -> None:
 
 def test_licences_are_reserved_with_the_node() -> None:
     """Otherwise a small job takes the licence while the node empties, which cancels the reservation."""
-    units, planner = {"matlab": LicenceUnits(3)}, Planner()
+    units = {"matlab": LicenceUnits(3)}
+    planner = Planner()
     large = asking(submission(1, user="ann", needs=Needs(cpus=4), submitted=NOW - 400), licences={"matlab": 2})
     small = asking(submission(2, 9, user="bob"), licences={"matlab": 1})
     for _ in range(2):

@@ -175,7 +175,8 @@ def test_unplaced_jobs_fit_nowhere(queued: list[ReadyJobs], there: list[NodeOffe
 @settings(max_examples=60, deadline=None)
 @given(submissions(), offers(), st.randoms(use_true_random=False))
 def test_the_plan_does_not_depend_on_input_order(queued: list[ReadyJobs], there: list[NodeOffer], dice: object) -> None:
-    shuffled, other = list(queued), list(there)
+    shuffled = list(queued)
+    other = list(there)
     dice.shuffle(shuffled)  # type: ignore[attr-defined]
     dice.shuffle(other)  # type: ignore[attr-defined]
     inputs = {1: {"x": GB}}

@@ -110,7 +110,8 @@ class ReferenceQueue:
             for one in self.all.values():
                 for after, met in one.after.items():
                     if met is None and (judged := self.evaluate(after)) is not None:
-                        one.after[after], changed = judged, True
+                        one.after[after] = judged
+                        changed = True
                         if not judged:
                             self.give_up(one)
 
@@ -195,7 +196,8 @@ class ReferenceQueue:
 
     def over(self, job: ReferenceJob, report: AttemptReport, now: float) -> str:
         if report.cause not in (Cause.REFUSED, Cause.BROKEN, Cause.INVALID):
-            job.state, job.over = JobState.RUNNING, report
+            job.state = JobState.RUNNING
+            job.over = report
             return "fetch"
         self.reject(job, report, now)
         return "forget"
@@ -254,17 +256,22 @@ class ReferenceQueue:
         return job.state
 
     def end(self, job: ReferenceJob, state: JobState) -> None:
-        job.state, job.request, job.over = state, "", None
+        job.state = state
+        job.request = ""
+        job.over = None
 
     def requeue(self, job: ReferenceJob, not_before: float) -> None:
         job.state = JobState.HELD if job.request == "hold" else JobState.QUEUED
-        job.request, job.over, job.not_before = "", None, not_before
+        job.request = ""
+        job.over = None
+        job.not_before = not_before
 
     def cancel(self, id: JobId) -> set[JobId]:
         changed = set()
         for each, job in self.expand(id):
             if job.state in (JobState.QUEUED, JobState.HELD):
-                job.state, job.request = JobState.CANCELLED, ""
+                job.state = JobState.CANCELLED
+                job.request = ""
                 changed.add(each)
             elif job.state in PLACED and job.request != "cancel":
                 job.request = "cancel"
@@ -314,7 +321,8 @@ class ReferenceQueue:
                 job.failures = job.losses = 0
                 job.lost.clear()
                 job.forgiven = set(job.refused)
-            job.state, job.not_before = JobState.QUEUED, 0.0
+            job.state = JobState.QUEUED
+            job.not_before = 0.0
         return {each for each, _ in those}
 
     def prune(self) -> set[int]:

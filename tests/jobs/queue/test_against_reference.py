@@ -121,7 +121,8 @@ class QueueComparison(RuleBasedStateMachine):
         return [rng.choice(rng.choice(kinds)) for _ in range(rng.randint(1, 4))]
 
     def submit(self, rng: random.Random) -> None:
-        retries, held = rng.randint(0, 2), rng.random() < 0.2
+        retries = rng.randint(0, 2)
+        held = rng.random() < 0.2
         after = tuple(
             After(self.some_id(rng), rng.choice(list(AfterCondition)))
             for _ in range(rng.choice((0, 0, 1, 2)))
@@ -132,7 +133,8 @@ class QueueComparison(RuleBasedStateMachine):
         items: tuple[str, ...] = ()
         if size := rng.choice((0, 0, 1, 3, 6)):
             if rng.random() < 0.5:
-                items, indices = tuple(f"item {n}" for n in range(size)), list(range(1, size + 1))
+                items = tuple(f"item {n}" for n in range(size))
+                indices = list(range(1, size + 1))
             else:
                 array = tuple(rng.sample(range(20), size))
                 indices = sorted(array)
@@ -159,7 +161,8 @@ class QueueComparison(RuleBasedStateMachine):
         assert self.queue.start_requests([request.key for request in requests]) == requests
 
     def take(self, rng: random.Random) -> None:
-        reports, usual = [], rng.random() < 0.7
+        reports = []
+        usual = rng.random() < 0.7
         for key in self.some_keys(rng):
             phase = rng.choice((Phase.RUNNING, Phase.ENDED, Phase.ENDED) if usual else PHASES)
             cause = (Cause.EXIT if usual else rng.choice(CAUSES)) if phase is Phase.ENDED else None
@@ -193,7 +196,8 @@ class QueueComparison(RuleBasedStateMachine):
         assert lost == [key.id for key in keys if self.reference.lose(key, self.now)]
 
     def ask(self, what: str, rng: random.Random) -> None:
-        id, queue = self.some_id(rng), self.one_of_both(rng)
+        id = self.some_id(rng)
+        queue = self.one_of_both(rng)
         ways: dict[str, tuple[Callable[[], list[JobId]], Callable[[], set[JobId] | None]]] = {
             "cancel": (lambda: queue.cancel([id], self.now), lambda: self.reference.cancel(id)),
             "hold": (lambda: queue.hold([id]), lambda: self.reference.hold(id)),
@@ -319,7 +323,8 @@ TestQueueComparison = pytest.mark.timeout(300)(QueueComparison.TestCase)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_long_walk(seed: int) -> None:
     """Longer than the sequences that Hypothesis prefers."""
-    rng, both = random.Random(seed), QueueComparison()
+    rng = random.Random(seed)
+    both = QueueComparison()
     try:
         for _ in range(60):
             for _ in range(6):

@@ -29,7 +29,8 @@ from gridtui.jobs.queue import Queue
 pytestmark = [pytest.mark.slow, pytest.mark.invariant]
 
 ROOT = Path(__file__).parents[3]
-SUBMISSIONS, SIZE = 15, 8
+SUBMISSIONS = 15
+SIZE = 8
 
 
 def work(folder: Path, seed: int, count: int) -> list[list[str]]:
@@ -93,7 +94,10 @@ def test_confirmed_operations_survive_sigkill(tmp_path: Path) -> None:
 def test_two_submit_and_cancel_while_a_third_dispatches(tmp_path: Path) -> None:
     code = "from tests.jobs.queue import test_killed as t; import sys, pathlib; t.submitting(pathlib.Path(sys.argv[1]), int(sys.argv[2]))"
     others = [subprocess.Popen([sys.executable, "-c", code, str(tmp_path), str(seed)], cwd=ROOT) for seed in range(2)]
-    rng, now, successes, live = random.Random(1), 1000.0, Counter[JobId](), dict[JobId, AttemptKey]()
+    rng = random.Random(1)
+    now = 1000.0
+    successes = Counter[JobId]()
+    live = dict[JobId, AttemptKey]()
     with Queue.open(tmp_path) as queue:
         while any(other.poll() is None for other in others) or queue.groups().keys() - {SubmissionStage.ENDED}:
             now += 1000.0

@@ -37,7 +37,8 @@ def test_a_node_that_fails_jobs_is_put_into_quarantine_for_longer_each_time(queu
         run(queue, JobId(number, 0), node="n2", now=now)
         run(queue, JobId(number, 1), exit=1, now=now)
 
-    now, lengths = NOW, []
+    now = NOW
+    lengths = []
     for round in range(4):
         for _ in range(5 if round == 0 else 1):
             assert not (one := queue.node_restrictions().get("n1")) or not one.closed(now)

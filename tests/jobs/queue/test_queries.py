@@ -146,12 +146,15 @@ def test_usage_is_the_sum_of_attempts(queue: Queue, seed: int) -> None:
                 queue.mark_lost([request.key], "", ended)
     attempts = [(one, job.cpus) for job in queue.jobs() for one in queue.attempts(job.id)]
     for _ in range(20):
-        since, step, steps = NOW + rng.uniform(-20, 150), rng.choice((0.3, 1.0, 10.0, 40.0)), rng.randint(1, 8)
+        since = NOW + rng.uniform(-20, 150)
+        step = rng.choice((0.3, 1.0, 10.0, 40.0))
+        steps = rng.randint(1, 8)
         expected = [0.0] * steps
         for one, cpus in attempts:
             if not one.node:
                 continue  # still in its engine's queue
-            begin, end = one.placed if one.started is None else one.started, one.ended or math.inf
+            begin = one.placed if one.started is None else one.started
+            end = one.ended or math.inf
             for index in range(steps):
                 at = since + index * step
                 expected[index] += cpus * max(0.0, min(end, at + step) - max(begin, at)) / step
@@ -159,7 +162,9 @@ def test_usage_is_the_sum_of_attempts(queue: Queue, seed: int) -> None:
 
 
 def test_old_submissions_are_pruned(queue: Queue) -> None:
-    old, late, open_one = queue.submit(TRUE), queue.submit(TRUE, array=(1, 2)), queue.submit(TRUE, array=(1, 2))
+    old = queue.submit(TRUE)
+    late = queue.submit(TRUE, array=(1, 2))
+    open_one = queue.submit(TRUE, array=(1, 2))
     (request,) = start(queue, JobId(old))
     finish(queue, request)
     run(queue, JobId(late, 1), JobId(late, 2), now=NOW + 86400)
@@ -184,7 +189,8 @@ def test_prune_limit(queue: Queue) -> None:
 
 
 def test_only_waiting_jobs_show_a_wait_reason(queue: Queue, other: Queue) -> None:
-    first, array = queue.submit(TRUE), queue.submit(TRUE, array=(1, 2))
+    first = queue.submit(TRUE)
+    array = queue.submit(TRUE, array=(1, 2))
     after = queue.submit(TRUE, after=[After(JobId(array))])
     other.ready_jobs(NOW)
     queue.set_wait_reasons({first: "needs 1 cpus, 0\033 free", array: "down", after: "no"})

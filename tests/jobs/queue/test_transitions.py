@@ -87,7 +87,9 @@ def test_failure_reasons(queue: Queue, exit: int | None, cause: Cause, ok: bool,
 
 
 def test_retries_back_off(queue: Queue) -> None:
-    number, now, pauses = queue.submit(Spec("false", retries=3)), NOW, []
+    number = queue.submit(Spec("false", retries=3))
+    now = NOW
+    pauses = []
     for _ in range(3):
         run(queue, JobId(number), exit=1, now=now)
         assert states(queue, number) == ["queued"] and queue.job(JobId(number)).why == "exit status 1"
@@ -116,7 +118,8 @@ def test_placement_learns_the_failed_nodes(queue: Queue, tmp_path: Path) -> None
 
 @pytest.mark.parametrize("phase", [Phase.LOST, Phase.UNKNOWN])
 def test_a_lost_attempt_is_not_a_failure(queue: Queue, phase: Phase) -> None:
-    number, now = queue.submit(TRUE), NOW
+    number = queue.submit(TRUE)
+    now = NOW
     for _ in range(19):
         (request,) = start(queue, JobId(number), now=now)
         queue.apply_reports([AttemptReport(request.key, phase)], now)
@@ -142,7 +145,8 @@ def test_a_job_lost_before_its_fetch_runs_again(queue: Queue) -> None:
 
 
 def test_evictions_are_unlimited(queue: Queue) -> None:
-    number, now = queue.submit(TRUE), NOW
+    number = queue.submit(TRUE)
+    now = NOW
     for _ in range(50):
         (request,) = start(queue, JobId(number), now=now)
         now += 100
@@ -154,7 +158,9 @@ def test_evictions_are_unlimited(queue: Queue) -> None:
 
 @pytest.mark.parametrize(("cause", "times"), [(Cause.REFUSED, 7), (Cause.EVICTED, 12)])
 def test_quick_rejections_back_off(queue: Queue, cause: Cause, times: int) -> None:
-    number, now, pauses = queue.submit(TRUE), NOW, []
+    number = queue.submit(TRUE)
+    now = NOW
+    pauses = []
     for _ in range(times):
         (request,) = start(queue, JobId(number), now=now)
         finish(queue, request, exit=143, cause=cause, now=now)
@@ -164,7 +170,8 @@ def test_quick_rejections_back_off(queue: Queue, cause: Cause, times: int) -> No
 
 
 def test_a_node_that_others_have_reserved_is_asked_again_soon(queue: Queue) -> None:
-    number, now = queue.submit(TRUE), NOW
+    number = queue.submit(TRUE)
+    now = NOW
     for _ in range(5):
         (request,) = start(queue, JobId(number), node="n1", now=now)
         queue.apply_reports([AttemptReport(request.key, Phase.ENDED, "n1", cause=Cause.REFUSED, exit=75)], now)
@@ -365,7 +372,8 @@ def test_a_cancel_is_unconfirmed_until_every_silent_node_has_it(queue: Queue, st
     id = JobId(queue.submit(TRUE))
     keys = []
     for index, step in enumerate(["place", *steps.split()]):
-        now, node = NOW + 10 * index, f"n{len(keys)}"
+        now = NOW + 10 * index
+        node = f"n{len(keys)}"
         if step == "place":
             (request,) = queue.place([Placement(id, f"n{len(keys) + 1}", SandboxLevel.PLAIN)], now)
             keys.append(request.key)

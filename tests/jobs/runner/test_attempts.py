@@ -173,7 +173,8 @@ async def test_freeze_and_resume(runner: RunnerClient, home: Path) -> None:
 
 async def test_requests_before_the_start_apply(runner: RunnerClient, home: Path) -> None:
     """Its keeper does not listen yet."""
-    wait, stands = "until [ -e tmp/go ]; do sleep 0.1; done", 'freeze() { [ "$pid" ] && : >"$job/stands"; }'
+    wait = "until [ -e tmp/go ]; do sleep 0.1; done"
+    stands = 'freeze() { [ "$pid" ] && : >"$job/stands"; }'
     ends, freezes = requests = build_request("exec sleep 1000"), build_request("exec sleep 1000")
     for wanted in requests:
         await runner.start(wanted, LAUNCHER.replace("freeze() { signal STOP; }", stands), wait)

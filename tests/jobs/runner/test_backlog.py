@@ -48,7 +48,8 @@ async def wait_for(condition):
 async def test_a_backlog_runs_in_order_within_the_slots_and_pauses_for_a_dispatcher(
     home, runner, connection, shell, tmp_path
 ):
-    log, stop = tmp_path / "log", tmp_path / "stop"
+    log = tmp_path / "log"
+    stop = tmp_path / "stop"
     block = f"until [ -e {stop} ]; do sleep 0.1; done"
     requests = [
         build_request(f"echo {n} >>{log}; {block if n == 2 else 'sleep 0.2'}; echo {n} >>{log}", needs=Needs(cpus=1))
@@ -155,7 +156,8 @@ async def test_an_earlier_controller_is_refused(home, connection, shell):
 
 @pytest.mark.parametrize("shares_kernel", [False, True])
 async def test_an_attempt_of_another_node_in_a_shared_home_is_left_alone(runner, home, shares_kernel):
-    key, boot = str(build_request().key), here(home).name.split("@")[1] if shares_kernel else "b"
+    key = str(build_request().key)
+    boot = here(home).name.split("@")[1] if shares_kernel else "b"
     for path in (home / "spool" / key / "keeper", home / f"run/other@{boot}/live" / key):
         path.parent.mkdir(parents=True)
         path.write_text(f"1 x 0 {boot} plain\n")
@@ -164,7 +166,8 @@ async def test_an_attempt_of_another_node_in_a_shared_home_is_left_alone(runner,
 
 
 async def test_the_files_of_a_released_runner_are_understood(home, connection, shell):
-    finished, waiting = build_request().key, build_request().key
+    finished = build_request().key
+    waiting = build_request().key
     files = {
         f"spool/{finished}/keeper": "7 8 9 earlier-boot plain\n",
         f"spool/{finished}/report": "exit=3 cause=exit level=plain took=5 cpu=- memory=- wrote=0 files=0 why=\n.\n",

@@ -21,7 +21,8 @@ WAIT = ": >ready; until [ -e go ]; do sleep 0.05; done; "
 
 class Attempt:
     def __init__(self, runner, home):
-        self.runner, self.home = runner, home
+        self.runner = runner
+        self.home = home
 
     async def start(self, command, overrides="", **values):
         request = build_request(command, checkpoints=("out",), **values)
@@ -133,7 +134,9 @@ async def test_a_blocked_save_is_reported_while_the_job_runs(attempt, runner, co
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_no_content_is_lost_and_no_half_file_is_saved(attempt, runner, seed):
-    pick, files, steps = random.Random(seed), {"last": "old", "0": "0"}, []
+    pick = random.Random(seed)
+    files = {"last": "old", "0": "0"}
+    steps = []
     names = pick.sample(["last", "0", "a b", "-n", "x .", "*", "ä\\"], 6)
     for number, name in enumerate(names, 3):
         files[name] = text = pick.choice(["whole", "half", ""])

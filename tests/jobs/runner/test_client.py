@@ -30,7 +30,10 @@ class Node:
         self.receiver: Receiver
         self.nonce = ""
         self.exit_status: int | None = None
-        self.is_open, self.login_seconds, self.stderr, self.signal = True, 0.0, "", ""
+        self.is_open = True
+        self.login_seconds = 0.0
+        self.stderr = ""
+        self.signal = ""
         self._buffer = b""
 
     async def open(self, command: str, receiver: Receiver) -> Any:
@@ -122,7 +125,8 @@ async def test_the_script_is_installed_once() -> None:
     runner = await opened(node)
     assert node.opened == 2 and node.installed.startswith(b"#!/bin/sh\n")
     await runner.close()
-    node.installed, node.status = b"", 73
+    node.installed = b""
+    node.status = 73
     with pytest.raises(ShellError, match=r"cannot install the runner: no .*room"):
         await opened(node)
 
@@ -171,7 +175,8 @@ async def test_an_invalid_reply_to_start(answer: str) -> None:
 
 
 async def test_poll_ignores_unrequested_keys() -> None:
-    key, other = AttemptKey(QUEUE, JobId(1), 1), AttemptKey(QUEUE, JobId(2), 1)
+    key = AttemptKey(QUEUE, JobId(1), 1)
+    other = AttemptKey(QUEUE, JobId(2), 1)
     runner = await opened(
         Node(poll=f"{other} lost x\n{key} ended exit=300 cause=exit took=1\n{key} ended exit=7 cause=exit took=1")
     )

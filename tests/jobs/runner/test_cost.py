@@ -70,7 +70,8 @@ class Counted:
 @pytest.fixture
 def counted(shell: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Counted:
     monkeypatch.setattr("gridtui.jobs.runner.client.HEARTBEAT_INTERVAL", 1000.0)  # beats only when asked for
-    folder, log = tmp_path / "bin", tmp_path / "log"
+    folder = tmp_path / "bin"
+    log = tmp_path / "log"
     folder.mkdir()
     log.touch()
     for name in PROGRAMS:

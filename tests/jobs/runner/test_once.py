@@ -45,7 +45,8 @@ class World:
     """A node, four start requests, and two controllers that may be cut off."""
 
     def __init__(self, folder: Path, shell: str) -> None:
-        self.folder, self.shell = folder, shell
+        self.folder = folder
+        self.shell = shell
         self.log = folder / "log"
         self.log.touch()
         line = f">>{self.log}"
@@ -296,7 +297,8 @@ async def test_stale_channels_are_cleaned_up(
     os.kill(main, signal.SIGKILL)
     await async_until(lambda: not runner.is_open)
     assert list(here(home).glob("pool.*"))
-    removing, tools = tmp_path / "removing", tmp_path / "tools"
+    removing = tmp_path / "removing"
+    tools = tmp_path / "tools"
     tools.mkdir()
     (tools / "rm").write_text(f'#!/bin/sh\necho {here(home)}/pool.* >>{removing}\nexec {shutil.which("rm")} "$@"\n')
     (tools / "rm").chmod(0o755)
@@ -318,7 +320,8 @@ async def test_both_children_of_the_keeper_are_killed(runner: RunnerClient, home
     """The one that waits for the job, and the one that copies its output."""
     wanted = build_request("sleep 1")
     await runner.start(wanted, LAUNCHER)
-    number, pid = await keeper(home, wanted), home / "spool" / str(wanted.key) / "pid"
+    number = await keeper(home, wanted)
+    pid = home / "spool" / str(wanted.key) / "pid"
     await async_until(lambda: pid.exists() and pid.read_text() != "")
     for child in children(number):
         os.kill(child, signal.SIGKILL)
@@ -330,7 +333,8 @@ async def test_a_delayed_keeper_reports_the_real_exit(runner: RunnerClient, home
     """Its first check comes after its children have reported the end and exited."""
     wanted = build_request("until [ -e ../tmp/go ]; do sleep 0.1; done; exit 3")
     await runner.start(wanted, LAUNCHER)
-    number, folder = await keeper(home, wanted), home / "spool" / str(wanted.key)
+    number = await keeper(home, wanted)
+    folder = home / "spool" / str(wanted.key)
     await async_until(lambda: (folder / "began").exists())
     tellers = children(number)
     os.kill(number, signal.SIGSTOP)

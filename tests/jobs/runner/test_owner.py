@@ -23,7 +23,8 @@ class Tree:
     """A fake /dev, /proc, /sys, /run and /etc."""
 
     def __init__(self, folder: Path, shell: str) -> None:
-        self.folder, self.shell = folder, shell
+        self.folder = folder
+        self.shell = shell
         self.cache = folder / "cache"
         self.cache.mkdir()
         self.file("proc/stat", STAT)

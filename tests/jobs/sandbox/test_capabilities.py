@@ -9,7 +9,10 @@ from hypothesis import strategies as st
 from gridtui.jobs import sandbox
 from gridtui.jobs.model import Sandbox, SandboxLevel
 
-P, B, S, C = SandboxLevel.PLAIN, SandboxLevel.BWRAP, SandboxLevel.SYSTEMD, SandboxLevel.CONTAINER
+P = SandboxLevel.PLAIN
+B = SandboxLevel.BWRAP
+S = SandboxLevel.SYSTEMD
+C = SandboxLevel.CONTAINER
 
 
 def test_full_probe_output() -> None:

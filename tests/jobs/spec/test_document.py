@@ -106,11 +106,9 @@ output_limit: 1M
 
 
 def test_several_jobs_are_put_in_order() -> None:
-    movie, frames, log = (
-        'movie: {after: "frames,13", run: m, inputs: [frames]}',
-        "frames: {run: f, array: 1-3, outputs: [x], into: frames}",
-        "log: {after: [frames:any, movie:failed], run: l}",
-    )
+    movie = 'movie: {after: "frames,13", run: m, inputs: [frames]}'
+    frames = "frames: {run: f, array: 1-3, outputs: [x], into: frames}"
+    log = "log: {after: [frames:any, movie:failed], run: l}"
     found = parse_yaml(f"jobs:\n  {log}\n  {movie}\n  {frames}\n", "jobs.yaml", HERE)
     assert [one.key for one in found] == ["frames", "movie", "log"]
     assert [one.spec.name for one in found] == ["frames", "movie", "log"]

@@ -169,7 +169,8 @@ def test_labels() -> None:
 @settings(deadline=None)
 @given(st.text(max_size=30))
 def test_errors_are_sanitised(text: str) -> None:
-    folder, errors = Path("/nowhere"), list[str]()
+    folder = Path("/nowhere")
+    errors = list[str]()
     for read in (
         parsers.parse_name,
         parsers.parse_label,

@@ -35,7 +35,8 @@ class Cache:
             tools = root / "bin"
             tools.mkdir()
             subprocess.run([need("busybox"), "--install", "-s", str(tools)], check=True)
-            self._shell, self._path = (str(tools / "sh"),), str(tools)
+            self._shell = (str(tools / "sh"),)
+            self._path = str(tools)
 
     def hold(self, what: Manifest) -> None:
         """Put all objects of a manifest into the cache."""

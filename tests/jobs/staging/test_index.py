@@ -195,7 +195,8 @@ def test_a_cache_without_hard_links(tmp_path: Path, shell: str) -> None:
 
 @pytest.mark.parametrize("shell", SHELLS)
 def test_a_project_keeps_its_modification_times(tmp_path, shell):
-    project, cache = hostile(tmp_path / "project"), Cache(tmp_path / "node", shell)
+    project = hostile(tmp_path / "project")
+    cache = Cache(tmp_path / "node", shell)
     names = [path.relative_to(project) for path in project.rglob("*") if path.is_file() and not path.is_symlink()]
     times = [10**18 + at * 10**9 + 5 * (shell != "busybox") for at in range(len(names))]
     for name, mtime in zip(names, times, strict=True):

@@ -108,7 +108,8 @@ def test_modes_are_preserved_with_owner_access(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("mode", "writes", "expected"), [("a", 99, b"begin"), ("w", 1, b"1" * 9), ("w", 99, None)])
 def test_a_file_that_is_written_to_while_it_is_read(tmp_path, mode, writes, expected):
-    path, done = tmp_path / "log", []
+    path = tmp_path / "log"
+    done = []
     path.write_text("begin")
 
     def busy(pieces):

@@ -69,7 +69,8 @@ async def test_a_snapshot_preserves_the_content(tmp_path: Path, root: Path) -> N
 async def test_identical_content_is_stored_once(
     tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    one, other = tmp_path / "one", tmp_path / "other"
+    one = tmp_path / "one"
+    other = tmp_path / "other"
     for path in (one, other):
         path.write_bytes(b"x" * size)
     first = await take(one)
@@ -127,7 +128,8 @@ async def test_unused_snapshots_are_pruned(tmp_path: Path, root: Path) -> None:
 async def test_a_submission_waits_while_others_are_removed(tmp_path: Path) -> None:
     (tmp_path / "a").write_text("a")
     snapshot = await take(tmp_path / "a")
-    removing, go = threading.Event(), threading.Event()
+    removing = threading.Event()
+    go = threading.Event()
 
     def needed() -> Mapping[str, bool]:
         removing.set()
@@ -224,7 +226,9 @@ async def test_to_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     """A large file is not copied, so after a change only the node's cache can provide it."""
     monkeypatch.setattr(snapshots, "MAX_COPY_BYTES", 4)
     monkeypatch.setattr(scanner, "MAX_COPY_BYTES", 4)
-    small, large, link = tmp_path / "a", tmp_path / "large", tmp_path / "link"
+    small = tmp_path / "a"
+    large = tmp_path / "large"
+    link = tmp_path / "link"
     small.write_text("a")
     large.write_text("large")
     link.symlink_to(large)

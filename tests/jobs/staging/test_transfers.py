@@ -63,7 +63,11 @@ class StagedNode:
     """A node behind the proxy."""
 
     def __init__(self, sshd: Sshd, wire: Wire, node: Node, stage: Stage, settings: SshSettings) -> None:
-        self.sshd, self.wire, self.node, self.stage, self.settings = sshd, wire, node, stage, settings
+        self.sshd = sshd
+        self.wire = wire
+        self.node = node
+        self.stage = stage
+        self.settings = settings
         self.jobs = sshd.home / ".local" / "state" / "gridtui" / "jobs"
         self.objects = self.jobs / "cache" / "objects"
         self._count = 0
@@ -197,7 +201,8 @@ async def test_small_inputs_do_not_wait_for_large_ones(
     place: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("gridtui.jobs.staging.node_cache.LARGE", MB)
-    large, small = fill(tmp_path / "large", 8 * MB), tmp_path / "small"
+    large = fill(tmp_path / "large", 8 * MB)
+    small = tmp_path / "small"
     small.write_text("small")
     async with place() as remote:
         await remote.stage.send_inputs(remote.node, [Input("/etc/hostname", "x")])
@@ -213,7 +218,8 @@ async def test_small_inputs_do_not_wait_for_large_ones(
 
 
 async def test_an_input_that_changes_before_it_is_sent(place: Make, tmp_path: Path) -> None:
-    path, good = tmp_path / "a", tmp_path / "good"
+    path = tmp_path / "a"
+    good = tmp_path / "good"
     path.write_text("one")
     good.write_text("good")
     async with place() as remote:
@@ -404,7 +410,8 @@ async def test_another_controller_stores_the_same_objects_first(
 async def test_a_conflict_with_another_controller_is_retried(
     place: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, tries: int
 ) -> None:
-    move, moved = NodeCache._run_rsync, []
+    move = NodeCache._run_rsync
+    moved = []
 
     async def crossing(self: NodeCache, *words: Any) -> TransferResult:
         done = (

@@ -42,7 +42,8 @@ class Namespace:
     def drop_capabilities(self) -> None:
         """Affects only this thread, see capset(2)."""
         libc = ctypes.CDLL(None, use_errno=True)
-        header, nothing = (ctypes.c_uint32 * 2)(0x20080522, 0), (ctypes.c_uint32 * 6)()
+        header = (ctypes.c_uint32 * 2)(0x20080522, 0)
+        nothing = (ctypes.c_uint32 * 6)()
         if libc.capset(header, nothing):
             raise OSError(ctypes.get_errno(), "capset")
 

@@ -270,7 +270,8 @@ def test_a_check_that_slows_down_loses_one_count_at_most(step: float) -> None:
 )
 def test_a_long_gap_ends_hysteresis(before: list[float], pause: float, then: list[float | None], expected: str) -> None:
     memory = measured(before, only())[-1]
-    now, found = memory.time + pause - 60, []
+    now = memory.time + pause - 60
+    found = []
     for value in then:
         now += 60
         metrics = FINE if value is None else FINE | {"disk": value}
@@ -287,7 +288,8 @@ def test_an_old_outage_clears_immediately() -> None:
 
 @pytest.mark.parametrize(("setup", "expected"), [(True, "OCO"), (False, "OCC")])
 def test_a_fixed_setup_error_clears_immediately(setup: bool, expected: str) -> None:
-    memory, found = reached("..")[-1], []
+    memory = reached("..")[-1]
+    found = []
     for reach in (REACHES["x"], REACHES["x"], REACHES["."]):
         memory = HealthState.from_json("n1", json.loads(json.dumps(memory.to_json())))
         memory = evaluate(memory, Observation(reach, FINE, time=memory.time + 60, setup=setup and not reach.up), RULES)
@@ -369,7 +371,8 @@ def test_a_new_threshold_is_answered_at_once() -> None:
 def test_flapping_is_shown_and_counts_until_it_ends() -> None:
     run = reached("...." + ".x" * 10 + "." * 21)
     flapping = [memory.verdict.flapping for memory in run]
-    started, ended = flapping.index(True), len(flapping) - flapping[::-1].index(True)
+    started = flapping.index(True)
+    ended = len(flapping) - flapping[::-1].index(True)
     assert started == 10 and flapping[started:ended] == [True] * (ended - started)  # after six changes, without a break
     at = run[started].verdict
     assert at.state is State.WARNING and at.since == run[started].time

@@ -51,7 +51,8 @@ def end(mute, when):
 DISK = reason("disk")
 DISK_CRITICAL = reason("disk", State.CRITICAL)
 TEMP = reason("temp")
-ROOT, DATA = replace(DISK, object="/"), replace(DISK, object="/data")
+ROOT = replace(DISK, object="/")
+DATA = replace(DISK, object="/data")
 
 
 @pytest.mark.parametrize(

@@ -79,7 +79,8 @@ def test_a_second_object_is_a_change_with_its_own_age():
 
 
 def test_an_outage_has_its_own_age():
-    state, rules = observe(disks(a=99)), rules_for(Node("n", "n"), Settings(), live=True)
+    state = observe(disks(a=99))
+    rules = rules_for(Node("n", "n"), Settings(), live=True)
     verdict = evaluate(state, Observation(Reach(300, Layer.ICMP)), rules).verdict
     assert (verdict.since, verdict.problem_since) == (60, 300)
 

@@ -22,10 +22,14 @@ def test_both_paths_agree(seed: int) -> None:
     thresholds = [{}, {"mem": "50/60"}, {"flapping": "off", "disk": "off"}, {"cpu": "@5:10/"}]
     choices = [rules_for(Node("n", "n"), Settings(thresholds=one), live=bool(seed % 2)) for one in thresholds]
     choices += [replace(rules, maintenance=True) for rules in choices]
-    state, rules, now, short = HealthState.blank("n"), choices[0], 1e6, 0
+    state = HealthState.blank("n")
+    rules = choices[0]
+    now = 1e6
+    short = 0
     for _ in range(200):
         metrics: dict[str, float] | None = {name: 0.0 for name in DEFAULT_RULES if rng.random() < 0.7}
-        reach, repeats = Reach(now), rng.choice([1, 1, 2, 6])
+        reach = Reach(now)
+        repeats = rng.choice([1, 1, 2, 6])
         match rng.randrange(12):
             case 0 | 1 if metrics:
                 metrics[rng.choice([*metrics, "cpu"])] = rng.choice([-5, 1, 7, 90, 96, 100, math.nan, math.inf])
@@ -46,7 +50,8 @@ def test_both_paths_agree(seed: int) -> None:
         for _ in range(repeats):
             now += 2
             observation = Observation(reach, metrics, time=now)
-            quick, state = _evaluate_healthy(state, observation, rules), _evaluate_fully(state, observation, rules)
+            quick = _evaluate_healthy(state, observation, rules)
+            state = _evaluate_fully(state, observation, rules)
             assert quick in (None, state)
             short += quick is not None
     assert short > 300

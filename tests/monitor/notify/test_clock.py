@@ -20,14 +20,16 @@ from gridtui.settings import state_folder
 
 from .test_outbox import NOON, Site, down
 
-HOUR, DAY = 3600, 86400
+HOUR = 3600
+DAY = 86400
 
 
 class Clocks:
     """The wall clock, which can be set, and the boot clock, which cannot."""
 
     def __init__(self):
-        self.wall, self.boot = NOON, 1000.0
+        self.wall = NOON
+        self.boot = 1000.0
 
     def wait(self, seconds):
         self.wall += seconds

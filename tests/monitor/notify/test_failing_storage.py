@@ -22,14 +22,17 @@ from tests.waiting import until
 
 from .test_outbox import NOON, Site, down
 
-DOWN, UP = down("localhost"), Verdict("localhost", State.OK, NOON)
+DOWN = down("localhost")
+UP = Verdict("localhost", State.OK, NOON)
 
 
 class Checks:
     """Runs of `check --notify`, with a disk that can fill."""
 
     def __init__(self, folder, http, monkeypatch):
-        self.site, self.http, self.is_full = Site(folder, http.url, limit=100), http, False
+        self.site = Site(folder, http.url, limit=100)
+        self.http = http
+        self.is_full = False
         self.spare = folder / "spare"
         self.spare.mkdir()
         monkeypatch.setattr(spare, "PLACES", [self.spare])
@@ -129,7 +132,8 @@ DAMAGE = {
 @pytest.mark.parametrize("damage", DAMAGE)
 def test_a_damaged_outbox_is_announced_and_set_aside(checks, damage):
     checks.run(DOWN)
-    path, contents = state_folder() / "notifications.json", []
+    path = state_folder() / "notifications.json"
+    contents = []
     for _ in range(2):
         contents.append(DAMAGE[damage](path.read_text()))
         path.write_text(contents[-1])

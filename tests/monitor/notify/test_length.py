@@ -26,7 +26,8 @@ def failed_unit(name):
 
 def deliver(tmp_path, monkeypatch, url, verdicts):
     """Return the texts that would go to the service."""
-    site, bodies = Site(tmp_path, url), []
+    site = Site(tmp_path, url)
+    bodies = []
     plugin = load_plugin(site.outbox.services[0])
     monkeypatch.setattr(plugin, "send", lambda body, **_: bodies.append(body) or True)
     site.observe(*verdicts)

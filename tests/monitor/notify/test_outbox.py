@@ -40,7 +40,9 @@ def acknowledged(verdict):
 
 class Site:
     def __init__(self, folder, urls="json://127.0.0.1:1\nescalation=json://127.0.0.1:1/boss", **settings):
-        self.now, self.file, self.policies = NOON, folder / "notify.conf", {}
+        self.now = NOON
+        self.file = folder / "notify.conf"
+        self.policies = {}
         self.file.write_text(urls)
         self.settings = NotifySettings(str(self.file), **settings)
 
@@ -133,7 +135,9 @@ def test_a_problem_that_is_already_ending_is_no_news(site):
 
 
 def test_the_rate_limit_never_holds_the_first_critical_of_a_node(tmp_path):
-    site, first, full = Site(tmp_path, limit=1), down("n001"), disk("n002", State.CRITICAL)
+    site = Site(tmp_path, limit=1)
+    first = down("n001")
+    full = disk("n002", State.CRITICAL)
     assert "Further changes are held until 12:05, except" in site.observe(first)[0].body
     assert site.lines(full, after=10) == ["CRITICAL n002: / is 91 % full"]
     worse = replace(full, reasons=(*full.reasons, Reason("mem", State.CRITICAL, "memory is full", NOON)))
@@ -156,7 +160,8 @@ def test_the_rate_limit_never_holds_the_first_critical_of_a_node(tmp_path):
     ],
 )
 def test_held_outages_are_counted(tmp_path, last, line):
-    site, lines = Site(tmp_path, limit=1), []
+    site = Site(tmp_path, limit=1)
+    lines = []
     for _ in range(7):
         outage = replace(down("n001"), reasons=(replace(down("n001").reasons[0], since=site.now + 15),))
         lines += site.lines(outage, after=15) + site.lines(after=18)
@@ -248,7 +253,9 @@ def test_a_policy_replaces_the_alerts_that_it_counts(site):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_in_the_end_the_receiver_knows_exactly_the_current_problems(tmp_path, seed):
-    site, chance, believed = Site(tmp_path, limit=1), random.Random(seed), set()
+    site = Site(tmp_path, limit=1)
+    chance = random.Random(seed)
+    believed = set()
     for step in range(41):
         if step < 40:
             failed = {name for name in "abc" if chance.random() < 0.4}
@@ -313,7 +320,8 @@ def test_a_slow_service_gets_one_copy_although_several_processes_deliver(tmp_pat
 
 
 def test_a_rejected_message_does_not_block_later_ones_forever(tmp_path, http):
-    site, http.reject = Site(tmp_path, http.url), "n001"
+    site = Site(tmp_path, http.url)
+    http.reject = "n001"
     site.observe(down("n001"))
     site.observe(down("n001"), disk("n002"))
     for _ in range(6):

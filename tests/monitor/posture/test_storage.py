@@ -113,7 +113,8 @@ def test_scans_are_stored_and_compared(file: Path) -> None:
 
 
 def test_two_runs_at_once_keep_both_their_answers(file: Path) -> None:
-    one, other = PostureStore(NODES, file), PostureStore(NODES, file)
+    one = PostureStore(NODES, file)
+    other = PostureStore(NODES, file)
     one.add("a", GOOD)
     other.add("b", GOOD)
     asyncio.run(one.save(EVERY))
@@ -205,7 +206,8 @@ def test_check_reuses_a_manual_scan(file: Path) -> None:
 class _Line:
     """A connection with a preset command result."""
 
-    is_open, login_seconds = True, 0.0
+    is_open = True
+    login_seconds = 0.0
 
     def __init__(self, ending: Completed | Exception) -> None:
         self.ending = ending

@@ -61,7 +61,8 @@ def test_an_unprivileged_user_gets_the_same_hardware() -> None:
         )
         return parse_facts("here", done.stdout, 5.0)
 
-    ours, theirs = ask(), ask(user=65534, group=65534, extra_groups=[])
+    ours = ask()
+    theirs = ask(user=65534, group=65534, extra_groups=[])
     assert "root" in ours.capabilities and "root" not in theirs.capabilities
     for name in ("cpu_model", "cpus", "cores", "sockets", "memory", "kernel", "os", "boot_id", "vendor", "product"):
         assert getattr(ours, name) == getattr(theirs, name), name

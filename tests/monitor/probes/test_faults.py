@@ -81,7 +81,8 @@ def nvme(**log):
     return {"nvme_smart_health_information_log": {"critical_warning": 0, **log}}
 
 
-PASSED, PHISON = {"smart_status": {"passed": True}}, {"model_family": "Phison Driven SSDs"}
+PASSED = {"smart_status": {"passed": True}}
+PHISON = {"model_family": "Phison Driven SSDs"}
 
 
 @pytest.mark.parametrize(
@@ -127,7 +128,8 @@ def test_disks(disk, value, text):
     assert text in found["/dev/sda"].text
 
 
-OLD, NEW = "2026-12-01T00:00:00.123456789Z", "2027-01-15T08:59:00.5+01:00"
+OLD = "2026-12-01T00:00:00.123456789Z"
+NEW = "2027-01-15T08:59:00.5+01:00"
 
 
 @pytest.mark.parametrize(

@@ -80,7 +80,9 @@ def test_another_channels_frame_is_stray_output() -> None:
 def test_how_the_stream_is_cut_does_not_matter(bodies: list[bytes], data: st.DataObject) -> None:
     bodies = [body.replace(b"\x1f", b"") for body in bodies]
     stream = b"".join(b"noise\n" + frame(number, body=body + b"\n") for number, body in enumerate(bodies, 1))
-    decoder, found, at = asked(len(bodies)), [], 0
+    decoder = asked(len(bodies))
+    found = []
+    at = 0
     while at < len(stream):
         step = data.draw(st.integers(1, 40))
         found += decoder.feed(stream[at : at + step])

@@ -198,7 +198,8 @@ MIG = [{"memory": 9728, "processes": {1: 500}}, {"memory": 9728}, {"memory": 401
 )
 def test_the_board_placement_and_the_node_agree_on_free_cards(tmp_path, uses, awk):
     """The node's own script decides for backlogs, `sleep` and reboots."""
-    parts, free = sample(tmp_path, [card for card, _ in uses]), {name for _, name in uses} - {""}
+    parts = sample(tmp_path, [card for card, _ in uses])
+    free = {name for _, name in uses} - {""}
     assert {card.label for card in gpus.list_cards("n1", parts) if card.state == "free"} == free
     assert set(place(parts, Needs(gpus=1))) == free
     (tmp_path / "bin/awk").symlink_to(shutil.which(awk))

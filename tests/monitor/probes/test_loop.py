@@ -90,7 +90,8 @@ def test_values_agree_with_the_tools_of_this_machine(shell: tuple[str, ...]) -> 
             pass  # rates need the uptime to move: it has steps of 10 ms
         before = _loads()
         sample = here.ask(Tier.SLOW)
-        metrics, parts = sample.metrics, sample.parts
+        metrics = sample.metrics
+        parts = sample.parts
         free = dict(
             zip(
                 ["total", "used", "free", "shared", "cache", "available"],
@@ -212,7 +213,8 @@ def test_the_interrupts_of_a_large_machine_are_left_out(tmp_path: Path) -> None:
 
 
 def test_thousands_of_virtual_devices_are_left_out(tmp_path: Path) -> None:
-    disks, nets = tmp_path / "diskstats", tmp_path / "dev"
+    disks = tmp_path / "diskstats"
+    nets = tmp_path / "dev"
     disks.write_text(
         "".join(f" 253 {n} {name}{n} 1 0 1 1 1 0 1 1 0 1 1\n" for name in ("dm-", "loop", "ram") for n in range(2000))
         + " 8 0 sda 1 0 10 1 1 0 20 1 0 30 1\n"
@@ -344,7 +346,8 @@ def test_mounts_out_of_reach_are_named(shell: tuple[str, ...], tmp_path: Path) -
 def test_a_changed_mount_table_is_noticed(tmp_path: Path) -> None:
     (tmp_path / "one").mkdir()
     (tmp_path / "two").mkdir()
-    one, two = ("8:1", str(tmp_path / "one"), "ext4"), ("8:2", str(tmp_path / "two"), "xfs")
+    one = ("8:1", str(tmp_path / "one"), "ext4")
+    two = ("8:2", str(tmp_path / "two"), "xfs")
     with node(change=mounts(tmp_path, one)) as here:
         before = here.ask(Tier.SLOW).parts["filesystems"]
         mounts(tmp_path, one, two)
@@ -487,7 +490,8 @@ def test_a_fast_answer_is_one_process_and_one_write(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("modes", [("ro", "rw", "rw"), ("rw", "ro", "rw"), ("ro", "ro", "rw")])
 def test_a_read_only_mount_does_not_hide_a_writable_one(tmp_path: Path, modes: tuple[str, ...]) -> None:
-    points, table = ("/", "/var", "/usr"), tmp_path / "mountinfo"
+    points = ("/", "/var", "/usr")
+    table = tmp_path / "mountinfo"
     table.write_text(
         "".join(f"2 1 0:33 /@ {at} {mode} - btrfs /dev/x rw\n" for at, mode in zip(points, modes, strict=True))
     )
@@ -540,7 +544,9 @@ class Checks:
     """Runs one loop after the other, as `check` does, on made-up files. Its programs note their calls."""
 
     def __init__(self, folder: Path, shell: tuple[str, ...], *paths: str) -> None:
-        self.folder, self.shell, self.counters = folder, shell, None
+        self.folder = folder
+        self.shell = shell
+        self.counters = None
         self.change = replaced(
             (b"PATH=/usr/sbin", b"PATH=" + bytes(folder) + b":/usr/sbin"),
             *((path.encode(), bytes(folder / Path(path).name)) for path in paths),
@@ -563,7 +569,8 @@ ORDINARY_SHELLS = [shell for shell in SHELLS if "busybox" not in shell.id]  # it
 
 @pytest.mark.parametrize("shell", ORDINARY_SHELLS)
 def test_the_package_database_is_searched_again_after_a_change(shell: tuple[str, ...], tmp_path: Path) -> None:
-    checks, status = Checks(tmp_path, shell, "/var/lib/dpkg/status"), tmp_path / "status"
+    checks = Checks(tmp_path, shell, "/var/lib/dpkg/status")
+    status = tmp_path / "status"
     program(tmp_path, "apt-get", "")
     program(
         tmp_path,

@@ -62,7 +62,8 @@ def test_the_first_sample_has_no_rates() -> None:
 
 
 def test_rates_are_over_the_nodes_own_time() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     move(machine)
     sample = take(reading, machine.block())
@@ -89,7 +90,8 @@ def test_rates_are_over_the_nodes_own_time() -> None:
 
 
 def test_the_nodes_device_list_is_used() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block(devices=b"net veth1\ndisk vda1"))
     move(machine)
     sample = take(reading, machine.block())
@@ -98,7 +100,8 @@ def test_the_nodes_device_list_is_used() -> None:
 
 
 def test_lazy_details_belong_to_their_sample() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     move(machine)
     early = take(reading, machine.block())
@@ -112,7 +115,8 @@ def test_lazy_details_belong_to_their_sample() -> None:
 
 @pytest.mark.parametrize("counter", ["disks", "nets"])
 def test_a_counter_that_ran_backwards_gives_no_rate(counter: str) -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     move(machine)
     getattr(machine, counter).update(
@@ -125,7 +129,8 @@ def test_a_counter_that_ran_backwards_gives_no_rate(counter: str) -> None:
 
 
 def test_iowait_may_run_backwards() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     move(machine)
     machine.cores[0][4] -= 12
@@ -135,9 +140,11 @@ def test_iowait_may_run_backwards() -> None:
 
 
 def test_a_reboot_ends_rates_and_slow_values() -> None:
-    machine, reading = Machine(uptime=50.0), Sampler("n")
+    machine = Machine(uptime=50.0)
+    reading = Sampler("n")
     take(reading, machine.block(Tier.SLOW, reboot=b"file\nok"))
-    machine.boot_id, machine.uptime = "00000000-0000-4000-8000-000000000001", 60.0
+    machine.boot_id = "00000000-0000-4000-8000-000000000001"
+    machine.uptime = 60.0
     sample = take(reading, machine.block())
     assert not RATES & set(sample.metrics)
     assert "reboot" not in sample.metrics
@@ -146,7 +153,8 @@ def test_a_reboot_ends_rates_and_slow_values() -> None:
 
 
 def test_time_that_runs_backwards_or_stands_still_gives_no_rate() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     machine.uptime += 0.01
     assert not RATES & set(take(reading, machine.block()).metrics)
@@ -157,7 +165,8 @@ def test_time_that_runs_backwards_or_stands_still_gives_no_rate() -> None:
 
 
 def test_readings_that_come_too_close_are_measured_against_the_older_one() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     machine.uptime += 0.01
     take(reading, machine.block())
@@ -166,7 +175,8 @@ def test_readings_that_come_too_close_are_measured_against_the_older_one() -> No
 
 
 def test_slow_values_are_carried_on_with_their_own_time() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     reading.sample(machine.block(Tier.SLOW, clock=105.1, reboot=b"file\nok", units=b"status 0"), now=100.3, sent=100.0)
     machine.uptime += 2
     sample = reading.sample(machine.block(), now=102.3, sent=102.0)
@@ -179,7 +189,8 @@ def test_slow_values_are_carried_on_with_their_own_time() -> None:
 
 
 def test_a_sample_keeps_its_values_when_later_ones_come() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     early = take(reading, machine.block(Tier.SLOW, reboot=b"file\nok"))
     machine.uptime += 2
     late = take(reading, machine.block(Tier.SLOW, reboot=b"ok"))
@@ -188,7 +199,8 @@ def test_a_sample_keeps_its_values_when_later_ones_come() -> None:
 
 
 def test_counters_survive_as_json_and_give_rates_at_the_next_run() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     stored = json.loads(json.dumps(reading.counters()))
     move(machine, 60.0)
@@ -199,7 +211,8 @@ def test_counters_survive_as_json_and_give_rates_at_the_next_run() -> None:
 
 
 def test_counters_of_another_boot_are_not_used() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     move(machine)
     machine.boot_id = "00000000-0000-4000-8000-000000000001"
@@ -227,7 +240,8 @@ def test_damaged_counters_cost_the_rates_only(stored: dict[str, Any]) -> None:
 
 
 def test_the_cost_is_the_mean_over_answers_of_a_tier() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     costs = []
     for number in range(40):
         machine.uptime += 2
@@ -240,7 +254,8 @@ def test_the_cost_is_the_mean_over_answers_of_a_tier() -> None:
 
 
 def test_mappings_are_frozen_whole_and_comparable() -> None:
-    machine, reading = Machine(), Sampler("n")
+    machine = Machine()
+    reading = Sampler("n")
     take(reading, machine.block())
     move(machine)
     sample = take(reading, machine.block(Tier.SLOW))

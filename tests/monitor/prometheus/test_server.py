@@ -51,7 +51,9 @@ class Site:
     """The series of one test."""
 
     def __init__(self, address: str) -> None:
-        self.address, self.id, self.now = address, uuid.uuid4().hex, int(time.time())
+        self.address = address
+        self.id = uuid.uuid4().hex
+        self.now = int(time.time())
         options = PrometheusSettings(f'job=~"node|copy",test="{self.id}"', interval=0.2)
         self.settings = Settings(monitor=MonitorSettings(f"prometheus={address}"), prometheus=options)
 
@@ -109,7 +111,8 @@ async def test_all_metrics_with_duplicate_scrapes(site: Site, ages: Sequence[int
     assert exam
     assert exam.sample
     assert exam.facts
-    metrics, parts = dict(exam.sample.metrics), exam.sample.parts
+    metrics = dict(exam.sample.metrics)
+    parts = exam.sample.parts
     assert abs(metrics.pop("clock")) <= parts["clock"].error + 0.002
     assert metrics == pytest.approx({
         "cpu": 25, "cpu.user": 20, "cpu.system": 5, "cpu.iowait": 10, "cpu.steal": 0, "cpu.core": 55,
@@ -294,7 +297,8 @@ async def test_node_exporter_agrees_with_the_probes(site: Site) -> None:
     assert ours.sample
     for name in ("hostname", "os", "os_version", "os_name", "kernel", "arch", "cpus", "memory", "vendor"):
         assert getattr(theirs.facts, name) == getattr(ours.facts, name)
-    expected, found = ours.sample.metrics, theirs.sample.metrics
+    expected = ours.sample.metrics
+    found = theirs.sample.metrics
     assert {name for name in expected if name.startswith(("cpu", "load", "mem", "swap", "psi", "net"))} <= found.keys()
     for name, tolerance in {
         "mem.total": 0,

@@ -86,7 +86,8 @@ def test_simultaneous_checks_lose_no_events(path):
 
 
 async def test_a_monitor_waits_for_a_check_and_records_states_without_events(path):
-    source, event = FakeSource(), MessageLogged(START, None, "started")
+    source = FakeSource()
+    event = MessageLogged(START, None, "started")
     recorder = source.recorder(path, "a")
     with closing(RecordingWriter(path, HistorySettings(), for_check=True)):
         await recorder.start()

@@ -10,7 +10,8 @@ from gridtui.errors import StateError
 from gridtui.monitor.recorder import codec
 from gridtui.monitor.recorder.codec import merge_pieces
 
-NAN, LOST = math.nan, math.inf
+NAN = math.nan
+LOST = math.inf
 PRECISE = {"cpu": 0.26, "mem": 0.26, "disk": 0.26, "loss": 0.26, "gpu": 0.26, "temp": 0.31}
 
 

@@ -23,7 +23,9 @@ def test_a_value_that_is_alone_is_shown_wherever_it_is(step: float) -> None:
 def test_each_value_is_the_newest_of_its_interval() -> None:
     """Also where nothing was measured at its very end."""
     codes = bytearray(RECENT_SLOTS)
-    codes[60], codes[70], codes[86] = 5, 7, 9
+    codes[60] = 5
+    codes[70] = 7
+    codes[86] = 9
     until = 1_000_000.5 * STEP
     past = RecentHistory(until, {"web01": [bytes(codes)] * len(INDEX)})
     every = past.values("web01", "mem", STEP, RECENT_SLOTS)

@@ -121,8 +121,10 @@ async def test_the_clock_set_forward_leaves_a_gap_and_throws_nothing_away(tmp_pa
 
 async def test_two_record_nothing_twice_and_the_second_takes_over(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
-    one, two = FakeSource(lambda name, now: 10.0), FakeSource(lambda name, now: 90.0)
-    first, second = one.recorder(path), two.recorder(path)
+    one = FakeSource(lambda name, now: 10.0)
+    two = FakeSource(lambda name, now: 90.0)
+    first = one.recorder(path)
+    second = two.recorder(path)
     await first.start()
     await one.slot()
     await async_until(lambda: first._writing and first._writing.done())
@@ -182,7 +184,8 @@ async def test_a_damaged_file_is_set_aside(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("lost", ["*", "a.db", "a.lock", "a.db-wal", "replaced"])
 async def test_a_deleted_or_replaced_recording_is_reported_once_and_continues(tmp_path: Path, lost: str) -> None:
-    path, backup = tmp_path / "a.db", tmp_path / "backup.db"
+    path = tmp_path / "a.db"
+    backup = tmp_path / "backup.db"
     await recorded(backup, FakeSource(), 2, "old")
     field = FakeSource()
     recorder = field.recorder(path)

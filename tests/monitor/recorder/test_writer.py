@@ -23,7 +23,8 @@ HOUR = 3600.0
 
 def feed(tape: RecordingWriter, since: float, hours: float, value: float = 40.0, names: int = 2) -> None:
     """Hours of values, four writes an hour."""
-    slot, end = int(since) // 10, int(since + hours * HOUR) // 10
+    slot = int(since) // 10
+    end = int(since + hours * HOUR) // 10
     one = codec.encode([value if metric == "cpu" else float("nan") for metric in codec.RECORDED]) * names
     while slot < end:
         count = min(90, end - slot, SLOTS_PER_HOUR - slot % SLOTS_PER_HOUR)
@@ -141,7 +142,8 @@ def test_the_size_limit_deletes_the_finest_data_first(tmp_path: Path) -> None:
 
 
 def test_stale_recordings_are_deleted(tape: RecordingWriter) -> None:
-    old, new = tape.path.with_name("old.db"), tape.path.with_name("new.db")
+    old = tape.path.with_name("old.db")
+    new = tape.path.with_name("new.db")
     for path in (old, new):
         RecordingWriter(path, HistorySettings()).close()
     os.utime(old, (START, START))

@@ -14,7 +14,8 @@ def sign(key, statement):
 
 def rewrite_log(path, key, old, new):
     """Replace text, and repair the chain and the signatures."""
-    lines, previous = [], ""
+    lines = []
+    previous = ""
     for line in path.read_text().splitlines():
         body, signature = line.split("\t")
         entry = {**json.loads(body.replace(old, new)), "prev": previous}

@@ -8,8 +8,11 @@ class OfflineTrail(AuditTrail):
     """Writes real entries, without signatures or witnesses."""
 
     def __init__(self, fleet):
-        self._access, self._signer, self._warning = fleet, SshSigner(DISABLED), ""
-        self._list_login_keys, self.written = dict, set()
+        self._access = fleet
+        self._signer = SshSigner(DISABLED)
+        self._warning = ""
+        self._list_login_keys = dict
+        self.written = set()
 
     async def _connect_witnesses(self, nodes, stack, masters):
         return []

@@ -143,7 +143,8 @@ def test_tampering_is_located(key, tamper, kind, entry):
 
 @pytest.mark.slow
 def test_no_changed_byte_of_an_entry_goes_unnoticed(key):
-    lines, generator = fill(key), random.Random(20)
+    lines = fill(key)
+    generator = random.Random(20)
     signers = AllowedSigners(AuditSettings(), SshSigner(str(key)))
     for _ in range(500):
         at = generator.randrange(4)
@@ -176,7 +177,8 @@ def test_logs_of_other_users_are_verified_and_merged(key, tmp_path, monkeypatch)
     with monkeypatch.context() as bob:
         bob.setenv("XDG_STATE_HOME", str(tmp_path / "bob"))
         bob.setenv("LOGNAME", "bob")
-        lines, user = fill(key), log.own_user()
+        lines = fill(key)
+        user = log.own_user()
         log.append([AuditRecord("exec", "unsigned")])
         exported = log.own_path().read_bytes()
         rewrite_log(log.own_path(), key, "echo 2", "echo 9")

@@ -101,14 +101,16 @@ def test_it_signs_nothing_else(spoil: object) -> None:
 
 
 def test_nothing_is_signed_for_an_unknown_host() -> None:
-    agent, bound = FeederAgent(), _SessionBinding()
+    agent = FeederAgent()
+    bound = _SessionBinding()
     agent.hosts.add(b"known")
     assert agent.answer(bind(b"other"), bound) == bytes([FAILURE])
     assert agent.answer(sign(agent, login(agent)), bound) == bytes([FAILURE])
 
 
 def test_only_the_bound_session_is_signed() -> None:
-    agent, bound = FeederAgent(), _SessionBinding()
+    agent = FeederAgent()
+    bound = _SessionBinding()
     agent.hosts.add(b"known")
     assert agent.answer(bind(b"known"), bound) != bytes([FAILURE])
     assert agent.answer(sign(agent, login(agent)), bound)[0] == SIGN_RESPONSE

@@ -107,7 +107,8 @@ def test_many_at_once_leave_only_the_users(home: Path) -> None:
 
 def test_expired_lines_are_removed(home: Path) -> None:
     file = home / ".ssh" / "authorized_keys"
-    old, new = LINE.replace("2099", "2020"), LINE
+    old = LINE.replace("2099", "2020")
+    new = LINE
     file.write_text(
         f"ssh-rsa AAAA me\n{old} gridtui-peers:dead.1+\n{new} gridtui-peers:live.1\n{old} somebody-else\nssh-rsa AAAA last\n"
     )

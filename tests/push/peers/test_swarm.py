@@ -141,7 +141,8 @@ def test_full_reachability_gives_one_chain(names: list[str]) -> None:
 
 
 def test_near_nodes_are_adjacent() -> None:
-    here, there = {"a1", "a2", "a3"}, {"b1", "b2", "b3"}
+    here = {"a1", "a2", "a3"}
+    there = {"b1", "b2", "b3"}
     latencies: dict[tuple[str, str], float | None] = {
         (one, other): 0.001 if one[0] == other[0] else 0.2
         for one in here | there

@@ -127,10 +127,8 @@ def test_the_sections_fold() -> None:
     behind = Verdict("n1", State.CRITICAL, NOW, Layer.TCP, down.reasons, blamed="gw")
     found = group_alerts([unhealthy("a"), mutes.apply_mutes(unhealthy(), [silence], NOW), down, behind])
     over = [alert_text.ResolvedAlert(unhealthy("old"), NOW)]
-    quiet, recent = (
-        alert_text.AlertSection(alert_text.MUTED_TITLE, 2),
-        alert_text.AlertSection(alert_text.RESOLVED_TITLE, 1),
-    )
+    quiet = alert_text.AlertSection(alert_text.MUTED_TITLE, 2)
+    recent = alert_text.AlertSection(alert_text.RESOLVED_TITLE, 1)
     every = alert_text.build_rows(found, [silence, healthy], over, {"gw"}, set())
     assert [row if isinstance(row, alert_text.AlertSection) else row.node for row in every] == [
         *("gw", "n1", "a"), quiet, *("web01", "db"), recent, "old",

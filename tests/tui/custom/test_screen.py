@@ -106,7 +106,8 @@ async def test_local_commands(placeholder: str, lines: list[str], tmp_path: Path
 
 @pytest.mark.quick
 async def test_terminal_commands_run_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    app, outputs = make_dashboard(fleet_with(command="test {node} = db01", terminal=True)), []
+    app = make_dashboard(fleet_with(command="test {node} = db01", terminal=True))
+    outputs = []
 
     async def run(argv: Sequence[str]) -> int:
         process = await asyncio.create_subprocess_exec(*argv, stdin=-1, stdout=-1)

@@ -66,7 +66,8 @@ def run(shell: str, script: str, directory: Path) -> str:
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("text", CONTEXTS)
 def test_values_arrive_unchanged(shell: str, text: str, tmp_path: Path) -> None:
-    chance, template = random.Random(18), CommandTemplate(text, ["v"])
+    chance = random.Random(18)
+    template = CommandTemplate(text, ["v"])
     values = ["".join(chance.choices(PIECES, k=6)) + "." for _ in range(20)]
     script = "\n".join(template.script({"v": value}) for value in values)
     assert run(shell, script, tmp_path) == "".join(f"[{value}]\n" for value in values)

@@ -252,7 +252,8 @@ def nodes(count: int) -> Iterable[Node]:
     roles = ("web", "db", "gpu")
     width = max(2, len(str(count)))
     for number in range(1, count + 1):
-        role, site = roles[number % 7 % 3], ("berlin", "oslo")[number % 2]
+        role = roles[number % 7 % 3]
+        site = ("berlin", "oslo")[number % 2]
         yield Node(
             f"{role}{number:0{width}}",
             f"198.18.{number // 250}.{number % 250 + 1}",
@@ -284,7 +285,8 @@ class ForwardList(list):
 class FakeFleet:
     """Stands for a `FleetCore` and its objects; `extra` nodes come first. The executor and the operations are real."""
 
-    attached, prometheus = False, None
+    attached = False
+    prometheus = None
     ask_sudo = None
     hostile_text = ""
 
@@ -400,7 +402,8 @@ class FakeFleet:
             raise self.refusal
         made: list[Mute] = []
         for name in names:
-            node, verdict = self.nodes[name], self.verdict(name)
+            node = self.nodes[name]
+            verdict = self.verdict(name)
             if hush is MuteKind.ACKNOWLEDGED:
                 given = mutes.create_acknowledgement(node, verdict, self.now, "ada", comment)
             else:
@@ -504,7 +507,8 @@ class FakeFleet:
 
     async def reload(self, sources: Sequence[Path] | None = None) -> str:
         self.inventory = load_again(self.inventory, sources or self.inventory.sources)
-        before, self.nodes = self.nodes, self.inventory.nodes
+        before = self.nodes
+        self.nodes = self.inventory.nodes
         for name, node in {**before, **self.nodes}.items():
             if (name in before) != (name in self.nodes):
                 self.fakes[name] = FakeNode(node, 0)
@@ -644,7 +648,8 @@ class FakeFleet:
         for number, name in enumerate(chosen):
             on_progress(push.TransferProgress(name, push.TransferStage.CONNECTING))
             if name in self.held:
-                done, rate = (number + 1) * 11_000_000, 3_000_000.0
+                done = (number + 1) * 11_000_000
+                rate = 3_000_000.0
                 on_progress(
                     push.TransferProgress(name, push.TransferStage.SENDING, done, 300_000_000, rate, 12, None, feeder)
                 )
@@ -782,17 +787,22 @@ class FakeFleet:
 
     def fail(self, name: str, layer: Layer, error: str) -> None:
         fake = self.fakes[name]
-        before, fake.since = self.verdict(name), self.now
+        before = self.verdict(name)
+        fake.since = self.now
         fake.pending = False
-        fake.failed, fake.error = layer, error
+        fake.failed = layer
+        fake.error = error
         fake.reasons = (Reason("reach", State.CRITICAL, f"{layer}: {error}", self.now),)
         self.emit(VerdictChanged(self.now, name, before, self.verdict(name)))
         self.emit(StatusUpdated(name, self.status(name)))
 
     def heal(self, name: str) -> None:
         fake = self.fakes[name]
-        before, fake.since = self.verdict(name), self.now
-        fake.failed, fake.error, fake.reasons = None, "", ()
+        before = self.verdict(name)
+        fake.since = self.now
+        fake.failed = None
+        fake.error = ""
+        fake.reasons = ()
         self.emit(VerdictChanged(self.now, name, before, self.verdict(name)))
         self.emit(StatusUpdated(name, self.status(name)))
 

@@ -39,7 +39,8 @@ async def patch_scene(app: Dashboard, pilot: Pilot[int]) -> None:
 
 async def survive_reloads(app: Dashboard, pilot: Pilot[int], folder: Path) -> None:
     """Replace all nodes while a screen is open. Then remove those too while it is retained, and return to it."""
-    path, depth = folder / "hosts", len(app.screen_stack)
+    path = folder / "hosts"
+    depth = len(app.screen_stack)
     for names in (["added"], []):
         path.write_text("\n".join(names))
         await app.inventory.reload([path])

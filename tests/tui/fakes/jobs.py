@@ -49,7 +49,8 @@ class FakeJobs:
     """The queue is created on first use."""
 
     def __init__(self, now: Callable[[], float], changes: Callable[[], None]) -> None:
-        self._now, self._changes = now, changes
+        self._now = now
+        self._changes = changes
         self._queue: Queue | None = None
         self.dispatcher: DispatcherInfo | None = None
         """The current dispatcher."""

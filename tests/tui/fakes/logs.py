@@ -21,7 +21,8 @@ class FakeLogs:
     """Yields each of `MESSAGES` for each reachable node, then the batches that are put in `new`."""
 
     def __init__(self, status: Callable[[str], Status], now: float) -> None:
-        self._status, self._now = status, now
+        self._status = status
+        self._now = now
         self.calls: list[tuple[LogQuery, list[str]]] = []
         self.new: asyncio.Queue[Sequence[LogLine] | LogNotice] = asyncio.Queue()
         self.open = 0

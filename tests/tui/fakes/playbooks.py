@@ -69,11 +69,14 @@ def mixed_run(plan: PlaybookPlan, names: Sequence[str]) -> Iterator[PlaybookEven
             text = diff = ""
             state = TaskState.OK
             if place == 1 and number == 1:
-                state, text = TaskState.UNREACHABLE, f"ssh: connect to host {name} port 22: Connection refused"
+                state = TaskState.UNREACHABLE
+                text = f"ssh: connect to host {name} port 22: Connection refused"
             elif place == 2 and number == 3:
-                state, text = TaskState.FAILED, "no space left on device: [b]/etc·[2J\nthe second line"
+                state = TaskState.FAILED
+                text = "no space left on device: [b]/etc·[2J\nthe second line"
             elif number == 3:
-                state, diff = TaskState.CHANGED, DIFF if place % 4 else DIFF.replace("hello", "good day")
+                state = TaskState.CHANGED
+                diff = DIFF if place % 4 else DIFF.replace("hello", "good day")
             elif number == 4:
                 state = TaskState.SKIPPED if place % 2 else TaskState.IGNORED
             if state in (TaskState.UNREACHABLE, TaskState.FAILED):

@@ -35,7 +35,8 @@ def recording(path: Path, nodes: Mapping[str, Node]) -> Path:
             states=[(BEGIN, name, (ok[name], Reach(BEGIN))) for name in names], events=events, until=START - 1200
         )
     )
-    first, last = int(BEGIN) // 10, int(START) // 10
+    first = int(BEGIN) // 10
+    last = int(START) // 10
     for slot in range(first, last):
         if START - 1200 <= slot * 10 < START - 600:
             continue

@@ -22,7 +22,9 @@ from .scenes import wait_for_page
 
 class FileUser:
     def __init__(self, pilot, fleet):
-        self.pilot, self.app, self.fleet = pilot, pilot.app, fleet
+        self.pilot = pilot
+        self.app = pilot.app
+        self.fleet = fleet
         self.node = next(iter(fleet.nodes))
         self.tree = fleet.files.trees[self.node]
 

@@ -209,7 +209,10 @@ class Map(Host):
 
     def __init__(self, fleet: FakeFleet, by: str = "", marks: Sequence[str] = (), folded: Sequence[str] = ()) -> None:
         super().__init__()
-        self.fleet, self.by, self.marks, self.folded = fleet, by, set(marks), frozenset(folded)
+        self.fleet = fleet
+        self.by = by
+        self.marks = set(marks)
+        self.folded = frozenset(folded)
         self.chosen: list[str | None] = []
         self.moves: list[str | None] = []
 
@@ -284,7 +287,8 @@ async def test_a_click_goes_there_and_a_second_one_opens() -> None:
     app = Map(ready(20))
     async with app.run_test(size=(80, 12)) as pilot:
         await pilot.pause()
-        form, across = app.map._grid.tile, app.map._grid.columns
+        form = app.map._grid.tile
+        across = app.map._grid.columns
         await pilot.click(HeatMap, offset=(form.cells + 2, 2))
         assert app.map.node == app.map.names[across + 1] and not app.chosen
         await pilot.click(HeatMap, offset=(form.cells + 2, 2))

@@ -57,7 +57,10 @@ def test_figures(values, loss, stats):
 
 
 def test_a_cell_shows_an_outage_before_a_loss_before_its_peak():
-    up, down, unseen, off = Presence.UP, Presence.DOWN, Presence.UNSEEN, Presence.OFF
+    up = Presence.UP
+    down = Presence.DOWN
+    unseen = Presence.UNSEEN
+    off = Presence.OFF
     values = track(0.0005, 0.01, 0.0005, NAN, 0.0005, NAN, NAN, NAN, NAN, NAN, NAN, NAN)
     loss = track(0, 0, 0, 100, 0, 100)
     cells = list_cells(values, loss, [up, up, up, up, up, down, unseen, unseen, off, off, up, up], 2)

@@ -26,7 +26,9 @@ def test_an_abbreviation_takes_the_first_harmless_match():
 
 async def test_plots_use_free_lines_and_settings_are_followed(monkeypatch):
     monkeypatch.setattr(settings_watch, "INTERVAL", 0.01)
-    app, files, loads = Dashboard(mixed_fleet(12, 20)), [Settings()], []
+    app = Dashboard(mixed_fleet(12, 20))
+    files = [Settings()]
+    loads = []
     app.load_settings = lambda: loads.append(1) or files[-1]
     async with app.run_test(size=(120, 40)) as pilot:
         graphs = app.screen.query_one(FleetGraphs)

@@ -20,7 +20,9 @@ from ..screens import make_dashboard, screen_text, until, wait_for_start
 
 @pytest.mark.parametrize("seed", range(10))
 def test_the_cursor_stays_in_view_and_out_of_the_future(seed):
-    rng, view, now = random.Random(seed), TimeView(), START
+    rng = random.Random(seed)
+    view = TimeView()
+    now = START
     for _ in range(200):
         now += rng.choice((0, 2, 4000))
         match rng.randrange(4):
@@ -94,7 +96,8 @@ async def test_the_cursor_reads_values_and_opens_the_logs_and_the_replay(tmp_pat
 async def test_escape_returns_to_the_present_before_it_leaves(tmp_path):
     async with show_recorded(tmp_path) as (app, pilot):
         await pilot.press("enter", "comma", "comma")
-        page, view = app.screen, app.context.time_view
+        page = app.screen
+        view = app.context.time_view
         assert view.cursor
         await pilot.press("escape")
         assert (app.screen, view.until) == (page, None)

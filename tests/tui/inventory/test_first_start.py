@@ -16,7 +16,8 @@ def site(tmp_path):
     with ExitStack() as stack:
         servers = {name: stack.enter_context(Sshd(tmp_path / name)) for name in ("new", "other", "changed")}
         program = stack.enter_context(Program(tmp_path))
-        known_hosts, config = program.home / ".ssh/known_hosts", program.home / ".ssh/config"
+        known_hosts = program.home / ".ssh/known_hosts"
+        config = program.home / ".ssh/config"
         known_hosts.write_text(servers["changed"].known_hosts_line(keygen(tmp_path / "old")))
         config.write_text(
             "".join(
@@ -34,7 +35,8 @@ def site(tmp_path):
 def test_ticked_hosts_are_saved_and_only_new_keys_are_offered(site):
     program, terminal, servers = site
     known_hosts = program.home / ".ssh/known_hosts"
-    before, logs = known_hosts.read_text(), {name: sshd.log() for name, sshd in servers.items()}
+    before = known_hosts.read_text()
+    logs = {name: sshd.log() for name, sshd in servers.items()}
     terminal.run(["gridtui"])
     terminal.until(lambda: "[ ] changed" in terminal.screen(), 30)
     assert {name: sshd.log() for name, sshd in servers.items()} == logs

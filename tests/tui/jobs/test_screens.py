@@ -171,7 +171,8 @@ async def test_the_cursor_follows_a_job_that_was_loaded_late() -> None:
         await until(pilot, lambda: lines.count > 200)
         await pilot.press("G")
         await until(pilot, lambda: lines.row is not None)
-        here, at = lines.row.id, lines.cursor
+        here = lines.row.id
+        at = lines.cursor
         fleet.jobs.finish([AttemptKey(fleet.jobs.queue.id, id, 1) for id in ids(2, *range(181, 188))], "web03")
         app.context.queue.invalidate()
         app.on_data_changed()
@@ -385,7 +386,8 @@ async def test_the_queue_is_read_at_most_once_a_second() -> None:
     fleet, app = busy_board()
     async with app.run_test(size=WIDE) as pilot:
         await opened(pilot, app)
-        before, began = fleet.jobs.reads, time.monotonic()
+        before = fleet.jobs.reads
+        began = time.monotonic()
         for _ in range(40):
             app.on_data_changed()
             await pilot.pause()

@@ -110,7 +110,8 @@ def test_usage_is_backfilled_in_slices() -> None:
 @pytest.mark.parametrize("points", [20, 460])
 @pytest.mark.parametrize(("age", "span"), [(10, 120), (120, 120), (130, 180), (1700, 1800), (3600, 3600)])
 def test_the_chart_starts_with_the_first_job(age: int, span: int, points: int) -> None:
-    history, values = state.CpuUsageHistory(), [0.0] * state.USAGE_STEPS
+    history = state.CpuUsageHistory()
+    values = [0.0] * state.USAGE_STEPS
     values[-age // state.USAGE_STEP] = 4.0
     history.record_used(NOW, int(NOW // state.USAGE_STEP) - state.USAGE_STEPS, values)
     used, free, step = history.chart(NOW, points)
@@ -147,7 +148,8 @@ def test_a_clock_jump_discards_stale_values() -> None:
 
 @given(st.lists(st.binary(max_size=40), max_size=20))
 def test_a_tail_is_independent_of_chunking(pieces: list[bytes]) -> None:
-    one, many = OutputTail(), OutputTail()
+    one = OutputTail()
+    many = OutputTail()
     whole = b"".join(piece.replace(b"\r", b"") for piece in pieces)
     one.feed(whole)
     for byte in whole:

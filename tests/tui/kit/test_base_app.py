@@ -83,7 +83,8 @@ def forwarded(key: str) -> events.Key:
 async def test_a_key_before_the_screen_is_mounted(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A key bubbles back from the old screen while the new one is on top but has no widgets yet."""
     app = full_board()
-    go_on, on_top = asyncio.Event(), asyncio.Event()
+    go_on = asyncio.Event()
+    on_top = asyncio.Event()
     compose = Screen.mount_composed_widgets
 
     async def late(screen: Screen[object], widgets: list[Widget]) -> None:
@@ -202,7 +203,8 @@ async def test_a_missing_widget_on_an_open_screen_is_an_error() -> None:
 async def test_a_screen_closed_while_mounting(name: str, leave: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pending messages arrive at a screen that was closed before its widgets were mounted."""
     app = full_board()
-    composing, go_on = asyncio.Event(), asyncio.Event()
+    composing = asyncio.Event()
+    go_on = asyncio.Event()
     compose = Screen.mount_composed_widgets
     made: list[Screen[object]] = []
 
@@ -379,7 +381,8 @@ async def test_a_worker_cancelled_before_its_start_leaves_no_coroutine() -> None
 
 async def test_without_focus_numbers_wait_and_states_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gridtui.tui.app.BLURRED_INTERVAL", 1e12)
-    app, updates = make_dashboard(), []
+    app = make_dashboard()
+    updates = []
     async with app.run_test() as pilot:
         await wait_for_start(app, pilot)
         app.post_message(events.AppBlur())

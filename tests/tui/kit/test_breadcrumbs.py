@@ -14,7 +14,8 @@ from gridtui.tui.kit.text import width
 
 
 def test_forward_reopens_the_latest_step_first() -> None:
-    way, opened = ForwardHistory(), list[str]()
+    way = ForwardHistory()
+    opened = list[str]()
     for name in ("jobs", "node"):
         way.push(ForwardStep(name, lambda name=name: opened.append(name)))  # type: ignore[misc]
     assert way.forward() and way.forward() and not way.forward()
@@ -22,7 +23,8 @@ def test_forward_reopens_the_latest_step_first() -> None:
 
 
 def test_going_elsewhere_forgets_the_way_forward_but_going_forward_does_not() -> None:
-    way, dropped = ForwardHistory(), list[str]()
+    way = ForwardHistory()
+    dropped = list[str]()
 
     def step(name: str) -> ForwardStep:
         return ForwardStep(name, way.clear, lambda: dropped.append(name))
@@ -51,7 +53,8 @@ def test_a_step_that_cannot_be_taken_is_gone() -> None:
 
 
 def test_the_forward_history_is_bounded() -> None:
-    way, dropped = ForwardHistory(), list[int]()
+    way = ForwardHistory()
+    dropped = list[int]()
     for number in range(breadcrumbs.MAX_FORWARD_STEPS + 3):
         way.push(ForwardStep(str(number), lambda: None, lambda number=number: dropped.append(number)))  # type: ignore[misc]
     assert len(way.ahead) == breadcrumbs.MAX_FORWARD_STEPS and dropped == [0, 1, 2]

@@ -19,7 +19,8 @@ from gridtui.tui.kit.frame_buffer import FrameBuffer
 
 from ..terminal import Terminal
 
-WIDTH, HEIGHT = 40, 12
+WIDTH = 40
+HEIGHT = 12
 TRUE = ColorSystem.TRUECOLOR
 PLAIN = (" ", "   ", " " * 20, "a", "web01", "00000000", "42%", "━━━━━", "──", "●", "⣀⣀⠤", "µs")
 IRREGULAR = ("日本語", "😀", "e\u0301")
@@ -69,7 +70,8 @@ def random_frames(
     for _ in range(8):
         output = ""
         for _ in range(3):
-            top, bottom = chance.randrange(3), HEIGHT - chance.randrange(3)
+            top = chance.randrange(3)
+            bottom = HEIGHT - chance.randrange(3)
             shift = chance.randint(-3, 3)
             lines[top:bottom] = lines[top:bottom][shift:] + lines[top:bottom][:shift]
             for y, line in enumerate(lines):
@@ -158,7 +160,9 @@ def test_a_combining_mark_in_another_style_stays_with_its_letter() -> None:
 
 
 def test_a_slow_link_gets_header_and_footer_then_text_then_graphics() -> None:
-    buffer, screen, seen = FrameBuffer(WIDTH, 4), Screen(WIDTH, 4), []
+    buffer = FrameBuffer(WIDTH, 4)
+    screen = Screen(WIDTH, 4)
+    seen = []
     for y, (char, style) in enumerate({"h": "on blue", "━": "green", "t": "none", "f": "on blue"}.items()):
         buffer.put(0, y, to_cells([Segment(char * WIDTH, Style.parse(style))], TRUE))
     screen.on_frame = lambda: seen.append("".join(row[0] for row in screen.cells))
@@ -167,7 +171,8 @@ def test_a_slow_link_gets_header_and_footer_then_text_then_graphics() -> None:
 
 
 def test_urgent_lines_come_first_and_no_line_starves() -> None:
-    buffer, order = FrameBuffer(1, 3), ""
+    buffer = FrameBuffer(1, 3)
+    order = ""
     buffer.render(TerminalFeatures())
     for letters in ("abc", "def", "ghi"):
         for y, letter in enumerate(letters):

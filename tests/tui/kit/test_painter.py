@@ -46,7 +46,8 @@ def flood(rates: list[float], round_trip: float) -> tuple[FramePacer, float, flo
             empty = max(empty, now) + size / rates[int(now // 20)]
             replies.append((pacer.note_frame(size, now, True), empty + round_trip))
             if now > 20 * len(rates) - 10:
-                longest, sent = max(longest, empty - now), sent + size
+                longest = max(longest, empty - now)
+                sent = sent + size
     return pacer, longest, sent / 10
 
 

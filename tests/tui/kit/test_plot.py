@@ -18,7 +18,8 @@ from ..host import Host
 pytestmark = pytest.mark.quick
 
 NAN = math.nan
-CPU, RTT = Chart("cpu", text.percent, 100.0), Chart("round trip", text.seconds, least=0.001)
+CPU = Chart("cpu", text.percent, 100.0)
+RTT = Chart("round trip", text.seconds, least=0.001)
 AXIS = TimeAxis(Window.ending(36000, 300, 60, 2))
 """09:55 to 10:00."""
 
@@ -92,7 +93,8 @@ def test_the_mean_of_nodes_skips_missing_values_and_keeps_the_highest_peak():
 
 
 async def test_only_what_is_seen_and_has_changed_is_drawn(monkeypatch):
-    drawn, plots = [], [Plot(replace(CPU, title=title)) for title in "abc"]
+    drawn = []
+    plots = [Plot(replace(CPU, title=title)) for title in "abc"]
     monkeypatch.setattr(Chart, "draw", lambda chart, *_: drawn.append(chart.title) or [])
 
     class Plots(Host):

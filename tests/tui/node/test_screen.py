@@ -454,7 +454,8 @@ async def test_containers_are_queried_on_demand() -> None:
     st.integers(1, 6),
 )
 def test_panels_never_overlap(panels: list[tuple[int, bool]], count: int) -> None:
-    heights, spans = [height for height, _ in panels], [span for _, span in panels]
+    heights = [height for height, _ in panels]
+    spans = [span for _, span in panels]
     found = place_panels(heights, spans, count)
     taken: set[tuple[int, int]] = set()
     for (column, line), height, span in zip(found, heights, spans, strict=True):

@@ -21,7 +21,8 @@ PAUSE = 0.1
 
 async def shuffle(fleet: FakeFleet) -> None:
     """Let nodes go down and come back, which puts them first or back into their places."""
-    chance, down = random.Random(7), set[str]()
+    chance = random.Random(7)
+    down = set[str]()
     while True:
         await asyncio.sleep(PAUSE)
         name = chance.choice(list(fleet.nodes))

@@ -495,7 +495,8 @@ async def test_a_thousand_nodes_with_a_thousand_lines_each_stay_responsive() -> 
 
 
 async def test_examples_keys_that_apply_and_copied_output() -> None:
-    fleet, line = FakeFleet(2), "a\tb" + "c" * 300
+    fleet = FakeFleet(2)
+    line = "a\tb" + "c" * 300
     fleet.answer = lambda name, task: ExecResult(name, ExecStatus.OK, 0, f"{line}\n\x1b[2J\n".encode())
     app = make_dashboard(fleet)
     async with app.run_test(size=WIDE) as pilot:

@@ -325,7 +325,8 @@ async def test_keys_respond_during_a_flood_of_results() -> None:
         await pilot.press("y")
         screen = app.navigator.playbook_screen
         await until(pilot, lambda: screen.running and app.screen is screen and screen.run_state.tasks)
-        run_state, names = screen.run_state, list(fleet.nodes)
+        run_state = screen.run_state
+        names = list(fleet.nodes)
         grid = screen.query_one(TaskGrid)
         await until(pilot, lambda: grid.count == 200 and app.focused is grid)
 
@@ -421,7 +422,8 @@ async def test_a_refused_run_is_reported_and_can_be_retried() -> None:
             pilot, lambda: app.screen is app.navigator.playbook_screen and not app.navigator.playbook_screen.running
         )
         await until(pilot, lambda: screen_text(app).count("another playbook run is using this inventory") == 2)
-        fleet.refusal, fleet.story = None, successful_run
+        fleet.refusal = None
+        fleet.story = successful_run
         await pilot.press("R")
         await ended(pilot, app)
         assert "3 would change" in screen_text(app)

@@ -35,7 +35,8 @@ def fleet(sshd: Sshd, tmp_path: Path) -> Fleet:
 
 
 async def test_each_node_gets_its_own_values(fleet: Fleet, sshd: Sshd) -> None:
-    text, value = "printf '%s|' {node} {user}@{address}:{port} {nodeset} '{v}'", "it's $(id) \\ ! é"
+    text = "printf '%s|' {node} {user}@{address}:{port} {nodeset} '{v}'"
+    value = "it's $(id) \\ ! é"
     command = parse_command("c", {"command": text, "parameters": {"v": ""}})
     results = await fleet.exec(build_task(command, {"v": value}, list(fleet.nodes), fleet))
     for name in ("far1", "far2"):

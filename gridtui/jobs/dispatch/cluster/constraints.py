@@ -35,7 +35,8 @@ class NodeConstraints:
     """The nodes that one engine's jobs may use at this moment."""
 
     def __init__(self, engine: str, fleet: JobView, queue: Queue) -> None:
-        self._engine, self._fleet = engine, fleet
+        self._engine = engine
+        self._fleet = fleet
         self._allowed: dict[str, tuple[str, ...]] = {}
         now = time.time()
         closed = {name: restriction.closed(now) for name, restriction in queue.node_restrictions().items()}
@@ -82,7 +83,8 @@ class NodeConstraints:
 
     def explain(self, spec: Spec, nodes: Sequence[EngineNode], current: str, limit: str) -> list[NodeExplanation]:
         """Explain each node of the scheduler. The job is on the node `current`, or blocked by `limit`, if these are given."""
-        allowed, explanations = set(self.allowed(spec.where)), []
+        allowed = set(self.allowed(spec.where))
+        explanations = []
         for node in nodes:
             unmatched = f"does not match `{spec.where}`" if spec.where.strip() and node.name not in allowed else ""
             obstacles = self.excluded.get(node.name) or node.closed, unmatched, *_find_shortages(spec.needs, node)

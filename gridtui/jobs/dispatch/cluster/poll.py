@@ -21,7 +21,9 @@ class ClusterPollStep:
     """Polls in the background and puts the reports in the inbox."""
 
     def __init__(self, context: DispatchContext) -> None:
-        self._context, self._engine, self._tracker = context, context.engine, context.tracker
+        self._context = context
+        self._engine = context.engine
+        self._tracker = context.tracker
         self.checked = False
         """The first poll has ended."""
         self.outage = ""
@@ -48,13 +50,15 @@ class ClusterPollStep:
     def record_handover(self) -> None:
         """Keep polling, also in later dispatchers, until the engine has nothing left. Raises StateError."""
         self._context.queue.engines.add_use(self._engine.name, time.time())
-        self._leftovers, self._empty = True, False
+        self._leftovers = True
+        self._empty = False
         self._handovers += 1
 
     async def watch(self) -> None:
         """Poll now, and then whenever `check` finds it due."""
         while True:
-            done, self._next_poll = self._next_poll, None
+            done = self._next_poll
+            self._next_poll = None
             await self._poll()
             if done:
                 done.set()
@@ -97,11 +101,10 @@ class ClusterPollStep:
         return {"": cancelled} if cancelled else {}
 
     async def _poll(self) -> None:
-        asked_at, asked = (
-            loop_time(),
-            {attempt: attempt.send_task for attempt in self._tracker if not attempt.in_flight},
-        )
-        handovers, idle = self._handovers, not self._tracker
+        asked_at = loop_time()
+        asked = {attempt: attempt.send_task for attempt in self._tracker if not attempt.in_flight}
+        handovers = self._handovers
+        idle = not self._tracker
         try:
             reports = await self._query(list(asked))
             expected = any(

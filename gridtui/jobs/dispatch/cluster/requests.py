@@ -39,7 +39,8 @@ class ClusterRequestStep(start.RequestStep):
             self._context.spawn(self._request(node, attempts, hold))
 
     async def _request(self, node: str, attempts: Sequence[TrackedAttempt], hold: bool) -> None:
-        keys, refusal = [attempt.key for attempt in attempts], ""
+        keys = [attempt.key for attempt in attempts]
+        refusal = ""
         try:
             try:
                 await self._engine.freeze(node, keys, hold)

@@ -54,8 +54,12 @@ class ClusterStartStep:
     """A plan never outlasts its round."""
 
     def __init__(self, context: DispatchContext, place_step: PlaceStep, poll_step: ClusterPollStep) -> None:
-        self._context, self._place_step, self._poll_step = context, place_step, poll_step
-        self._queue, self._engine, self._tracker = context.queue, context.engine, context.tracker
+        self._context = context
+        self._place_step = place_step
+        self._poll_step = poll_step
+        self._queue = context.queue
+        self._engine = context.engine
+        self._tracker = context.tracker
         self._sender = StartSender(context)
         self._planned: list[Placement] = []
         self._users: dict[int, str] = {}
@@ -74,7 +78,9 @@ class ClusterStartStep:
 
     def plan(self, ready: Sequence[ReadyJobs]) -> None:
         """Choose the jobs to hand over in this round."""
-        self._planned, self._constraints, self._obstacles = [], None, {}
+        self._planned = []
+        self._constraints = None
+        self._obstacles = {}
         self._poll_step.jobs_waiting = bool(ready)
         if not ready or len(self._starts) >= MAX_STARTS:
             return
@@ -83,7 +89,9 @@ class ClusterStartStep:
         eligible = {attempt.key.id.number for attempt in pending if not attempt.frozen}
         unconfirmed = {attempt.key.id.number for attempt in pending if not attempt.started}
         share = max(1, min(MAX_ARRAY, SHARED_CAPACITY // len(eligible | {submission.number for submission in ready})))
-        licences, chosen, total = self._place_step.licences(), list[ReadyJobs](), 0
+        licences = self._place_step.licences()
+        chosen = list[ReadyJobs]()
+        total = 0
         for submission in sorted(ready, key=lambda submission: (-submission.priority, submission.number)):
             free_slots = share - waiting[submission.number]
             if free_slots < min(share / 2, len(submission.ready)) or (
@@ -145,7 +153,8 @@ class ClusterStartStep:
 
     def _send_array(self, attempts: Sequence[TrackedAttempt]) -> None:
         constraints = self._current_constraints()
-        allowed, excluded = constraints.allowed(attempts[0].request.spec.where), tuple(constraints.excluded)
+        allowed = constraints.allowed(attempts[0].request.spec.where)
+        excluded = tuple(constraints.excluded)
         for attempt in attempts:
             attempt.request = replace(attempt.request, allowed=allowed, excluded=excluded)
             del self._unsent[attempt]
@@ -177,7 +186,9 @@ class ClusterStartStep:
         return self._obstacles[where]
 
     def _check_nodes(self, where: str) -> str:
-        constraints, live, now = self._current_constraints(), is_live(where), loop_time()
+        constraints = self._current_constraints()
+        live = is_live(where)
+        now = loop_time()
         self._unchecked.discard(where)
         if not (live or constraints.excluded):
             return constraints.find_obstacle(where, ())

@@ -63,7 +63,8 @@ class HtcondorEngine:
     self_placing: ClassVar[bool] = True
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
-        self._nodes, self._queue = nodes, queue
+        self._nodes = nodes
+        self._queue = queue
         login = nodes.settings.jobs.htcondor.login
         test = "" if login else _HAS_QUEUE if shutil.which("condor_submit") else f"{_ONE_QUEUE}\n{_HAS_QUEUE}"
         self._login = LoginHost(nodes, self.name, login, "condor_submit", test)
@@ -73,8 +74,10 @@ class HtcondorEngine:
         """Why clusters are idle, the least recently analysed first."""
         self._named_at = self._explained_at = -math.inf
         self._reports: dict[AttemptKey, AttemptReport] = {}
-        self._last_error, self._pinned = "", False
-        self._query_lock, self._changed = asyncio.Lock(), asyncio.Event()
+        self._last_error = ""
+        self._pinned = False
+        self._query_lock = asyncio.Lock()
+        self._changed = asyncio.Event()
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
         return {}
@@ -86,7 +89,8 @@ class HtcondorEngine:
         return self._last_error
 
     async def validate(self, order: StartRequest) -> None:
-        order, batch = replace(order, spec=replace(order.spec, inputs=())), _name_batch()
+        order = replace(order, spec=replace(order.spec, inputs=()))
+        batch = _name_batch()
         await self._ask("check", batch, input=pack_batch(batch, [order], self._nodes.settings.jobs, {}), queue="check")
         machines = await self._list_machines() if order.spec.idle else {}
         if machines and not any("gridtuiowneridle" in slots[0] for slots in machines.values()):
@@ -114,7 +118,8 @@ class HtcondorEngine:
 
     async def _submit(self, requests: Sequence[StartRequest]) -> tuple[Cause, str] | None:
         """Submit one cluster, or return why that is not possible."""
-        batch, settings = _name_batch(), self._nodes.settings.jobs
+        batch = _name_batch()
+        settings = self._nodes.settings.jobs
         await self._update_names()
         try:
             files = await asyncio.to_thread(pack_batch, batch, requests, settings, dict(self._names))
@@ -150,7 +155,8 @@ class HtcondorEngine:
         """Refuse another user or access point while attempts exist: they would seem lost there, and run again."""
         if self._pinned or not self._queue:
             return
-        path, login = state_folder() / "htcondor" / self._queue, clean((await self._ask("identify")).strip(), 200)
+        path = state_folder() / "htcondor" / self._queue
+        login = clean((await self._ask("identify")).strip(), 200)
 
         def compare() -> None:
             if replace or not path.exists():
@@ -176,7 +182,9 @@ class HtcondorEngine:
                     await self.poll("", ())
                 continue
             self._changed.clear()
-            before, sent, interval = sent, self._reports, MIN_INTERVAL
+            before = sent
+            sent = self._reports
+            interval = MIN_INTERVAL
             for key, report in sent.items():
                 if before.get(key) != report:
                     yield report
@@ -189,7 +197,8 @@ class HtcondorEngine:
             reports |= await self._explain([report for report in reports.values() if report._awaits_match])
             if reports != self._reports:
                 self._changed.set()
-            self._reports, self._last_error = reports, ""
+            self._reports = reports
+            self._last_error = ""
             return reports
 
     async def _explain(self, idle: Sequence[AttemptReport]) -> dict[AttemptKey, AttemptReport]:

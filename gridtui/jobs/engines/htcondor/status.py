@@ -41,7 +41,10 @@ _OBSTACLES = (
 OBSTACLE = "".join(f"({test}) =?= true ? {reason} : " for test, reason in _OBSTACLES) + '"waiting for a match"'
 """An expression for a slot: why the job TARGET does not run there. HTCondor itself gives no reason."""
 
-_IDLE, _REMOVED, _COMPLETED, _HELD = 1, 3, 4, 5
+_IDLE = 1
+_REMOVED = 3
+_COMPLETED = 4
+_HELD = 5
 _LIMITS = {
     (21, 102): Cause.MEMORY,
     (21, 104): Cause.DISK,
@@ -52,7 +55,11 @@ _LIMITS = {
     (47, 0): Cause.WALL,
 }
 """Holds that end an attempt, by code and subcode."""
-_EXECUTE, _TERMINATED, _ABORTED, _SUSPEND, _DISCONNECTED = 1, 5, 9, 10, 22
+_EXECUTE = 1
+_TERMINATED = 5
+_ABORTED = 9
+_SUSPEND = 10
+_DISCONNECTED = 22
 _REQUEUES = {4: "eviction", 7: "an error", 24: "a lost connection"}
 
 
@@ -69,7 +76,8 @@ class _UserLog:
         if header := re.match(r"(\d{3}) \((\d{1,10})\.(\d{1,10})\.", line, re.ASCII):
             self.id = f"{int(header[2])}.{int(header[3])}"
             if self.event not in (_TERMINATED, _ABORTED):
-                self.event, self.detail = int(header[1]), ""
+                self.event = int(header[1])
+                self.detail = ""
         else:
             self.detail = self.detail or clean(line.strip(), 200)
         if self.event == _EXECUTE and (host := re.search(r"(?:alias=|SlotName: .*@)([\w.-]+)", line, re.ASCII)):
@@ -110,7 +118,8 @@ def parse_status(text: bytes, rename: Callable[[str], str]) -> dict[AttemptKey, 
     reports = {}
     for name in {**ads, **logs}:
         if key := AttemptKey.parse(name):
-            ad, log = ads.get(name), logs[name]
+            ad = ads.get(name)
+            log = logs[name]
             id = f"{_number(ad, 'ClusterId')}.{_number(ad, 'ProcId')}" if ad else log.id
             node = rename(log.machine)
             queued = ad and _number(ad, "JobStatus") != _COMPLETED and log.event != _ABORTED
@@ -181,7 +190,8 @@ def describe_machine(name: str, slots: Sequence[ClassAd]) -> EngineNode:
 
     free = [slot for slot in slots if _text(slot, "State") in ("Unclaimed", "Drained", "Owner")]
     first = next((slot for slot in slots if slot not in free), slots[0])
-    state, closed = f"{_text(first, 'State')}/{_text(first, 'Activity')}", _text(first, "GridtuiClosed")
+    state = f"{_text(first, 'State')}/{_text(first, 'Activity')}"
+    closed = _text(first, "GridtuiClosed")
     if _number(first, "Draining"):
         closed = f"drained: {_text(first, 'DrainReason')}".removesuffix(": ")
     elif add("NumDynamicSlots", slots):

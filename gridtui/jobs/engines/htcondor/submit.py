@@ -67,7 +67,9 @@ def _build_starter(request: StartRequest, names: Mapping[str, str]) -> str:
 
 def build_commands(request: StartRequest, settings: JobSettings, names: Mapping[str, str]) -> dict[str, object]:
     """Return the submit commands. Raises UsageError."""
-    key, spec, needs = request.key, request.spec, request.spec.needs
+    key = request.key
+    spec = request.spec
+    needs = request.spec.needs
     options = _check_options(settings.htcondor.options) | _check_options(spec.engine_options)
     extra = options.pop("requirements", "true")
     requirements = [

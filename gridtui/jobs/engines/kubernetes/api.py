@@ -112,7 +112,8 @@ def open_session(kubeconfig: str, context: str, namespace: str) -> ApiSession:
         if (context := context or merged["current"] or "") not in merged["context"]:
             raise ValueError(f"unknown context {context!r}; set jobs.kubernetes.context")
         chosen = merged["context"][context]
-        cluster, user = merged["cluster"][chosen["cluster"]], merged["user"][chosen["user"]]
+        cluster = merged["cluster"][chosen["cluster"]]
+        user = merged["user"][chosen["user"]]
         if cluster.get("insecure-skip-tls-verify") or not cluster["server"].startswith("https://"):
             raise ValueError("the server is not verified; use https and certificate-authority")
         if user.get("as"):
@@ -156,7 +157,8 @@ class ApiClient:
                 return old
             target = old or self._settings
             new = await asyncio.to_thread(open_session, self._settings.kubeconfig, target.context, target.namespace)
-            self._session, self._expired = new, False
+            self._session = new
+            self._expired = False
             if old:
                 await old.http.aclose()
             return new
@@ -227,7 +229,8 @@ class ApiClient:
         """Yield changes after `version` forever. Raises ApiRefusal 410 if some were missed."""
         params |= {"watch": True, "allowWatchBookmarks": True, "timeoutSeconds": WATCH_SECONDS}
         while True:
-            params["resourceVersion"], rest = version, b""
+            params["resourceVersion"] = version
+            rest = b""
             async with (
                 self._locate(path) as (session, url),
                 session.http.stream("GET", url, params=params, extensions=session.extensions) as response,
@@ -255,7 +258,8 @@ class ApiClient:
     ) -> None:
         """Run a command that prints at most `limit` bytes. It sees no end of `stdin`. Raises EngineError if it fails, and OutputError."""
         params: Json = {"container": container, "command": list(command), "stdin": bool(stdin)}
-        errors, pending = b"", bytearray()
+        errors = b""
+        pending = bytearray()
         async with (
             self._locate(f"pods/{pod}/exec") as (session, url),
             session.http.websocket(
@@ -273,7 +277,8 @@ class ApiClient:
             status = None
             while status is None:
                 message = await socket.receive_bytes(EXEC_TIMEOUT)
-                channel, data = message[:1], message[1:]
+                channel = message[:1]
+                data = message[1:]
                 if channel == b"\1":
                     pending += data
                     if (limit := limit - len(data)) < 0:

@@ -80,7 +80,9 @@ class BatchStore:
     """The Jobs of one queue, as last listed or changed."""
 
     def __init__(self, api: ApiClient, settings: JobSettings, queue: str) -> None:
-        self._api, self._settings, self._queue = api, settings, queue
+        self._api = api
+        self._settings = settings
+        self._queue = queue
         self.local = LocalFiles(queue)
         self.batches: dict[str, JobBatch] = {}
         self._lock = asyncio.Lock()
@@ -92,7 +94,8 @@ class BatchStore:
         session = await self._api.connect()
 
         def compare() -> None:
-            path, target = self.local.path("target"), f"context {session.context}, namespace {session.namespace}"
+            path = self.local.path("target")
+            target = f"context {session.context}, namespace {session.namespace}"
             try:
                 if (pinned := path.read_text("utf-8")) != target:
                     raise ConnectError(
@@ -142,7 +145,8 @@ class BatchStore:
 
     async def submit(self, requests: Sequence[StartRequest], template: StartRequest) -> None:
         """Create Jobs for those requests of one submission that have none. `template` has the nodes."""
-        number, conflicts = template.key.id.number, 0
+        number = template.key.id.number
+        conflicts = 0
         async with self._submissions[number]:
             await self.refresh(number)
             while conflicts < MAX_TRIES and (new := self.find_new(requests)):
@@ -156,7 +160,8 @@ class BatchStore:
                     await self.refresh(number)
 
     async def _create(self, requests: Sequence[StartRequest], template: StartRequest, name: str) -> None:
-        batch, number = secrets.token_hex(8), template.key.id.number
+        batch = secrets.token_hex(8)
+        number = template.key.id.number
         pod = manifests.build_pod(template, self._settings, batch)
         requests, script = await asyncio.to_thread(_build_script, requests)
         await _try_job(self._api, manifests.build_job(requests, name, pod))

@@ -27,7 +27,9 @@ class PodWatch:
     """The last known state of each pod. Deleted pods stay until their attempt is forgotten, because only they know the reason."""
 
     def __init__(self, api: ApiClient, queue: str, on_change: Callable[[PodState], None]) -> None:
-        self._api, self._selector, self._on_change = api, f"{QUEUE}={queue}", on_change
+        self._api = api
+        self._selector = f"{QUEUE}={queue}"
+        self._on_change = on_change
         self.pods: dict[tuple[str, int], PodState] = {}
         """By batch and position."""
         self._task: asyncio.Task[None] | None = None
@@ -76,7 +78,8 @@ class PodWatch:
                         self._store(parse_pod(item, gone=kind == "DELETED"))
                         delay = 0.5
             finally:
-                self._current, version = False, ""
+                self._current = False
+                version = ""
             await asyncio.sleep(delay)
             delay = min(2 * delay, MAX_BACKOFF)
 
@@ -85,7 +88,8 @@ class ClusterNodes:
     """The cluster's nodes, as far as the login may see them."""
 
     def __init__(self, api: ApiClient, source: NodeSource) -> None:
-        self._api, self._source = api, source
+        self._api = api
+        self._source = source
         self.names = NodeNames({}, {})
         self._hostnames: dict[str, str] = {}
         """The host name label of each node; empty without the right to list nodes."""
@@ -95,7 +99,8 @@ class ClusterNodes:
         nodes: list[Json] = []
         with tolerate(403):
             nodes, _ = await self._api.list_all("/nodes")
-        addresses, self._hostnames = {}, {}
+        addresses = {}
+        self._hostnames = {}
         for node in nodes:
             name = node["metadata"]["name"]
             addresses[name] = [entry["address"] for entry in node.get("status", {}).get("addresses", ())]

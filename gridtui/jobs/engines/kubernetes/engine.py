@@ -33,7 +33,8 @@ from .manifests import SCRIPT
 from .reports import CANCELLED, FORGOTTEN, JobBatch, PodState, build_report, describe
 from .transfers import PodFiles
 
-MAX_UPLOADS, MAX_SIGNALS = 4, 16
+MAX_UPLOADS = 4
+MAX_SIGNALS = 16
 SIGNAL_TIMEOUT = 30.0
 CLOSE_TIMEOUT = 10.0
 """Seconds that `close` waits for deletions, because a remaining pod can reserve resources."""
@@ -52,7 +53,8 @@ class KubernetesEngine:
     can_hold = False
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
-        self._settings, self._queue = nodes.settings, queue
+        self._settings = nodes.settings
+        self._queue = queue
         self._api = ApiClient(self._settings.jobs.kubernetes)
         self._nodes = ClusterNodes(self._api, nodes)
         self._watch = PodWatch(self._api, queue, self._handle_change)
@@ -188,7 +190,8 @@ class KubernetesEngine:
     async def changes(self) -> AsyncIterator[AttemptReport]:
         while await self._has_changes.wait():
             self._has_changes.clear()
-            changed, self._changed = self._changed, {}
+            changed = self._changed
+            self._changed = {}
             for id, position in changed:
                 if (batch := self._store.batches.get(id)) and position in batch.keys:
                     yield self._report(batch, position)
@@ -269,7 +272,8 @@ class KubernetesEngine:
     async def fetch(
         self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path, log: Path, limit: int
     ) -> Sequence[str]:
-        store, pod = self._get_store(key.queue), await self._open(key)
+        store = self._get_store(key.queue)
+        pod = await self._open(key)
         if pod and (pod.available or pod.released):
             await pod.save_log(log, limit + 4096)
             return await pod.save_outputs(patterns, into) if patterns and pod.available else ()
@@ -289,7 +293,8 @@ class KubernetesEngine:
 
         async def release(key: AttemptKey) -> None:
             with contextlib.suppress(ConnectError, EngineError):
-                store, written = self._get_store(key.queue), await self.files(node, key)
+                store = self._get_store(key.queue)
+                written = await self.files(node, key)
                 if await asyncio.to_thread(store.local.list_kept, key) or not written.files:
                     await self._remove(store, [key])
 

@@ -20,13 +20,15 @@ QUEUE, NUMBER, BATCH = "gridtui/queue", "gridtui/number", "gridtui/batch"
 """Labels. A batch's id is random, because a Job's name is reused after its deletion."""
 KEYS = "gridtui/keys"
 """The Job's annotation with the attempts, in the order of the completion indices."""
-INDEX, HOSTNAME = "batch.kubernetes.io/job-completion-index", "kubernetes.io/hostname"
+INDEX = "batch.kubernetes.io/job-completion-index"
+HOSTNAME = "kubernetes.io/hostname"
 SCRIPT = ("/bin/sh", "../order/pod.sh")
 MAX_CONFIG = 900_000
 """Bytes of script and inputs in a ConfigMap, which holds 1 MiB."""
 DEFAULT_GPU = "nvidia.com/gpu"
 
-_NAME, _KEY = r"[a-z0-9][a-z0-9.-]*", r"[\w./-]+"
+_NAME = r"[a-z0-9][a-z0-9.-]*"
+_KEY = r"[\w./-]+"
 _OPTIONS = {
     "claim": (rf"({_NAME}):(/[^:]+)(:r[ow])?", "NAME:/PATH[:rw],..."),
     "gpu-resource": (rf"({_NAME}/{_KEY})", "DOMAIN/NAME"),
@@ -129,7 +131,8 @@ def build_pod(request: StartRequest, settings: JobSettings, batch: str, *, uploa
 
     The request's nodes are host name labels. With `uploads`, the pod first waits for its inputs.
     """
-    spec, own = request.spec, settings.kubernetes
+    spec = request.spec
+    own = settings.kubernetes
     _reject_unsupported(spec)
     options = _parse_options({**own.options, **spec.engine_options})
     volumes, mounts = _build_volumes(spec, options, batch)

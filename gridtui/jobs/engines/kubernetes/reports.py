@@ -66,8 +66,10 @@ class PodState:
 
 def parse_job(job: Json) -> JobBatch | None:
     """Return None for a Job that gridtui did not create."""
-    metadata, status = job["metadata"], job.get("status", {})
-    notes, batch = metadata.get("annotations", {}), metadata["labels"].get(BATCH, "")
+    metadata = job["metadata"]
+    status = job.get("status", {})
+    notes = metadata.get("annotations", {})
+    batch = metadata["labels"].get(BATCH, "")
     keys = [AttemptKey.parse(text) for text in notes.get(KEYS, "").split()]
     name = re.fullmatch(r"gridtui-[0-9a-f]{8}-([0-9]+)-([0-9]+)", metadata["name"])
     if not name or not keys or not all(keys) or not re.fullmatch(r"[0-9a-f]{16}", batch):
@@ -77,7 +79,8 @@ def parse_job(job: Json) -> JobBatch | None:
         ranges = re.findall(r"(\d+)(?:-(\d+))?", status.get(field, ""))
         return frozenset(at for low, high in ranges for at in range(int(low), min(int(high or low) + 1, len(keys))))
 
-    positions, succeeded = frozenset(range(len(keys))), parse_ranges("completedIndexes")
+    positions = frozenset(range(len(keys)))
+    succeeded = parse_ranges("completedIndexes")
     return JobBatch(
         batch,
         name[0],
@@ -94,7 +97,8 @@ def parse_job(job: Json) -> JobBatch | None:
 
 def parse_pod(pod: Json, *, gone: bool = False) -> PodState:
     metadata = pod["metadata"]
-    position, deadline = metadata["labels"].get(INDEX, ""), metadata.get("deletionTimestamp")
+    position = metadata["labels"].get(INDEX, "")
+    deadline = metadata.get("deletionTimestamp")
     return PodState(
         metadata["labels"].get(BATCH, ""),
         int(position) if position.isdecimal() else -1,
@@ -152,7 +156,8 @@ def _end(report: AttemptReport, cause: Cause, why: str = "") -> AttemptReport:
 
 
 def _report_pod(report: AttemptReport, pod: PodState, cancelled: bool, warning: str) -> AttemptReport:
-    ended, status = pod.get_state("job", "terminated"), pod.status
+    ended = pod.get_state("job", "terminated")
+    status = pod.status
     disruption = _find_condition(status, "DisruptionTarget")
     stopped = pod.gone or status.get("phase") == "Failed"
     if pod.gone or pod.deadline or (stopped and (status.get("reason") or disruption)):
@@ -198,7 +203,8 @@ _RELEASED = "released "
 
 
 def _report_exit(report: AttemptReport, pod: PodState, ended: Json, cancelled: bool) -> AttemptReport:
-    message, code = ended.get("message", ""), ended["exitCode"]
+    message = ended.get("message", "")
+    code = ended["exitCode"]
     if ended.get("reason") in ("StartError", "ContainerCannotRun"):
         if 'exec: "/bin/sh"' in message:
             return _end(report, Cause.INVALID, "the image has no /bin/sh")
@@ -240,7 +246,8 @@ def _count_resources(amounts: Mapping[str, str]) -> Counter[str]:
 
 def _count_requests(spec: Json) -> Counter[str]:
     """Add up a pod's requests as the scheduler does: init containers run one by one, except sidecars."""
-    total, peak = _count_resources(spec.get("overhead", {})), Counter[str]()
+    total = _count_resources(spec.get("overhead", {}))
+    peak = Counter[str]()
     for group in ("initContainers", "containers"):
         for container in spec.get(group, ()):
             requests = _count_resources(container.get("resources", {}).get("requests", {}))
@@ -257,7 +264,9 @@ def build_nodes(nodes: Sequence[Json], pods: Sequence[Json] | None) -> list[Engi
         used[pod["spec"].get("nodeName", "")] += _count_requests(pod["spec"])
     engine_nodes = []
     for node in nodes:
-        metadata, spec, status = node["metadata"], node.get("spec", {}), node.get("status", {})
+        metadata = node["metadata"]
+        spec = node.get("spec", {})
+        status = node.get("status", {})
         state, closed = ("Ready", "") if _find_condition(status, "Ready") else ("NotReady", "not ready")
         if spec.get("unschedulable"):
             state += ",SchedulingDisabled"

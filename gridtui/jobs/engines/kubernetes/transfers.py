@@ -26,7 +26,8 @@ from .api import ApiClient, translate_write_errors
 from .manifests import SCRIPT
 from .reports import PodState
 
-KEEP_SECONDS, KEEP_BYTES = 7 * 86400, 10 << 30
+KEEP_SECONDS = 7 * 86400
+KEEP_BYTES = 10 << 30
 MAX_OUTPUTS = 1 << 40
 REPORT_SIZE = 4096
 
@@ -106,7 +107,8 @@ class PodFiles:
     """The files of one pod."""
 
     def __init__(self, api: ApiClient, pod: PodState) -> None:
-        self._api, self._pod = api, pod
+        self._api = api
+        self._pod = pod
         self.available = bool(pod.get_state("files", "running"))
         self.released = (pod.get_state("files", "terminated") or {}).get("exitCode") == 0
         """The job left only a log, which the helper has printed."""

@@ -95,7 +95,8 @@ class SlurmCommands:
     """Methods raise SshError or EngineError."""
 
     def __init__(self, nodes: NodeSource) -> None:
-        self._nodes, self._settings = nodes, nodes.settings.jobs.slurm
+        self._nodes = nodes
+        self._settings = nodes.settings.jobs.slurm
         test = _PREAMBLE + _PROFILE + _TEST
         self._profiles: dict[str, dict[str, str]] = {}
         """By login node."""

@@ -41,8 +41,10 @@ class SlurmEngine:
     can_hold: ClassVar[bool] = True
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:
-        settings, self._guard = nodes.settings.jobs, nodes.settings.guard
-        self._commands, self._journal = SlurmCommands(nodes), SlurmJournal()
+        settings = nodes.settings.jobs
+        self._guard = nodes.settings.guard
+        self._commands = SlurmCommands(nodes)
+        self._journal = SlurmJournal()
         self._files = AttemptFiles(nodes, self._commands.login)
         uploader = InputUploader(self._commands.login, self._files, self._journal)
         parts = (self._commands, self._journal, self._files, uploader)
@@ -101,7 +103,8 @@ class SlurmEngine:
 
     async def poll(self, node: str, keys: Sequence[AttemptKey]) -> Sequence[AttemptReport]:
         untracked = [key for key in keys if key not in self._tracker.tasks]
-        is_outdated, self._is_outdated = self._is_outdated, False
+        is_outdated = self._is_outdated
+        self._is_outdated = False
         if not await self._tracker.refresh(0 if untracked or is_outdated else self._choose_interval(MIN_INTERVAL)):
             return ()
         if not untracked:
@@ -127,7 +130,8 @@ class SlurmEngine:
                 await tracker.refresh(interval)
             tracker.changed.clear()
             reports = tracker.build_reports()
-            before, sent = sent, {key: (report.phase, report.node, report.why) for key, report in reports.items()}
+            before = sent
+            sent = {key: (report.phase, report.node, report.why) for key, report in reports.items()}
             for key, report in reports.items():
                 if before.get(key) != sent[key]:
                     self._last_change = time.monotonic()

@@ -62,7 +62,8 @@ class AttemptFiles:
     """Methods raise SshError or EngineError."""
 
     def __init__(self, nodes: NodeSource, login: LoginHost) -> None:
-        self._nodes, self._login = nodes, login
+        self._nodes = nodes
+        self._login = login
         self._hosts: dict[AttemptKey, str] = {}
         self._likely: dict[str, str] = {}
         """The host that last had the files of each compute node."""
@@ -100,7 +101,8 @@ class AttemptFiles:
         self, tasks: Sequence[SlurmTask], others: Sequence[str] = ()
     ) -> tuple[dict[AttemptKey, AttemptDirectory], SshError | EngineError | None]:
         """Find the directories of tasks with the same array and node. Without an error, the remaining ones do not exist."""
-        array, node = tasks[0].array, tasks[0].node
+        array = tasks[0].array
+        node = tasks[0].node
         keys = {str(task.key).encode(): task.key for task in tasks}
         directories: dict[AttemptKey, AttemptDirectory] = {}
         errors: dict[str, SshError | EngineError] = {}
@@ -175,7 +177,8 @@ class AttemptFiles:
                 if patterns and task.node:
                     raise EngineError(f"the files of job {task.key.id} are no longer on {task.node}")
                 return ()
-            node, part = await self.connect(host), log.with_name(f"{log.name}.part")
+            node = await self.connect(host)
+            part = log.with_name(f"{log.name}.part")
             try:
                 with part.open("wb") as stream:
                     size = str(limit + LOG_MARGIN)

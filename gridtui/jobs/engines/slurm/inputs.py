@@ -41,7 +41,9 @@ _RECEIVE = (
 
 class InputUploader:
     def __init__(self, login: LoginHost, files: AttemptFiles, journal: SlurmJournal) -> None:
-        self._login, self._files, self._journal = login, files, journal
+        self._login = login
+        self._files = files
+        self._journal = journal
         self.locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         """By submission. Hold it from `deliver` until the tasks are in the journal."""
         self._large: set[str] = set()

@@ -31,7 +31,8 @@ _RESERVED = {
 def build_options(spec: Spec, settings: SlurmSettings) -> dict[str, str]:
     """Return values by long name, "" for a flag. Later sources win: settings, needs, engine options. Raises UsageError."""
     _reject_unsupported(spec)
-    needs, own = spec.needs, spec.engine_options
+    needs = spec.needs
+    own = spec.engine_options
     counts = (own.get(name, "") for name in ("ntasks", "ntasks-per-node"))
     tasks = max((int(text) for text in counts if re.fullmatch(r"[1-9][0-9]{0,8}", text)), default=1)
     if spec.mpi and not any(name.startswith("ntasks") for name in own):
@@ -108,7 +109,8 @@ def format_ranges(numbers: Iterable[int]) -> str:
 
 def could_fit(node: SlurmNode, spec: Spec, options: Mapping[str, str]) -> bool:
     """Whether the node is in the job's partition and large enough. Other options may still rule it out."""
-    needs, has = spec.needs, node.summary
+    needs = spec.needs
+    has = node.summary
     return (
         not set(options.get("partition", "").split(",")).isdisjoint(node.partitions)
         and needs.cpus <= (has.cpus or 0)

@@ -50,8 +50,11 @@ class ArraySubmitter:
         files: AttemptFiles,
         uploader: InputUploader,
     ) -> None:
-        self._settings, self._commands, self._journal = settings, commands, journal
-        self._files, self._uploader = files, uploader
+        self._settings = settings
+        self._commands = commands
+        self._journal = journal
+        self._files = files
+        self._uploader = uploader
 
     async def validate(self, request: StartRequest) -> tuple[SlurmCluster, dict[str, str], set[str]]:
         """Return the cluster, the options and the allowed nodes. Raises UsageError or SlurmBusyError."""

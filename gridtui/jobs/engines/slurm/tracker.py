@@ -41,8 +41,12 @@ class TaskTracker:
         files: AttemptFiles,
         uploader: InputUploader,
     ) -> None:
-        self._queue, self._lost_after = queue, lost_after
-        self._commands, self._journal, self._files, self._uploader = commands, journal, files, uploader
+        self._queue = queue
+        self._lost_after = lost_after
+        self._commands = commands
+        self._journal = journal
+        self._files = files
+        self._uploader = uploader
         self.last_error = ""
         self.tasks: dict[AttemptKey, SlurmTask] = {}
         self.jobs: dict[AttemptKey, SlurmJob] = {}
@@ -158,7 +162,8 @@ class TaskTracker:
 
     def build_reports(self) -> dict[AttemptKey, AttemptReport]:
         """Report the open tasks, except those whose results are just being collected."""
-        reports, now = {}, time.monotonic()
+        reports = {}
+        now = time.monotonic()
         for key, task in self.tasks.items():
             if task.state != "open":
                 continue
@@ -189,7 +194,8 @@ class TaskTracker:
         directories, error = await self._files.locate(tasks, self._files.list_reachable(cluster) if unseen else ())
         results = {}
         for task in tasks:
-            directory, job = directories.get(task.key), jobs.get(task.key)
+            directory = directories.get(task.key)
+            job = jobs.get(task.key)
             node = cluster.names.to_inventory(directory.node if directory else job.node if job else "") or task.node
             report = replace(_read_report(task.key, node, directory), engine_id=task.id)
             if error and not directory and (node or task.key in unseen) and not (job and job.phase is Phase.LOST):

@@ -25,7 +25,8 @@ class PbsTranslator(OptionTranslator):
                 joined = joined or (letter == "j" and value != "n")
                 self.translate(letter, value)
         if joined:
-            self.log, self.error = self.log or self.error, ""
+            self.log = self.log or self.error
+            self.error = ""
         self.finish()
 
     def translate(self, letter: str, value: str) -> None:

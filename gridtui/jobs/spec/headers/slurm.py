@@ -189,7 +189,8 @@ class SlurmTranslator(OptionTranslator):
         self.mark_line("gpus")
         kind, _, count = value.rpartition(":")
         if not count.isdecimal():
-            kind, count = value, "1"
+            kind = value
+            count = "1"
         if kind:
             text = f"the GPU type is ignored; use --where 'gpu.name~{clean(kind, 40)}'"
             self.pass_on("gres", f"gpu:{kind}", self.locate(text))

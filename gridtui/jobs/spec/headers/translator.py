@@ -56,13 +56,17 @@ class OptionTranslator:
     """Base class. Options that depend on each other are collected, and combined in `finish`."""
 
     def __init__(self, file: str, result: TranslatedOptions) -> None:
-        self.file, self.result = file, result
+        self.file = file
+        self.result = result
         self.line = 0
         self.tasks = self.cpus = 0
-        self.memory, self.memory_per_cpu, self.memory_per_gpu = 0, 0, 0
+        self.memory = 0
+        self.memory_per_cpu = 0
+        self.memory_per_gpu = 0
         self.gpus = self.gpus_per_task = 0
         self.folder = self.log = self.error = ""
-        self.nodes, self.excluded = "", ""
+        self.nodes = ""
+        self.excluded = ""
         self.lines: dict[str, int] = {}
         """The line that last set each field."""
 
@@ -139,7 +143,8 @@ class OptionTranslator:
 
     def finish(self) -> None:
         """Add the fields that were collected."""
-        tasks, cpus = max(1, self.tasks), max(1, self.cpus)
+        tasks = max(1, self.tasks)
+        cpus = max(1, self.cpus)
         self.result.tasks = self.tasks
         if self.tasks or self.cpus:
             self.add_field("cpus", str(tasks * cpus))

@@ -192,7 +192,8 @@ def validate(settings: Mapping[str, Any], node: Mapping[str, str]) -> None:
 
 def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[str, Any]:
     """Add what the settings allow to what the node already allows. Raises InvalidFirewall."""
-    controllers, grid = split_list(settings["controllers"]), split_list(settings["grid"]) + list(settings["hosts"])
+    controllers = split_list(settings["controllers"])
+    grid = split_list(settings["grid"]) + list(settings["hosts"])
     names = {**settings["resolved"], **resolve_names(set(controllers + grid) - set(settings["resolved"]))}
     login = node["login"].removeprefix("::ffff:").split()
     listening = [*split_list(settings["ssh_ports"]), *node["ports"].split(), *login[3:4]]
@@ -235,7 +236,8 @@ def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[st
     if settings["filter_published"] and "published ports" not in node["file"]:
         notes.append("published container ports are filtered too; open them with firewall_services")
 
-    mesh, old = bool(node["mesh"]), "any address (no gridtui rules loaded)"
+    mesh = bool(node["mesh"])
+    old = "any address (no gridtui rules loaded)"
     if node["table"]:
         loaded = {kind: before[kind] - uncovered(before[kind], live[kind]) for kind in live}
         loaded = {kind: loaded[kind] | uncovered(live[kind], loaded[kind]) for kind in live}

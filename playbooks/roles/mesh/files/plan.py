@@ -63,7 +63,8 @@ def plan(request):
         for name in members
     }
     announced = running | {members[name]["relay"] for name in running if members[name]["relay"] not in newer[name]}
-    nodes, others = {}, {}
+    nodes = {}
+    others = {}
     for name in members:
         own = render_peers(
             name, members, known | newer[name], addresses, networks, request["keepalive"], reports[name]["remembered"]
@@ -124,7 +125,8 @@ def validate_member(name, member, members, networks):
 
 def assign_addresses(members, networks):
     """Return each member's addresses (`ip_interface`), one per network."""
-    addresses, taken = {}, {}
+    addresses = {}
+    taken = {}
     for name, member in members.items():
         addresses[name] = []
         given = []
@@ -155,7 +157,9 @@ def derive_address(name, network):
 
 def parse_report(lines):
     """Parse a node's public key and stored peers. Strict, because the node may be compromised."""
-    fields, remembered, name = {}, {}, ""
+    fields = {}
+    remembered = {}
+    name = ""
     for line in lines[: 16 * MAX_NODES]:
         if line.startswith("| "):
             words = line.split()
@@ -173,9 +177,11 @@ def parse_report(lines):
         else:
             field, _, value = line.partition("=")
             fields.setdefault(field, value)
-    public, since = fields.get("public", ""), fields.get("since", "")
+    public = fields.get("public", "")
+    since = fields.get("since", "")
     if not (KEY.fullmatch(public) and TIME.fullmatch(since)):
-        public, since = "", "0"
+        public = ""
+        since = "0"
     return {"public": public, "since": int(since), "remembered": remembered}
 
 

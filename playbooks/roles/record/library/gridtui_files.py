@@ -50,7 +50,8 @@ def main():
         },
         supports_check_mode=True,
     )
-    changed, diffs = [], []
+    changed = []
+    diffs = []
     try:
         for file in module.params["files"]:
             validate(module, file)
@@ -113,7 +114,8 @@ def folder(module, file, diffs):
 def replace(module, file, diffs):
     """Write or remove a file; return whether anything changed."""
     path = file["path"]
-    before, after = read(path), None if file["absent"] else file["content"].encode()
+    before = read(path)
+    after = None if file["absent"] else file["content"].encode()
     if before == after and not os.path.islink(path):
         return after is not None and set_permissions(module, file, path, "0644")
     old, new = ((text or b"").decode("utf-8", "replace") for text in (before, after))

@@ -28,9 +28,14 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-HOME, RUN = Path("/var/lib/gridtui-slurm"), Path("/run/gridtui-slurm")
-STATE, ROLE = HOME / "state", HOME / "role"
-REQUEST, GRANT, FORCE, SECRET = RUN / "request", RUN / "grant", RUN / "force", RUN / "secret"
+HOME = Path("/var/lib/gridtui-slurm")
+RUN = Path("/run/gridtui-slurm")
+STATE = HOME / "state"
+ROLE = HOME / "role"
+REQUEST = RUN / "request"
+GRANT = RUN / "grant"
+FORCE = RUN / "force"
+SECRET = RUN / "secret"
 PROMOTED = HOME / "events/promoted"
 PORT = 6820
 OWNERS = ("active", "alone")
@@ -103,7 +108,8 @@ class StateReplica:
     """The service on one controller."""
 
     def __init__(self, primary: bool, peer: str, witnesses: list[str]) -> None:
-        self.primary, self.witnesses = primary, witnesses
+        self.primary = primary
+        self.witnesses = witnesses
         self.url = f"rsync://slurm@{f'[{peer}]' if ':' in peer else peer}:{PORT}"
         self.role = ROLE.read_text()
         self.copied = ""
@@ -143,7 +149,8 @@ class StateReplica:
     def set_role(self, role: str) -> None:
         log(f"{self.role} -> {role}")
         write(ROLE, role)
-        self.role, self.copied = role, ""
+        self.role = role
+        self.copied = ""
 
     def fetch(self, source: str, target: Path, seconds: float, *options: str) -> bool:
         # rsync's own timeouts do not cover the greeting of a frozen server.
@@ -163,7 +170,8 @@ class StateReplica:
             "state/", STATE, 60, *options, "--delay-updates", "--delete-delay"
         ):
             return False
-        self.copied, self.current_at = version, time.monotonic()
+        self.copied = version
+        self.current_at = time.monotonic()
         return True
 
     def fence(self, reason: str) -> None:

@@ -118,7 +118,8 @@ def render_cgroup(cluster: Data, own: Data) -> str:
 
 
 def render_replica(cluster: Data, name: str) -> str:
-    controllers, nodes = cluster["controllers"], cluster["nodes"]
+    controllers = cluster["controllers"]
+    nodes = cluster["nodes"]
     place = controllers.index(name)
     witnesses = [other for other in nodes if other not in controllers][:16]
     addresses = " ".join(nodes[other]["address"] for other in [controllers[1 - place], *witnesses])

@@ -181,7 +181,8 @@ class ClusterPlanner:
     """Plans one run. `reports` covers all nodes that answered, also those outside the selection."""
 
     def __init__(self, selected: list[str], reports: Data, groups: dict[str, list[str]]) -> None:
-        self.reports, self.inventory = reports, set(groups["all"])
+        self.reports = reports
+        self.inventory = set(groups["all"])
         self.notes: list[str] = []
         named = [reports[name]["request"]["common"]["group"] for name in selected]
         group = next((name for name in named if name != "all"), "all")
@@ -249,7 +250,8 @@ class ClusterPlanner:
 
     def place_controllers(self) -> Data:
         """`origin` names the controller that brought the queue into the current pair, and the serial of that change."""
-        old, directory = self.old.get("controllers", []), self.common["state_directory"]
+        old = self.old.get("controllers", [])
+        directory = self.common["state_directory"]
         validate(directory, r"(/[\w.-]+)*/?", "slurm_state_directory", "use an absolute path without spaces")
         if directory != self.old.get("state_directory", directory):
             raise InvalidCluster(

@@ -30,7 +30,8 @@ HOME = Path("/var/lib/gridtui-slurm")
 RECORD = Path("/var/lib/gridtui/record/slurm")
 BACKUPS = Path("/var/backups/gridtui")
 REPLICA = "gridtui-slurm-replica"
-DATABASE, ACCOUNT = "gridtui_slurm", "grid"
+DATABASE = "gridtui_slurm"
+ACCOUNT = "grid"
 INPUTS = {
     "munge": [KEY],
     "mariadb": [],
@@ -53,7 +54,9 @@ class SlurmMember:
     """The steps. In check mode they only list their actions."""
 
     def __init__(self, module):
-        self.module, self.name, self.actions = module, module.params["node"], []
+        self.module = module
+        self.name = module.params["node"]
+        self.actions = []
         self.cluster = json.loads(module.params["cluster"] or "{}")
         controllers = self.cluster.get("controllers", [])
         self.controller = self.name in controllers
@@ -173,7 +176,8 @@ class SlurmMember:
     def update_limits(self):
         """Needs a running controller, which registers GPUs as a resource."""
         fields = "share,maxjobs,maxsubmit,maxwall,grptres"
-        current, commands = self.list_associations(fields), {}
+        current = self.list_associations(fields)
+        commands = {}
         for user in sorted(filter(None, current)):
             # Deleting a former user would cancel jobs and lose the usage.
             entry = self.cluster["users"].get(user, {"share": 1, "limits": {"submitted": 0}})
@@ -209,7 +213,8 @@ class SlurmMember:
             self.disable("slurmd")
 
     def start_controller(self):
-        shared, origin = self.cluster["state_directory"], self.cluster["origin"]
+        shared = self.cluster["state_directory"]
+        origin = self.cluster["origin"]
         state = Path(shared, f"slurm-{self.cluster['id']}") if shared else HOME / "state"
         if not state.is_dir() and self.change(f"create {state}"):
             self.run("install", "-d", "-m", "700", "-o", "slurm", "-g", "slurm", state)

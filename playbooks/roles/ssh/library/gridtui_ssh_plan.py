@@ -99,7 +99,9 @@ class Sshd:
     """Asks sshd what it would do with our lines, in a copy of its configuration. Shares daemon.sh with the guard."""
 
     def __init__(self, module: AnsibleModule, copy: str) -> None:
-        self._module, self._copy, self._units = module, copy, {}
+        self._module = module
+        self._copy = copy
+        self._units = {}
         if not self.run("command -v sshd"):
             raise Refused("cannot find sshd")
         if not os.path.isfile(MAIN):
@@ -121,7 +123,8 @@ class Sshd:
 
     def _write_config(self, lines: list, mode: str) -> str:
         """Put our lines into the copy, and return the file for `sshd -f`. The mode `alone` leaves out all other lines."""
-        main, dropin = f"{self._copy}/sshd_config", f"{self._copy}/sshd_config.d/{NAME}"
+        main = f"{self._copy}/sshd_config"
+        dropin = f"{self._copy}/sshd_config.d/{NAME}"
         ours = "\n".join([*lines, ""])
         text = {"include": f"Include {dropin}\n", "block": ours}.get(mode, "")
         for line in BLOCK.sub("", read(MAIN)).split("\n"):
@@ -140,7 +143,8 @@ class Sshd:
 
     def read_settings(self, lines: list, mode: str, arguments: str = "") -> dict:
         """The list of values for each keyword, in lower case; empty if sshd fails."""
-        settings, output = {}, self.run('settings "$@"', self._write_config(lines, mode), arguments)
+        settings = {}
+        output = self.run('settings "$@"', self._write_config(lines, mode), arguments)
         for keyword, value in re.findall(r"(?m)^(\S+) (.*)", output):
             settings.setdefault(keyword, []).append(value)
         return settings
@@ -163,13 +167,19 @@ class Planner:
     """Collects our lines of sshd's configuration in `lines`, and what the tasks have to do in `plan`."""
 
     def __init__(self, sshd: Sshd, keep_login_port: bool) -> None:
-        self.sshd, self.keep_login_port = sshd, keep_login_port
+        self.sshd = sshd
+        self.keep_login_port = keep_login_port
         self.before = sshd.read_settings([], "block", sshd.arguments)
         self.open_ports = sshd.run("open_ports").split()
         login_port = sshd.run("login_port")
         self.login_port = login_port if login_port in self.open_ports else ""
         self.socket_file = sshd.socket and f"/etc/systemd/system/{sshd.socket}.d/{SOCKET_NAME}"
-        self.lines, self.notes, self.root_login, self.ecdsa, self.ca, self.known_keys = [], [], "", "", "", set()
+        self.lines = []
+        self.notes = []
+        self.root_login = ""
+        self.ecdsa = ""
+        self.ca = ""
+        self.known_keys = set()
         self.plan = {"files": [], "blocks": [], "certs": [], "joins": [], "obsolete": "", "pending": False, "added": ""}
 
     def plan_present(self, wanted: str, group: str, users: list) -> dict:
@@ -333,7 +343,8 @@ class Planner:
 
     def choose_ports(self) -> list:
         """A port is only closed by a login through another one: that proves that the other one can be reached."""
-        ports, login_port = self.find_ports(), self.login_port
+        ports = self.find_ports()
+        login_port = self.login_port
         own_ports = {line.partition(" ")[2] for line in self.lines if line.lower().startswith("port ")}
         if self.closes_login(ports):
             fix = f"set ansible_port: {''.join(ports[:1])} in the inventory and run ssh again"
@@ -375,7 +386,8 @@ class Planner:
 
     def want_policy(self, mode: str) -> None:
         """EL8 passes the crypto policy on the command line. The options that our lines replace are taken out of it."""
-        keywords, options = list_keywords(self.lines), self.sshd.policy.split()
+        keywords = list_keywords(self.lines)
+        options = self.sshd.policy.split()
         policy = " ".join(option for option in options if re.sub("^-o|=.*", "", option).lower() not in keywords)
         self.want_block(SYSCONFIG, "" if policy.split() == options else f'CRYPTO_POLICY="{policy}"')
         configured = self.sshd.read_settings(self.lines, mode)

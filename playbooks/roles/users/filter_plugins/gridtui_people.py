@@ -104,7 +104,8 @@ def is_public_key(line):
     """A key that was cut off while it was copied does not end with its last field."""
     if not (match := KEY.search(line)) or len(match[2]) % 4 or not line.isprintable():
         return False
-    data, fields = base64.b64decode(match[2]), []
+    data = base64.b64decode(match[2])
+    fields = []
     while len(data) >= 4 + (length := int.from_bytes(data[:4], "big")):
         fields.append(data[4 : 4 + length])
         data = data[4 + length :]
@@ -113,7 +114,8 @@ def is_public_key(line):
 
 def find_states(lists):
     """Return the names that are locked wherever they are listed, and those that are not. A group's own list must not let a leaver stay."""
-    states, keys = {}, {}
+    states = {}
+    keys = {}
     for entry in (entry for value in lists for entry in list_entries(value or []) if isinstance(entry, Mapping)):
         states.setdefault(str(entry.get("name")), set()).add(STATES.get(str(entry.get("state")).strip()))
         keys.setdefault(str(entry.get("name")), []).extend(list_entries(entry.get("keys") or []))

@@ -36,7 +36,8 @@ RECORD = "/var/lib/gridtui/users.json"
 """By name, what this module has changed: `created`, `joined` and `left` (groups), `keys`, `revoked`, the earlier `expiry` and `shell`,
 `locked`, `password`. `new_expiry`, `new_shell` and `new_password` (a digest of the hash) tell an undo whether someone has changed them since.
 `uid` tells it whether the name still means the same account. `inherited` has the listed keys that the account had before."""
-BEGIN, END = "# Keys from gridtui_users", "# End of the keys from gridtui_users"
+BEGIN = "# Keys from gridtui_users"
+END = "# End of the keys from gridtui_users"
 REVOKED = "# Revoked by gridtui_users: "
 LEAVERS_KEYS = "/var/lib/gridtui/leavers-keys"
 """Lines `KEY NAME`: the keys that must open no account. The role base and `gridtui provision` add none of them."""
@@ -141,7 +142,8 @@ def list_processes(uid):
 
 def locate_keys(account, pattern):
     """Return the path of one of sshd's AuthorizedKeysFile, and the account that writes it (None for root)."""
-    home, path = account.pw_dir, pattern
+    home = account.pw_dir
+    path = pattern
     for token, value in (("%h", home), ("%u", account.pw_name), ("%U", str(account.pw_uid))):
         path = path.replace(token, value)
     path = os.path.join(home, path)
@@ -156,7 +158,8 @@ class Person:
     """One account. Each change is written to the record before it is made."""
 
     def __init__(self, site, name):
-        self.site, self.name = site, name
+        self.site = site
+        self.name = name
         self.account = look_up(pwd.getpwnam, name)
         self.record = site.records.get(name, {})
         self.hash, self.expiry = read_shadow(name) or ("*", None)
@@ -235,7 +238,8 @@ class Person:
         self.review(wanted, sshd, other_keys)
 
     def create(self, wanted):
-        uid, shell = wanted["new_uid"], wanted["shell"] or ("/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
+        uid = wanted["new_uid"]
+        shell = wanted["shell"] or ("/bin/bash" if os.path.exists("/bin/bash") else "/bin/sh")
         owner = look_up(pwd.getpwuid, uid)
         if owner:
             raise Problem(
@@ -250,7 +254,8 @@ class Person:
             run("useradd", "--create-home", "-u", str(uid), "-g", self.name, "-s", shell, "-p", "*", self.name)
             self.account = pwd.getpwnam(self.name)
 
-        group, home = look_up(grp.getgrnam, self.name), f"/home/{self.name}"
+        group = look_up(grp.getgrnam, self.name)
+        home = f"/home/{self.name}"
         if group and (group.gr_gid < 1000 or group.gr_mem):
             raise Problem("not created, because it would get the rights of the group of that name")
         is_locked = os.path.isdir("/home") and not os.access("/home", os.W_OK)
@@ -266,14 +271,16 @@ class Person:
         self.change(f"create with the uid {uid}", add, created=True, uid=uid)
 
     def set_groups(self, wanted, unwanted=()):
-        joined, left = set(self.record.get("joined", ())), set(self.record.get("left", ()))
+        joined = set(self.record.get("joined", ()))
+        left = set(self.record.get("left", ()))
 
         def join(group):
             add_group(group, 10000 + zlib.crc32(group.encode()) % 10000)  # the same on all nodes
             run("gpasswd", "-a", self.name, group)
 
         for group in sorted(wanted - self.groups):
-            joined, left = joined | ({group} - left), left - {group}
+            joined = joined | ({group} - left)
+            left = left - {group}
             text = f"join {'' if look_up(grp.getgrnam, group) else 'the new group '}{group}"
             self.change(text, lambda group=group: join(group), joined=sorted(joined), left=sorted(left))
         for group in sorted(joined.union(unwanted) & self.groups - wanted) if not self.is_admin else ():
@@ -471,10 +478,8 @@ class Person:
             self.note("cannot log in, because the account has expired")
         if self.account and 0 < self.account.pw_uid < 1000:
             self.note("is an account of the system, not of a person")
-        listed, starts = (
-            set(map(find_blob, wanted["keys"])),
-            {key.partition("AAAA")[0] + find_blob(key) for key in wanted["keys"]},
-        )
+        listed = set(map(find_blob, wanted["keys"]))
+        starts = {key.partition("AAAA")[0] + find_blob(key) for key in wanted["keys"]}
         if any(find_blob(key) not in listed for key in other_keys) and not self.is_admin:
             self.note("also has keys that are not in the list; they stay")
         if any(
@@ -621,7 +626,8 @@ class KeyFile:
     """One authorized_keys, and the accounts that it opens."""
 
     def __init__(self, path, owner):
-        self.path, self.owner = path, owner
+        self.path = path
+        self.owner = owner
         self.accounts = []
 
     @property
@@ -664,7 +670,8 @@ class Leavers:
     """
 
     def __init__(self, site, people, own_keys):
-        self.site, self.people = site, people
+        self.site = site
+        self.people = people
         self.own = set(map(find_blob, own_keys))
         self.stored = dict(line.split() for line in read(LEAVERS_KEYS).splitlines() if len(line.split()) == 2)
         self.revoked = {}
@@ -744,7 +751,8 @@ class Leavers:
     def update(self, file):
         old = self.read(file)
         where = f"{', '.join(file.names[:3])}{', …' if len(file.names) > 3 else ''} ({file.path})"
-        new, changes = [], []
+        new = []
+        changes = []
         for line in old:
             revised, change = self.revise(line, file, where)
             new.append(revised)
@@ -795,13 +803,17 @@ class Site:
     """The node, and what this run has to report."""
 
     def __init__(self, module):
-        self.is_dry, self.login_group = module.check_mode, module.params["login_group"]
-        self.active, self.is_undo = module.params["active"], module.params["undo"]
+        self.is_dry = module.check_mode
+        self.login_group = module.params["login_group"]
+        self.active = module.params["active"]
+        self.is_undo = module.params["undo"]
         self.records = json.loads(read(RECORD) or "{}").get("people", {})
         logins = (look_up(pwd.getpwnam, name) for name in (module.params["login"], os.environ.get("SUDO_USER", "")))
         self.logins = [account for account in logins if account] or [pwd.getpwuid(0)]
         self.admins = {0, *(account.pw_uid for account in self.logins)}
-        self.changes, self.notes, self.problems = [], [], []
+        self.changes = []
+        self.notes = []
+        self.problems = []
         self.leavers = Leavers(self, module.params["people"], module.params["own_keys"])
 
     def attempt(self, action):
@@ -826,7 +838,8 @@ class Site:
 
 
 def main():
-    lists, numbers = {"type": "list", "elements": "str", "no_log": False}, {"type": "int"}
+    lists = {"type": "list", "elements": "str", "no_log": False}
+    numbers = {"type": "int"}
     fields = {name: {} for name in ("name", "sudo", "shell")}
     fields.update(
         keys=lists,
@@ -851,7 +864,8 @@ def main():
     )
     os.umask(0o022)
     os.environ.update(LC_ALL="C", PATH=os.environ.get("PATH", "") + ":/usr/sbin:/sbin")
-    site, people = Site(module), module.params["people"]
+    site = Site(module)
+    people = module.params["people"]
     site.attempt(site.leavers.prepare)
     for wanted in people:
         site.visit(wanted["name"], Person.apply, wanted)

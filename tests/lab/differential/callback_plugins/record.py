@@ -7,7 +7,9 @@ from ansible.plugins.callback import CallbackBase
 
 
 class CallbackModule(CallbackBase):
-    CALLBACK_VERSION, CALLBACK_TYPE, CALLBACK_NAME = 2.0, "notification", "record"
+    CALLBACK_VERSION = 2.0
+    CALLBACK_TYPE = "notification"
+    CALLBACK_NAME = "record"
 
     def write(self, state, result):
         line = [result._task.get_name(), result._task.action, result._host.name, state, dict(result._result)]
