@@ -96,7 +96,8 @@ def warm(work: Farm, command: str, options: argparse.Namespace) -> None:
 
         def ours() -> measure.Cost:
             results, cost = measure.call(lambda: runner.run(fleet.exec(command)))
-            if failed := [result for result in results.values() if not result.ok]:
+            failed = [result for result in results.values() if not result.ok]
+            if failed:
                 raise RuntimeError(f"{len(failed)} nodes failed, the first: {failed[0]}")
             return cost
 

@@ -163,7 +163,8 @@ def parallel(lab: Lab, folder: Path, masters: bool, cpus: int, count: int) -> Co
     finally:
         for node in lab.nodes if masters else ():
             measure.command("ssh", "-F", config, "-O", "exit", node.name, expect=None)
-    if (ran := len(log.read_text().splitlines()) - 1) != count:
+    ran = len(log.read_text().splitlines()) - 1
+    if ran != count:
         raise RuntimeError(f"GNU parallel ran {ran} of {count} jobs")
     return cost
 

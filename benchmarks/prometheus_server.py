@@ -104,7 +104,8 @@ def write_series(address: str, series: Iterable[Series]) -> None:
     body = b"".join(messages)
     with closing(http.client.HTTPConnection(address)) as connection:
         connection.request("POST", "/api/v1/write", _varint(len(body)) + struct.pack("<BI", 252, len(body) - 1) + body)
-        if error := connection.getresponse().read():
+        error = connection.getresponse().read()
+        if error:
             raise RuntimeError(error)
 
 

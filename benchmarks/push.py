@@ -78,7 +78,8 @@ def compare(nodes: Farm, places: Path, source: Path, title: str, times: int) -> 
         "gridtui push": [gridtui, "-i", nodes.inventory, *push],
         "gridtui push, curve25519": [gridtui, "-i", tuned, *push],
     }
-    if clush := shutil.which("clush", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}"):
+    clush = shutil.which("clush", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    if clush:
         options = ["-q", "-f", str(NODES), "-w", nodes.node_set, "-o", f"-F {nodes.ssh_config}"]
         methods["clush --copy"] = [clush, *options, "--copy", source, "--dest", f"{PLACE}/to"]
     costs: dict[str, list[measure.Cost]] = {method: [] for method in methods}

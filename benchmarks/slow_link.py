@@ -95,7 +95,8 @@ class ThrottledProgram(Program):
             self._down.append((self._empty + self._one_way, data))
         while self._up and self._up[0][0] <= time.monotonic():
             os.write(self.terminal, self._up.popleft()[1])
-        if arrived := bool(self._down and self._down[0][0] <= time.monotonic()):
+        arrived = bool(self._down and self._down[0][0] <= time.monotonic())
+        if arrived:
             self.display(self._down.popleft()[1])
         return arrived
 
@@ -114,7 +115,8 @@ def _press(program: ThrottledProgram, key: bytes, quiet: float) -> tuple[float, 
 
     def note_frame() -> None:
         nonlocal shown, first, text, complete
-        if (now := _landmarks(program.screen)) != shown:
+        now = _landmarks(program.screen)
+        if now != shown:
             complete = time.monotonic() - began
             first = first or complete
             text = text if now[0] == shown[0] else complete
@@ -170,7 +172,8 @@ def _dashboard(name: str, model: str, options: argparse.Namespace) -> tuple[str,
     with _connect(python("benchmarks.slow_link", "--child", name), options, MODELS[model]) as program:
         lines = [f"\n{name}, {model}: idle {_idle(program) / 1000:.1f} kB/s"]
         for step, key in STEPS * (options.rounds if ours else 1):
-            if not all(seconds := _press(program, key, chance.uniform(0.5, 0.7))):
+            seconds = _press(program, key, chance.uniform(0.5, 0.7))
+            if not all(seconds):
                 lines.append(f"  stopped: the screen is more than {LIMIT:g} s behind")
                 slowest = LIMIT
                 break

@@ -73,7 +73,8 @@ class Screen:
             if token is None:
                 break  # the rest of a sequence is still to come
             at = token.end()
-            if (text := token["text"]) is not None:
+            text = token["text"]
+            if text is not None:
                 self._print(text)
             elif token["end"]:
                 self._sequence(token["mark"], token["numbers"], token["end"])
@@ -226,7 +227,8 @@ class Program:
         return True
 
     def display(self, data: bytes) -> None:
-        if replies := self.screen.feed(data):
+        replies = self.screen.feed(data)
+        if replies:
             self.send(replies)
 
     def send(self, data: bytes) -> None:

@@ -19,7 +19,8 @@ def main() -> None:
         if "check" in sys.argv[1:]:
             from ._base.watch_socket import ask_check
 
-            if (status := ask_check(sys.argv[1:])) is not None:
+            status = ask_check(sys.argv[1:])
+            if status is not None:
                 sys.exit(status)
         from ._base import gc_policy, library_warnings
 

@@ -451,7 +451,8 @@ def _build(kind: type[Any], data: dict[str, Any], source: str, prefix: str, on_w
 
 def _take_plugin_tables(jobs: dict[str, Any], known: Mapping[str, object]) -> dict[str, Any]:
     """Remove and return the tables `[jobs.NAME]` of installed engines. Other unknown names may be typing errors."""
-    if not (names := [name for name, value in jobs.items() if name not in known and isinstance(value, dict)]):
+    names = [name for name, value in jobs.items() if name not in known and isinstance(value, dict)]
+    if not names:
         return {}
     from importlib.metadata import entry_points
 

@@ -33,7 +33,8 @@ def _build_command(extra: str) -> str:
         source = {}
         installer = ""
     url = source.get("url", "")
-    if vcs := source.get("vcs_info"):
+    vcs = source.get("vcs_info")
+    if vcs:
         url = f"{vcs['vcs']}+{url}@{vcs.get('requested_revision', vcs['commit_id'])}"
     if (prefix / "pipx_metadata.json").exists():
         words = ["pipx", "install", "--force"]

@@ -69,7 +69,8 @@ def receive(end: _socket.socket) -> Any:
     def read(size: int) -> bytearray:
         data = bytearray()
         while len(data) < size:
-            if not (part := end.recv(min(size - len(data), 1 << 20))):
+            part = end.recv(min(size - len(data), 1 << 20))
+            if not part:
                 raise ConnectionResetError
             data += part
         return data

@@ -92,7 +92,8 @@ class CliContext:
         """Return the new place of the named inventory if it has moved. Without `follows_move`, raise InventoryError instead."""
         from ..inventory import find, identity
 
-        if not (moved := identity.find_move(named := find(self.sources))):
+        moved = identity.find_move(named := find(self.sources))
+        if not moved:
             return ()
         import shlex
 
@@ -109,7 +110,8 @@ class CliContext:
         from .._base.store import filesystem
         from ..settings import state_folder
 
-        if warning := filesystem.network_warning(state_folder()):
+        warning = filesystem.network_warning(state_folder())
+        if warning:
             output.warning(f"{warning}; fix: {filesystem.NETWORK_FIX}")
 
 
@@ -195,7 +197,8 @@ class Subcommand(click.Command):
         self.added_flags: set[str] = set()
         for option in self.params:
             for pair in SPELLINGS.items():
-                if len(missing := set(pair).difference(option.opts)) == 1:
+                missing = set(pair).difference(option.opts)
+                if len(missing) == 1:
                     option.opts += missing
                     self.added_flags |= missing
         selects = any(isinstance(parameter.type, _SelectionText) for parameter in self.params)
@@ -204,7 +207,8 @@ class Subcommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         rest = super().parse_args(ctx, args)
-        if (selected := ctx.params.pop("selected", ())) and not ctx.resilient_parsing:
+        selected = ctx.params.pop("selected", ())
+        if selected and not ctx.resilient_parsing:
             if ctx.get_parameter_source("where") is click.core.ParameterSource.COMMANDLINE:
                 raise UsageError("cannot combine SEL and -w", hint="use one of them")
             if not all(map(str.strip, selected)):

@@ -94,7 +94,8 @@ class _Position:
             self.options_ended = True
         elif word.startswith("-") and not self.options_ended:
             name, value = word.split("=", 1) if word.startswith("--") and "=" in word else (word, None)
-            if (option := self.list_options().get(name)) and not (option.is_flag or option.count):
+            option = self.list_options().get(name)
+            if option and not (option.is_flag or option.count):
                 self.option = option
                 if value is not None:
                     self.advance(value)

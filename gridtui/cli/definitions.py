@@ -93,7 +93,8 @@ def diagnose_definitions(folders: Mapping[str, Sequence[str]] = FOLDERS) -> Iter
             if not calls:
                 continue
             file = shlex.quote(str(path))
-            if fault := next(filter(None, map(_find_fault, calls)), ""):
+            fault = next(filter(None, map(_find_fault, calls)), "")
+            if fault:
                 rewrite = f"gridtui generate {kind} | sudo tee {file}"
                 edit = f"sudoedit {file}, with the definition printed by: gridtui generate {kind}"
                 yield kind, False, f"{path}: {fault}", rewrite if text.startswith(MARK) else edit
@@ -120,7 +121,8 @@ def _parse_commands(kind: str, text: str) -> Iterator[list[str]]:
 def _find_fault(argv: list[str]) -> str:
     program = invocation.extract_program(argv)[0]
     this = invocation.find_program()[0]
-    if not (path := shutil.which(program)):
+    path = shutil.which(program)
+    if not path:
         return f"cannot find the program {program}"
     beside_python = Path(sys.executable).parent in (Path(path).parent, Path(path).resolve().parent)
     if not beside_python and not os.path.samefile(path, this):

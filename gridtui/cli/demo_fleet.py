@@ -60,7 +60,8 @@ class _DemoChanges(Changes):
     async def playbook(self, plan: PlaybookPlan, *selection: str, **options: Any) -> PlaybookResult:
         """Simulated nodes cannot run Ansible. They only reboot."""
         names = options.get("names") or await self._selector.choose(*selection)
-        if not (simulated := _list_simulated(self._access, names)):
+        simulated = _list_simulated(self._access, names)
+        if not simulated:
             return await super().playbook(plan, *selection, **options)
         if plan.check or not all(playbook.reboots for playbook in plan.playbooks):
             raise UsageError("simulated nodes cannot run playbooks")
@@ -103,7 +104,8 @@ class _DemoState(LiveState):
 
     def status(self, name: str) -> Status:
         status = super().status(name)
-        if (profile := self._profiles.get(name)) is None or (trips := status.trips).avg is None:
+        profile = self._profiles.get(name)
+        if profile is None or (trips := status.trips).avg is None:
             return status
         base = _find_distance(profile)
         last = trips.last and _add_distance(profile, trips.last)

@@ -153,7 +153,8 @@ def print_json(task: Task, outcomes: Mapping[str, ExecResult], started: float, s
 def print_summary(outcomes: Sequence[ExecResult], seconds: float, fold: Fold) -> None:
     """Print the summary to standard error."""
     print_totals(summary.format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
-    if names := summary.find_left_running(outcomes):
+    names = summary.find_left_running(outcomes)
+    if names:
         output.warning(f"the command may still be running on {fold(names)}: termination was not confirmed")
 
 

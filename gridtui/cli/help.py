@@ -78,7 +78,8 @@ def format_brief_help(ctx: click.Context, flags: Sequence[str], hidden: frozense
 
 
 def write_examples(ctx: click.Context, formatter: click.HelpFormatter, most: int | None = None) -> None:
-    if examples := _EXAMPLES.get(ctx.command_path.partition(" ")[2]):
+    examples = _EXAMPLES.get(ctx.command_path.partition(" ")[2])
+    if examples:
         with formatter.section("Example" if most == 1 else "Examples"):
             for example in examples[:most]:
                 formatter.write(f"  gridtui {example}\n")

@@ -70,7 +70,8 @@ def _build_curves(timeline: Timeline, names: Sequence[str], metric: str) -> list
     if len(names) > len(LETTERS):
         return [Curve("mean", combine_tracks(timeline.track(name, metric) for name in names))]
     sources = [(name, name, metric) for name in names]
-    if objects := sorted(series for series in timeline.nodes[names[0]].tracks if series.startswith(f"{metric}:")):
+    objects = sorted(series for series in timeline.nodes[names[0]].tracks if series.startswith(f"{metric}:"))
+    if objects:
         sources = [(series.partition(":")[2], names[0], series) for series in objects]
     return [
         Curve(

@@ -94,7 +94,8 @@ def note_locked_keys(fleet: FleetCore, caller: str) -> None:
 
 
 async def _find_locked_nodes(fleet: FleetCore) -> list[str]:
-    if not (remote := [node for node in fleet.nodes.values() if not node.local]):
+    remote = [node for node in fleet.nodes.values() if not node.local]
+    if not remote:
         return []
     from ..ssh.keys import Keyring
     from ..ssh.route import RouteCache

@@ -62,10 +62,12 @@ def build(root: click.Command) -> str:
 
 
 def _format_commands(parent: click.Context) -> Iterator[str]:
-    if not isinstance(group := parent.command, click.Group):
+    group = parent.command
+    if not isinstance(group, click.Group):
         return
     for name in group.list_commands(parent):
-        if (command := group.get_command(parent, name)) and not command.hidden:
+        command = group.get_command(parent, name)
+        if command and not command.hidden:
             context = click.Context(command, parent, name)
             path = " ".join(level.info_name or "" for level in (parent.parent, parent, context) if level)
             yield f".SS {_escape(path)}"

@@ -58,7 +58,8 @@ def ask_password(name: str, question: str, hint: str) -> str:
 
     if not prompts.has_terminal():
         raise UsageError(f"there is no terminal to ask for the {name}", hint=hint)
-    if not (text := run(prompts.read_secret(question))):
+    text = run(prompts.read_secret(question))
+    if not text:
         raise UsageError(f"the {name} is empty")
     return text
 
@@ -72,7 +73,8 @@ def offer_prompt(fleet: FleetCore, ask: bool = False, descriptor: int | None = N
         output.progress("")
         return await prompts.read_secret(question)
 
-    if password := read_sudo_password(ask, descriptor):
+    password = read_sudo_password(ask, descriptor)
+    if password:
         fleet.access.ask_sudo = SudoPrompt(answer_with(password), tries=1)
     elif prompts.has_terminal():
         fleet.access.ask_sudo = SudoPrompt(read)

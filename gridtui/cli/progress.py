@@ -107,7 +107,8 @@ class ProgressBoard(ABC):
         if not rows or ProgressBoard._prompts or not output.live():
             self._erase()
             return
-        if not (live := ProgressBoard._live):
+        live = ProgressBoard._live
+        if not live:
             console = Console(stderr=True, force_terminal=True, force_interactive=True)
             live = ProgressBoard._live = Live(
                 console=console, auto_refresh=False, transient=True, redirect_stdout=False, redirect_stderr=False
@@ -117,7 +118,8 @@ class ProgressBoard(ABC):
         limit = max(1, min(_MAX_ROWS, live.console.height - 3))
         if len(rows) > limit:
             rows[limit:] = [ProgressRow("", f"and {len(rows) - limit} more", "dim")]
-        if footer := self.build_footer():
+        footer = self.build_footer()
+        if footer:
             rows.append(footer)
         lines = [Text(clean(row.label), row.style, no_wrap=True, overflow="crop") for row in rows]
         width = max(line.cell_len for line in lines)

@@ -42,7 +42,8 @@ def reject_misplaced(context: CliContext, fleet: FleetCore, words: Sequence[str]
         return
     params = (param for param in click.get_current_context().command.params if isinstance(param, click.Option))
     options = {name: not (param.is_flag or param.count) for param in params for name in param.opts}
-    if correction := find_misplaced(words, fleet.inventory, {"-x": True, **options}):
+    correction = find_misplaced(words, fleet.inventory, {"-x": True, **options})
+    if correction:
         corrected = shlex.join(
             ["gridtui", *before, *correction.options, *["--"] * (not is_script), *correction.command]
         )

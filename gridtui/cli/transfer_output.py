@@ -84,7 +84,8 @@ def print_summary(outcomes: Sequence[TransferResult], seconds: float, fold: Fold
     print_totals(format_headline(outcomes, seconds), summary.format_failures(outcomes, fold))
     for warning in summary.format_warnings(outcomes, fold):
         output.warning(warning)
-    if over_sftp := [result.node for result in outcomes if result.ok and result.via == "sftp"]:
+    over_sftp = [result.node for result in outcomes if result.ok and result.via == "sftp"]
+    if over_sftp:
         output.note(f"over SFTP, without rsync: {fold(over_sftp)}")
 
 

@@ -124,7 +124,8 @@ def manage_watch_unit(context: CliContext, action: str, flags: Sequence[str] = (
     if action == "print":
         return _print(units, user)
     status = _install(context, fleet, units, args, url, user)
-    if dropped := installed.difference(flags):
+    dropped = installed.difference(flags)
+    if dropped:
         output.warning(f"the service no longer has {' '.join(sorted(dropped))}; fix: add that to this command")
     if user:
         output.note("a user unit has no sandbox: it can change all your files")
@@ -238,9 +239,11 @@ def _build_service(
         "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path()))),  # for ProxyCommand and Ansible
         SERVICE_VARIABLE: args[0],
     }
-    if config := os.environ.get("ANSIBLE_CONFIG"):
+    config = os.environ.get("ANSIBLE_CONFIG")
+    if config:
         variables["ANSIBLE_CONFIG"] = os.path.abspath(os.path.expanduser(config))
-    if jobs := "--jobs" in args:
+    jobs = "--jobs" in args
+    if jobs:
         variables |= {name: os.environ[name] for name in SCHEDULER_VARIABLES if os.environ.get(name)}
         behaviour += "# Do not kill jobs that run on this machine.\nKillMode=process\n"
     if user:
@@ -367,7 +370,8 @@ def _write(path: Path, text: str, user: bool, mode: int = 0o644) -> None:
 def _write_and_start(units: dict[str, str], user: bool = False) -> None:
     """Write the units, then enable and start the last one."""
     for name, text in units.items():
-        _write(path := _get_folder(user) / name, text, user)
+        path = _get_folder(user) / name
+        _write(path, text, user)
         output.note(f"wrote {path}")
     *_, last = units
     log = f"{'sudo ' if os.geteuid() and not user else ''}journalctl {'--user ' * user}-u {next(iter(units))}"
@@ -510,7 +514,8 @@ def _diagnose_unit(unit: str, service: str, argv: Sequence[str], reinstall: str,
     sudo = "sudo " if os.geteuid() and not user else ""
     systemctl = f"{sudo}systemctl{' --user' * user}"
     log = f"{sudo}journalctl{' --user' * user} -e -u {service}"
-    if fault := invocation.diagnose(argv, "systemd"):
+    fault = invocation.diagnose(argv, "systemd")
+    if fault:
         return False, f"{service}: {fault}", reinstall
     enabled, active = (_query(*_systemctl(user), question, unit) for question in ("is-enabled", "is-active"))
     if enabled != "enabled" or active == "inactive":

@@ -229,7 +229,8 @@ class Execution:
             self._wake.set_result(None)
 
     def _start_timer(self) -> None:
-        if (seconds := self._task.timeout) is not None:
+        seconds = self._task.timeout
+        if seconds is not None:
             self._timer = self._loop.call_later(
                 seconds, self.interrupt, ExecStatus.TIMEOUT, f"timed out after {seconds:g} s"
             )
@@ -285,7 +286,8 @@ class Execution:
         try:
             if self._password is None:
                 raise NoPasswordError("sudo needs a password, but none was given")
-            if (secret := await (self._password.retry if self._verifying else self._password.get)(self._node)) is None:
+            secret = await (self._password.retry if self._verifying else self._password.get)(self._node)
+            if secret is None:
                 raise WrongPasswordError()
         except NoPasswordError as refused:
             self._report_password(accepted=False)

@@ -90,7 +90,8 @@ def read_all() -> list[LoggedRun]:
     runs = []
     for path in sorted(log_directory().glob("*.json")):
         with contextlib.suppress(StateError):  # skip damaged files
-            if (run := read(path)) is not None:
+            run = read(path)
+            if run is not None:
                 runs.append(run)
     return runs
 

@@ -168,7 +168,8 @@ def _remember(
         if is_partial and old and state.verdict.layer and not state.verdict.blamed:  # the cause may not be selected
             state = replace(state, verdict=replace(state.verdict, blamed=old.health.verdict.blamed))
         observed[name] = NodeMemory(state, stored.counters.get(name, {}))
-    if (events := memory.save(access.nodes, observed)) is None or not access.settings.history.on:
+    events = memory.save(access.nodes, observed)
+    if events is None or not access.settings.history.on:
         return
     from ..monitor.recorder import checks
 
@@ -220,14 +221,16 @@ def conclude_check(
     stored.has_thresholds = bool(own_metrics)
     if own_metrics:
         states = {name: stored.apply_thresholds(state, own_metrics) for name, state in states.items()}
-    if absent := stored.announced.keys() - inventory.nodes.keys() - {health.CONTROLLER}:
+    absent = stored.announced.keys() - inventory.nodes.keys() - {health.CONTROLLER}
+    if absent:
         for gone in absent - list_node_names(inventory):
             del stored.announced[gone]
     report = build_report(started, exams, rules, _list_parents(access), stored, mutes, damp, states)
     try:
         if stored.ended and keep and not own_metrics:
             mutes.end(stored.ended)
-        if reboots := mutes.find_reboots((exam.sample for exam in exams.values() if exam and exam.sample), started):
+        reboots = mutes.find_reboots((exam.sample for exam in exams.values() if exam and exam.sample), started)
+        if reboots:
             mutes.add(reboots)
     except StateError as error:
         mutes.error = error
@@ -247,7 +250,8 @@ def _report_outage(
     started: float, error: PrometheusError, names: Sequence[str], stored: CheckState, damp: bool
 ) -> health.CheckReport:
     """Raise one alert. The stored states of the nodes stay, so their alerts are not repeated afterwards."""
-    before = previous.verdict if (previous := stored.states.get(health.CONTROLLER)) else None
+    previous = stored.states.get(health.CONTROLLER)
+    before = previous.verdict if previous else None
     controller = health.evaluate_controller({}, 0, None, started, before, [str(error)])
     stored.states[health.CONTROLLER] = health.HealthState(controller, started)
     reach = Reach(started, None, "no data", PingMethod.NONE, pending=True)
@@ -367,7 +371,8 @@ def build_report(
         stored.states[health.CONTROLLER] = health.HealthState(controller, started)
     if mutes is not None and mutes.names:
         for name in mutes.names & blamed.keys():
-            if was := before[name]:
+            was = before[name]
+            if was:
                 for key in mutes.find_resolved(was) & mutes.find_resolved(blamed[name]):
                     stored.ended[name, key] = min(times[name], started)  # the clock may have been set back
             blamed[name] = mutes.apply(blamed[name], started)
@@ -432,7 +437,8 @@ def _correct_clocks(exams: Mapping[str, Examination | None]) -> tuple[Mapping[st
         return exams, skew
     corrected = dict(exams)
     for name, clock in clocks.items():
-        if (exam := exams[name]) and exam.sample:
+        exam = exams[name]
+        if exam and exam.sample:
             metrics = {**exam.sample.metrics, "clock": clock - skew}
             corrected[name] = replace(exam, sample=replace(exam.sample, metrics=metrics))
     return corrected, skew

@@ -170,7 +170,8 @@ class CheckState:
 
     def apply_thresholds(self, shared: health.HealthState, metrics: Collection[str]) -> health.HealthState:
         """Return the state from the memory of the inventory, except for the metrics that have thresholds of this check."""
-        if (own := self.states.get(shared.verdict.node)) is None:
+        own = self.states.get(shared.verdict.node)
+        if own is None:
             return shared
         levels = {key: level for key, level in shared.levels.items() if split_key(key)[0] not in metrics}
         levels |= {key: level for key, level in own.levels.items() if split_key(key)[0] in metrics}

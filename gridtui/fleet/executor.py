@@ -69,7 +69,8 @@ class GridFuture(Future[T]):
         if job.cancelled():
             super().cancel()
         if self.set_running_or_notify_cancel():
-            if error := job.exception():
+            error = job.exception()
+            if error:
                 self.set_exception(error)
             else:
                 self.set_result(job.result())

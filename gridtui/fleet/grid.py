@@ -497,7 +497,8 @@ class AsyncNodeGroup:
         alerts = self._fleet.alerts
         if await asyncio.to_thread(alerts.store.refresh):
             self._fleet.live.apply_mutes()
-        if error := alerts.store.error:
+        error = alerts.store.error
+        if error:
             alerts.store.error = None
             raise error
         return [mute for mute in alerts.mutes() if mute.node in names and mute.kind in _MUTE_KINDS]
@@ -513,7 +514,8 @@ class AsyncNodeGroup:
         if where:
             submission = replace(submission, spec=replace(submission.spec, where=where))
         submission = submission.for_engine(self._fleet.jobs.engine_for(submission.spec), self._fleet.jobs.on_warning)
-        if withheld := await asyncio.to_thread(describe_withheld, submission.spec):
+        withheld = await asyncio.to_thread(describe_withheld, submission.spec)
+        if withheld:
             logging.getLogger("gridtui").warning("%s", withheld)
         (number,) = await self._fleet.jobs.submit_all(await self._fleet.prepare_environments([submission]))
         return AsyncJob(self._fleet, JobId(number))
@@ -622,7 +624,8 @@ class _Reporter:
 async def _stream(read: Callable[[_Queue], Awaitable[None]]) -> AsyncIterator[Progress]:
     """Yield what `read` queues. It runs as a task, because an ending loop would close nested generators in no order."""
     queue = _Queue()
-    (reading := asyncio.ensure_future(read(queue))).add_done_callback(lambda _: queue.put_nowait(None))
+    reading = asyncio.ensure_future(read(queue))
+    reading.add_done_callback(lambda _: queue.put_nowait(None))
     try:
         while item := await queue.get():
             yield item

@@ -87,7 +87,8 @@ class AsyncJob:
                 timer.cancel()
         if any(job.state not in ENDED for job in jobs):
             raise TimeoutError(f"job {self._describe()}")
-        if repeats := self._fleet.jobs._describe_repeats(jobs):
+        repeats = self._fleet.jobs._describe_repeats(jobs)
+        if repeats:
             logging.getLogger("gridtui").warning("%s", repeats)
         return Results({str(job.id): _describe_job(job, self._find_cause(job)) for job in jobs})
 

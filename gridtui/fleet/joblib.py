@@ -67,7 +67,8 @@ class _GridBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             future.cancel()
 
     def terminate(self) -> None:
-        if executor := self._executor:
+        executor = self._executor
+        if executor:
             self._executor = None
             executor.shutdown()
         self.reset_batch_stats()

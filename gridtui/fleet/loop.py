@@ -169,7 +169,8 @@ def open_in_thread(open_fleet: Callable[[], F]) -> tuple[LoopThread, F]:
 
 
 def _close_at_exit(reference: weakref.ref[LoopThread]) -> None:
-    if thread := reference():
+    thread = reference()
+    if thread:
         thread.at_exit()
 
 

@@ -80,7 +80,8 @@ class Results(Mapping[str, Result]):
 
     def raise_for_status(self) -> Self:
         """Raise ResultsError unless all succeeded."""
-        if not (failed := self.failed):
+        failed = self.failed
+        if not failed:
             return self
         reasons = [f"{names}: {result}" for names, result in failed.grouped().items()]
         more = f"; and {len(reasons) - 5} more" * (len(reasons) > 5)

@@ -171,7 +171,8 @@ class Uninstall(Operation[Removal]):
         )
 
     async def inspect(self, node: NodeHandle) -> Outcome[Removal]:
-        if number := self._awaited.get(node.name):
+        number = self._awaited.get(node.name)
+        if number:
             fix = f"gridtui job wait {number}, or gridtui job drain {node.name}"
             raise SkipError(f"job {number} waits, and may start on it; fix: {fix}", cause=Cause.IN_USE)
         login = await _ask(node, "inspect_login", node.entry.job_user or "")
@@ -455,7 +456,8 @@ async def _add_undo(node: NodeHandle, removal: Removal) -> Removal:
         keeps.append(f"the packages that people or other packages need: {', '.join(preview.kept_packages)}")
     elif preview.kept_packages:
         keeps.append("the packages, because gridtui_remove_packages is false")
-    if groups := ", ".join(preview.kept_groups):
+    groups = ", ".join(preview.kept_groups)
+    if groups:
         keeps.append(f"the group {groups} with its members, because the node's own rules or files use it")
     losses = [f"{what}; to keep it, {remedy}" if remedy else what for what, remedy in preview.list_losses()]
     homes = [home for name, home in preview.removed_accounts.items() if name in removal.removed_accounts]
@@ -470,7 +472,8 @@ async def _add_undo(node: NodeHandle, removal: Removal) -> Removal:
 
 def _list_keeps(login: str, system: _Reply) -> list[str]:
     keeps = [f"the login {login}, with your keys"]
-    if people := system["person"]:
+    people = system["person"]
+    if people:
         keeps.append(f"the accounts, homes, keys, rights and locks of the playbook users: {', '.join(people)}")
     others = {*system["playbook"], *system["own_playbook"]} - {*UNDO_ORDER, "users"}
     if others:
@@ -480,7 +483,8 @@ def _list_keeps(login: str, system: _Reply) -> list[str]:
 
 def _list_steps(removal: Removal) -> list[str]:
     steps = []
-    if names := [account.name for account in removal.accounts if account.has_files]:
+    names = [account.name for account in removal.accounts if account.has_files]
+    if names:
         steps.append(f"removes the workspaces and other files of jobs and of the audit log, for: {', '.join(names)}")
     if removal.playbooks:
         steps.append(f"undoes the playbooks: {', '.join(removal.playbooks)}")
@@ -498,16 +502,19 @@ def _describe_packages(removal: Removal) -> str:
 
 def _list_warnings(removal: Removal) -> list[str]:
     warnings = [f"loses {protection}" for protection in removal.losses]
-    if accounts := ", ".join(removal.removed_accounts):
+    accounts = ", ".join(removal.removed_accounts)
+    if accounts:
         warnings.append(f"loses the account {accounts}, and its cron jobs and services stop")
         warnings.append(f"leaves the files of {accounts} outside its home, such as mail, to whoever gets the same uid")
-    if homes := ", ".join(removal.removed_homes):
+    homes = ", ".join(removal.removed_homes)
+    if homes:
         warnings.append(f"loses {homes}; anyone's files there move to a backup that only root can read")
     with_key = [account.name for account in removal.accounts if account.has_key]
     if with_key:
         warnings.append(f"loses the dedicated key of {', '.join(with_key)}: your cron and watch can no longer log in")
     changed_keys = {*with_key, removal.grid_user} if "base" in removal.playbooks else set(with_key)
-    if shared := ", ".join(sorted(changed_keys.intersection(removal.shared_homes))):
+    shared = ", ".join(sorted(changed_keys.intersection(removal.shared_homes)))
+    if shared:
         warnings.append(f"the home of {shared} is shared, so other nodes lose gridtui's keys for that account too")
     return warnings
 

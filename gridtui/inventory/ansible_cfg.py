@@ -36,7 +36,8 @@ def find() -> Path | None:
     places = [_expand("~/.ansible.cfg"), Path("/etc/ansible/ansible.cfg")]
     if trusted_cwd():
         places.insert(0, Path("ansible.cfg"))
-    if named := os.environ.get("ANSIBLE_CONFIG"):
+    named = os.environ.get("ANSIBLE_CONFIG")
+    if named:
         path = _expand(named)
         places.insert(0, path / "ansible.cfg" if path.is_dir() else path)
     return next((path for path in places if os.access(path, os.R_OK) and not path.is_dir()), None)
@@ -93,9 +94,11 @@ def find_vault_passwords() -> list[tuple[str, Path]]:
 
 def read_setting(section: str, key: str, variable: str) -> tuple[str, str, Path]:
     """Return a setting's value, its origin, and the base directory for relative paths in it."""
-    if (value := os.environ.get(variable)) is not None:
+    value = os.environ.get(variable)
+    if value is not None:
         return value, f"${variable}", Path()
-    if (file := find()) is None:
+    file = find()
+    if file is None:
         return "", "", Path()
     info = file.stat()
     parser = _read_cached(file, os.getcwd(), info.st_mtime_ns, info.st_size)

@@ -84,7 +84,8 @@ def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, s
     evidence = Evidence(command=" ".join(argv), exit_status=done.returncode, stderr="\n".join(lines[-20:]))
     left_out = _parse_skipped(stderr)
     for source in sources:
-        if (reason := left_out.pop(os.path.abspath(source), None)) is not None:
+        reason = left_out.pop(os.path.abspath(source), None)
+        if reason is not None:
             inside = next((f"{file}: {cause}" for file, cause in left_out.items()), "no inventory found")
             raise InventoryError(
                 f"ansible-inventory failed: {reason or inside}", file=str(source), hint="see -v", evidence=evidence
@@ -109,7 +110,8 @@ def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, s
 
 def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
     """Return the hosts that ansible-playbook's `--limit` selects. Raises UsageError."""
-    if (ansible := find("ansible")) is None:
+    ansible = find("ansible")
+    if ansible is None:
         raise UsageError("ansible is not installed", hint="install ansible-core: `pip install ansible-core`")
     argv = [*command(ansible), "all,localhost", "--list-hosts", f"--limit={pattern}"]
     argv += [part for source in sources for part in ("-i", os.path.abspath(source))]

@@ -302,7 +302,8 @@ def _describe_installation() -> list[str]:
     path = ansible_cli.find("ansible-playbook") or ""
     parts = [path, str(os.stat(path).st_mtime_ns) if path else ""]
     parts += [f"{name}={value}" for name, value in sorted(os.environ.items()) if name.startswith("ANSIBLE_")]
-    if file := ansible_cfg.find():
+    file = ansible_cfg.find()
+    if file:
         with contextlib.suppress(OSError):
             parts += [os.path.abspath(file), file.read_text("utf-8", "replace")]
     return parts

@@ -108,7 +108,8 @@ class SudoPassword:
 
     def for_node(self, node: Node) -> SudoPassword:
         """As in Ansible, a password in the inventory wins."""
-        if secret := find_password(node):
+        secret = find_password(node)
+        if secret:
             return self._stored.setdefault(secret, SudoPassword(answer_with(secret)))
         return SudoPassword(None, why) if not self._ask and (why := explain_missing(node)) else self
 
@@ -258,7 +259,8 @@ def unlock_passwords(nodes: Sequence[Node], sources: Sequence[Path]) -> list[Nod
 
     def unlock(node: Node) -> Node:
         complete = unlocked.get(node.name, node)
-        if (value := _find_value(complete)) is None:
+        value = _find_value(complete)
+        if value is None:
             return node
         scope = templates.TemplateScope({**complete.vars, "inventory_hostname": node.name}, secrets.decrypt_value)
         try:

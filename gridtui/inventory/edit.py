@@ -150,7 +150,8 @@ def plan_node(inventory: Inventory, old: NodeFields, new: NodeFields) -> Invento
         notes = [f"From its groups or defaults: {', '.join(inherited)}"] if inherited else []
         if not inventory.sources:
             notes.append("This creates the inventory, which replaces localhost.")
-        if problem := after.inventory.nodes[new.name].problem:
+        problem = after.inventory.nodes[new.name].problem
+        if problem:
             notes.append(problem)
         return draft.build_patch(f"edit {old.name}" if old.name else f"add {new.name}", notes)
 
@@ -166,7 +167,8 @@ def plan_removal(inventory: Inventory, names: Sequence[str]) -> InventoryPatch:
         for name in names:
             while mentions := draft.find(name):
                 draft.require_single(mentions[-1], name).editor.remove_host(mentions[-1])
-        if left := draft.verify(names).inventory.nodes.keys() & names:
+        left = draft.verify(names).inventory.nodes.keys() & names
+        if left:
             raise draft.refusal(f"cannot remove {fold(left)}: not listed as a key of `hosts`")
         notes = [f"{file} is kept." for name in names for file in draft.list_vars_files(name)]
         return draft.build_patch(f"remove {fold(names)}", notes)
@@ -218,7 +220,8 @@ class InventoryDraft:
         self.place = self._files[0].path, None
 
     def _open(self, path: Path, kind: str = "yaml") -> FileEditor:
-        if (real := path.resolve()) not in self._editors:
+        real = path.resolve()
+        if real not in self._editors:
             self._editors[real] = (YamlEditor if kind == "yaml" else IniEditor)(path, path.read_bytes())
         if self._editors[real].text.startswith(VAULT_HEADER):
             raise UsageError(
@@ -233,7 +236,8 @@ class InventoryDraft:
         return InventoryError(message, file=str(self.place[0]), line=self.place[1])
 
     def load(self) -> loader.ParsedInventory:
-        if (drafts := self._collect()) != self._drafts:
+        drafts = self._collect()
+        if drafts != self._drafts:
             try:
                 self._drafts, self._loaded = drafts, loader.parse(self._sources, drafts)
             except InventoryError as error:
@@ -305,7 +309,8 @@ class InventoryDraft:
             mention = self.require_single(obsolete[0], name)
             listed = {mention.group: mention for mention in self.find(name)}
             bare = [mention for mention in listed.values() if mention.pattern == name and not mention.variables]
-            if missing := [group for group in groups if group not in listed]:
+            missing = [group for group in groups if group not in listed]
+            if missing:
                 mention.editor.move_host(mention, missing[0])
             elif mention in bare and len(listed) > 1:
                 mention.editor.remove_host(mention)

@@ -41,7 +41,8 @@ class FileEditor(ABC):
         self.original = original
         self._bom = codecs.BOM_UTF8 if original and original.startswith(codecs.BOM_UTF8) else b""
         self.text = (original or b"").removeprefix(self._bom).decode("utf-8", "surrogateescape")
-        self.newline = match[0] if (match := re.search(r"\r*\n|\r", self.text)) else "\n"
+        match = re.search(r"\r*\n|\r", self.text)
+        self.newline = match[0] if match else "\n"
 
     @property
     def content(self) -> bytes:
@@ -97,7 +98,8 @@ class IniEditor(FileEditor):
         return {group for group, _ in self._host_lines()}
 
     def add_host(self, group: str, name: str) -> None:
-        if starts := [start for line_group, start in self._host_lines() if line_group == group]:
+        starts = [start for line_group, start in self._host_lines() if line_group == group]
+        if starts:
             self.insert_lines(starts[-1] + 1, [self.text[self.line_start(starts[-1]) : starts[-1]] + name])
         else:
             end = len(self.text.rstrip())

@@ -159,13 +159,17 @@ def _build_variables(alias: str, options: ssh_config.Options) -> dict[str, objec
         return options.get(keyword, ("",))[0]
 
     variables: dict[str, object] = {}
-    if (host := first("hostname")) != alias.lower():
+    host = first("hostname")
+    if host != alias.lower():
         variables["ansible_host"] = host
-    if (port := int(first("port"))) != ssh_config.PORT:
+    port = int(first("port"))
+    if port != ssh_config.PORT:
         variables["ansible_port"] = port
-    if (user := first("user")) != ssh_config.local_user():
+    user = first("user")
+    if user != ssh_config.local_user():
         variables["ansible_user"] = user
-    if identity := first("identityfile"):
+    identity = first("identityfile")
+    if identity:
         variables["ansible_ssh_private_key_file"] = identity
     words = [
         f"-o {shlex.quote(f'{keyword}={value}')}"

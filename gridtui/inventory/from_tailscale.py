@@ -21,7 +21,8 @@ _MACOS = "/Applications/Tailscale.app/Contents/MacOS/Tailscale"
 
 def import_hosts() -> str:
     """Return a YAML inventory with the Linux peers in the group `tailscale`, and a group for each tag. Raises InventoryError."""
-    if not (program := shutil.which("tailscale") or shutil.which(_MACOS)):
+    program = shutil.which("tailscale") or shutil.which(_MACOS)
+    if not program:
         raise InventoryError("tailscale is not installed", hint="see https://tailscale.com/download")
     try:
         done = subprocess.run([program, "status", "--json"], capture_output=True, timeout=TIMEOUT, check=False)
@@ -37,7 +38,8 @@ def import_hosts() -> str:
 
 
 def _format_status(status: dict[str, Any]) -> str:
-    if (state := status.get("BackendState", "Running")) != "Running":
+    state = status.get("BackendState", "Running")
+    if state != "Running":
         raise InventoryError(f"Tailscale is not connected ({clean(state, 40)})", hint="run: tailscale up")
     has_names = (status.get("CurrentTailnet") or {}).get("MagicDNSEnabled")
     groups: dict[str, dict[str, object]] = {"tailscale": {}}
@@ -51,7 +53,8 @@ def _format_status(status: dict[str, Any]) -> str:
         address = domain if has_names and domain else next(iter(peer.get("TailscaleIPs") or ()), "")
         if name in groups["tailscale"]:  # shared from another tailnet
             name = domain or address
-        if problem := _find_problem(name, address, peer.get("OS") or ""):
+        problem = _find_problem(name, address, peer.get("OS") or "")
+        if problem:
             lines.append(f"# skipped: {clean(name, 100)} ({problem})")
             continue
         groups["tailscale"][name] = {"ansible_host": address}

@@ -197,11 +197,13 @@ def _parse_check(name: str, item: Any) -> CustomCheck:
     if not re.fullmatch(r"[A-Za-z0-9_-]{1,64}", name):
         raise VariableError(f"invalid name {where}", "use up to 64 letters, digits, _ and -")
     fields = item if isinstance(item, Mapping) else {"command": item}
-    if unknown := fields.keys() - {"command", "interval", "timeout", "sudo"}:
+    unknown = fields.keys() - {"command", "interval", "timeout", "sudo"}
+    if unknown:
         raise VariableError(
             f"unknown setting {where}.{clean(str(unknown.pop()), 40)}", "use command, interval, timeout, sudo"
         )
-    if not isinstance(command := fields.get("command"), str) or not command.strip() or "\0" in command:
+    command = fields.get("command")
+    if not isinstance(command, str) or not command.strip() or "\0" in command:
         raise VariableError(f"{where} needs a command", "write it as text, in quotes")
     interval, timeout = (
         None if fields.get(key) is None else _parse_with(f"{where}.{key}", _read_check_time, str(fields[key]))
@@ -293,7 +295,8 @@ def _check_slots(name: str, value: Any) -> None:
 
 def _report_unknown(name: str, warn: Callable[[str, str], None]) -> None:
     # A near match is a typo. Any other name may belong to a newer gridtui or to a playbook.
-    if near := difflib.get_close_matches(name.lower(), (*NAMES, *PLAYBOOK_VARS), 1, 0.8):
+    near = difflib.get_close_matches(name.lower(), (*NAMES, *PLAYBOOK_VARS), 1, 0.8)
+    if near:
         raise VariableError(f"unknown variable {clean(name, 80)}", f"did you mean {near[0]}?")
     warn(name, f"unknown variable {clean(name, 80)} is ignored")
 

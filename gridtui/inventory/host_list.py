@@ -60,7 +60,8 @@ def _parse(source: str) -> dict[str, dict[str, object]]:
 
     logins = []
     for word in filter(None, map(str.strip, source.split(","))):
-        if not (match := _HOST.fullmatch(word)) or not 0 < int((match["port"] or "22")[:6]) < 65536:
+        match = _HOST.fullmatch(word)
+        if not match or not 0 < int((match["port"] or "22")[:6]) < 65536:
             raise refuse(f"invalid host `{mask_password(word)}`")
         try:
             host = check_name(match["bracketed"] or match["v6"] or match["name"])

@@ -80,7 +80,8 @@ def find_move(sources: Sequence[Path]) -> tuple[Path, ...]:
         names = set() if old else _read_checked_names(paths)
         known = [place.paths for place in reversed(places) if old and place.origin == old.origin and not place.gone]
         for candidate in (*known, _get_default()) if old or names else ():
-            if not (inventory := _try_load(candidate)):
+            inventory = _try_load(candidate)
+            if not inventory:
                 if candidate in known:
                     return tuple(map(Path, candidate))  # the user needs to see its error
                 continue
@@ -105,7 +106,8 @@ def is_missing(sources: Iterable[Path | str]) -> bool:
 
 def is_same_inventory(sources: Sequence[Path], inventory: Inventory) -> bool:
     """Whether `sources` are the inventory's own, an equal copy, or those of a move that the user was told about. Raises StateError."""
-    if (paths := _resolve(sources)) == _resolve(inventory.sources):
+    paths = _resolve(sources)
+    if paths == _resolve(inventory.sources):
         return True
     place = _get_place(_read_places(), paths)
     if not place or place.origin != list(map(str, find_origin(inventory))):
@@ -128,7 +130,8 @@ def list_node_names(inventory: Inventory) -> set[str]:
 def find_differing_copy(inventory: Inventory) -> tuple[Path, ...]:
     """Return the place to which the inventory was copied, if that has other nodes."""
     with suppress(StateError):
-        own = _get_place(places := _read_places(), _resolve(inventory.sources))
+        places = _read_places()
+        own = _get_place(places, _resolve(inventory.sources))
         for place in places:
             if own and own.superseded and place.origin == own.origin and place.nodes != own.nodes and not place.gone:
                 return tuple(map(Path, place.paths))
@@ -138,7 +141,8 @@ def find_differing_copy(inventory: Inventory) -> tuple[Path, ...]:
 def claim_notice(sources: Sequence[Path], notice: str) -> bool:
     """Note that the user is told that `sources` have `moved` or were `copied`. Returns False if that has happened before."""
     with suppress(GridtuiError), _edit_places() as places:
-        if place := _get_place(places, _resolve(sources)):
+        place = _get_place(places, _resolve(sources))
+        if place:
             before = place.notice
             place.notice = notice
             return before != notice
@@ -308,7 +312,8 @@ def _list_old_places(places: Sequence[_Place]) -> Iterator[_Place]:
         for file in sorted(set(state_folder().glob("history/*.db")) - known):
             sources, nodes = _read_recording(file)
             for folder in (Path(), Path.home(), *Path.home().glob("*")):
-                if _locate_recording(paths := _resolve(folder / source for source in sources)) == file:
+                paths = _resolve(folder / source for source in sources)
+                if _locate_recording(paths) == file:
                     yield _Place(paths, paths, nodes)
                     break
 

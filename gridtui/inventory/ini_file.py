@@ -152,7 +152,8 @@ def _ssh_syntax_hint(line: str) -> str:
 
 
 def _host_line_hint(line: str, words: list[str], word: str, file: Path) -> str:
-    if hint := _ssh_syntax_hint(line):
+    hint = _ssh_syntax_hint(line)
+    if hint:
         return hint
     if "=" in words:
         return "delete the spaces around `=`"

@@ -157,7 +157,8 @@ def load(paths: Sequence[Path]) -> Inventory:
     """Load and merge sources in order. Raises InventoryError at the first error. Warnings are truncated; `validate` returns all."""
     began = time.time()
     loaded = replace(parse(paths).inventory, loaded_at=began)
-    if (more := len(loaded.warnings) - _MAX_WARNINGS) > 1:
+    more = len(loaded.warnings) - _MAX_WARNINGS
+    if more > 1:
         rest = f"{more} more warnings: see `gridtui inventory validate`"
         loaded = replace(loaded, warnings=(*loaded.warnings[:_MAX_WARNINGS], rest))
     return loaded
@@ -211,7 +212,8 @@ def list_vars_directories(sources: Sequence[Path], name: str) -> list[Path]:
     # Sources in one directory share its variables, and later sources override earlier ones. The working directory comes last, because
     # Ansible treats it as the playbook directory.
     places = [os.path.abspath(source if source.is_dir() else source.parent) for source in sources]
-    if (here := ansible_cfg.trusted_cwd()) and here not in places[-1:]:
+    here = ansible_cfg.trusted_cwd()
+    if here and here not in places[-1:]:
         places.append(here)
     return [Path(os.path.realpath(place)) / name for place in places]
 

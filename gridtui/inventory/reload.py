@@ -129,7 +129,8 @@ def load_again(before: Inventory, sources: Sequence[Path]) -> Inventory:
     """Like `load`, but also raise InventoryError for a new error that would only skip a file or disable a node."""
     try:
         reject_pipes(sources)
-        if moved := find_move(sources):
+        moved = find_move(sources)
+        if moved:
             raise InventoryError(f"moved to {', '.join(map(str, moved))}", file=str(sources[0]))
         after = load(sources) if sources else localhost()
     except OSError as error:

@@ -193,7 +193,8 @@ class _SelectionParser:
         start = self.position
         if char in "\"'=<>~|;":
             raise self.build_error(f"`{char}` cannot begin a node set or a condition")
-        if (word := self.read_word()) == ATTESTED:
+        word = self.read_word()
+        if word == ATTESTED:
             self.conditions.append(Condition(word, "=", "true", start, self.text))
         return _NodeSet(word, start, self.text)
 

@@ -52,7 +52,8 @@ def notice(paths: Sequence[Path] = ()) -> str:
 def _find(paths: Sequence[Path], cwd: Path = Path(), environ: Mapping[str, str] = os.environ) -> tuple[list[Path], str]:
     if paths:
         return [_locate(str(path)) for path in paths], ""
-    if named := environ.get("GRIDTUI_INVENTORY"):
+    named = environ.get("GRIDTUI_INVENTORY")
+    if named:
         if "," in named and "/" not in named and "serf:" not in named:  # a colon is a port then
             return [_locate(named)], ""
         return [_locate(part) for part in re.findall(r"serf:[^:]+(?::[0-9]+(?:,[^:]+)?(?=:|$))*|[^:]+", named)], ""

@@ -171,7 +171,8 @@ class Vault:
 def list_encrypted_files(sources: Sequence[Path]) -> Iterator[Path]:
     """The encrypted files of variables that ansible-inventory reads for these sources."""
     folders = {source if source.is_dir() else source.parent for source in map(Path.absolute, sources)}
-    if here := ansible_cfg.trusted_cwd():
+    here = ansible_cfg.trusted_cwd()
+    if here:
         folders.add(Path(here))
     kinds = ("group_vars", "host_vars")
     for path in sorted(path for folder in folders for kind in kinds for path in (folder / kind).rglob("*")):
@@ -192,7 +193,8 @@ def _decrypt(text: str, passwords: Sequence[tuple[str, bytes]]) -> str:
         )
     label = header[3] if len(header) > 3 else ""
     for _, password in sorted(passwords, key=lambda pair: pair[0] != label):
-        if (plain := _try_password("".join(lines), password)) is not None:
+        plain = _try_password("".join(lines), password)
+        if plain is not None:
             return plain.decode("utf-8", "replace")
     raise VaultError("no vault password matches", _CORRECT_HINT)
 

@@ -98,7 +98,8 @@ class YamlEditor(FileEditor):
 
     def _find_group(self, name: str) -> Keys:
         """The path of a group, preferably where it lists hosts; for a new group, the path that it should get."""
-        if candidates := [("hosts" in group.children, keys) for keys, group in self._groups() if keys[-1] == name]:
+        candidates = [("hosts" in group.children, keys) for keys, group in self._groups() if keys[-1] == name]
+        if candidates:
             return max(reversed(candidates), key=lambda pair: pair[0])[1]
         if name in ("all", "ungrouped"):
             return ("all",)
@@ -123,7 +124,8 @@ class YamlEditor(FileEditor):
         elif entry.kind in ("empty", "block"):
             self.splice(entry.key_end, entry.end, f": {self._format(value)}")
         else:
-            start = anchor.end() if (anchor := _ANCHOR.match(self.text, entry.value)) else entry.value
+            anchor = _ANCHOR.match(self.text, entry.value)
+            start = anchor.end() if anchor else entry.value
             self.splice(start, entry.end, self._format(value, self.text[start]))
 
     def delete(self, keys: Keys) -> None:
@@ -214,7 +216,8 @@ class YamlEditor(FileEditor):
             # Events, because composed nodes give an alias the position of its anchor.
             events = yaml.parse(_UNREADABLE.sub("?", self.text), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
             root = YamlEntry(end=len(self.text.rstrip()), kind="empty")
-            if first := next((event for event in events if isinstance(event, yaml.MappingStartEvent)), None):
+            first = next((event for event in events if isinstance(event, yaml.MappingStartEvent)), None)
+            if first:
                 self._read_value(root, first, events)
             self._parsed = self.text, root
         return self._parsed[1]
@@ -236,7 +239,8 @@ class YamlEditor(FileEditor):
             entry.kind = "alias"
         elif entry.value == entry.end:
             entry.kind = "empty"
-            entry.end = colon.end() if (colon := _COLON.match(self.text, entry.key_end)) else entry.key_end
+            colon = _COLON.match(self.text, entry.key_end)
+            entry.end = colon.end() if colon else entry.key_end
         else:  # a block scalar includes the line breaks after it
             entry.end = entry.value + len(self.text[entry.value : entry.end].rstrip())
         return entry

@@ -212,7 +212,8 @@ class InventoryQueues:
 
     def build_engine_view(self, queue: Queue) -> JobView:
         """Return the nodes that may be contacted for the jobs of a queue."""
-        if former := self.find_former(queue):
+        former = self.find_former(queue)
+        if former:
             return cast("JobView", SharedNodes(self._fleet, former))
         return self.build_view(queue)
 

@@ -446,7 +446,8 @@ class Jobs:
         self._fleet.gate.admit()
         async with contextlib.AsyncExitStack() as stack:
             while True:
-                await (resumed := self._resumed).wait()
+                resumed = self._resumed
+                await resumed.wait()
                 queue = await self.when_unlocked(self._queues.store_own)
                 await self._disconnect_rerouted()
                 async with self._open_dispatcher(queue, stop) as dispatcher, self._stand_ins.running():
@@ -507,7 +508,8 @@ class Jobs:
             if is_own:
                 self._stop = stop
                 self._stopped.clear()
-            if former := self._queues.find_former(queue):
+            former = self._queues.find_former(queue)
+            if former:
                 pool = await stack.enter_async_context(self._fleet.hold_connections())
                 stack.callback(pool.retire, [node.for_jobs() for node in former.values()])
             engines = await stack.enter_async_context(self._open_engines(queue, is_dispatching=True))
@@ -524,7 +526,8 @@ class Jobs:
     async def _follow_edits(self, queue: Queue) -> None:
         """Keep the attempts with their machines after an edit of the inventory. Needs the queue's lease."""
         answers = NewAddresses()
-        if names := self._queues.list_readdressed(queue):
+        names = self._queues.list_readdressed(queue)
+        if names:
             attempts = [placed.attempt for placed in queue.placed() if placed.attempt.engine == "ssh"]
             is_known = await self._ask_new_addresses(attempts, names)
             replaced = frozenset(name for name, knows in is_known.items() if not knows)
@@ -738,7 +741,8 @@ class Jobs:
                 return True
             if time.monotonic() - checked_at > 1:  # the dispatcher of another inventory may end at any time
                 checked_at = time.monotonic()
-                if unserved := self._find_unserved(waiter.pending):
+                unserved = self._find_unserved(waiter.pending)
+                if unserved:
                     raise self._queues.build_error(min(unserved), "wait")
             return False
 
@@ -749,7 +753,8 @@ class Jobs:
                 if time.monotonic() - shared_at > 1:  # the dispatcher may change
                     shared_at = time.monotonic()
                     self._share_secrets(with_secrets)
-                stall = holder._describe_stall() if (holder := self.dispatcher_info()) else ""
+                holder = self.dispatcher_info()
+                stall = holder._describe_stall() if holder else ""
                 stalled_polls = stalled_polls + 1 if stall else 0
                 if stalled_polls == round(3 / POLL_INTERVAL):  # not at once: this machine may just have woken
                     self.on_warning(f"{stall}; fix: resume or end it")

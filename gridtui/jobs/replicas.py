@@ -58,7 +58,8 @@ _SCRIPT = Path(__file__).with_name("replicas.sh").read_text("utf-8")
 
 def _find_replicas(fleet: JobView) -> list[Node]:
     """Raises UsageError or SelectionError."""
-    if not (where := fleet.settings.jobs.replicas.strip()):
+    where = fleet.settings.jobs.replicas.strip()
+    if not where:
         raise UsageError("the setting jobs.replicas is empty", hint="set it as on the previous controller")
     nodes = [fleet.nodes[name].for_jobs() for name in find_candidates(fleet, where) if not fleet.nodes[name].ping_only]
     if not nodes:
@@ -108,7 +109,8 @@ class Replicas:
         controllers.require_current()
         nodes = _find_replicas(self._fleet)
         due = [node for node in nodes if clock - self._failed_at.get(node.name, -math.inf) >= RETRY_AFTER]
-        if not (change := controllers.read_change()):
+        change = controllers.read_change()
+        if not change:
             return  # an empty queue would only be in the way of `adopt`
         stale = [node for node in due if self._copied.get(node.name, (0,))[0] != change]
         if not stale and clock - self._checked_at < CHECK_INTERVAL:
@@ -164,9 +166,11 @@ class Replicas:
 
         async def check(*first_change: str) -> str:
             lines = await _run(self._sessions, node, "check", self._queue.id, str(epoch), *first_change)
-            if aside := _select(lines, "aside"):
+            aside = _select(lines, "aside")
+            if aside:
                 self._on_warning(node.name, f"had a newer copy than this queue; it is now {clean(aside[0], 300)}")
-            if adopter := _select(lines, "adopted"):
+            adopter = _select(lines, "adopted")
+            if adopter:
                 self._queue.controllers.record_adopter(clean(adopter[0], 100))
             return "".join(_select(lines, "home")[:1])
 
@@ -332,7 +336,8 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
                     sessions, [node for node in replicas if node.name in claimed.reached]
                 )
                 errors |= {node.name: claimed.errors[node.name] for node in replicas if node.name in claimed.errors}
-                if (newest := _choose_newest([copy, *copies], id)) is not copy or not is_settled:
+                newest = _choose_newest([copy, *copies], id)
+                if newest is not copy or not is_settled:
                     copy, folder = newest, await _download(sessions, newest, scratch)
                 result = Adoption(id, copy.node.name, copy.about.time, warnings=[*_describe_unread(errors), *doubts])
                 attempts = replies.attempts | claimed.attempts
@@ -341,9 +346,8 @@ async def adopt(fleet: JobView, wanted: str = "", force: bool = False) -> Adopti
             except GridtuiError as error:
                 hint = "nodes may already refuse the previous controller; fix: repeat `gridtui job adopt`"
                 raise StateError(f"cannot finish the adoption: {error}", hint=hint) from error
-    if claim_errors := [
-        f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in errors
-    ]:
+    claim_errors = [f"{node} was not told: {error}" for node, error in claimed.errors.items() if node not in errors]
+    if claim_errors:
         result.warnings.append(
             _join_first(claim_errors) + "; jobs that wait only in a backlog there are dropped" * bool(reasons)
         )
@@ -404,7 +408,8 @@ def _compare_local(queue: Queue, own: Queue, keep_days: float) -> list[str]:
     inventories = own.inventories.list_ids()
     if queue.id not in inventories:
         return []
-    if extra := local.list_submissions(time.time() - keep_days * 86400) - copied.list_submissions():
+    extra = local.list_submissions(time.time() - keep_days * 86400) - copied.list_submissions()
+    if extra:
         jobs = _join_first(f"job {number}" for number, _ in sorted(extra))
         return [f"this machine's queue has {jobs}, which the copy lacks"]
     is_newer = (local.read()[0], local.read_change()) > (copied.read()[0], copied.read_change())
@@ -419,7 +424,8 @@ def _compare_nodes(queue: Queue, replies: _NodeReplies, name: str, is_settled: b
     doubts = []
     epoch = queue.controllers.read()[0]
     # Our own name is that of an interrupted adoption.
-    if adopters := [who for later, who in replies.adopters.items() if later > epoch and who != name]:
+    adopters = [who for later, who in replies.adopters.items() if later > epoch and who != name]
+    if adopters:
         doubts.append(f"{_join_first(adopters)} has adopted the queue since the copy")
     started = [placed.attempt for placed in queue.placed() if placed.state in (JobState.RUNNING, JobState.FROZEN)]
     collected = [
@@ -539,9 +545,11 @@ def _install(
         if queue.controllers.can_add_others(own.controllers):
             queue.controllers.add_others(own.controllers)
         queue.controllers.take_over(epoch, name, moved, missed, last_number)
-        if engines := sorted(set(queue.engines.active()) - {"", "ssh"}):
+        engines = sorted(set(queue.engines.active()) - {"", "ssh"})
+        if engines:
             result.warnings.append(f"jobs that {' and '.join(engines)} already had may be submitted again")
-        if ids := _list_without_checkpoint(queue):
+        ids = _list_without_checkpoint(queue)
+        if ids:
             text = f"the copy has no checkpoints, so job {format_ids(ids, 200)} would start from the beginning"
             result.warnings.append(f"{text}; they are in {copy.state}/jobs/{queue.id} on the previous controller")
         aside = state / f"queue-{first_id}-{epoch}"

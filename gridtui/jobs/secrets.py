@@ -46,7 +46,8 @@ def read_file(path: Path) -> dict[str, str]:
     values: dict[str, str] = {}
     position = 0
     while position < len(text):
-        if not (match := _ASSIGNMENT.match(text, position)):
+        match = _ASSIGNMENT.match(text, position)
+        if not match:
             line = text.count("\n", 0, position) + 1
             raise UsageError(f"invalid secret in {clean(str(path), 200)}, line {line}", hint="write NAME=VALUE")
         name, literal, escaped, bare = match.groups()

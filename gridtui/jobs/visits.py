@@ -164,7 +164,8 @@ class NodeVisit:
                 result.independent.update({**dict.fromkeys(attempt.peers, 0), place: 1})
                 stored[place] += placed.is_in_backlog
         for submission in queue.active_submissions():
-            if (number := submission.number) in wanted and (count := queue.count_waiting(number)):
+            number = submission.number
+            if number in wanted and (count := queue.count_waiting(number)):
                 reason = (
                     submission.why if submission.waits else obstacle or (number in handed and handed[number].unsent)
                 )

@@ -168,7 +168,8 @@ def list_names(names: Iterable[str]) -> list[str]:
 def find_nodes(nodes: Mapping[str, Node], names: Iterable[str]) -> list[Node]:
     """Return the node of each name once. Raises UnknownNodeError."""
     wanted = list_names(names)
-    if unknown := [name for name in wanted if name not in nodes]:
+    unknown = [name for name in wanted if name not in nodes]
+    if unknown:
         raise UnknownNodeError(
             f"unknown node `{clean(str(unknown[0]))}`", hint="`gridtui inventory list` shows the names"
         )
@@ -518,7 +519,8 @@ def duration(seconds: float) -> str:
             count, rest = divmod(left, size)
             if index + 1 < len(units):
                 below, below_size = units[index + 1]
-                if part := rest // below_size:
+                part = rest // below_size
+                if part:
                     return f"{count} {name} {part} {below}"
             return f"{count} {name}"
     raise AssertionError(left)

@@ -59,7 +59,8 @@ class AttachedSource:
                 end = watch_socket.open_socket(name)
                 try:
                     end.sendall(watch_socket.encode(("attach", watch_socket.get_build(), request)))
-                    if isinstance(reply := watch_socket.receive(end), tuple):
+                    reply = watch_socket.receive(end)
+                    if isinstance(reply, tuple):
                         return socket.socket(fileno=end.detach()), PingMethod(reply[0])
                 finally:
                     end.close()

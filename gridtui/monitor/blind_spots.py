@@ -51,7 +51,8 @@ def find_failed_probes(parts: Mapping[str, Any], failed: frozenset[str], rules: 
             fix = ""
         else:
             continue
-        if rule := next((name for name in names if rules.find(name, "")), None):
+        rule = next((name for name in names if rules.find(name, "")), None)
+        if rule:
             yield BlindSpot(rule, "", f"{subject} are not watched: {why}", fix or suggest_ignoring(rule, ""))
 
 

@@ -281,7 +281,8 @@ class ProbeChannel:
                 self._gpus = self._sample.metrics.get("gpu.count", 0) > 0
 
     def deliver_sample(self) -> None:
-        if sample := self._sample:
+        sample = self._sample
+        if sample:
             self._sample = None
             if self._is_first and "cpu" not in sample.metrics and not self._watch.logins_pending:
                 self._request_soon()  # rates need a second sample, for which the user is waiting

@@ -199,7 +199,8 @@ class NodeCommands:
     def _rebuild(self, sample: Sample, slow: Mapping[str, Any], rules: Rules) -> None:
         self._follow_boots(sample)
         results = self._memory.results
-        queries = part if isinstance(part := slow.get("queries"), Queries) else Queries()
+        part = slow.get("queries")
+        queries = part if isinstance(part, Queries) else Queries()
         self.home = queries.home if queries is part else None
         if self._memory.stamp != queries.stamp:
             self._memory.stamp = queries.stamp
@@ -242,18 +243,21 @@ class NodeCommands:
             readings["fs.readonly"] = self._find_turned_read_only(readings["fs.readonly"])
             if queries.stamp and "mounts" not in queries.needed:
                 readings["mounts.state"] = {}
-        if isinstance(kills := slow.get("oom"), OomKills):
+        kills = slow.get("oom")
+        if isinstance(kills, OomKills):
             readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
         memory = self._memory
         gpus = get_gpus(slow)
-        if isinstance(units := slow.get("units"), tuple) and isinstance(running := slow.get("unfinished"), tuple):
+        units = slow.get("units")
+        if isinstance(units, tuple) and isinstance(running := slow.get("unfinished"), tuple):
             memory.failed_units = tuple({unit.name for unit in units} | set(running).intersection(memory.failed_units))
         if gpus or (memory.gpus and slow.get("gpus") not in (None, SKIPPED)):
             readings["gpu.state"] = compare_cards(memory.gpus, gpus)
             memory.idle = track_idle(memory.idle, gpus, slow["taken"]["gpus"])
         for command in self._commands:
             result = results.get(command.id)
-            if check := command.check:
+            check = command.check
+            if check:
                 if queries.home.hangs:
                     result = _describe_failure(check, f"cannot run: {queries.home.point} hangs")
                 check_readings = result.readings if result and result.readings else {check.name: Reading(math.nan)}
@@ -263,7 +267,8 @@ class NodeCommands:
                 spots += result.blind_spots
                 if result.is_measured and command.rule and command.id != _SPACE:
                     readings[command.rule] = dict(result.readings)
-        if (home := queries.home).hangs:
+        home = queries.home
+        if home.hangs:
             readings.setdefault("mounts.state", {})[home.point] = Reading(
                 2.0, f"{home.point} hangs: no reply from {home.source}"
             )
@@ -372,7 +377,8 @@ class NodeCommands:
         wanted = self._commands
         for name in TOP_RESOURCES.keys() & rules.zones.keys():
             low, high = rules.zones[name]
-            if (value := sample.metrics.get(name)) is not None and not low <= value <= high:
+            value = sample.metrics.get(name)
+            if value is not None and not low <= value <= high:
                 wanted = [*wanted, _Command(_TOP, "")]
                 break
         else:
@@ -413,7 +419,8 @@ class NodeCommands:
 
     def give_up(self, command: _Command) -> None:
         """Record that a check had no time left for a command. It stays due."""
-        if check := command.check:
+        check = command.check
+        if check:
             self._memory.results[command.id] = _describe_failure(check, "did not finish within --max-runtime")
         elif command.rule:
             before = self._memory.results.get(command.id) or Result()

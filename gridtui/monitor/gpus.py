@@ -17,7 +17,8 @@ IdleCards = dict[str, tuple[float, float, str]]
 
 
 def get_gpus(parts: Mapping[str, Any]) -> tuple[Gpu, ...]:
-    return gpus if isinstance(gpus := parts.get("gpus"), tuple) else ()
+    gpus = parts.get("gpus")
+    return gpus if isinstance(gpus, tuple) else ()
 
 
 def track_idle(before: IdleCards, gpus: tuple[Gpu, ...], now: float) -> IdleCards:

@@ -86,7 +86,8 @@ class FleetMemory:
         return self._file.can_be_kept()
 
     def _read(self) -> None:
-        if (stamp := self._file.read_stamp()) and stamp == self._stamp:
+        stamp = self._file.read_stamp()
+        if stamp and stamp == self._stamp:
             return
         # Up to 0.3.0, the file of the check had these entries, without `place`.
         file = self._file if stamp else spare.VitalFile(self._name.replace("nodes", "check"))

@@ -42,11 +42,13 @@ class MemorySync:
 
     def load(self) -> FleetMemory:
         """Read the memory once for each identity, and posture reports whenever they change. Blocks."""
-        if (identity := self._identify()) != (self._memory and self._memory.identity) or self._memory is None:
+        identity = self._identify()
+        if identity != (self._memory and self._memory.identity) or self._memory is None:
             self._memory, self._posture = FleetMemory(identity, self._on_error), PostureSchedule()
             self._memory.load()
         try:
-            if path := self._locate_posture():
+            path = self._locate_posture()
+            if path:
                 self._posture.refresh(path, 0.0)
         except StateError as error:
             self._on_error(error)
@@ -78,7 +80,8 @@ class MemorySync:
                     continue
                 memory = await asyncio.to_thread(self.load)
                 for watch in map(monitor.watch, monitor.nodes):
-                    if (digest := self._posture.summaries.get(watch.node.name)) is not watch.posture:
+                    digest = self._posture.summaries.get(watch.node.name)
+                    if digest is not watch.posture:
                         watch.set_posture(digest)
                 if version != saved:
                     saved = version
@@ -95,7 +98,8 @@ async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
     nodes = monitor.nodes
     observed = {}
     for count, watch in enumerate(list(map(monitor.watch, nodes))):
-        if known := watch.remember():
+        known = watch.remember()
+        if known:
             observed[watch.node.name] = known
         if count % 50 == 49:
             await asyncio.sleep(0)

@@ -190,7 +190,8 @@ class Monitor:
             if watch is None or _describe_access(watch.node) != _describe_access(node):
                 self._start_watcher(node, rules[name])
         for name, node in nodes.items():
-            if (watch := self._watchers[name]).node is not node and watch.node != node:
+            watch = self._watchers[name]
+            if watch.node is not node and watch.node != node:
                 watch.update(node, rules[name])
         self._update_blame({*children, *self._parents} & nodes.keys())
 
@@ -226,7 +227,8 @@ class Monitor:
     def _stop_watcher(self, name: str) -> MonitoredNode:
         watch = self._watchers.pop(name)
         self._source.remove(name)
-        if timer := self._deferred.pop(name, None):
+        timer = self._deferred.pop(name, None)
+        if timer:
             timer.cancel()
         if name in self._cut_off:
             self._cut_off -= {name}
@@ -275,7 +277,8 @@ class Monitor:
 
     def refresh(self, names: Iterable[str]) -> None:
         for name in names:
-            if watch := self._watchers.get(name):
+            watch = self._watchers.get(name)
+            if watch:
                 watch.refresh()
 
     def history(self, name: str, metric: str) -> Sequence[float]:
@@ -332,7 +335,8 @@ class Monitor:
     # ---- verdicts ----
 
     def _publish(self, name: str) -> None:
-        if timer := self._deferred.pop(name, None):
+        timer = self._deferred.pop(name, None)
+        if timer:
             timer.cancel()
         watch = self._watchers[name]
         before = watch.published
@@ -447,18 +451,22 @@ class Monitor:
             self.apply_mutes()
             muted = [self._watchers[name] for name in self.mutes.names if name in self._watchers]
             for watch in muted:
-                if dismissed := self.mutes.find_dismissed(watch.state.verdict):
+                dismissed = self.mutes.find_dismissed(watch.state.verdict)
+                if dismissed:
                     watch.drop_unmeasured(dismissed)
             verdicts = (watch.state.verdict for watch in muted if watch.is_complete)
             samples = [watch.sample for watch in self._watchers.values() if watch.sample]
             try:
-                if ended := self.mutes.poll_resolved(verdicts, time.time()):
+                ended = self.mutes.poll_resolved(verdicts, time.time())
+                if ended:
                     await asyncio.to_thread(self.mutes.end, ended)
-                if reboots := self.mutes.find_reboots(samples, time.time()):
+                reboots = self.mutes.find_reboots(samples, time.time())
+                if reboots:
                     await asyncio.to_thread(self.mutes.add, reboots)
             except StateError as error:
                 self.mutes.error = error
-            if problem := self.mutes.error:
+            problem = self.mutes.error
+            if problem:
                 self.mutes.error = None
                 self.emit(MessageLogged(time.time(), None, str(problem)))
             await wait_for_tick(HEARTBEAT)

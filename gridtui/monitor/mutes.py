@@ -203,7 +203,8 @@ class MuteStore:
         """Set the end time of acknowledged problems, given by node and key. Raises like `add`, but not for a failing disk."""
         places: dict[tuple[str, str], dict[str, float]] = {}
         for (name, key), when in ended.items():
-            if node := self.nodes.get(name):
+            node = self.nodes.get(name)
+            if node:
                 places.setdefault((name, rules.get_location(node)), {})[key] = when
 
         def edit(known: Sequence[Mute]) -> list[Mute]:

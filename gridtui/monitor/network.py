@@ -124,8 +124,10 @@ class MachineStore:
     def refresh(self) -> MachineStore:
         """Read the file if it has changed."""
         with contextlib.suppress(OSError, StateError):
-            info = (path := state_folder() / f"{_NAME}.json").stat()
-            if (stamp := (info.st_ino, info.st_mtime_ns)) != self._stamp:
+            path = state_folder() / f"{_NAME}.json"
+            info = path.stat()
+            stamp = (info.st_ino, info.st_mtime_ns)
+            if stamp != self._stamp:
                 self._stamp = stamp
                 self._machines = {key: _decode(entry) for key, entry in _list_entries(store.read_json(path)).items()}
         return self
@@ -135,7 +137,8 @@ class MachineStore:
 
     def update(self, changes: Iterable[tuple[Node, Mapping[str, Any]]]) -> None:
         """Set fields of `Machine`. A mapping is merged into the stored one. Blocks."""
-        if not (changes := list(changes)):
+        changes = list(changes)
+        if not changes:
             return
         with contextlib.suppress(StateError, LockedError):
             path = store.ensure_state_dir() / f"{_NAME}.json"

@@ -253,7 +253,8 @@ async def _run_commands(
 ) -> None:
     """Extend the sample. A slow command ends before the deadline, so that the rest of the sample counts."""
     commands.extend(sample, rules)
-    if due := commands.take_due(sample, rules, direct=True):
+    due = commands.take_due(sample, rules, direct=True)
+    if due:
         tasks = {asyncio.create_task(commands.run(command, connection, sample, rules.sudo)): command for command in due}
         left = until - COMMAND_MARGIN - asyncio.get_running_loop().time()
         try:

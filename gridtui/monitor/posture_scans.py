@@ -251,7 +251,8 @@ async def collect_reports(
         if on_result:
             on_result(reports[node.name])
 
-    if outdated := [node for node in nodes if node.name not in reports]:
+    outdated = [node for node in nodes if node.name not in reports]
+    if outdated:
         async with hold_pool() as pool, asyncio.TaskGroup() as group:
             for node in outdated:
                 group.create_task(collect(node, pool))

@@ -59,7 +59,8 @@ class LoginBackoff:
         """Return the error of each node that must not be tried now."""
         known = self._read() if self._is_unattended else {}
         for node in nodes if known else ():
-            if (last := known.get(_name_login(node))) and last.setup == self._describe_setup(node):
+            last = known.get(_name_login(node))
+            if last and last.setup == self._describe_setup(node):
                 until = last.time + PAUSES[min(last.count, len(PAUSES)) - 1]
                 if last.time <= time.time() < until:
                     note = time.strftime("not tried again until %H:%M, except by hand", time.localtime(until))
@@ -88,7 +89,8 @@ class LoginBackoff:
                     # The user's agent may have a key that cron lacks.
                     known[_name_login(node)] = replace(last, count=min(last.count, 2))
             elif self._is_unattended and error and _is_rejection(error) and node.name not in self._paused:
-                count = last.count + 1 if (last := known.get(_name_login(node))) else 1
+                last = known.get(_name_login(node))
+                count = last.count + 1 if last else 1
                 known[_name_login(node)] = _Rejection(now, count, self._describe_setup(node), error.message, error.hint)
         return known
 

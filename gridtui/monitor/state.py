@@ -96,7 +96,8 @@ def get_eager_metrics(sample: Sample) -> Mapping[str, float]:
 def copy_metrics(sample: Sample) -> dict[str, float]:
     """Like `dict(sample.metrics)`, without a Python call per metric."""
     metrics = dict(get_eager_metrics(sample))
-    if (busiest := sample.metrics.get("cpu.core")) is not None:
+    busiest = sample.metrics.get("cpu.core")
+    if busiest is not None:
         metrics["cpu.core"] = busiest
     return metrics
 
@@ -255,7 +256,8 @@ class MonitoredNode:
         """Return what this process has observed."""
         if not self.state.verdict.known or (state := self.last_state) is None:
             return None
-        if (shown := self.published) is not state.verdict:
+        shown = self.published
+        if shown is not state.verdict:
             verdict = replace(state.verdict, blamed=shown.blamed, mute=shown.mute, maintenance=shown.maintenance)
             state = replace(state, verdict=verdict)
         commands = self.describe_commands() if self.sample else None
@@ -287,7 +289,8 @@ class MonitoredNode:
             self.reach = Reach(sample.time, method=self.method)
         if self.rules.zones.keys().isdisjoint(_COSTLY_METRICS):
             metrics = dict(get_eager_metrics(sample))
-            if (loss := self._recent.loss) is not None:
+            loss = self._recent.loss
+            if loss is not None:
                 metrics["loss"] = loss
         else:
             metrics = copy_metrics(sample) | trip_metrics(self.trips())
@@ -305,7 +308,8 @@ class MonitoredNode:
         self.history.add_gap(self.count_missed_samples())
         self.sample = sample
         self._sampled_at = platform.read_boot_clock()
-        if (reboots := sample.parts.get("reboots", self.reboots)) is not self.reboots:
+        reboots = sample.parts.get("reboots", self.reboots)
+        if reboots is not self.reboots:
             for event in list_reboot_events(self.reboots, reboots):
                 self._host.emit(event)
             self.reboots = reboots

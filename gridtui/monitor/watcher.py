@@ -326,11 +326,13 @@ class NodeWatcher(MonitoredNode):
         self.set_facts(facts)
         reported = ATTESTED
         while "attestation" in facts.extra or "tpm2-tools" in facts.capabilities:  # it may be enrolled later
-            if (text := facts.extra.get("attestation", ATTESTED)) != reported:
+            text = facts.extra.get("attestation", ATTESTED)
+            if text != reported:
                 reported = text
                 self.log(f"attestation: {text}", alarm=text != ATTESTED)
             await asyncio.sleep(ATTEST_INTERVAL)
-            if (facts := await _attest(facts, self.node, connection, self._pool)) != self.facts:
+            facts = await _attest(facts, self.node, connection, self._pool)
+            if facts != self.facts:
                 self.set_facts(facts)
 
     async def _wait(self, seconds: float | None, connection: Connection | None = None) -> None:
@@ -396,7 +398,8 @@ class NodeWatcher(MonitoredNode):
             timeout = HANDSHAKE_TIMEOUT + min(1.0, self.trips().max or 0.0)
             handshake = asyncio.create_task(examine_tcp(self._address, endpoint.port, timeout, self._answers_icmp))
         try:
-            if channel := self._channel:
+            channel = self._channel
+            if channel:
                 channel.request_now()
                 await asyncio.sleep(CHANNEL_TIMEOUT)
             if self._answered(started) or handshake is None or endpoint is None or not self.reach.up:
@@ -426,10 +429,12 @@ class NodeWatcher(MonitoredNode):
         self._failures = 0
         self._lost_at = None
         self._commands.extend(sample, self.rules)
-        if (home := self._commands.home) is not None:
+        home = self._commands.home
+        if home is not None:
             self._pool.note_home(self.node, home.source, home.address)
         self.add_sample(sample, rechecked)
-        if connection := self._connection:
+        connection = self._connection
+        if connection:
             for command in self._commands.take_due(sample, self.rules):
                 task = asyncio.create_task(self._commands.run(command, connection, sample, self.rules.sudo))
                 self._command_tasks.add(task)
@@ -517,7 +522,8 @@ async def _attest(facts: Facts, node: Node, connection: Connection, pool: Pool) 
 
     if not attestation.is_enrolled(facts.node):
         return _with_attestation(facts, "")
-    if (login := node.for_jobs()) is not node:  # which is the one that may use the TPM
+    login = node.for_jobs()
+    if login is not node:  # which is the one that may use the TPM
         try:
             connection = await pool.connect(login)
         except SshError as error:

@@ -113,7 +113,8 @@ class LiveState:
         self.alerts.set_nodes(self._access.nodes)
         if self._access.pool:
             self._access.pool.retire(reload.find_obsolete_logins(before, self._access.nodes))
-        if (changes := reload.describe_changes(before, self._access.nodes)) and monitor:
+        changes = reload.describe_changes(before, self._access.nodes)
+        if changes and monitor:
             if self._recorder:
                 self._recorder.set_nodes(self._access.nodes)
             monitor.emit(MessageLogged(time.time(), None, f"inventory reloaded: {changes}"))
@@ -219,7 +220,8 @@ class LiveState:
                 self.monitor.emit(MessageLogged(time.time(), None, text))
 
         request = describe_monitoring(self._access.configured), os.environ.get("SSH_AUTH_SOCK", "")
-        if source := await AttachedSource.open(name, request, pool):
+        source = await AttachedSource.open(name, request, pool)
+        if source:
             self.attached = True
             source.on_lost = detach
         return source
@@ -306,7 +308,8 @@ class LiveState:
         self._started = False
         try:
             while self._tasks:
-                (task := self._tasks.pop()).cancel()
+                task = self._tasks.pop()
+                task.cancel()
                 await asyncio.wait([task])
             if self._recorder:
                 await self._recorder.close()
@@ -376,7 +379,8 @@ class LiveState:
 
         Includes values recorded before the start. `echoes` is like `rtt`, but infinite for a lost ping.
         """
-        if (monitor := self._last_monitor) is None:
+        monitor = self._last_monitor
+        if monitor is None:
             return ()
         live = monitor.history(name, metric)
         past = self._recorder.recent if self._recorder and not self.attached else None  # it would overlap
@@ -393,7 +397,8 @@ class LiveState:
 
     def copy_histories(self, names: Iterable[str], wanted: Container[str]) -> dict[str, LiveHistory]:
         """Return the monitor's values with their times, for `read_timeline`."""
-        if (monitor := self._last_monitor) is None:
+        monitor = self._last_monitor
+        if monitor is None:
             return {}
         histories = {name: monitor.watch(name).copy_history(wanted) for name in names}
         return (
@@ -404,7 +409,8 @@ class LiveState:
 
     def log(self) -> Sequence[Event]:
         """Return the last 1,000 events except status updates, oldest first, including those recorded before the start."""
-        if (monitor := self._last_monitor) is None:
+        monitor = self._last_monitor
+        if monitor is None:
             return ()
         live = monitor.bus.log
         past = self._recorder.recent if self._recorder else None

@@ -114,7 +114,8 @@ class NodeSelector:
             from ..inventory.conditions import is_live
 
             fields = inventories.combine_selections(where.strip(), exclude.strip()).fields - {"state", "layer"}
-            if field := min(filter(is_live, fields), default=""):
+            field = min(filter(is_live, fields), default="")
+            if field:
                 hint = "add `state=up` to the selection, or use `gridtui --source ssh`"
                 raise SelectionError(
                     f"cannot test `{field}` on {inventories.fold(names)}: no data in Prometheus", hint=hint

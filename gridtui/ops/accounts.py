@@ -120,7 +120,8 @@ def parse_accounts(node: str, output: bytes) -> NodeAccounts:
 
 
 def _read_account(entry: str, logins: Mapping[str, Sequence[str]], is_root: bool, now: int) -> Account | None:
-    if not (head := re.match(r"(\S+) (\d{1,10}) (.*)", entry)):
+    head = re.match(r"(\S+) (\d{1,10}) (.*)", entry)
+    if not head:
         return None
     name = head[1]
     uid = int(head[2])
@@ -169,7 +170,8 @@ def _judge_login(
         sshd[line.partition(" ")[0]] += line.split()[1:]
     if not sshd:
         return None, ""
-    if denial := explain_denial(sshd, name, groups):
+    denial = explain_denial(sshd, name, groups)
+    if denial:
         return False, denial
     root_login = "".join(sshd["permitrootlogin"]) if uid == 0 else "yes"
     if root_login in ("no", "forced-commands-only"):

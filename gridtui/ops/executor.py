@@ -156,7 +156,8 @@ class _Run(Generic[Value]):
         abort = self._create_abort()
         for members in self._split(names):
             batch = self._create_batch(members, self._store_change)
-            if halt := self._state.find_halt():
+            halt = self._state.find_halt()
+            if halt:
                 for name in members:
                     batch.record(Outcome.from_error(name, halt, self._outcomes[name].value))
                 continue

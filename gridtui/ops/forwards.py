@@ -36,7 +36,8 @@ _SPEC_HINT = "use PORT, LOCAL:PORT or LOCAL:HOST:PORT, such as 8080:80"
 
 def parse_forward(spec: str) -> tuple[int | None, str, int]:
     """Split `[LOCAL:][HOST:]PORT` into local port, host and port. Raises UsageError."""
-    if (match := _SPEC.fullmatch(spec.strip())) is None:
+    match = _SPEC.fullmatch(spec.strip())
+    if match is None:
         raise UsageError(f"invalid forward `{clean(spec, 60)}`", hint=_SPEC_HINT)
     local = int(match[1]) if match[1] else None
     port = int(match[3])
@@ -127,7 +128,8 @@ class Forwards:
 
     async def remove(self, forward: PortForward) -> None:
         """Free the port and disconnect its clients."""
-        if listener := self._listeners.pop(forward, None):
+        listener = self._listeners.pop(forward, None)
+        if listener:
             listener.server.close()
             for task in listener.tasks:
                 task.cancel()
@@ -139,7 +141,8 @@ class Forwards:
             await self.remove(forward)
 
     async def _connect(self, pool: Pool, forward: PortForward) -> Connection:
-        if (node := self._nodes().get(forward.node)) is None or node.local:
+        node = self._nodes().get(forward.node)
+        if node is None or node.local:
             raise ConnectError("the node is no longer in the inventory")
         return await pool.connect(node)
 
@@ -157,7 +160,8 @@ class Forwards:
                 await asyncio.sleep(RETRY_INTERVAL)
 
     def _accept(self, forward: PortForward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if listener := self._listeners.get(forward):
+        listener = self._listeners.get(forward)
+        if listener:
             listener.spawn(self._serve(forward, reader, writer)).add_done_callback(lambda task: writer.close())
         else:
             writer.close()

@@ -220,7 +220,8 @@ class NodeHandle:
         The turn lasts until the step's outcome is known, so that the next node cannot start after a failure.
         """
         self._has_turn = bool(await self.until_stopped(self._state.turn.acquire()))
-        if halt := self._state.find_halt():
+        halt = self._state.find_halt()
+        if halt:
             raise halt
 
     def end_turn(self) -> None:

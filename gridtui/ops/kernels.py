@@ -88,9 +88,11 @@ class Kernels:
                 unpin = f"grubby --set-default /boot/vmlinuz-{self.newest}"
             return f"GRUB is pinned to the kernel {release}, which would lose its module; fix: unpin it ({unpin})"
         reason = f"the kernel {release} boots next, and would have no module for it"
-        if held := list_held_metapackages(pending):
+        held = list_held_metapackages(pending)
+        if held:
             return f"{reason}; fix: apt-mark unhold {' '.join(held)}"
-        if missing := self.find_missing_metapackage():
+        missing = self.find_missing_metapackage()
+        if missing:
             return f"{reason}; fix: apt install {missing}"
         return reason
 

@@ -108,7 +108,8 @@ class Services:
         """Return the details of one unit or container. Raises UsageError for an invalid name."""
         if unit_name(unit).startswith(CONTAINER):
             listed = await self._list_containers(node)
-            if service := containers.describe_containers(listed).get(unit):
+            service = containers.describe_containers(listed).get(unit)
+            if service:
                 return service
             if listed.errors or listed.is_partial:
                 raise ProbeError("; ".join(listed.errors) or "only root can list all containers")

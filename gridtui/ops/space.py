@@ -352,7 +352,8 @@ class MeasureSpace(Operation[SpaceReport]):
             report.fail(done.cause, done.error)
         elif not report.error and not reader.has_ended:
             report.fail(Cause.FAILED, "incomplete reply from the node")
-        if cache := identify_cache(node.name, report.path, report.top.bytes):
+        cache = identify_cache(node.name, report.path, report.top.bytes)
+        if cache:
             report.caches.append(cache)
         report.caches.sort(key=lambda cache: -cache.bytes)
 

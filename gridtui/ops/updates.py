@@ -131,7 +131,8 @@ class NodeUpdates:
     def format_age(self) -> str:
         if self.pending is None:
             return ""
-        return "none" if (age := self.pending.system.age) is None else " ".join(duration(age).split()[:2])
+        age = self.pending.system.age
+        return "none" if age is None else " ".join(duration(age).split()[:2])
 
     def describe(self) -> str:
         """Return what matters most about the node."""
@@ -441,7 +442,8 @@ def _leaves_out_kmod(pending: Iterable[PackageUpdate], install: Iterable[Package
 
 
 def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
-    if not (started := re.match(r"\d{1,11}", sections.get("started", ""))):
+    started = re.match(r"\d{1,11}", sections.get("started", ""))
+    if not started:
         return None
     time = float(started[0])
     if "running" in sections:
@@ -455,7 +457,8 @@ def parse_upgrade(sections: Mapping[str, str]) -> Upgrade | None:
     stopped = tuple(clean(unit, 200) for unit in sections.get("stopped", "").split())
     suspects = dict.fromkeys((*sections.get("units", "").split(), *stopped))
     units = tuple(clean(unit, 200) for unit in suspects if unit in failing)
-    if (status := sections["status"].strip()) == "0":
+    status = sections["status"].strip()
+    if status == "0":
         return Upgrade(time, "ok", "", changes, kept, units, stopped)
     reason = sections.get("failure", "").strip().partition("\n")[0] or f"exit status {status}"
     return Upgrade(time, "failed", f"{clean(reason, 300)}; see {LOG}", changes, kept, units, stopped)

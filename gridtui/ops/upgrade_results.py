@@ -128,7 +128,8 @@ class UpgradeResult:
 
 
 def _describe_installation(plan: UpgradePlan, changes: Sequence[PackageChange]) -> str:
-    if counts := _count_packages(changes, "upgraded", "installed"):
+    counts = _count_packages(changes, "upgraded", "installed")
+    if counts:
         return counts
     if plan.is_repair:
         return "finished the last upgrade"
@@ -179,7 +180,8 @@ def _describe_package(package: PackageUpdate) -> str:
 
 
 def _explain_held_kernels(plan: UpgradePlan) -> str:
-    if metapackage := plan.kernels.find_missing_metapackage():
+    metapackage = plan.kernels.find_missing_metapackage()
+    if metapackage:
         return f"no installed package brings that module; fix: apt install {metapackage}"
     if plan.waits_for_reboot:
         return "only --reboot upgrades the GPU driver"
@@ -200,7 +202,8 @@ def _list_notes(result: UpgradeResult, plan: UpgradePlan) -> Iterable[str]:
         "pending": "GPU drivers and what needs them change only with --reboot",
     }
     for state, title in titles.items():
-        if names := [name_package(package) for package in plan.left if package.state == state]:
+        names = [name_package(package) for package in plan.left if package.state == state]
+        if names:
             yield f"not upgraded ({title}): {', '.join(names)}"
     if plan.driver_hold:
         yield f"the GPU driver is held: {plan.driver_hold}"

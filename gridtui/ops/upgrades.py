@@ -110,7 +110,8 @@ class InstallUpdates(Operation[UpgradeState]):
         if outcome.status is not Status.CHANGED:
             return outcome
         node.report("checking its health")
-        if problem := await _find_new_problem(node, outcome.require_value(), problems_before):
+        problem = await _find_new_problem(node, outcome.require_value(), problems_before)
+        if problem:
             return replace(outcome, status=Status.FAILED, cause=Cause.NEW_PROBLEM, message=problem)
         return outcome
 
@@ -232,7 +233,8 @@ async def _install(node: NodeHandle, state: UpgradeState, *, drivers: bool) -> U
     if after is None:
         return Outcome(node.name, Status.RUNNING, Cause.STOPPED, f"it goes on; {_SEE_OUTCOME}", state)
     state = replace(state, needs_reboot=bool(after.reboot), after=after)
-    if failure := _explain_failure(state.plan, after, is_complete=drivers or not state.plan.has_drivers):
+    failure = _explain_failure(state.plan, after, is_complete=drivers or not state.plan.has_drivers)
+    if failure:
         return Outcome(node.name, Status.FAILED, Cause.FAILED, failure, state)
     return _build_outcome(node, Status.CHANGED, state)
 

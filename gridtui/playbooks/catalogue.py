@@ -132,7 +132,8 @@ def read_one(path: Path, *, name: str = "", shipped: bool = False) -> Playbook:
             continue
         if not _PLAY.match(line) and not line.startswith((" ", "-")):
             break
-        if (named := _NAME.fullmatch(line)) and not title:
+        named = _NAME.fullmatch(line)
+        if named and not title:
             title = clean(named[1].strip("\"'"), 200)
             break
     while comment and not comment[-1]:

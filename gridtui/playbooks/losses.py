@@ -82,11 +82,13 @@ def build_script(roles: Sequence[str], variables: Mapping[str, Any]) -> str:
     if "reboot" in roles:
         look = (shipped() / "roles/reboot/files/reboot.sh").read_text("utf-8")
         lines += ["section reboot", "(", "set -- look", look, ")", "section uses", uses.build_script()]
-    if undone := _list_undone(roles):
+    undone = _list_undone(roles)
+    if undone:
         lines += ["section undo", "(", undo_preview.build_script(undone, variables), ") || exit"]
     if _UNDO_USERS in roles:
         lines.append("inspect_users")
-    if applied := _list_applied(roles):
+    applied = _list_applied(roles)
+    if applied:
         lines += [undo_preview.read_shared_functions(), f"inspect_edits {quote(*applied)}"]
     lines += [f"inspect_{role}" for role in roles if role in _INSPECTED]
     return "\n".join([*lines, "section end"])
@@ -117,7 +119,8 @@ def find_losses(
 
 
 def _check_edits(role: str, facts: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    if paths := facts[f"edits_{role}"].splitlines():
+    paths = facts[f"edits_{role}"].splitlines()
+    if paths:
         what = undo_preview.LOST_EDITS.format(", ".join(paths))
         yield f"overwrites {what}", "move them to the playbook's variables, or to a file of your own"
 
@@ -197,7 +200,8 @@ def _find_undo_losses(node: Node, roles: Sequence[str], output: str) -> list[Pla
     names = ", ".join(roles)
     protections = undo_preview.list_protections(preview.applied)
     losses = [PlaybookLoss(node.name, names, f"loses {protection}") for protection in protections]
-    if packages := ", ".join(preview.removed_packages):
+    packages = ", ".join(preview.removed_packages)
+    if packages:
         what = f"removes the packages {packages}, with their data and logs"
         losses.append(PlaybookLoss(node.name, names, what, "gridtui_remove_packages: false"))
     for account, home in preview.removed_accounts.items():
@@ -315,7 +319,8 @@ def _check_ssh(
     if not sshd:
         yield "cannot tell what is lost: `sshd -T` printed nothing", ""
         return
-    if missing := [name for name in _SSHD_KEYS if name not in sshd]:
+    missing = [name for name in _SSHD_KEYS if name not in sshd]
+    if missing:
         yield f"cannot tell what is lost: `sshd -T` did not print {', '.join(missing)}", ""
         return
     takes_passwords = "yes" in (*sshd["passwordauthentication"], *sshd["kbdinteractiveauthentication"])
@@ -418,9 +423,11 @@ def _check_users(facts: Mapping[str, str], login: str) -> Iterator[tuple[str, st
     if busy:
         yield f"will fail for {', '.join(busy)}, unless their programs end first; it goes on with the others", ""
     leavers = [name for name in facts["locked"].split() if records.get(name, {}).get("expiry", 1) != 1]
-    if leavers := [name for name in leavers if name not in created]:
+    leavers = [name for name in leavers if name not in created]
+    if leavers:
         yield f"unlocks {', '.join(leavers)}", keep
-    if revoked := facts["revoked"].split():
+    revoked = facts["revoked"].split()
+    if revoked:
         yield f"restores the keys of {', '.join(revoked)} in the accounts that they opened", keep
     others = {name: record for name, record in records.items() if name not in created}
     for name, record in others.items():

@@ -25,7 +25,8 @@ _TASK_LISTS = ("pre_tasks", "tasks", "post_tasks", "block", "always")
 
 def explain_refusal(question: Mapping[str, Any], can_ask: bool) -> str:
     """Return why nobody can answer a question of the callback plugin, or ""."""
-    if variable := question.get("variable"):
+    variable = question.get("variable")
+    if variable:
         return clean(
             f"cannot ask for {variable} (vars_prompt); fix: -e {variable}=VALUE, or use ansible-playbook for a secret"
         )
@@ -47,7 +48,8 @@ def check_questions(playbook: Playbook, variables: Container[str], *, can_ask: b
         names = [prompt.get("name") for prompt in _list_mappings(play.get("vars_prompt"))]
         questions = [{"variable": name} for name in names if isinstance(name, str) and name not in variables]
         for question in (*questions, *(() if has_tags else _find_pauses(play))):
-            if reason := explain_refusal(question, can_ask):
+            reason = explain_refusal(question, can_ask)
+            if reason:
                 raise UsageError(f"{playbook.name}: {reason}")
 
 
@@ -76,7 +78,8 @@ async def answer_questions(
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(ValueError, OSError):
             question = json.loads(await reader.readline())
-            if reason := explain_refusal(question, confirm is not None):
+            reason = explain_refusal(question, confirm is not None)
+            if reason:
                 on_refusal(GridtuiError(reason))
                 return
             prompt = clean(question["prompt"], 1000)

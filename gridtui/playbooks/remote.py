@@ -168,7 +168,8 @@ async def diagnose(node: Node, pool: Pool, secret: str | None, evidence: str) ->
         return clean(done.stdout.strip(), 200)
 
     if re.search(r"\.ansible/tmp|\.ansible_async", evidence):
-        if output := await run_test(_CHECK_HOME):
+        output = await run_test(_CHECK_HOME)
+        if output:
             return Diagnosis(
                 f"{output}; fix that, or set ansible_remote_tmp and ansible_async_dir", parse_cause(output)
             )

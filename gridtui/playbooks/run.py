@@ -217,7 +217,8 @@ class PlaybookRun:
     async def _find_losses(self, node: Node, pool: Pool) -> list[PlaybookLoss]:
         """Fail the node if one of the playbooks would refuse it after the others have changed it."""
         variables = {**node.vars, **self._plan.extra} | ({"gridtui_undo": True} if self._plan.undo else {})
-        if not (roles := losses.select_roles(self._plan.playbooks, variables)):
+        roles = losses.select_roles(self._plan.playbooks, variables)
+        if not roles:
             return []
         if self._plan.extra_files or [playbook.shipped for playbook in self._plan.playbooks] != [True]:
             variables["reboot_force"] = True  # it cannot be foreseen whether the node will reboot
@@ -294,7 +295,8 @@ class PlaybookRun:
             names, playbooks = await self._pending(remaining, group)
             if self._stop.count:
                 for name in remaining:
-                    if (count := self._reader.counts[name]).touched:
+                    count = self._reader.counts[name]
+                    if count.touched:
                         self._fanout.record(
                             summary.explain_outcome(
                                 self._nodes[name],
@@ -322,7 +324,8 @@ class PlaybookRun:
                 failures |= await self._confirm_or_roll_back(names, failures, change, last=last)
             remaining = [name for name in remaining if name not in failures]
             await self._record_failures(failures.values())
-            if error := reader.find_other_failure():
+            error = reader.find_other_failure()
+            if error:
                 self._error = GridtuiError(error)
                 break
             # Only trailing shipped playbooks: a later user playbook may have changed what the others manage.
@@ -437,7 +440,8 @@ class PlaybookRun:
             ours |= {"gridtui_window": round(self._plan.window), "gridtui_confirm": False, "gridtui_serial": "100%"}
         if self._plan.undo:
             ours["gridtui_undo"] = True
-        if down := [name for name, outcome in self._outcomes.items() if outcome.status is PlaybookStatus.UNREACHABLE]:
+        down = [name for name, outcome in self._outcomes.items() if outcome.status is PlaybookStatus.UNREACHABLE]
+        if down:
             ours["gridtui_unreachable"] = down  # a role that delegates need not wait for them again
         return ours
 
@@ -542,12 +546,14 @@ class PlaybookRun:
 
     def _on_event(self, event: dict[str, Any]) -> None:
         assert self._artefacts
-        if isinstance(stdout := event.get("stdout"), str):
+        stdout = event.get("stdout")
+        if isinstance(stdout, str):
             self._artefacts.write_output(stdout)
         for progress in self._reader.feed(event):
             # Ansible's own warnings and errors quote values.
             self._emit(progress, store=not (self._artefacts.has_vault and isinstance(progress, PlaybookNotice)))
-            if guarded := guard.detect_guard_change(progress, self._plan.window):
+            guarded = guard.detect_guard_change(progress, self._plan.window)
+            if guarded:
                 self._emit(guarded)
         data = event.get("event_data")
         if isinstance(data, dict) and data.get("task_action") in _REBOOT_ACTIONS and not self._plan.check:
@@ -555,7 +561,8 @@ class PlaybookRun:
 
     def _mute_reboot(self, name: str, event: str) -> None:
         """Mute a node while Ansible reboots it. After a stop request the reboot goes on, and monitors end the mute."""
-        if not (node := self._nodes.get(name)):
+        node = self._nodes.get(name)
+        if not node:
             return
         mutes = self._mutes
         kind = MuteKind.REBOOTING

@@ -53,7 +53,8 @@ def group_identical(results: Iterable[TaskResult], part: Callable[[TaskResult], 
     """Group results by task and non-empty `part` (diff or text), in task order with the largest group first."""
     by_text: dict[tuple[int, str, str, str], list[str]] = {}
     for result in results:
-        if text := part(result):
+        text = part(result)
+        if text:
             by_text.setdefault((result.number, result.task, result.role, text), []).append(result.node)
     groups = [
         TaskGroup(number, task, role, tuple(sorted(nodes)), text)
@@ -120,7 +121,8 @@ def explain_outcome(
         first = _pick_reason([line for line in failure.text.splitlines() if line])
         task = f"{failure.role}: {failure.task}" if failure.role else failure.task
         text = f"{task}: {_strip_prefixes(first)}"
-        if hint := find_hint(failure.text):
+        hint = find_hint(failure.text)
+        if hint:
             text = f"{text}; {hint}"
         evidence = f"{count.origin}\n{failure.text}" if count.origin else failure.text
         return replace(base, error=text, evidence=evidence, cause=parse_cause(failure.text))

@@ -57,9 +57,11 @@ class JumpHosts:
         with self._lock:
             lock = self._locks.setdefault(name, threading.Lock())
         with lock:
-            if (connection := self._open.get(name)) and connection.is_open:
+            connection = self._open.get(name)
+            if connection and connection.is_open:
                 return connection
-            if error := self._failed.get(name):
+            error = self._failed.get(name)
+            if error:
                 raise error.with_traceback(None)
             try:
                 route = RouteCache(settings).route(via)
@@ -182,7 +184,8 @@ class FirstLoginAttempt:
             if len(self._chain) > MAX_JUMPS:
                 raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
             via = build_jump_node(route.jump[-1], route.jump[:-1], self._node)
-            if control := shared.find_for(via, self._settings):
+            control = shared.find_for(via, self._settings)
+            if control:
                 return open_proxy_command(shared.build_tunnel_command(control, host, port))
             try:
                 jump_host = self._jumps.to(via, self._settings, self._chain)

@@ -64,7 +64,8 @@ class PlaybookSteps:
                     node_run.pending.append(name)
         while not self._stop.count:
             active = [node_run for node_run in node_runs if not node_run.outcome]
-            if not (current := _choose_next([node_run.pending for node_run in active])):
+            current = _choose_next([node_run.pending for node_run in active])
+            if not current:
                 break
             groups: dict[str, list[NodeProvisioning]] = {}
             for node_run in active:
@@ -94,7 +95,8 @@ class PlaybookSteps:
         for playbook in pending:
             pauses.check_questions(playbook, profile.vars, can_ask=False)
         variables = node_run.variables
-        if roles := losses.select_roles(pending, variables):
+        roles = losses.select_roles(pending, variables)
+        if roles:
             done = session.root.run(losses.build_script(roles, variables))
             if "firewall" in roles and (other := losses.find_other_firewall(variables, done.stdout)):
                 roles.remove("firewall")

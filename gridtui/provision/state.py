@@ -98,7 +98,8 @@ def forget_playbooks(names: Iterable[str], playbooks: Iterable[str]) -> None:
     for path in (ensure_state_dir() / "provision").glob("*.json"):
         if path.name.rpartition("-")[0] in prefixes:
             record = _read_record(path)
-            if undone := list(dropwhile(lambda name: Path(name).stem not in stems, record.done)):
+            undone = list(dropwhile(lambda name: Path(name).stem not in stems, record.done))
+            if undone:
                 record.drop(undone)
 
 

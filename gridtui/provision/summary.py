@@ -17,7 +17,8 @@ _LABELS = {
 
 def headline(outcomes: Sequence[ProvisionOutcome], seconds: float) -> str:
     """`3 nodes in 41.2 s: 2 ready now, 1 failed`."""
-    if changing := {outcome.node for outcome in outcomes if _would_change(outcome)}:
+    changing = {outcome.node for outcome in outcomes if _would_change(outcome)}
+    if changing:
         return format_dry_run_headline(outcomes, seconds, changing, _LABELS)
     return format_headline(outcomes, seconds, _LABELS)
 

@@ -126,7 +126,8 @@ class LimitedStream:
         self._closed = True
         with contextlib.suppress(OSError, EOFError):
             self._stream.close()
-        if process := self._process:
+        process = self._process
+        if process:
             self._process = None
             for number in (signal.SIGTERM, signal.SIGKILL):
                 with contextlib.suppress(ProcessLookupError):

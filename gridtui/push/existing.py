@@ -96,7 +96,8 @@ def find_heirs(names: Iterable[str], shared: Mapping[str, Inheritance]) -> dict[
     heirs: dict[str, Inheritance] = {}
     for name in sorted(names):  # a directory precedes its contents
         parent = posixpath.dirname(name) or "."
-        if inheritance := shared.get(parent) or heirs.get(parent):
+        inheritance = shared.get(parent) or heirs.get(parent)
+        if inheritance:
             heirs[name] = inheritance
     return heirs
 

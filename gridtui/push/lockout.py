@@ -76,14 +76,16 @@ class NodeLogins:
             return self._check_sshd_config(new.text or "")
         if old is None:
             return ""
-        if account := self.key_files.get(new.path):
+        account = self.key_files.get(new.path)
+        if account:
             return _check_keys(account, new, old)
         if new.path == "/etc/sudoers":
             is_safe = new.owner == "root" and not new.mode & 0o002
             return "" if is_safe else "sudo needs it to be root's alone; add --chown root"
         if new.path in _ACCOUNT_FILES:
             before, after = ({line.partition(":")[0] for line in text.splitlines()} for text in (old, new.text or ""))
-            return f"it lacks the account {clean(min(lost))}" if (lost := before - after - {""}) else ""
+            lost = before - after - {""}
+            return f"it lacks the account {clean(min(lost))}" if lost else ""
         if new.text != old:
             return "it replaces the host key"
         return "sshd ignores a host key that others can read; add --chmod go-rwx" if new.mode & 0o077 else ""
@@ -111,7 +113,8 @@ class NodeLogins:
             "DenyGroups": lambda _: lists("denygroups", self.groups),
         }
         for name, test in refuses.items():
-            if (words := settings.get(name.lower())) and test(words):  # type: ignore[no-untyped-call]
+            words = settings.get(name.lower())
+            if words and test(words):  # type: ignore[no-untyped-call]
                 return clean(f"`{name} {' '.join(words)}` shuts out {self.own.name}")
         return ""
 
@@ -124,7 +127,8 @@ def _check_keys(account: Account, new: PushedFile, old: str) -> str:
     if new.text is None:
         return "it replaces the keys with a link or directory"
     kept = dict(_KEY.findall(new.text))
-    if lost := [comment.strip() or f"…{key[-12:]}" for key, comment in _KEY.findall(old) if key not in kept]:
+    lost = [comment.strip() or f"…{key[-12:]}" for key, comment in _KEY.findall(old) if key not in kept]
+    if lost:
         return f"it lacks the key{'s' * (len(lost) > 1)} {clean(', '.join(lost), 200)}"
     readable = new.mode & (0o400 if new.owner == account.name else 0o044) or account.uid == "0"
     if new.owner not in (account.name, "root") or not readable:

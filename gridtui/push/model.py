@@ -114,7 +114,8 @@ class TransferPlan:
     options: TransferOptions = field(default_factory=TransferOptions)
 
     def __post_init__(self) -> None:
-        if isinstance(sources := cast(object, self.sources), str | os.PathLike):  # its first character may be /
+        sources = cast(object, self.sources)
+        if isinstance(sources, str | os.PathLike):  # its first character may be /
             object.__setattr__(self, "sources", (os.fspath(sources),))
         if not self.sources or not all(self.sources) or not self.destination:
             raise UsageError("source and destination must not be empty")

@@ -119,7 +119,8 @@ class RsyncStdout:
         if match := _PROGRESS.fullmatch(line):
             files, left = (None if part is None else int(part) for part in match.group(3, 4))
             return RsyncProgress(int(match[1]), min(int(match[2]), 100), files, left)
-        if (match := _STAT.fullmatch(line)) and match[1] in _STATS:
+        match = _STAT.fullmatch(line)
+        if match and match[1] in _STATS:
             self.stats[_STATS[match[1]]] = int(match[2])
         elif _ITEM.fullmatch(line):
             if len(self.changes) < MAX_CHANGES:

@@ -110,7 +110,8 @@ async def _refuse_same_names(sources: PushSources) -> None:
         return
     local = await sources.stat_all()
     files = (SentFile(entry.path, entry.name, info.st_mode) for entry, info in local.items() if entry.name)
-    if conflict := await asyncio.to_thread(next, conflicts.find_same_names(files), None):
+    conflict = await asyncio.to_thread(next, conflicts.find_same_names(files), None)
+    if conflict:
         raise RefusedError(f"nothing was copied, because {conflict.reason}")
 
 
@@ -191,7 +192,8 @@ async def _refuse_ambiguous_sources(script: _NodeScript, patterns: Sequence[str]
 
 
 def _check_owner(plan: TransferPlan, ids: chown.OwnerIds) -> None:
-    if reason := chown.explain_refusal(plan.options.chown, ids, plan.direction):
+    reason = chown.explain_refusal(plan.options.chown, ids, plan.direction)
+    if reason:
         raise RefusedError(f"nothing was copied, because {reason}")
 
 

@@ -90,7 +90,8 @@ class Rsync:
         """Terminate rsync. Partial data remains for the next transfer."""
         self._stopped = self._stopped or (TransferStatus(status), reason)
         self._wake.set()
-        if process := self._process:
+        process = self._process
+        if process:
             children.signal_group(process)
             # On a dead link, rsync waits for ssh, which waits for the node.
             children.signal_later(process, children.GRACE)
@@ -103,7 +104,8 @@ class Rsync:
 
     async def finish(self) -> TransferResult:
         """Run the transfer, waiting for the destination's lock. Raises RsyncMissingError."""
-        if problem := command.find_rsync_problem():
+        problem = command.find_rsync_problem()
+        if problem:
             return TransferResult(self._node, TransferStatus.FAILED, error=problem)
         started = time.monotonic()
         until = started + self._plan.options.wait
@@ -188,7 +190,8 @@ class Rsync:
     async def _read_stdout(self, process: children.ChildProcess, report: RsyncStdout) -> None:
         assert process.stdout
         while data := await process.stdout.read(1 << 16):
-            if step := report.feed(data):
+            step = report.feed(data)
+            if step:
                 self._handle_progress(step)
 
     async def _read_stderr(self, process: children.ChildProcess, stderr: RsyncStderr) -> None:
@@ -256,7 +259,8 @@ class Rsync:
             return timeout
         if code is None:
             return _Ending(TransferStatus.FAILED, stderr.lines[-1])
-        if lost := self._link.lost():
+        lost = self._link.lost()
+        if lost:
             reason = lost.message.removeprefix(f"{self._node}: ")
             return _Ending(TransferStatus.UNREACHABLE, reason, lost.layer, lost.cause)
         if code in (30, 35):

@@ -146,7 +146,8 @@ class TransferRun:
         if (self._sftp is SftpMode.ONLY or node.is_login_encrypted) and not node.local:
             async with self._slots:
                 return await self._run_sftp(node)
-        if (problem := command.find_rsync_problem()) and self._sftp is SftpMode.AUTO and self._pool and not node.local:
+        problem = command.find_rsync_problem()
+        if problem and self._sftp is SftpMode.AUTO and self._pool and not node.local:
             async with self._slots:
                 result = await self._run_sftp(node)
             return result if result.ok else replace(result, error=f"{result.error}; {problem}")

@@ -82,11 +82,13 @@ async def transfer_files(
             **more,
         )
 
-    if option := "gridtui_bwlimit" if node.bwlimit else _find_unsupported_option(plan):
+    option = "gridtui_bwlimit" if node.bwlimit else _find_unsupported_option(plan)
+    if option:
         return result(TransferStatus.FAILED, f"SFTP does not support {option}")
     try:
         connection = await pool.connect(node)
-        if (ssh := connection.ssh) is None:
+        ssh = connection.ssh
+        if ssh is None:
             raise _SftpTransferError(
                 f"SFTP is not available for {'the local node' if node.local else 'a login that needs ssh'}"
             )
@@ -237,7 +239,8 @@ class _SftpCopier:
         if stat.S_ISDIR(info.st_mode):
             await self._upload_directory(source, target, depth)
         elif stat.S_ISLNK(info.st_mode):
-            if existing := await self._stat(target):
+            existing = await self._stat(target)
+            if existing:
                 _refuse_other_type(target, existing.permissions or 0, info.st_mode)
             temporary = _temporary_name(target)
             await self._client.symlink(os.readlink(source), temporary)
@@ -383,7 +386,8 @@ class _SftpCopier:
 
     async def _ensure_directory(self, path: bytes) -> bool:
         """Return whether it existed."""
-        if not (existed := await self._client.isdir(path)):
+        existed = await self._client.isdir(path)
+        if not existed:
             await self._client.makedirs(path, exist_ok=True)
         return existed
 

@@ -15,14 +15,17 @@ def format_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
     rsync counts files that it could not write, and nothing after a signal, so only complete transfers are added up.
     """
     parts = [fanout.format_headline(outcomes, seconds)]
-    if complete := [outcome for outcome in outcomes if outcome.ok]:
+    complete = [outcome for outcome in outcomes if outcome.ok]
+    if complete:
         files = sum(outcome.files for outcome in complete)
         content = sum(outcome.size for outcome in complete)
         wire = sum(outcome.bytes for outcome in complete)
         parts.append(f"{files} file{'s' * (files != 1)}, {size(content)}, {size(wire)} over the wire")
-        if deleted := sum(outcome.deleted for outcome in complete):
+        deleted = sum(outcome.deleted for outcome in complete)
+        if deleted:
             parts.append("1 deletion" if deleted == 1 else f"{deleted} deletions")
-    if partial := sum(not outcome.ok and bool(outcome.exit or outcome.bytes) for outcome in outcomes):
+    partial = sum(not outcome.ok and bool(outcome.exit or outcome.bytes) for outcome in outcomes)
+    if partial:
         parts.append(f"{partial} partial transfer{'s' * (partial != 1)} not counted")
     return "; ".join(parts)
 
@@ -31,10 +34,12 @@ def format_dry_run_headline(outcomes: Sequence[TransferResult], seconds: float) 
     """Return `3 nodes in 1.2 s: 2 would change, 1 ok; would copy 40 files, 1.2 MB; would delete 2`."""
     changing = [outcome for outcome in outcomes if outcome.ok and outcome.changes]
     parts = [fanout.format_dry_run_headline(outcomes, seconds, {outcome.node for outcome in changing})]
-    if files := sum(outcome.files for outcome in changing):
+    files = sum(outcome.files for outcome in changing)
+    if files:
         content = size(sum(outcome.size for outcome in changing))
         parts.append(f"would copy 1 file, {content}" if files == 1 else f"would copy {files} files, {content}")
-    if deleted := sum(outcome.deleted for outcome in changing):
+    deleted = sum(outcome.deleted for outcome in changing)
+    if deleted:
         parts.append(f"would delete {deleted}")
     return "; ".join(parts)
 

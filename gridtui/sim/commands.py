@@ -131,7 +131,8 @@ _STEPS = (
 
 def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
     """Return output and exit status of a journal, container or signal command, or None for other commands."""
-    if (unit := _UNIT.search(command)) and command == probes.journal_command(unit[1]):
+    unit = _UNIT.search(command)
+    if unit and command == probes.journal_command(unit[1]):
         return _journal(unit[1], machine), 0
     if nonce := _NONCE.search(command):
         for sudo in (False, True):
@@ -139,7 +140,8 @@ def _reply_to_query(command: str, machine: Machine) -> tuple[str, int] | None:
                 return list_containers(nonce[1], machine, programs(machine)), 0
     if change_container(command, machine):
         return "", 0
-    if units := simulate_systemctl(command, get_units(machine), machine.now):
+    units = simulate_systemctl(command, get_units(machine), machine.now)
+    if units:
         return units, 0
     if " gridtui-uses " in command:
         jobs = any(not attempt.ended for attempt in machine.spool.attempts.values())
@@ -222,7 +224,8 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return SimProbeLoop(machine)
     if jobs.SERVE.fullmatch(command):
         return jobs.SimRunner(machine)
-    if file_request := parse_request(command):
+    file_request = parse_request(command)
+    if file_request:
         return SimFileRequest(machine, file_request)
     if command == LOGS_COMMAND:
         return SimLogShell(machine)
@@ -230,9 +233,11 @@ def create_handler(command: str, machine: Machine) -> CommandHandler:
         return FixedReply(facts(machine).encode(), 0)
     if _PAUSE.sub("sleep", command) == _TOP:
         return FixedReply(top(machine).encode(), 0)
-    if (reply := chores.reply_to_script(command, machine)) is not None:
+    reply = chores.reply_to_script(command, machine)
+    if reply is not None:
         return FixedReply(reply.encode(), 0, "".join(re.findall(r"sudo-runs-\w+:", command)[:1]).encode())
-    if (answer := _reply_to_query(command, machine)) is not None:
+    answer = _reply_to_query(command, machine)
+    if answer is not None:
         return FixedReply(answer[0].encode(), answer[1])
     return _simulate_command(command, machine)
 

@@ -14,7 +14,8 @@ def fill_placeholders(command: str) -> str:
     if "_gridtui0=" not in command:
         return command
     decoded = re.sub(rb"\\0([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), shlex.split(command)[-1].encode())
-    if (match := _SCRIPT.fullmatch(decoded.decode(errors="replace"))) is None:
+    match = _SCRIPT.fullmatch(decoded.decode(errors="replace"))
+    if match is None:
         return command
     script = "".join(shlex.split(match[1]))
     values = {}

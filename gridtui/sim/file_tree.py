@@ -50,7 +50,8 @@ def _create_tree(machine: Machine) -> dict[str, bytes]:
 
 def parse_request(command: str) -> list[str] | None:
     """Return the arguments of a file operation, or None for other commands."""
-    if (match := _REQUEST.match(command)) is None:
+    match = _REQUEST.match(command)
+    if match is None:
         return None
     words = re.sub(rb"\\0([0-3][0-7]{2})", lambda octal: bytes([int(octal[1], 8)]), match[1].encode())
     try:

@@ -213,7 +213,8 @@ def generate_population(count: int, seed: int = 0, calm: bool = False) -> tuple[
         name = f"gw-{site}" if role == "gw" else f"{role}{number:0{width}d}"
         faults: set[SimFault] = set()
         if not calm:
-            if fault := _FIXED_FAULTS.get(index):
+            fault = _FIXED_FAULTS.get(index)
+            if fault:
                 faults.add(fault)
             elif index >= len(_FIRST) and role not in ("gw", "pi") and rng.random() < _FAULT_RATE:
                 faults.add(rng.choice(_RANDOM_FAULTS))

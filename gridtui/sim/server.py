@@ -106,7 +106,8 @@ class SimChannel(asyncssh.SSHServerSession[bytes]):
         if self._timer:
             self._timer.cancel()
             self._timer = None
-        if (wake_at := handler.wake_at) is not None:
+        wake_at = handler.wake_at
+        if wake_at is not None:
             # Add 1 ms: the loop's clock and the wall clock differ slightly, and the timer must not fire early.
             self._timer = asyncio.get_running_loop().call_later(max(0.0, wake_at - time.time()) + 0.001, self._on_timer)
         late = self._machine.latency
@@ -264,7 +265,8 @@ async def serve(
         simulation = Simulation(hosts, files.write(folder, [host.endpoint for host in hosts], login, with_local))
         alive, dead = cycle
         for faults, factor in (({SimFault.DIES}, 1.0), ({SimFault.OUTAGE, SimFault.BEHIND}, _OUTAGE_FACTOR)):
-            if affected := [host for host in hosts if host.endpoint.profile.faults & faults]:
+            affected = [host for host in hosts if host.endpoint.profile.faults & faults]
+            if affected:
                 times = (alive * factor, dead * (1.5 if factor > 1 else 1))
                 tasks.append(asyncio.create_task(simulation.cycle(affected, *times)))
         yield simulation

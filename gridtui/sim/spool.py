@@ -114,7 +114,8 @@ class Spool:
         return min((attempt.due for attempt in self.running.values() if attempt.state == "running"), default=None)
 
     def cancel(self, key: str, now: float) -> None:
-        if attempt := self.running.get(key):
+        attempt = self.running.get(key)
+        if attempt:
             self._pause(attempt, now)
             self._end(attempt, "cancelled", now)
 

@@ -38,7 +38,8 @@ def get_unlocked(ask: PassphrasePrompt | None) -> dict[bytes, asyncssh.SSHKey]:
 @contextlib.asynccontextmanager
 async def serve(ask: PassphrasePrompt | None, upstream: str | None) -> AsyncIterator[str]:
     """Yield the socket of an agent with the unlocked keys and those of the agent at `upstream`; '' if none is unlocked."""
-    if not (keys := get_unlocked(ask)):
+    keys = get_unlocked(ask)
+    if not keys:
         yield ""
         return
     clients: set[asyncio.Task[None]] = set()
@@ -69,7 +70,8 @@ async def _answer(
         stack.callback(writer.close)
         other = None
         with contextlib.suppress(OSError):
-            if other := await asyncio.open_unix_connection(upstream) if upstream else None:
+            other = await asyncio.open_unix_connection(upstream) if upstream else None
+            if other:
                 stack.callback(other[1].close)
         while True:
             request = await _read(reader)
@@ -93,7 +95,8 @@ async def _answer(
 
 
 async def _read(reader: asyncio.StreamReader) -> bytes:
-    if (size := int.from_bytes(await reader.readexactly(4))) > _MAX_MESSAGE:
+    size = int.from_bytes(await reader.readexactly(4))
+    if size > _MAX_MESSAGE:
         raise ValueError(size)
     return await reader.readexactly(size)
 

@@ -194,7 +194,8 @@ def mask_encrypted(error: SshError, node: Node) -> SshError:
     """Replace encrypted inventory values in `error` with `<vault>`."""
     values = [getattr(node, name) for name in ("address", "port", "user", "identity") if name in node.encrypted]
     values += node.ssh_options.values() if "ssh_options" in node.encrypted else ()
-    if not (words := [re.escape(str(value)) for value in values if value and value != node.name]):
+    words = [re.escape(str(value)) for value in values if value and value != node.name]
+    if not words:
         return error
     words.append(r"\|1\|\S+")  # a hashed address is easy to guess
     pattern = re.compile(rf"(?<!\w)(?:{'|'.join(sorted(words, key=len, reverse=True))})(?!\w)", re.IGNORECASE)

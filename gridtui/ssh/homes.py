@@ -88,7 +88,8 @@ class NetworkHomes:
             await asyncio.sleep(ASK_AFTER)
             return may_ask and await _is_silent(address)
 
-        if not (record := await self._find(where)):
+        record = await self._find(where)
+        if not record:
             yield False
             return
         asking = asyncio.create_task(ask(record.address))

@@ -152,7 +152,8 @@ def parse(text: str, file: Path) -> KnownHosts:
             names, _, key = line.strip().partition("\t")
         entry = KnownHostEntry(marker, names.lower() if names[:1] != "|" else names, key.strip(), file, number)
         if names[:1] == "|":
-            if parts := _hash_parts(names):
+            parts = _hash_parts(names)
+            if parts:
                 known.hashed.append(_HashedEntry(*parts, entry))
         elif any(char in names for char in "*?!"):
             known.patterns.append(entry)
@@ -193,7 +194,8 @@ def read(file: Path) -> KnownHosts | None:
     try:
         seen = file.stat()
         stamp = (seen.st_mtime_ns, seen.st_size, seen.st_ino)
-        if (cached := _cache.get(file)) and cached[0] == stamp:
+        cached = _cache.get(file)
+        if cached and cached[0] == stamp:
             return cached[1]
         known = parse(file.read_bytes().decode("utf-8", "surrogateescape"), file)
     except FileNotFoundError:
@@ -426,7 +428,8 @@ class HostKeyVerifier:
             return "name a file for host keys with ssh.known_hosts in the settings: UserKnownHostsFile stores none"
         commands = self._list_removals() if replace else []
         target = shlex.quote(str(self._pins))
-        if (known := read(self._pins)) is None:
+        known = read(self._pins)
+        if known is None:
             commands.append(shlex.join(["mkdir", "-p", "-m", "700", str(self._pins.parent)]))
         elif known.lacks_newline:
             commands.append(f"echo >> {target}")
@@ -521,7 +524,8 @@ def pin(file: Path, name: str, key: asyncssh.SSHKey, *, hash_names: bool = False
             if data and not data.endswith(b"\n"):
                 line = "\n" + line
             payload = line.encode()
-            if (wrote := os.write(handle, payload)) != len(payload):
+            wrote = os.write(handle, payload)
+            if wrote != len(payload):
                 # The disk is full. Remove the partial line, unless another process has appended after it.
                 if os.fstat(handle).st_size == len(data) + wrote:
                     os.ftruncate(handle, len(data))

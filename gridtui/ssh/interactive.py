@@ -101,7 +101,8 @@ class InteractiveLogins:
                 if error.retry or not (needs_person or "pkcs11" in route.other_methods):
                     raise
         async with self._turn:
-            if rejection := self._rejected.get(path):
+            rejection = self._rejected.get(path)
+            if rejection:
                 raise rejection.with_traceback(None)
             if ask is None or self._declined:
                 raise self._explain(node, route, path, denial)

@@ -269,7 +269,8 @@ class Keyring:
         files = {path: await self._file(path) for path in paths if str(path).lower() != "none"}
         for place in certificates:
             for cert in _read_certificates(place, offer):
-                if pair := self._certified(cert, agent_keys, files, offer):
+                pair = self._certified(cert, agent_keys, files, offer)
+                if pair:
                     offer.add(str(place), pair)
                 else:
                     offer.skipped.append(f"{place} (no private key for this certificate)")
@@ -288,7 +289,8 @@ class Keyring:
             if file.blob not in agent_keys:
                 self._add_file(path, file, offer, named=identities is not None)
             for cert in file.certificates if not certificates else ():
-                if pair := self._certified(cert, agent_keys, files, offer):
+                pair = self._certified(cert, agent_keys, files, offer)
+                if pair:
                     offer.add(str(path), pair)
 
         locked = {pair.path for pair in offer.pairs if isinstance(pair, _LockedKey)} | set(offer.unread)
@@ -412,7 +414,8 @@ class Keyring:
 
     async def _file(self, path: Path) -> _IdentityFile:
         """Read the file after any pending passphrase prompt has finished."""
-        if (lock := self._locks.get(path)) and lock.locked():
+        lock = self._locks.get(path)
+        if lock and lock.locked():
             async with lock:
                 pass
         return self._read(path)
@@ -425,7 +428,8 @@ class Keyring:
         except OSError:
             stamp = (0, 0, 0)
             exposed = False
-        if (file := self._files.get(path)) and file.stamp == stamp:
+        file = self._files.get(path)
+        if file and file.stamp == stamp:
             return file
         file = _IdentityFile(stamp)
         self._files[path] = file

@@ -131,7 +131,8 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
             pipe.write(data)
 
     def write_eof(self) -> None:
-        if pipe := self._stdin():
+        pipe = self._stdin()
+        if pipe:
             pipe.close()  # flushes the buffer first
 
     def kill(self, signal: str) -> None:
@@ -139,11 +140,13 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
             self._kill(signals.Signals[f"SIG{signal}"])
 
     def pause(self) -> None:
-        if pipe := self._stdout():
+        pipe = self._stdout()
+        if pipe:
             pipe.pause_reading()
 
     def resume(self) -> None:
-        if (pipe := self._stdout()) and not pipe.is_closing():
+        pipe = self._stdout()
+        if pipe and not pipe.is_closing():
             pipe.resume_reading()
 
     def close(self) -> None:

@@ -195,7 +195,8 @@ async def login(
         )
         try:
             result = await _login(route, offer, login_timeout, gate, tunnel, until, last)
-            if pair := result.client.last_pair:
+            pair = result.client.last_pair
+            if pair:
                 keys.accepted[pair.key_public_data] = pair.public_data
             return result
         except LoginError:

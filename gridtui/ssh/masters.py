@@ -194,7 +194,8 @@ class ControlMasters:
         await asyncio.gather(*tasks, return_exceptions=True)
         await asyncio.gather(*(children.terminate(process) for process in tuple(self._processes)))
         await asyncio.gather(*self._readers, return_exceptions=True)
-        if pool := self._pool:
+        pool = self._pool
+        if pool:
             self._pool = None
             await pool.close()
         if self._folder:
@@ -206,7 +207,8 @@ class ControlMasters:
             return MasterConnection(node, system.base_argv(node, self._settings))
         query = ssh_config.build_query(node, self._settings)
         config = ssh_config.find_cached(query) or await ssh_config.run_query_async(query)
-        if link := await self._use_shared(node):
+        link = await self._use_shared(node)
+        if link:
             return link
         if "proxyjump" in config:  # ssh would answer its questions with nothing, once for each node
             await self._get_pool().open_jump_masters(node)
@@ -233,7 +235,8 @@ class ControlMasters:
         return self._pool
 
     async def _use_shared(self, node: Node) -> MasterConnection | None:
-        if not (control := await asyncio.to_thread(shared.find_for, node, self._settings)):
+        control = await asyncio.to_thread(shared.find_for, node, self._settings)
+        if not control:
             return None
         # Without the master, ssh must not try a login that cannot succeed.
         return MasterConnection(node, shared.client_argv(control)[:-1], shared=control)

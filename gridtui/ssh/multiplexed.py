@@ -49,7 +49,8 @@ class MultiplexedConnection(LocalConnection):
         self._path = path
         self._signals: set[asyncio.Task[None]] = set()
         self._lost = False
-        if not (end := shared.connect(path)):
+        end = shared.connect(path)
+        if not end:
             raise self._lost_error()
         self._socket: socket.socket = end
         asyncio.get_running_loop().add_reader(end, self._on_readable)

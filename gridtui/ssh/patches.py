@@ -56,7 +56,8 @@ def defer_keepalive_timer(connection: Any) -> None:
         received = loop.time()
 
     def on_timer() -> None:
-        if (due := received + connection._keepalive_interval) > loop.time():
+        due = received + connection._keepalive_interval
+        if due > loop.time():
             connection._keepalive_timer = loop.call_at(due, on_timer)
         else:
             send_keepalive()
@@ -93,7 +94,8 @@ def intercept_host_key(
     check = connection.validate_server_host_key
 
     def validate(key_data: bytes, signature: bytes) -> Any:
-        if (plain := unwrap(key_data)) != key_data:
+        plain = unwrap(key_data)
+        if plain != key_data:
             connection.set_server_host_key_alg(get_signature_alg(connection._server_host_key_alg))
         key = check(plain, signature)
         verify = key.verify

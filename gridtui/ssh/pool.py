@@ -153,7 +153,8 @@ class Pool:
 
     def wake(self, node: Node) -> None:
         """End the back-off now."""
-        if entry := self._entries.get(login_key(node)):
+        entry = self._entries.get(login_key(node))
+        if entry:
             entry.backoff.wake()
 
     def forget(self, node: Node) -> None:
@@ -163,7 +164,8 @@ class Pool:
             self._routes.forget(hop.name)
             self.logins.forget(login_key(hop))
             self.wake(hop)
-            if entry := self._entries.get(login_key(hop)):
+            entry = self._entries.get(login_key(hop))
+            if entry:
                 entry.is_requested = True
 
     async def disconnect(self, node: Node) -> None:
@@ -187,7 +189,8 @@ class Pool:
 
     def _list_hops(self, node: Node) -> list[Node]:
         with contextlib.suppress(SshError):
-            jump = route.jump if (route := self._routes.known(node)) else ()
+            route = self._routes.known(node)
+            jump = route.jump if route else ()
             return [node, *(build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump))]
         return [node]
 
@@ -195,7 +198,8 @@ class Pool:
         """Close the connections of these logins once their commands have ended, unless they are requested again."""
         for node in nodes:
             self.logins.forget(login_key(node))
-            if (entry := self._entries.get(login_key(node))) and entry.retirement is None:
+            entry = self._entries.get(login_key(node))
+            if entry and entry.retirement is None:
                 entry.retirement = asyncio.create_task(_close_when_idle(entry), name=f"retire {node.name}")
 
     async def close(self) -> None:
@@ -418,7 +422,8 @@ async def _close_when_idle(entry: _PoolEntry) -> None:
         await asyncio.sleep(RETIRE_DELAY)
         if entry.attempt:
             continue
-        if not isinstance(connection := entry.connection, RemoteConnection):
+        connection = entry.connection
+        if not isinstance(connection, RemoteConnection):
             return
         if not connection.is_busy and connection.last_activity < since:
             await connection.close()

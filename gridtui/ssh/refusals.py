@@ -88,9 +88,11 @@ def find(output: str | bytes) -> ServerRefusal | None:
 
 def explain_login(output: str | bytes, verdict: str = "") -> ServerRefusal | None:
     """Explain a disconnect during login; None if there are only general notices. `verdict` is the text sent after a key was offered."""
-    if known := find(verdict) or find(output):
+    known = find(verdict) or find(output)
+    if known:
         return known
-    if lines := split(verdict):
+    lines = split(verdict)
+    if lines:
         return ServerRefusal(_sentence(" ".join(lines)))
     lines = [line for line in split(output) if not _NOTICE.search(line) and not _WARNING.search(line)]
     text = " ".join(lines)  # keep the end, because the banner comes first
@@ -105,7 +107,8 @@ def explain_login(output: str | bytes, verdict: str = "") -> ServerRefusal | Non
 
 def explain_session(stdout: str | bytes, stderr: str | bytes, status: int | None = None) -> ServerRefusal:
     """Explain why a session ended without running its command."""
-    if known := find(stderr) or find(stdout):
+    known = find(stderr) or find(stdout)
+    if known:
         return known
     lines = [line for line in (*split(stdout), *split(stderr)) if not _WARNING.search(line)]
     if not lines:
@@ -113,9 +116,11 @@ def explain_session(stdout: str | bytes, stderr: str | bytes, status: int | None
             "the login shell runs no commands, and prints nothing",
             "see the account's shell on the node (`getent passwd USER`: /bin/false?) and forced commands (`command=`, ForceCommand)",
         )
-    if syntax_error := find_syntax_error(stderr):
+    syntax_error = find_syntax_error(stderr)
+    if syntax_error:
         return ServerRefusal(f"the login shell cannot parse the command: {_sentence(syntax_error)}")
-    if without := next(filter(_NO_SH.search, lines), None):
+    without = next(filter(_NO_SH.search, lines), None)
+    if without:
         return ServerRefusal(f"the login shell cannot run /bin/sh: {_sentence(without)}")
     if status == REFUSED:
         return ServerRefusal(f"login refused by the server: {_sentence(' '.join(lines))}")

@@ -25,7 +25,8 @@ class LoginRegistry:
     async def admit(self, key: object, address: tuple[str, int]) -> AsyncIterator[None]:
         """Hold a slot of the address. Waits for another attempt at the same login first, and raises its SshError if it fails."""
         while other := self._running.get(key):
-            if shared := await asyncio.shield(other):
+            shared = await asyncio.shield(other)
+            if shared:
                 raise copy.copy(shared)
         self.check(key)
         self._running[key] = asyncio.get_running_loop().create_future()
@@ -44,7 +45,8 @@ class LoginRegistry:
 
     def check(self, key: object) -> None:
         """Raise LoginError if this login was rejected."""
-        if error := self._rejected.get(key):
+        error = self._rejected.get(key)
+        if error:
             raise error.with_traceback(None)  # else each call would add to the same traceback
 
     def reject(self, key: object, error: LoginError) -> None:

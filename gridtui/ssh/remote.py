@@ -199,7 +199,8 @@ class RemoteConnection:
         pauses = iter(LINGER)
         begun = asyncio.get_running_loop().time()
         while True:
-            if other := await self._acquire_slot():
+            other = await self._acquire_slot()
+            if other:
                 return await other.open(command, receiver)
             session = RemoteChannel(self, receiver)
             creating = asyncio.ensure_future(self._create(session, command))
@@ -410,7 +411,8 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
 
     def data_received(self, data: bytes, datatype: Any) -> None:
         is_error = datatype == asyncssh.EXTENDED_DATA_STDERR
-        if data := self._filters[is_error].feed(data):
+        data = self._filters[is_error].feed(data)
+        if data:
             self._deliver(data, is_error)
 
     def eof_received(self) -> bool:

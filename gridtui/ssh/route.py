@@ -114,26 +114,30 @@ class RouteCache:
 
     def route(self, node: Node) -> Route:
         """Return the route, blocking while `ssh -G` runs. Raises ResolveError with the file and line of an error."""
-        if cached := self.known(node):
+        cached = self.known(node)
+        if cached:
             return cached
         query = self._build_query(node)
         return self._add(node, ssh_config.find_cached(query) or ssh_config.run_query(query))
 
     async def find(self, node: Node) -> Route:
         """Like `route`, without blocking the event loop."""
-        if route := self.known(node):
+        route = self.known(node)
+        if route:
             return route
         query = self._build_query(node)
         config = ssh_config.find_cached(query)
         if config is None and not query.host_config.host_specific:
             shared = query.shared_key
-            if not (running := self._running.get(shared)):
+            running = self._running.get(shared)
+            if not running:
                 running = self._running[shared] = asyncio.get_running_loop().run_in_executor(
                     None, ssh_config.run_query, query
                 )
                 running.add_done_callback(lambda _: self._running.pop(shared))
             await asyncio.wait([running])
-            if isinstance(error := running.exception(), ResolveError):
+            error = running.exception()
+            if isinstance(error, ResolveError):
                 raise ResolveError(error.message, hint=error.hint, evidence=error.evidence)
             config = ssh_config.find_cached(query)
         return self._add(node, config or await ssh_config.run_query_async(query))
@@ -306,7 +310,8 @@ def _expand(text: str, tokens: Mapping[str, str], *, variables: bool = False) ->
         if match[1] is None:
             if not variables:
                 return match[0]
-            if (value := os.environ.get(match[2])) is None:
+            value = os.environ.get(match[2])
+            if value is None:
                 raise ResolveError(f"ssh_config: `{clean(text, 200)}`: the variable {clean(match[2], 80)} is not set")
             return value
         value = "%" if match[1] == "%" else tokens.get(match[1])

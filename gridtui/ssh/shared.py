@@ -87,14 +87,16 @@ def connect(path: Path | str) -> socket.socket | None:
 
 
 def is_listening(path: Path | str) -> bool:
-    if end := connect(path):
+    end = connect(path)
+    if end:
         end.close()
     return end is not None
 
 
 def claim(path: Path) -> bool:
     """Return whether a master listens. If not, remove its socket, which ssh would not replace."""
-    if not (listens := is_listening(path)):
+    listens = is_listening(path)
+    if not listens:
         path.unlink(missing_ok=True)
     return listens
 
@@ -118,7 +120,8 @@ def list_for(nodes: Iterable[Node], settings: SshSettings) -> dict[Path, tuple[N
         with contextlib.suppress(ResolveError):
             jump = () if node.local else routes.route(node).jump
             for hop in (build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump)):
-                if path := find(routes.route(hop)):
+                path = find(routes.route(hop))
+                if path:
                     logins.setdefault(path, (hop, False))
             if not node.local and (path := find(routes.route(node))):
                 logins[path] = node, True

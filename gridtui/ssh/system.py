@@ -180,7 +180,8 @@ def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> 
     via = build_jump_node(hops[-1], hops[:-1], node)
     if via.name in chain:
         raise ResolveError(f"{node.name}: ProxyJump forms a loop: {' → '.join([*chain, via.name])}")
-    if control := shared.find_for(via, settings):
+    control = shared.find_for(via, settings)
+    if control:
         return [("ProxyCommand", shlex.join(shared.client_argv(control)).replace("%", "%%") + " -W '[%h]:%p'")]
     words = shlex.join([*_add_overrides(via, settings, ["ssh"], [], chain=(*chain, via.name)), host(via)]).replace(
         "%", "%%"

@@ -50,9 +50,11 @@ def translate_ssh_error(node: Node, log: deque[str]) -> SshError:
         )
         missing.can_accept = True
         return missing
-    if reason := extract(r"Could not resolve hostname [^\n]*?: ([^\n]+)"):
+    reason = extract(r"Could not resolve hostname [^\n]*?: ([^\n]+)")
+    if reason:
         return ResolveError(f"{node.name}: cannot resolve the host name ({reason})", evidence=evidence)
-    if reason := extract(r"(?m)^(?:ssh: )?connect to (?:host|address) [^\n]*: ([^:\n]+)$"):
+    reason = extract(r"(?m)^(?:ssh: )?connect to (?:host|address) [^\n]*: ([^:\n]+)$")
+    if reason:
         return ConnectError(f"{node.name}: {reason[:1].lower()}{reason[1:]}", evidence=evidence)
     if "timed out during banner" in text:
         return BannerError(f"{node.name}: connected, but received no SSH banner", evidence=evidence)
@@ -60,7 +62,8 @@ def translate_ssh_error(node: Node, log: deque[str]) -> SshError:
         return BannerError(f"{node.name}: closed the connection before the SSH banner", evidence=evidence)
     # From this stage on, the log can also contain the server's banners and PAM messages.
     hint = f"keys with a passphrase must be in the agent: ssh-add; {refusals.LOG_HINT}"
-    if reason := extract(r"(?m)^(?:\S+: )?(Permission denied \([^\n]*|Permission denied)$"):
+    reason = extract(r"(?m)^(?:\S+: )?(Permission denied \([^\n]*|Permission denied)$")
+    if reason:
         denial = LoginDenied(f"{node.name}: {reason[:1].lower()}{reason[1:].rstrip('.')}", hint=hint, evidence=evidence)
         if methods := re.search(r"\(([^)]*)", reason):
             denial.methods = methods[1].split(",")

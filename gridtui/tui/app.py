@@ -229,7 +229,8 @@ class Dashboard(BaseApp):
         return super().push_screen(screen, *arguments, **options)
 
     def pop_screen(self) -> AwaitComplete:
-        if (page := self.navigator.page) is not None and page is not self.fleet_screen and not self.exiting:
+        page = self.navigator.page
+        if page is not None and page is not self.fleet_screen and not self.exiting:
             self.navigator.retain(page)
         return super().pop_screen()
 
@@ -294,7 +295,8 @@ class Dashboard(BaseApp):
     def is_busy(self) -> bool:
         from .runs.run_screen import FORCED_STOP, RunScreen
 
-        return isinstance(screen := self.screen, RunScreen) and screen.running and screen.stop_requests < FORCED_STOP
+        screen = self.screen
+        return isinstance(screen, RunScreen) and screen.running and screen.stop_requests < FORCED_STOP
 
     def action_interrupt(self) -> None:
         from .runs.run_screen import RunScreen
@@ -315,7 +317,8 @@ class Dashboard(BaseApp):
         self.context.storage.put("theme", {"name": name, "default": self._default_theme})
 
     async def action_quit(self) -> None:
-        if running := self.navigator.running().items():
+        running = self.navigator.running().items()
+        if running:
             lines = [
                 (
                     f"{name} is still running on {plural(count, 'node')}"

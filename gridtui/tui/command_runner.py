@@ -93,7 +93,8 @@ class CommandRunner:
         return handlers
 
     def action_command_line(self) -> None:
-        if (page := self._navigator.page) is not None:
+        page = self._navigator.page
+        if page is not None:
             page.open_command_line()
 
     def command_playbooks(self, name: str) -> None:

@@ -162,7 +162,8 @@ def find_command(word: str, commands: Mapping[str, CommandSpec]) -> CommandSpec 
     name = word.replace("-", "_")
     if name in commands:
         return commands[name]
-    if (alias := ALIASES.get(word) or _RELEASED_NAMES.get(name, "")) in commands:
+    alias = ALIASES.get(word) or _RELEASED_NAMES.get(name, "")
+    if alias in commands:
         return commands[alias]
     matches = [command for command in commands if command.startswith(name)]
     # An abbreviation keeps the meaning that it had before an action was added, or came to another screen.

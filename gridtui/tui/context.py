@@ -178,7 +178,8 @@ class DashboardContext:
         action = BY_NAME.get(name)
         if action is None:
             return  # one of Textual's actions, or a command that only changes the view
-        if reason := self.browser_refusal(name):
+        reason = self.browser_refusal(name)
+        if reason:
             raise UsageError(reason)
         if action.live and self.feed.replay is not None:
             raise UsageError("not available in a replay")

@@ -46,7 +46,8 @@ def _format_state(card: Card) -> Span:
 
 
 def _format_commands(card: Card) -> Span:
-    if note := card.describe():
+    note = card.describe()
+    if note:
         return note, {0: "dim", 1: "warning"}.get(card.gpu.state, "critical")
     return "; ".join(
         f"job {cells[4]}: " * bool(cells[4]) + cells[5] for cells in map(format_holder, card.holders)
@@ -106,7 +107,8 @@ class GpusScreen(TablePage[Card]):
                     cards += node_cards
                 else:  # the last sample says nothing about now
                     down[name] = status.reach.error
-        if (board := Board(0.0, cards, down)) != self._board or not self.rows:
+        board = Board(0.0, cards, down)
+        if board != self._board or not self.rows:
             self._board = board
             self.set_rows(cards, "no node has reported a GPU")
         room = self.size.height - OTHER_LINES - MAX_PROCESS_LINES
@@ -119,13 +121,15 @@ class GpusScreen(TablePage[Card]):
         self.plots.update(changed)
 
     def _request_plots(self) -> PlotRequest:
-        if not (card := self.table.selected) or not self._graphs.display:
+        card = self.table.selected
+        if not card or not self._graphs.display:
             return PlotRequest()
         series = frozenset(f"{metric}:{card.label}" for metric in _CHARTS)
         return PlotRequest((card.node,), series, min(plot.cells for plot in self._plots.values() if plot.display))
 
     def _draw_plots(self) -> None:
-        if card := self.table.selected:
+        card = self.table.selected
+        if card:
             axis = self.plots.build_axis([card.node])
             for metric, plot in self._plots.items():
                 track = self.plots.timeline.track(card.node, f"{metric}:{card.label}")
@@ -153,7 +157,8 @@ class GpusScreen(TablePage[Card]):
     @on(Lines.Moved)
     def _show_holders(self) -> None:
         self.plots.update()
-        holders = card.holders if (card := self.table.selected) else []
+        card = self.table.selected
+        holders = card.holders if card else []
         lines: list[StyledText] = []
         for user, pid, memory, age, job, command in map(format_holder, holders[:MAX_PROCESS_LINES]):
             values = f" {pid:>7} {memory:>8} {age:>11}  " + f"job {job}  " * bool(job)
@@ -169,7 +174,8 @@ class GpusScreen(TablePage[Card]):
         return f"{super().search_text(row)} {row.gpu.name}"
 
     def default_detail(self) -> list[StyledText]:
-        if (card := self.table.selected) is None:
+        card = self.table.selected
+        if card is None:
             return []
         hidden = any(not process.user for process in card.gpu.processes)
         note = card.describe() or HIDDEN_NOTE.format(card.node) * hidden
@@ -184,7 +190,8 @@ class GpusScreen(TablePage[Card]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return [card.node] if (card := self.table.selected) else []
+        card = self.table.selected
+        return [card.node] if card else []
 
     def applies(self, action: str) -> bool:
         card = self.table.selected
@@ -194,7 +201,8 @@ class GpusScreen(TablePage[Card]):
 
     @on(Lines.Chosen)
     def action_show_holder(self) -> None:
-        if (card := self.table.selected) and card.gpu.processes and not self.context.refuses("processes"):
+        card = self.table.selected
+        if card and card.gpu.processes and not self.context.refuses("processes"):
             largest = max(card.gpu.processes, key=lambda process: process.memory or 0)
             self.context.navigator.open_processes([card.node], str(largest.pid))
 
@@ -202,13 +210,15 @@ class GpusScreen(TablePage[Card]):
         self.context.navigator.open_logs(self.selected_nodes)
 
     def action_show_node(self) -> None:
-        if card := self.table.selected:
+        card = self.table.selected
+        if card:
             self.context.navigator.open_node(card.node)
 
     def action_submit_here(self) -> None:
         from .jobs.forms import SubmitForm
 
-        if card := self.table.selected:
+        card = self.table.selected
+        if card:
             if card.gpu.problem:
                 self.show_message(f"GPU {card.label} gets no jobs: {card.gpu.problem}", "warning")
             else:

@@ -220,10 +220,11 @@ class HelpScreen(ModalScreen[None]):
         self._sections = build_sections(
             screen_scopes(self._below), context.keys, context.commands.available(self._below).values()
         )
-        if custom := tuple(
+        custom = tuple(
             HelpRow(format_key(command.key), "", f"{command.name}: {command.summary}")
             for command in context.custom.all()
-        ):
+        )
+        if custom:
             self._sections.insert(1, HelpSection("Custom commands", custom))
         self._lines.set_sections(self._sections)
         self.set_focus(self._lines)

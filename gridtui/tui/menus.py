@@ -49,7 +49,8 @@ class RowMenus:
         self._app = context.app
 
     def action_menu(self) -> None:
-        if not isinstance(page := self._app.screen, Page):
+        page = self._app.screen
+        if not isinstance(page, Page):
             return
         if isinstance(page.focused, Lines):
             page.focused.pin_cursor()
@@ -86,7 +87,8 @@ class RowMenus:
 
     def _list_choices(self) -> list[tuple[str, str | Callable[[], str]]]:
         """The texts that can be copied, each with its label, starting with the selected row."""
-        if not isinstance(page := self._app.screen, Page):
+        page = self._app.screen
+        if not isinstance(page, Page):
             return []
         lines = page.focused
         cells = lines.cells(lines.cursor) if isinstance(lines, Lines) and lines.count else []
@@ -95,7 +97,8 @@ class RowMenus:
             *page.copy_choices(),
             *((title.lower() or "cell", value) for title, value in cells if len(cells) > 1),
         ]
-        if (nodes := self._context.fleet.fold(page.targets)) not in (value for _, value in choices):
+        nodes = self._context.fleet.fold(page.targets)
+        if nodes not in (value for _, value in choices):
             choices.append(("nodes", nodes))
         choices = [(label, value) for label, value in choices if value and value != text.UNKNOWN]
         if not choices:
@@ -103,7 +106,8 @@ class RowMenus:
         return choices
 
     def action_copy_row(self) -> None:
-        if choices := self._list_choices():
+        choices = self._list_choices()
+        if choices:
             self._copy(*choices[0])
 
     def action_copy(self) -> None:

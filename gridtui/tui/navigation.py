@@ -123,11 +123,13 @@ class Navigator:
             self._app.pop_screen()
 
     def show_breadcrumbs(self) -> None:
-        if (page := self.page) is not None:
+        page = self.page
+        if page is not None:
             page.show_breadcrumbs()
 
     def action_navigate_back(self) -> None:
-        if (page := self.page) is not None and page.subview:
+        page = self.page
+        if page is not None and page.subview:
             page.close_subview()
         elif page is not None and page is not self.home:
             self._app.pop_screen()
@@ -198,7 +200,8 @@ class Navigator:
         """With `reboot`, also propose to reboot these nodes. The screen shows the progress."""
         from .maintenance.updates import UpdatesScreen
 
-        if nodes := self._keep_logins(nodes):
+        nodes = self._keep_logins(nodes)
+        if nodes:
             self._app.push_screen(UpdatesScreen(nodes, self._get_rollout()))
             if reboot:
                 self._get_rollout().reboot(nodes)
@@ -249,7 +252,8 @@ class Navigator:
         """Browse the node under the cursor, or else the first of `nodes`."""
         from .files.browser import FilesScreen
 
-        if names := [*(self.page.selected_nodes if self.page else ()), *nodes]:
+        names = [*(self.page.selected_nodes if self.page else ()), *nodes]
+        if names:
             self._app.push_screen(FilesScreen(names[0], path))
 
     def open_forwards(self, nodes: Sequence[str], spec: str = "") -> None:

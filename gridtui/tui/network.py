@@ -71,14 +71,17 @@ class NetworkScreen(TablePage[Row]):
         return [(("network ", "title"), ("measuring…" if self._is_measuring else f"round trips of {pairs}", "text"))]
 
     def default_detail(self) -> list[StyledText]:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return []
         links = [link for link in self._links if link.source == row[0] and (self._is_matrix or link.target == row[1])]
-        if error := next((link.error for link in links if link.error), ""):
+        error = next((link.error for link in links if link.error), "")
+        if error:
             return [((text.plain(error), "warning"),)]
         worst = max(links, key=lambda link: (link.loss or 0, link.avg or 0))
         return [((text.plain(f"worst: to {worst.target} at {worst.address}: {worst.format_latency()}"), "dim"),)]
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return [row[0]] if (row := self.table.selected) else []
+        row = self.table.selected
+        return [row[0]] if row else []

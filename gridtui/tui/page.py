@@ -103,7 +103,8 @@ class CommandLine(Horizontal):
             self.context.commands.run(call)
         except GridtuiError as error:
             # Reopen the line for correction. The command may already have switched screens.
-            if isinstance(page := self.app.screen, Page):
+            page = self.app.screen
+            if isinstance(page, Page):
                 page.open_command_line(line, format_error(error))
             return
         self.line.history.remember(line, call.command.stored)
@@ -257,7 +258,8 @@ class Page(Screen[None]):
         self.show_breadcrumbs()
 
     def show_breadcrumbs(self) -> None:
-        if crumbs := self.query_one_optional("#crumbs", Breadcrumbs):  # absent while the page opens or closes
+        crumbs = self.query_one_optional("#crumbs", Breadcrumbs)
+        if crumbs:  # absent while the page opens or closes
             crumbs.show(self.context.navigator.breadcrumbs())
         self.show_keys()
 
@@ -268,7 +270,8 @@ class Page(Screen[None]):
             context.banner, context.clock(), self.size.width, context.notifier.count, context.read_only
         )
         self._breadcrumbs_visible = False
-        if crumbs := self.query_one_optional("#crumbs", Breadcrumbs):
+        crumbs = self.query_one_optional("#crumbs", Breadcrumbs)
+        if crumbs:
             crumbs.set_status(chunks)
             self._breadcrumbs_visible = crumbs.display
         return [] if self._breadcrumbs_visible else chunks
@@ -483,7 +486,8 @@ class TablePage(DetailPage, Generic[RowT]):
         self.rows = rows
         self._empty = empty
         self.table.placeholder = ((plain(f"nothing matches `{self.filter}`" if rows else empty), "dim"),)
-        if words := search_words(self.filter):
+        words = search_words(self.filter)
+        if words:
             rows = [row for row in rows if has_words(self.search_text(row), words)]
         self.table.set_rows(rows, cursor)
 

@@ -38,7 +38,8 @@ class NodeAndCommandProvider(Provider):
             yield Hit(
                 score, Content(f"Node: {plain(name)}"), partial(context.navigator.open_node, name), name, plain(address)
             )
-        if not isinstance(page := self.screen, Page):
+        page = self.screen
+        if not isinstance(page, Page):
             return
         for command in context.commands.available(page).values():
             name_rank = rank(typed, command.name) if command.args else None

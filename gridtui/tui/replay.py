@@ -178,7 +178,8 @@ class Replay:
             yield event
 
     def status(self, name: str) -> Status:
-        if (status := self._statuses.get(name)) is not None:
+        status = self._statuses.get(name)
+        if status is not None:
             return status
         reach = Reach(self.time, error="not recorded at this time", pending=True)
         node = self.nodes.get(name) or Node(name, name)  # an open page may show a removed node

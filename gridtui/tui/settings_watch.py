@@ -31,7 +31,8 @@ async def follow_settings(context: DashboardContext, home: FleetScreen, load: Ca
     applied = seen if isinstance(seen, Settings) else context.feed.fleet.settings
     while True:
         await wait_for_tick(INTERVAL)
-        if (loaded := await asyncio.to_thread(_try, load)) == seen:
+        loaded = await asyncio.to_thread(_try, load)
+        if loaded == seen:
             continue
         seen = loaded
         try:

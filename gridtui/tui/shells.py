@@ -159,7 +159,8 @@ class Shells:
 
     async def _open_windows(self, names: Sequence[str]) -> None:
         for at, name in enumerate(names):
-            if (argv := await self._command(name)) is None:
+            argv = await self._command(name)
+            if argv is None:
                 continue
             try:
                 window = await tmux.new_window(argv, name, _tmux_variables(), behind=at > 0)
@@ -187,7 +188,8 @@ class Shells:
     async def _open_panes(self, names: Sequence[str]) -> None:
         commands = {}
         for name in names:
-            if (argv := await self._command(name)) is None:
+            argv = await self._command(name)
+            if argv is None:
                 return  # the panes would hide the message that a node is missing
             commands[name] = argv
         session = tmux.PaneSession()
@@ -202,7 +204,8 @@ class Shells:
             else:
                 shells = [ShellSession(name, self._feed.now(), "here") for name in names]
                 self.opened += shells
-                if status := await self.run_foreground(show):
+                status = await self.run_foreground(show)
+                if status:
                     self._notify(f"tmux exited with status {status}", "warning")
         except UsageError as error:
             self._notify(str(error), "warning")
@@ -222,7 +225,8 @@ class Shells:
             shell = self._stopped(name)
             argv: Sequence[str] = ()
             if shell is None:
-                if (command := await self._command(name)) is None:
+                command = await self._command(name)
+                if command is None:
                     continue
                 argv = command
                 shell = ShellSession(name, self._feed.now(), "here")
@@ -240,7 +244,8 @@ class Shells:
                 self._notify(f"the shell on {name} is suspended: open it again to resume")
                 return
             self._end(shell, status)
-            if (message := describe_exit(name, status)) is not None:
+            message = describe_exit(name, status)
+            if message is not None:
                 self._notify(message, "warning")
             if status == -signal.SIGINT:
                 return  # Ctrl-C while connecting also skips the remaining nodes

@@ -106,7 +106,8 @@ def write_json(path: Path, document: Any, mode: int = 0o600) -> None:
     The first field, `schema`, is the version (default 1). Raises NewerError instead of replacing a newer version.
     """
     with contextlib.suppress(OSError), path.open("rb") as file:
-        if (match := _VERSION.match(file.read(100))) and int(match[1]) > _version(document):
+        match = _VERSION.match(file.read(100))
+        if match and int(match[1]) > _version(document):
             raise _newer_error(path)
     write(path, json.dumps(document, ensure_ascii=False, allow_nan=False, separators=(",", ":")) + "\n", mode)
 

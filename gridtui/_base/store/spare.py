@@ -150,7 +150,8 @@ class VitalFile:
                 else:
                     self._discard_copies()
         except LockedError:
-            if copy := self._read_copy():
+            copy = self._read_copy()
+            if copy:
                 raise StateError(copy.error) from None
 
     def _move_aside(self) -> Path:
@@ -174,7 +175,8 @@ class VitalFile:
         return self._digest_file() in ("", copy.replaces)
 
     def _read_copy(self) -> _Copy | None:
-        if text := _copies_in_memory.get(self.path):
+        text = _copies_in_memory.get(self.path)
+        if text:
             return _Copy(**json.loads(text))
         for path in self._spare_paths:
             with suppress(OSError, ValueError, TypeError):

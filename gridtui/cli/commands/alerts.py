@@ -96,9 +96,11 @@ def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now:
         for reason in alert.reasons or [Reason("", verdict.state, "no data", alert.since)]:
             label = reason.state.name if verdict.alert else "maintenance"
             text = clean(reason.text)
-            if count := len(alert.behind):
+            count = len(alert.behind)
+            if count:
                 text += f"; {count} node{'' if count == 1 else 's'} behind it: {fleet.fold(alert.behind)}"
-            if mute := verdict.mute:
+            mute = verdict.mute
+            if mute:
                 label = mute.kind.value
                 text = f"{describe_mute(mute)}; {text}"
             elif reason.key in verdict.acknowledged:
@@ -231,7 +233,8 @@ def _change_mutes(
         output.document(body, ascii_only=True)
     elif changed - fixed:
         output.note(f"{fleet.fold(changed - fixed)}: {f'no longer {label}' if end else describe_mute(mutes[0])}")
-    if unchanged := set(skipped) - fixed:
+    unchanged = set(skipped) - fixed
+    if unchanged:
         output.note(f"{fleet.fold(unchanged)}: {f'not {label}' if end else 'no alert to acknowledge'}")
     if fixed:
         output.note(f"{fleet.fold(fixed)}: still in maintenance; remove `gridtui_maintenance` from the inventory")

@@ -65,7 +65,8 @@ def command(context: CliContext, where: str, exclude: str, enrol: bool, forget: 
             for line in result.differences:
                 output.data(clean(f"{result.node}: {line}"))
         output.flush()
-        if changed := [result.node for result in results if result.status is AttestationStatus.CHANGED]:
+        changed = [result.node for result in results if result.status is AttestationStatus.CHANGED]
+        if changed:
             output.note(clean(f"if these changes are intended: gridtui attest --enrol -w '{fleet.fold(changed)}'"))
         if any(result.ok for result in results):
             output.note(f"unverified: {UNVERIFIED}")

@@ -96,7 +96,8 @@ def command(context: CliContext, **values: Any) -> int:
     _require_own_files(min(options.max_runtime, OWN_FILES_TIMEOUT))
     outbox = None
     try:
-        if outbox := open_outbox(context, options):
+        outbox = open_outbox(context, options)
+        if outbox:
             start_heartbeat(outbox, output.warning)
         fleet, report = _check(context, options)
     except Exception as failure:

@@ -149,7 +149,8 @@ def _compare_inventories(last: LoggedRun, inventory: Inventory, settings: SshSet
     from ...inventory.host_list import find_host_list
 
     last_run = f"the last run, `{clean(last.command, 60)}`,"
-    if (hosts := find_host_list(last._sources)) != find_host_list(inventory.sources):
+    hosts = find_host_list(last._sources)
+    if hosts != find_host_list(inventory.sources):
         raise UsageError(
             f"cannot retry: {last_run} had other hosts", hint=f"add -i {hosts}" if hosts else "leave out -i"
         )
@@ -259,7 +260,8 @@ async def _select_nodes(fleet: FleetCore, where: str, exclude: str, retry: Seque
     """Return the selected nodes. For a retry, only those that failed and are still in the inventory."""
     if retry is None:
         return await fleet.selector.choose(where, exclude)
-    if gone := [name for name in retry if name not in fleet.nodes]:
+    gone = [name for name in retry if name not in fleet.nodes]
+    if gone:
         output.warning(f"no longer in the inventory: {fleet.fold(gone)}")
     wanted = frozenset(retry)
     chosen = await fleet.selector.choose(where, exclude) if where or exclude else fleet.nodes

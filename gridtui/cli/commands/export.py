@@ -82,7 +82,8 @@ def _write_targets(fleet: FleetCore, where: str, exclude: str, file: str, port: 
     from ...servers.exporter.file_sd import list_targets
 
     nodes = [fleet.nodes[name] for name in run(choose_nodes(fleet, where, exclude))]
-    if not (targets := list(list_targets(nodes, port, fleet.settings.ssh, output.warning))):
+    targets = list(list_targets(nodes, port, fleet.settings.ssh, output.warning))
+    if not targets:
         output.warning("no node has a usable address")
         return exits.FAILED
     if file == "-":

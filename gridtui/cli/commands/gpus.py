@@ -44,7 +44,8 @@ def command(context: CliContext, where: str, exclude: str, free: bool, form: str
         if not free and (users := gpus.format_users(board)):
             output.data("")
             output.table(gpus.USERS_HEAD, users, (1, 2, 3))
-        if hiding := board.list_hiding():
+        hiding = board.list_hiding()
+        if hiding:
             output.note(gpus.HIDDEN_NOTE.format(fleet.fold(hiding)))
         output.note(board.summarise())
     else:

@@ -56,7 +56,8 @@ class _LogPatterns:
         for start, end in sorted(
             m.span() for pattern in (*self.include, *self.highlight) for m in pattern.finditer(text)
         ):
-            if end > (start := max(start, at)):
+            start = max(start, at)
+            if end > start:
                 parts.append(f"{text[at:start]}\x1b[7m{text[start:end]}\x1b[27m")
                 at = end
         return "".join(parts) + text[at:]

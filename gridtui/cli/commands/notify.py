@@ -88,6 +88,7 @@ def _list_pending(outbox: Outbox, as_json: bool) -> int:
         output.table(("ID", "TIME", "SERVICE", "TITLE", "ERROR"), rows)
     else:
         output.note("no undelivered messages")
-    if held := len(state.events) + sum(len(list_unsent_changes(known)) for known in state.problems.values()):
+    held = len(state.events) + sum(len(list_unsent_changes(known)) for known in state.problems.values())
+    if held:
         output.note(f"changes that wait for the end of quiet hours or of the rate limit: {held}")
     return exits.FAILED if pending else exits.OK

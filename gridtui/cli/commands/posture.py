@@ -190,7 +190,8 @@ def _summarise_drift(drift: PostureDrift | None) -> str:
         return ""
     better = len(drift.resolved) + sum(port.public for port in drift.closed)
     parts = [f"{len(drift.worse)} worse" if drift.worse else "", f"{better} better" if better else ""]
-    if text := ", ".join(part for part in parts if part):
+    text = ", ".join(part for part in parts if part)
+    if text:
         return text
     return "changed" if drift else "none"
 
@@ -228,7 +229,8 @@ def _print_unknowns(postures: list[Posture], fixes: _PostureFixes) -> None:
         output.data("\n" + output.styled("unknown", "dim") + ": not counted in the score")
     for (reason, checks), nodes in reasons.items():
         output.data(clean(f"       {fixes.fold(nodes)}: {reason}: {', '.join(checks)}"))
-    if nodes := [posture.node for posture in postures if any(unknown.permission for unknown in posture.unknowns)]:
+    nodes = [posture.node for posture in postures if any(unknown.permission for unknown in posture.unknowns)]
+    if nodes:
         output.data(f"       fix: {format_command(fixes.context, 'posture', '-K', '-w', fixes.fold(nodes))}")
 
 

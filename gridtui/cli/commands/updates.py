@@ -43,7 +43,8 @@ def updates_command(context: CliContext, **options: Any) -> int:
     """
     if options["apply"]:
         return _install_updates(context, options)
-    if given := [name for name in ("reboot", "batch", "dry_run", "yes") if options[name]]:
+    given = [name for name in ("reboot", "batch", "dry_run", "yes") if options[name]]
+    if given:
         raise UsageError(f"--{given[0].replace('_', '-')} needs --apply")
     return _list_updates(context, options)
 
@@ -162,7 +163,8 @@ def _print_updates(context: CliContext, fleet: FleetCore, reports: Mapping[str, 
     ]
     output.table(("NODE", "UPDATES", "SECURITY", "HELD", "KEPT BACK", "REBOOT", "LISTS", "NOTE"), rows, (1, 2, 3, 4, 6))
     for name, report in reports.items():
-        if (last := report.last) and last.state != "running":
+        last = report.last
+        if last and last.state != "running":
             age = time.time() - last.time
             if age < RECENT or last.state != "ok" or last.failed_units:
                 kept = "".join(f"; kept your {path.rpartition('.')[0]}" for path in last.kept_files)

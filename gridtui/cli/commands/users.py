@@ -53,7 +53,8 @@ def command(context: CliContext, as_json: bool, **options: Any) -> int:
             rows_of_keys = [(name, fleet.fold(nodes), *key) for (name, *key), nodes in keys.items()]
             output.table(("USER", "NODES", "KEY", "FINGERPRINT", "COMMENT"), rows_of_keys)
     output.flush()
-    if names := find_differing_uids(account for account, _ in groups):
+    names = find_differing_uids(account for account, _ in groups)
+    if names:
         output.warning(f"the uid differs between nodes: {', '.join(names)}")
     for note in dict.fromkeys(report.note for report in reports if report.note):
         output.warning(f"{fleet.fold(report.node for report in reports if report.note == note)}: {note}")

@@ -165,7 +165,8 @@ async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asynci
         forced = hangup.is_set()
         hangup.clear()
         try:
-            if successor := await asyncio.to_thread(reopen, forced):
+            successor = await asyncio.to_thread(reopen, forced)
+            if successor:
                 _log("reloading")
                 return successor
         except GridtuiError as error:

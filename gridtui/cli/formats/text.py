@@ -49,7 +49,8 @@ def summarise(report: CheckReport) -> str:
     ]
     if report.state is State.OK and any(policy.matching for policy in report.policies):
         parts.append("tolerated by policy")
-    if spots := sum(len(node.blind_spots) for node in report.nodes):
+    spots = sum(len(node.blind_spots) for node in report.nodes)
+    if spots:
         parts.append(f"{spots} blind spot{'s' * (spots > 1)}")
     if report.left_out:
         more = f" and {len(report.left_out) - 1} more" if len(report.left_out) > 1 else ""

@@ -116,7 +116,8 @@ def _select_all(context: CliContext, queue: Queue) -> tuple[JobId, ...]:
     owners = {id: queue.inventories.find_owner(id.number) for id in ids}
     with contextlib.closing(context.fleet(warn=False, explain=False).jobs) as jobs:
         covered = {owner for owner in set(owners.values()) if jobs._queues.covers(jobs._queues.get(owner))}
-    if foreign := [id for id in ids if owners[id] not in covered]:
+    foreign = [id for id in ids if owners[id] not in covered]
+    if foreign:
         output.warning(f"leaving out {_format_ids(foreign)} of another inventory; fix: give the job ids, or omit -i")
     return tuple(id for id in ids if owners[id] in covered)
 
@@ -191,7 +192,8 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
     """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run again."""
 
     def retry(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
-        if pending := [key.id for key in queue.cancel_requests() if key.id._is_in(ids)]:
+        pending = [key.id for key in queue.cancel_requests() if key.id._is_in(ids)]
+        if pending:
             output.warning(
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
             )
@@ -201,7 +203,8 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
             output.note("a retry uses the same files as before; to send your edits, submit the job again")
         foreign = formats.ForeignJobs(context, queue)
         for number in sorted({id.number for id in retried}):
-            if text := foreign.describe(number):
+            text = foreign.describe(number)
+            if text:
                 output.note(f"job {number}: {text}")
         return retried
 

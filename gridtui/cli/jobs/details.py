@@ -314,7 +314,8 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
 
 
 def _print_explanations(job: Job, explanations: Sequence[NodeExplanation]) -> None:
-    if engine := format_engine(job):
+    engine = format_engine(job)
+    if engine:
         output.note(clean(f"{job.id} ({engine}) is {job.state}{f': {job.why}' if job.why else ''}"))
     elif job.state is not JobState.QUEUED:
         output.note(f"{job.id} ({job.state}), if it started now:")

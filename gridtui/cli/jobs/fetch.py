@@ -75,7 +75,8 @@ def discard_command(context: CliContext, as_json: bool, words: Sequence[str]) ->
     ids = parse_ids(words)
     fleet = choose_fleet(context, ids)
     results = run_and_close(fleet, fleet.jobs.discard(ids))
-    if done := [result.key.id for result in results if not result.error]:
+    done = [result.key.id for result in results if not result.error]
+    if done:
         output.note(f"discarded: files of {format_ids(done)}")
     return _report(results, words, as_json)
 
@@ -97,7 +98,8 @@ def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bo
             errors.setdefault(output.format_error(result.error), []).append(result.key.id)
     for text, ids in errors.items():
         output.note(output.styled(f"{format_ids(ids)}: {text}", "red", sys.stderr))
-    if line := format_fetch_hint((result.key.id, result.remaining) for result in results if not result._is_exhausted):
+    line = format_fetch_hint((result.key.id, result.remaining) for result in results if not result._is_exhausted)
+    if line:
         output.note(line)
     for result in results:
         if result._is_exhausted and result.remaining:

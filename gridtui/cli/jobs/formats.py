@@ -100,10 +100,12 @@ def note_if_outdated(whole: Queue) -> None:
 
 
 def _note_if_outdated(queue: Queue, command: str) -> None:
-    if adoption := queue.controllers.describe_adoption():
+    adoption = queue.controllers.describe_adoption()
+    if adoption:
         output.warning(f"{adoption}, so these states are outdated")
     elif holder := queue.dispatcher_info():
-        if stall := holder._describe_stall():
+        stall = holder._describe_stall()
+        if stall:
             output.warning(f"{stall}, so these states are outdated; fix: resume or end it")
         elif holder._silent:
             output.warning(clean(f"no answer from {', '.join(sorted(holder._silent))}; {WAITS_FOR_NODE}", 1000))

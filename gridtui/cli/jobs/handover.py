@@ -52,7 +52,8 @@ async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
         output.warning(f"and {len(result.remaining) - _MAX_LINES:,} more")
     if result.volatile:
         output.note(clean(f"a reboot pauses the jobs on {fleet.fold(result.volatile)}"))
-    if total := sum(result.nodes.values()):
+    total = sum(result.nodes.values())
+    if total:
         output.note(f"handed over {total:,} job{'s' * (total != 1)}; `gridtui job wait` fetches the results later")
     elif not result.remaining:
         output.note("no job is waiting")

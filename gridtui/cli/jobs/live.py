@@ -128,7 +128,8 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
             ):
                 continue
             # In a backlog or a scheduler, the job already has its next attempt.
-            if ended := [attempt for attempt in jobs.show(job.id).attempts if attempt.ended is not None]:
+            ended = [attempt for attempt in jobs.show(job.id).attempts if attempt.ended is not None]
+            if ended:
                 reported.add((job.node, job.why))
                 note(_describe_retry(job.id, ended[-1].key.attempt, job.node or job.engine, job.why))
         await asyncio.sleep(0.4)  # the shortest delay of a retry is a second

@@ -110,7 +110,8 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
                 elif lines := splitter.feed(chunk):
                     output.data(sanitise_lines(lines) + "\n")
                     output.flush()
-            if rest := splitter.end():
+            rest = splitter.end()
+            if rest:
                 output.data(sanitise_lines(rest) + "\n")
             output.flush()
     if follow and not raw:

@@ -100,7 +100,8 @@ async def _select_nodes(fleet: FleetCore, where: str) -> list[str]:
 
     failure = None
     try:
-        if names := await fleet.selector.choose(where):
+        names = await fleet.selector.choose(where)
+        if names:
             return names
     except SelectionError as error:
         failure = error

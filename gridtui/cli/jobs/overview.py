@@ -104,7 +104,8 @@ def _select_submissions(
     """Select the submissions to list, ended ones first. Raises UsageError for an unknown number."""
     if numbers:
         submissions = [submission for page in _pages(numbers) for submission in queue.progress(numbers=page)]
-        if missing := set(numbers) - {submission.number for submission in submissions}:
+        missing = set(numbers) - {submission.number for submission in submissions}
+        if missing:
             raise unknown_job_error(min(missing))
     elif everything:
         submissions = queue.progress()
@@ -168,7 +169,8 @@ class _Reasons:
         return f"not handed over: {handed.unsent}" if handed and handed.unsent else "no dispatcher"
 
     def _describe_states(self, queue: Queue, submission: SubmissionProgress) -> str:
-        if count := sum(id.number == submission.number for id in self._cancelled):
+        count = sum(id.number == submission.number for id in self._cancelled)
+        if count:
             return "; ".join(filter(None, (f"{count:,} being cancelled", submission.why)))
         queued = submission.counts.get(JobState.QUEUED, 0)
         handed = self._handed.get(submission.number)

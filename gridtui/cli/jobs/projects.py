@@ -46,13 +46,15 @@ def store_stdin(days: float, queue: Queue) -> Input:
     """Read all of it. The file stays until its job has ended, and at least `days`, for a retry. Raises GridtuiError."""
     if sys.stdin.isatty():
         output.note("reading from the terminal; press Ctrl-D to finish")
-    if len(content := sys.stdin.buffer.read(_MAX_STDIN_BYTES + 1)) > _MAX_STDIN_BYTES:
+    content = sys.stdin.buffer.read(_MAX_STDIN_BYTES + 1)
+    if len(content) > _MAX_STDIN_BYTES:
         raise UsageError(f"standard input exceeds {_MAX_STDIN_BYTES >> 20} MB", hint="save it, and use --data FILE")
     directory = files.ensure_state_dir() / "jobs" / "stdin"
     with files.translate_errors(directory, "be written"), contextlib.suppress(FileNotFoundError):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         oldest = time.time() - max(1, days) * 86400
-        if expired := [path for path in directory.iterdir() if path.stat().st_mtime < oldest]:
+        expired = [path for path in directory.iterdir() if path.stat().st_mtime < oldest]
+        if expired:
             specs = [queue.spec(submission.number) for submission in queue.active_submissions()]
             needed = {item.path for spec in specs for item in spec.inputs}
             for path in expired:
@@ -98,7 +100,8 @@ def describe_folder(spec: Spec) -> None:
         return
     with contextlib.suppress(OSError):  # the submission reports it
         for name, entry in walk_project(root, withheld=spec.data):
-            if (count := count + 1) > MAX_ENTRIES:
+            count = count + 1
+            if count > MAX_ENTRIES:
                 hint = "list some in .gridtuiignore" + ", or send only this folder with --project ." * bool(spec._root)
                 raise UsageError(f"{clean(root, 200)} has more than {MAX_ENTRIES:,} files", hint=hint)
             sizes[name.partition("/")[0]] += entry.stat().st_size if entry.is_file() else 0
@@ -125,7 +128,8 @@ def warn_of_git(spec: Spec) -> None:
 
 def warn_of_paths(spec: Spec, items: Sequence[str]) -> None:
     """Warn at submission of absolute paths into the project. A workspace's job does that in its log, where the node is known."""
-    if warning := _describe_paths(spec, items):
+    warning = _describe_paths(spec, items)
+    if warning:
         output.warning(warning)
 
 
@@ -135,7 +139,8 @@ def warn_of_current_folder(spec: Spec, items: Sequence[str]) -> None:
         folder = os.getcwd()
     except OSError:  # it was deleted
         return
-    if warning := _describe_paths(replace(spec, project=folder), items):
+    warning = _describe_paths(replace(spec, project=folder), items)
+    if warning:
         output.warning(f"{warning}, and add --project .")
 
 
@@ -154,7 +159,8 @@ def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:
     from ...jobs.workspaces.ignored import describe_ignored
 
     for describe in (describe_ignored, describe_secret_files):
-        if text := describe(spec, is_repeated=is_repeated):
+        text = describe(spec, is_repeated=is_repeated)
+        if text:
             output.note(text)
 
 

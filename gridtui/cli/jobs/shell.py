@@ -85,7 +85,8 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
     reject_misplaced(context, fleet, words)
     values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
     (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
-    if (engine := fleet.jobs.engine_for(submission.spec)) != "ssh":
+    engine = fleet.jobs.engine_for(submission.spec)
+    if engine != "ssh":
         own = f"run {_OWN_SHELLS[engine]}, or " if engine in _OWN_SHELLS else ""
         raise UsageError(
             f"shells need the engine `ssh`, not {engine}", hint=f"{own}use --engine ssh on nodes outside {engine}"

@@ -134,7 +134,8 @@ def resolve_sbatch_options(fleet: FleetCore, submissions: Sequence[Submission]) 
     router = EngineRouter(fleet.job_view)
     resolved = []
     for submission in submissions:
-        if sbatch := (*submission.sbatch, *given):
+        sbatch = (*submission.sbatch, *given)
+        if sbatch:
             engine = router.engine_for(submission.spec)
             submission = replace(submission, sbatch=sbatch).for_engine(engine, output.warning)
         resolved.append(submission)
@@ -414,7 +415,8 @@ def _runs_only_here(fleet: FleetCore, spec: Spec) -> bool:
 
 def _report_files(spec: Spec) -> None:
     projects.warn_of_git(spec)
-    if text := projects.describe_secret_files(spec):
+    text = projects.describe_secret_files(spec)
+    if text:
         output.note(text)
 
 

@@ -43,7 +43,8 @@ class UnattendedJobs:
         """Say which have failed, and which files they have set aside. A later `job wait` no longer mentions them."""
         from .wait import print_failures, print_leftovers
 
-        if numbers := sorted({id.number for id in self._ids}):
+        numbers = sorted({id.number for id in self._ids})
+        if numbers:
             failed = self._jobs.list(numbers=numbers, states=(JobState.FAILED, JobState.LOST))
             print_failures([job for job in failed if job.id in self._ids], "meanwhile ")
         attempts = [attempt for attempt in self._jobs.leftovers(list(self._ids)) if attempt.key not in self._earlier]
@@ -102,7 +103,8 @@ def _refresh_inventory(context: CliContext, inventory: str) -> bool:
             silent = await visit.collect()
         if silent:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state"))
-        if count := sum(placed.attempt.ended is not None for placed in fleet.jobs._queues.get(inventory).placed()):
+        count = sum(placed.attempt.ended is not None for placed in fleet.jobs._queues.get(inventory).placed())
+        if count:
             output.note(f"{_count_jobs(count)} shown as running ended already; gridtui job wait fetches the results")
 
     try:
@@ -124,7 +126,8 @@ async def collect_project(fleet: FleetCore, project: str) -> None:
 async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None:
     attempts = [placed.attempt for placed in queue.placed()]
     specs = {number: queue.spec(number) for number in {attempt.key.id.number for attempt in attempts}}
-    if numbers := {number for number, spec in specs.items() if project in (spec.project, spec._root)}:
+    numbers = {number for number, spec in specs.items() if project in (spec.project, spec._root)}
+    if numbers:
         if not fleet.jobs._queues.can_dispatch(queue):
             if not queue.dispatcher_info():
                 command = queue.inventories.get(queue.id).format_command(f"job wait {min(numbers)}")
@@ -132,7 +135,8 @@ async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None
             return
         async with open_visit(fleet, "collecting finished jobs", queue.id) as visit:
             silent = await visit.collect(numbers)
-        if silent := silent & {attempt.node for attempt in attempts if attempt.key.id.number in numbers}:
+        silent = silent & {attempt.node for attempt in attempts if attempt.key.id.number in numbers}
+        if silent:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
 
 
@@ -180,7 +184,8 @@ def _describe_handover(fleet: FleetCore, numbers: Sequence[int], result: Handove
     if cancelled and counts.keys() == {JobState.CANCELLED} and cancelled[0].why != cancelled[0].state:
         parts[0] += f" ({cancelled[0].why})"
     command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
-    if count := result.independent.total():
+    count = result.independent.total()
+    if count:
         parts.append(f"{_count_jobs(count)} will run on {fleet.fold(result.independent)} without this machine")
         volatile = result.independent.keys() & result.volatile
         if len(volatile) == len(result.independent) > 1:
@@ -204,7 +209,8 @@ def _count_jobs(count: int) -> str:
 def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
     """Deliver the orders that a closed dashboard has not got to the nodes, and return the exit status."""
     with open_queue(context) as queue:
-        if not (handed := queue.handovers.read()) and not queue.engines.active():
+        handed = queue.handovers.read()
+        if not handed and not queue.engines.active():
             return exits.OK
         jobs = [placed for placed in queue.placed() if placed.attempt.engine == "ssh"]
         ready = {submission.number for submission in queue.ready_jobs(time.time())}

@@ -179,9 +179,11 @@ def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
             notes.setdefault(attempt.why, []).append(attempt.key.id)
     for text, ids in list(notes.items())[:_MAX_FAILURES]:
         output.note(f"{format_ids(ids)}: {clean(text)}")
-    if more := sum(map(len, list(notes.values())[_MAX_FAILURES:])):
+    more = sum(map(len, list(notes.values())[_MAX_FAILURES:]))
+    if more:
         output.note(f"and {more:,} more jobs: gridtui job show ID")
-    if line := format_fetch_hint((attempt.key.id, attempt.kept) for attempt in leftovers):
+    line = format_fetch_hint((attempt.key.id, attempt.kept) for attempt in leftovers)
+    if line:
         output.note(line)
 
 
@@ -232,7 +234,8 @@ def _format_progress(submission: SubmissionProgress) -> str:
     rest: dict[JobState, int] = {
         state: count for state, count in submission.counts.items() if state is not JobState.SUCCEEDED
     }
-    reason = f", {text}" if (text := formats.wait_reason(submission)) else ""
+    text = formats.wait_reason(submission)
+    reason = f", {text}" if text else ""
     return f"{format_bar(done / max(1, submission.jobs))}  {done:,}/{submission.jobs:,}  {format_counts(rest)}{reason}"
 
 

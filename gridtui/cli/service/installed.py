@@ -55,7 +55,8 @@ def open_service_fleet(context: CliContext, installed: InstalledCommand, need_no
         output.note(clean(f"the service keeps the inventory {', '.join(map(str, old))}"))
     _keep_options(context, installed)
     for name in _KEPT_VARIABLES:
-        if value := choose_value(f"{name}=", os.environ.get(name), installed.variables.get(name)):
+        value = choose_value(f"{name}=", os.environ.get(name), installed.variables.get(name))
+        if value:
             os.environ[name] = value
     _keep_directory(context, installed.directory)
     fleet = context.fleet(need_nodes=need_nodes)
@@ -74,7 +75,8 @@ def _keep_options(context: CliContext, installed: InstalledCommand) -> None:
             hint="name another one with -c, or use --remove first",
         )
     given_config = os.path.abspath(context.config) if context.config else None
-    if config := choose_value("-c ", given_config, old_config):
+    config = choose_value("-c ", given_config, old_config)
+    if config:
         context.config = Path(config)
     context.host_keys = choose_value("--host-keys ", context.host_keys, installed.get_option("--host-keys"))
     context.monitor_source = choose_value("--source ", context.monitor_source, installed.get_option("--source"))

@@ -58,7 +58,8 @@ def offer_key(
             if not prompts.confirm("Add the key?"):
                 return {}
             record["inventories"].append(sources)
-        if is_new := not path.exists():
+        is_new = not path.exists()
+        if is_new:
             store.write(path, asyncssh.generate_private_key("ssh-ed25519").export_private_key())
 
         def on_connected(nodes: Sequence[Node]) -> None:  # before the change, so that no interruption hides a copy
@@ -152,6 +153,7 @@ async def _change_logins(
     for name, reason in failed.items():
         output.warning(f"cannot {verb} the key {place} {name}: {reason}")
     done = (node for node, error in zip(nodes, errors, strict=True) if not error)
-    if changed := {f"{node.public('user')}@" * (node.user == (node.job_user or "")) + node.name for node in done}:
+    changed = {f"{node.public('user')}@" * (node.user == (node.job_user or "")) + node.name for node in done}
+    if changed:
         output.note(f"{'added' if add else 'removed'} the key {place} {fold(changed)}")
     return errors

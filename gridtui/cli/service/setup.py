@@ -39,7 +39,8 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
         if added and result.receivers.get(added.label) == "":
             undo.pop_all()
             output.note(f"stored the URL in {settings.path}")
-            if others := [label for label in result.receivers if label != added.label]:
+            others = [label for label in result.receivers if label != added.label]
+            if others:
                 output.warning(f"alerts also go to {', '.join(others)}; if that is wrong, delete it in {settings.path}")
         elif added:  # a mistyped one would fail forever, also beside its correction
             output.warning("the URL is not stored, because its test failed")
@@ -47,7 +48,8 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
                 result.receivers["the new URL"] = result.receivers.pop(added.label)
         elif result.receivers:
             output.note(f"to change where alerts go, edit {settings.path}")
-    if keyless := set(result.select("keyless")):
+    keyless = set(result.select("keyless"))
+    if keyless:
         from .key import offer_key
 
         if any(login.is_forwarding_refused for login in result.logins.values()):
@@ -58,15 +60,18 @@ def prepare_service(fleet: FleetCore, service: Service, url: str | None) -> int:
         for name, node in logins.items():
             if node in untrusted:
                 result.logins[name] = TrialLogin("untrusted", errors[name])
-        if changed := [name for name, error in errors.items() if not error]:
+        changed = [name for name, error in errors.items() if not error]
+        if changed:
             second = run_trial(service, only=changed)  # the others would be rejected again
             result.logins = result.logins | second.logins
             result.error = second.error
-    if names := result.select("ok"):
+    names = result.select("ok")
+    if names:
         output.note(f"login: {service.name} can log in to {fold(names)}")
     if fleet.settings.ssh.host_keys == "accept-new":
         output.note(f"{service.name} also accepts the host keys of new nodes")
-    if names := result.select("down"):
+    names = result.select("down")
+    if names:
         reason = result.logins[names[0]].reason
         output.warning(
             f"login not tested, because unreachable: {fold(names)} ({reason}); fix: repeat this command later"

@@ -43,7 +43,8 @@ class StartupAlert:
                 settings = self._context.settings().notify
             except SettingsError:
                 settings = self._recall_settings()
-            if (outbox := Outbox(settings)).services:
+            outbox = Outbox(settings)
+            if outbox.services:
                 outbox.add_findings(self._scope, Findings({problem.key: problem}, lambda key: False), None)
                 for text in outbox.deliver():
                     self._on_warning(text)
@@ -60,7 +61,8 @@ class StartupAlert:
     def resolve(self, settings: NotifySettings) -> None:
         """Queue the recovery, if there was an alert. The caller delivers it with its own messages, and reports what prevents that."""
         with suppress(GridtuiError):
-            if (outbox := Outbox(settings)).services and self._scope in outbox.read().problems:
+            outbox = Outbox(settings)
+            if outbox.services and self._scope in outbox.read().problems:
                 outbox.add_findings(self._scope, Findings({}, lambda key: True), None)
             if asdict(settings) != (store.read_json(self._path) or asdict(NotifySettings())):
                 store.ensure_state_dir()

@@ -78,7 +78,8 @@ class TrialResult:
         }
         reaches_no_node = all(name.startswith(JUMP_HOST) for name in self.select("ok"))
         for outcome in ("keyless", "untrusted", "failed", *["down"] * reaches_no_node):
-            if names := self.select(outcome):
+            names = self.select(outcome)
+            if names:
                 text = f"{service.name} cannot log in to {fold(names)}: {self.logins[names[0]].reason}"
                 yield text, fixes.get(outcome, "gridtui check")
         for label, error in self.receivers.items():

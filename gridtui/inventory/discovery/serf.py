@@ -70,7 +70,8 @@ def _refresh(path: Path, static: Sequence[Path], declared: Inventory, settings: 
     asked, members = answer
     user = next((seed_vars["ansible_user"] for seed_vars in seeds.values() if "ansible_user" in seed_vars), "")
     document, skipped = build_document(members, declared, user, asked.local or asked.address.startswith("127."))
-    if (text := json.dumps(document, indent=1) + "\n") != before:
+    text = json.dumps(document, indent=1) + "\n"
+    if text != before:
         files.write(path, text)
     names = clean(", ".join(skipped), 200)
     return names and f"{source}: skipped members with an invalid name or address: {names}"
@@ -90,7 +91,8 @@ def _load_seeds(seeds: Mapping[str, object], static: Sequence[Path], path: Path)
 def _parse_seeds(path: Path) -> dict[str, dict[str, Any]]:
     seeds = {}
     for word in serf_seeds(path).split(","):
-        if not (match := _SEED.fullmatch(word.strip())) or int(match[3] or 0) > 65535:
+        match = _SEED.fullmatch(word.strip())
+        if not match or int(match[3] or 0) > 65535:
             raise InventoryError(
                 f"invalid member `{clean(word, 60)}`",
                 file=f"serf:{serf_seeds(path)}",

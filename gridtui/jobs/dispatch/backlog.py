@@ -72,7 +72,8 @@ class BacklogStep:
         if submission is None or find_central_option(request.spec):
             return None
         failures = self._queue.handovers.read_failures(key.id)[0] if key.attempt > 1 else 0
-        is_stored = (attempt := self._tracker.get(key)) is not None and attempt.handed_over
+        attempt = self._tracker.get(key)
+        is_stored = attempt is not None and attempt.handed_over
         return BacklogEntry(submission.priority, max(0, request.spec.retries - failures), is_stored)
 
     # ---- starting ----
@@ -89,7 +90,8 @@ class BacklogStep:
             here = by_number.get(number) or ReadyJobs(
                 number, handed.user, handed.priority, self._queue.spec(number), handed.submitted, ()
             )
-            if (merged := self._merge(here, handed.active)).ready:
+            merged = self._merge(here, handed.active)
+            if merged.ready:
                 by_number[number] = merged
         return list(by_number.values())
 
@@ -117,7 +119,8 @@ class BacklogStep:
                     choices.failed[key.id.index] = attempt
                 else:
                     choices.stored.setdefault(node, deque()).append(attempt)
-        if refusing := frozenset(node for number, node in self._refusals if number == here.number):
+        refusing = frozenset(node for number, node in self._refusals if number == here.number)
+        if refusing:
             avoid |= {index: avoid.get(index, refusing) | refusing for index in indices}
         ready = sorted(chain(indices, here.ready[:1000]), key=lambda index: index or 0)
         return replace(here, ready=ready, running=running, avoid=avoid)
@@ -126,13 +129,15 @@ class BacklogStep:
         """Start a job of a backlog in this place, preferably one that need not move. Else return the placement of a job that waits here."""
         number = placement.id.number
         index = placement.id.index
-        if (choices := self._choices.get(number)) is None:
+        choices = self._choices.get(number)
+        if choices is None:
             return placement
         if (number, placement.node) in self._refusals:
             return None
         donors = [node for node, attempts in choices.stored.items() if attempts]
         if index in choices.failed:
-            if (attempt := choices.failed[index]) is None:
+            attempt = choices.failed[index]
+            if attempt is None:
                 return placement
         elif placement.node in donors:
             attempt = choices.stored[placement.node].popleft()

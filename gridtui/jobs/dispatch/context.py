@@ -191,7 +191,8 @@ class AttemptTracker:
         self, request: StartRequest, user: str, now: float, placed: float, node: str = "", handed_over: bool = False
     ) -> TrackedAttempt:
         """Track an attempt, and each of its further ranks on its own node. Idempotent."""
-        if tracked_attempt := self._attempts.get(request.key):
+        tracked_attempt = self._attempts.get(request.key)
+        if tracked_attempt:
             return tracked_attempt
         ranks = [
             TrackedAttempt(rank, user, rank.node or node, AttemptReport(rank.key, Phase.UNKNOWN))
@@ -243,7 +244,8 @@ class AttemptTracker:
                 self._update_usage(rank, -rank.request.spec.needs.cpus, time.time())
 
     def remove(self, key: AttemptKey) -> TrackedAttempt | None:
-        if attempt := self._attempts.get(key):
+        attempt = self._attempts.get(key)
+        if attempt:
             self.mark_ended(attempt)
             self._leave_backlog(attempt)
             self.node(attempt.node).version += attempt.is_continued

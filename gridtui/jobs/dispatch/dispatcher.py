@@ -155,9 +155,8 @@ class Dispatcher:
                         await self._replicas.copy()
                     for engine_loop in self._engine_loops.values():
                         engine_loop.power_step.report_awake()
-                    if removals := [
-                        task for engine_loop in self._engine_loops.values() for task in engine_loop.finishing
-                    ]:
+                    removals = [task for engine_loop in self._engine_loops.values() for task in engine_loop.finishing]
+                    if removals:
                         await asyncio.wait(removals, timeout=REMOVAL_TIMEOUT)
                 finally:
                     for task in self._background.tasks:
@@ -198,7 +197,8 @@ class Dispatcher:
             nonlocal is_starting, rounds
             loops = self._engine_loops.values()
             is_late = time.monotonic() > deadline
-            if (rounds := rounds + 1) == 1:
+            rounds = rounds + 1
+            if rounds == 1:
                 self._background.spawn(hurry())
                 if asked:
                     self._get_engine_loop("ssh").ask(asked)
@@ -317,7 +317,8 @@ class Dispatcher:
         for step in self._list_steps():
             with self._queue.nonblocking():  # a step that raises StateError can be repeated
                 step()
-            if (took := self._loop.time() - began) > TIME_SLICE:
+            took = self._loop.time() - began
+            if took > TIME_SLICE:
                 await asyncio.sleep(min(took, MAX_YIELD))
                 began = self._loop.time()
         await asyncio.sleep(self._loop.time() - began)
@@ -350,9 +351,10 @@ class Dispatcher:
                 for name in tuple(unanswered):
                     with contextlib.suppress(SshError, EngineError, UsageError):
                         if keys and (reports := await self.engines.get(name).poll(node, list(keys))):
-                            if attempt_keys := keys & {
+                            attempt_keys = keys & {
                                 report.key for report in reports if report.phase is not Phase.UNKNOWN
-                            }:
+                            }
+                            if attempt_keys:
                                 self._get_engine_loop(name).adopt(attempt_keys)
                                 keys -= attempt_keys
                             unanswered.remove(name)

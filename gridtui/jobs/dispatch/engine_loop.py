@@ -60,7 +60,8 @@ class EngineLoop:
         self._rank_step, self.power_step = RankStep(context, logs), PowerStep(context, self.place_step)
         self._backlog_step: BacklogStep | None = None
         self._handover_step: HandoverStep | None = None
-        if isinstance(ssh := self.engine.unguarded, SshEngine) and isinstance(self.start_step, StartStep):
+        ssh = self.engine.unguarded
+        if isinstance(ssh, SshEngine) and isinstance(self.start_step, StartStep):
             self._backlog_step = BacklogStep(context, ssh)
             self._handover_step = HandoverStep(context, ssh, self.place_step, self.power_step, self.start_step.sender)
             self.start_step.start_stored = self._backlog_step.start
@@ -157,7 +158,8 @@ class EngineLoop:
 
     async def _watch_engine(self) -> None:
         async for report in self.engine.changes():
-            if attempt := self._tracker.get(report.key):
+            attempt = self._tracker.get(report.key)
+            if attempt:
                 attempt.changed_at = loop_time()
             self._inbox.add_reports((report,))
 
@@ -191,7 +193,8 @@ class EngineLoop:
         for source in reports:
             del self._inbox.reports[source]
         while concluded := self._rank_step.concluded:
-            if attempt := self._tracker.get(key := concluded[0].key):
+            attempt = self._tracker.get(key := concluded[0].key)
+            if attempt:
                 self._apply_reports({key: concluded[0]}, {key: attempt.node}, time.time())
             del concluded[0]
         if self._inbox.reports:
@@ -289,7 +292,8 @@ class EngineLoop:
                 self._name_orphan(report)
                 continue
             if attempt and attempt.group:
-                if combined := self._rank_step.combine(attempt.group, attempt, report):
+                combined = self._rank_step.combine(attempt.group, attempt, report)
+                if combined:
                     accepted[combined.key] = combined
                     if attempt.request.spec.checkpoints and not (attempt.ended or report.key.rank):
                         self._fetch_step.save_checkpoint(attempt)
@@ -352,10 +356,12 @@ class EngineLoop:
         self, reports: Mapping[AttemptKey, AttemptReport], reported_by: Mapping[AttemptKey, str], now: float
     ) -> None:
         actions = self._queue.apply_reports(list(reports.values()), now, self.engine.name)
-        if new := [key for key in reports.keys() - {*actions.remove, *actions.keep} if key not in self._tracker]:
+        new = [key for key in reports.keys() - {*actions.remove, *actions.keep} if key not in self._tracker]
+        if new:
             self.adopt(new)
         for key in actions.fetch:
-            if attempt := self._tracker.get(key):
+            attempt = self._tracker.get(key)
+            if attempt:
                 self._tracker.mark_ended(attempt)
                 self._fetch_step.start(attempt, reports[key])
         fetched = set(actions.fetch)

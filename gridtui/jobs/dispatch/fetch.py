@@ -110,7 +110,8 @@ class FetchStep:
 
     async def _stop_checkpoints(self, key: AttemptKey) -> None:
         self._new_checkpoints.discard(key)
-        if task := self._checkpoint_tasks.get(key):
+        task = self._checkpoint_tasks.get(key)
+        if task:
             await asyncio.wait([task])
 
     def start(self, attempt: TrackedAttempt, report: AttemptReport) -> None:
@@ -144,7 +145,8 @@ class FetchStep:
         """Stop retrying the fetch of an attempt."""
         self._active.discard(key)
         self._new_checkpoints.discard(key)
-        if task := self._checkpoint_tasks.get(key):
+        task = self._checkpoint_tasks.get(key)
+        if task:
             task.cancel()
         self._unwritable.discard(key)
 
@@ -402,7 +404,8 @@ def _read_notes(spec: Spec) -> Mapping[str, Any]:
 
 def _forget_optional(guard: ReplacementGuard, notes: Mapping[str, Any]) -> None:
     """It is unknown whether the job has got the large products, so it must not overwrite them."""
-    if prefixes := tuple(f"{name}/" for name in notes.get("optional", ())):
+    prefixes = tuple(f"{name}/" for name in notes.get("optional", ()))
+    if prefixes:
         for name in [name for name, entry in guard.sent.items() if f"{entry.name}/".startswith(prefixes)]:
             del guard.sent[name]
 
@@ -449,7 +452,8 @@ def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:
 def _describe_missing(patterns: Sequence[str], remaining: UnfetchedFiles | None, attempt: TrackedAttempt) -> str:
     """Describe the missing outputs, and the files that the job created instead."""
     created = remaining.names if remaining else ()
-    if absent := find_unmatched(patterns, created):
+    absent = find_unmatched(patterns, created)
+    if absent:
         text = f"no file matches {clean(', '.join(absent), 150)}"
     else:
         text = f"{clean(', '.join(patterns), 150)} matches only special files or links outside the job's directory"

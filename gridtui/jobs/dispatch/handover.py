@@ -126,7 +126,8 @@ class HandoverStep:
         match = self._place_step.match()
         now = time.time()
         for offer in offers:
-            if (capabilities := self._engine.capabilities(offer.node)) and capabilities.fleeting:
+            capabilities = self._engine.capabilities(offer.node)
+            if capabilities and capabilities.fleeting:
                 obstacles[offer.node] = f"on {offer.node}, {capabilities.fleeting}"
         usable = [offer for offer in offers if offer.node not in obstacles and self._engine.capabilities(offer.node)]
         stored = (attempt.request for attempt in self._tracker if attempt.handed_over)
@@ -138,7 +139,8 @@ class HandoverStep:
             for start in range(0, len(requests), BATCH_SIZE):
                 self._spawn_store(requests[start : start + BATCH_SIZE])
         without_node = {number for number, reason in reasons.items() if reason is None}
-        if stuck := [submission for submission in ready if submission.number in without_node][:20]:
+        stuck = [submission for submission in ready if submission.number in without_node][:20]
+        if stuck:
             offers = self._place_step.offers(self._context.fleet.nodes, self._queue.node_restrictions(), now)
         for submission in stuck:
             texts = [text for node, text in obstacles.items() if node in match(submission.spec.where)]
@@ -180,7 +182,8 @@ class HandoverStep:
                     *(self._engine.store(request, *own) for request, own in zip(requests, scripts, strict=True))
                 )
             self._context.inbox.add_reports(reports := [report for reply in replies for report in reply])
-            if error := next((report.why for report in reports if report.phase is Phase.UNKNOWN), ""):
+            error = next((report.why for report in reports if report.phase is Phase.UNKNOWN), "")
+            if error:
                 self._errors[number, node] = loop_time() + RETRY_DELAY, error
         except GridtuiError as failure:
             self._errors[number, node] = loop_time() + RETRY_DELAY, str(failure)

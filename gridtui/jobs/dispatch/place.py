@@ -288,7 +288,8 @@ class WaitReasons:
         ]
         names = self._fleet.nodes
         due.sort(key=lambda number: self._stored[number][0] if number in self._stored else -1.0)
-        if chosen := due[: max(1, MAX_CHECKS // max(1, len(names)))]:
+        chosen = due[: max(1, MAX_CHECKS // max(1, len(names)))]
+        if chosen:
             for number, reason in self._explain([by_number[number] for number in chosen]).items():
                 if number not in self._stored or self._stored[number][1].text != reason.text:
                     changes[number] = reason.text

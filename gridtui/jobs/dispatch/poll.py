@@ -227,7 +227,8 @@ class PollStep:
         reports: list[AttemptReport] = []
         try:
             reports = await poll_attempts(self._context, node, record.attempts.values())
-            if (capabilities := self._engine.capabilities(node)) is not None:
+            capabilities = self._engine.capabilities(node)
+            if capabilities is not None:
                 self._record_session_bound(node, capabilities.fleeting)
                 if capabilities.degraded and node not in self._degraded:
                     self._degraded.add(node)

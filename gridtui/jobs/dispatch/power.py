@@ -59,9 +59,8 @@ class PowerStep:
             if self.is_paused:
                 continue
             self._wake_holders()
-            if nodes := [
-                node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, "ssh")
-            ]:
+            nodes = [node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, "ssh")]
+            if nodes:
                 self._machines.refresh()
                 with contextlib.suppress(GridtuiError), self._context.queue.nonblocking():
                     self._wake_needed(nodes)
@@ -115,7 +114,8 @@ class PowerStep:
         waited = self._waited
         self._waited = {submission.number for submission in self.ready}
         self._considered = {*waited, *(node.name for node in nodes if self._is_off(node))}
-        if not (waiting := [submission for submission in self.ready if submission.number in waited]):
+        waiting = [submission for submission in self.ready if submission.number in waited]
+        if not waiting:
             return
         offers = {offer.node: offer for offer in self._place_step.offers(self._fleet.nodes, restrictions, now)}
         available = {
@@ -140,7 +140,8 @@ class PowerStep:
                 if missing <= 0 or not (name in coming or is_usable):
                     continue
                 node = self._fleet.nodes[name]
-                if not (fitting := _count_fitting(spec.needs, node, self._machines.get(node))):
+                fitting = _count_fitting(spec.needs, node, self._machines.get(node))
+                if not fitting:
                     continue
                 missing -= 1 if spec.nodes > 1 else fitting
                 if name not in coming:
@@ -214,7 +215,8 @@ class PowerStep:
 
 def _count_fitting(needs: Needs, node: Node, machine: Machine) -> int:
     """Estimate how many such jobs the node can run at once; one if it has never been seen."""
-    cpus = machine.cpus if (slots := configured_slots(node)) is None else slots
+    slots = configured_slots(node)
+    cpus = machine.cpus if slots is None else slots
     ratios = [cpus / needs.cpus] if needs.cpus and (cpus or slots is not None) else []
     if machine.cpus:
         pairs = (machine.memory, needs.memory), (machine.gpus, needs.gpu_amount)

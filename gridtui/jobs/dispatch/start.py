@@ -44,7 +44,8 @@ class StartStep:
         self._queue = context.queue
         self._engine = context.engine
         self._tracker = context.tracker
-        self._ssh = engine if isinstance(engine := context.engine.unguarded, SshEngine) else None
+        engine = context.engine.unguarded
+        self._ssh = engine if isinstance(engine, SshEngine) else None
         self._planned: list[Placement] = []
         self._users: Mapping[int, str] = {}
         """By submission number."""
@@ -77,7 +78,8 @@ class StartStep:
             if self._lacks_secret(submission):
                 reason = describe_wait(submission.number, submission.spec)
             reason = reason or explain_wait(submission, offers, place_step.match(), now)
-            if node := place_step.reserved_nodes.get(submission.number):
+            node = place_step.reserved_nodes.get(submission.number)
+            if node:
                 reason = f"resources reserved on {node}; {reason}"
             is_brief = reading or awaits_first_check(submission.spec, offers, place_step.match())
             yield submission.number, WaitReason(reason, is_brief)
@@ -103,7 +105,8 @@ class StartStep:
             self._planned = list(self._place_step.plan(known, nodes, self._queue.node_restrictions(), inputs, now))
         if self._planned:
             self._users = {submission.number: submission.user for submission in ready}
-        if (clock := loop_time()) - self._reserved_at >= RESERVE_INTERVAL:
+        clock = loop_time()
+        if clock - self._reserved_at >= RESERVE_INTERVAL:
             self._reserved_at = clock
             for node, ahead in self._place_step.reserve_ahead(known, self._planned, now).items():
                 self._context.spawn(self._engine.reserve(node, ahead))
@@ -157,7 +160,8 @@ class StartStep:
         }
         new = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
         offers = self._place_step.offers(self._context.fleet.nodes, {}, now) if new else ()
-        if not (unchecked := [offer for offer in offers if offer.is_pending]):
+        unchecked = [offer for offer in offers if offer.is_pending]
+        if not unchecked:
             return ready
 
         def is_waiting(spec: Spec) -> bool:
@@ -298,7 +302,8 @@ class RequestStep:
         requests = self._queue.cancel_requests()
         interrupts = set(self._queue.interrupt_requests() if requests else ())
         for key in requests:
-            if (attempt := self._tracker.get(key)) is None:
+            attempt = self._tracker.get(key)
+            if attempt is None:
                 continue
             is_recent = attempt.cancel_sent_at is not None and now - attempt.cancel_sent_at < RESEND_AFTER
             if is_recent and attempt.is_interrupted == (key in interrupts):
@@ -342,7 +347,8 @@ class RequestStep:
     async def _terminate(self, node: str, keys: Sequence[AttemptKey], is_interrupt: bool) -> None:
         """Wait for starts in flight first: a termination that overtakes its start would be lost."""
         attempts = [attempt for key in keys if (attempt := self._tracker.get(key))]
-        if sending := {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}:
+        sending = {attempt.send_task for attempt in attempts if attempt.send_task and attempt.in_flight}
+        if sending:
             await asyncio.wait(sending)
         stop = self._engine.interrupt if is_interrupt else self._engine.terminate
         await stop(node, keys, grace=self._context.settings.grace)

@@ -56,9 +56,10 @@ class NodeSurvey:
         submission = ReadyJobs(
             id.number, job.user, job.priority, spec, job.submitted, (job.id.index,), len(active - {job.id})
         )
-        if ready := next(
+        ready = next(
             (submission for submission in self._queue.ready_jobs(time.time()) if submission.number == id.number), None
-        ):
+        )
+        if ready:
             submission = replace(submission, avoid=ready.avoid, voters=ready.voters)
         if job.id in active:
             return await self._explain(submission, job.engine, job.node)

@@ -74,7 +74,8 @@ async def validate_submissions(
             try:
                 async with time_limit(ENGINE_TIMEOUT):
                     for submission in distinct.values():
-                        if rejection := await loaded.validate(_build_request(submission, engine, fleet)):
+                        rejection = await loaded.validate(_build_request(submission, engine, fleet))
+                        if rejection:
                             raise rejection
             except (SshError, EngineError, TimeoutError) as error:
                 on_warning(f"cannot check the job with {engine}, queuing it anyway: {str(error) or 'timed out'}")
@@ -172,9 +173,8 @@ def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
 
         spec = prepare_project(spec, bool(submission.array or submission.each), has_workspace=engine == "ssh")
     _check_options(submission, spec, engine)
-    if (indices := submission.array or range(1, len(submission.each) + 1)) and "#SBATCH" in find_schedulers(
-        spec.command
-    ):
+    indices = submission.array or range(1, len(submission.each) + 1)
+    if indices and "#SBATCH" in find_schedulers(spec.command):
         spec = replace(spec, env={**spec.env, **_describe_array(indices)})
     if spec.outputs or spec.into or spec.log or spec.checkpoints:
         from .. import staging

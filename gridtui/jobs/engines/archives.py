@@ -78,7 +78,8 @@ def unpack_outputs(stream: IO[bytes], patterns: Sequence[str], into: Path) -> Se
     stream.seek(0)
     try:
         with tarfile.open(fileobj=stream, mode="r:", ignore_zeros=True, encoding="utf-8") as archive:
-            if not (members := _select_members(archive, parse_patterns(patterns))):
+            members = _select_members(archive, parse_patterns(patterns))
+            if not members:
                 return ()
             into.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(prefix=".gridtui-fetch-", dir=into) as incoming:

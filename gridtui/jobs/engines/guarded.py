@@ -57,13 +57,15 @@ class GuardedEngine:
             return await self._engine.poll(node, keys)
 
     async def has_attempts(self, node: str) -> bool:
-        if (has_attempts := getattr(self._engine, "has_attempts", None)) is None:
+        has_attempts = getattr(self._engine, "has_attempts", None)
+        if has_attempts is None:
             return True
         with self._translate_errors("has_attempts", node):
             return bool(await has_attempts(node))
 
     async def disconnect(self, node: str) -> None:
-        if (disconnect := getattr(self._engine, "disconnect", None)) is not None:
+        disconnect = getattr(self._engine, "disconnect", None)
+        if disconnect is not None:
             with self._translate_errors("disconnect", node):
                 await disconnect(node)
 
@@ -109,7 +111,8 @@ class GuardedEngine:
 
     async def validate(self, request: StartRequest) -> UsageError | None:
         """Return why the job can never run, if the engine knows."""
-        if (validate := getattr(self._engine, "validate", None)) is not None:
+        validate = getattr(self._engine, "validate", None)
+        if validate is not None:
             with self._translate_errors("validate"):
                 try:
                     await validate(request)
@@ -119,13 +122,15 @@ class GuardedEngine:
 
     async def list_nodes(self) -> Sequence[EngineNode] | None:
         """Return the scheduler's nodes, or None if the engine cannot list them."""
-        if (list_nodes := getattr(self._engine, "list_nodes", None)) is None:
+        list_nodes = getattr(self._engine, "list_nodes", None)
+        if list_nodes is None:
             return None
         with self._translate_errors("list_nodes"):
             return list(await list_nodes())
 
     async def drain(self, node: str, drained: bool, reason: str) -> None:
-        if (drain := getattr(self._engine, "drain", None)) is not None:
+        drain = getattr(self._engine, "drain", None)
+        if drain is not None:
             with self._translate_errors("drain", node):
                 await drain(node, drained, reason)
 
@@ -160,12 +165,14 @@ class GuardedEngine:
             return await self._engine.fetch(node, key, patterns, into, log, limit)
 
     async def fetch_checkpoint(self, node: str, key: AttemptKey) -> None:
-        if (fetch := getattr(self._engine, "fetch_checkpoint", None)) is not None:
+        fetch = getattr(self._engine, "fetch_checkpoint", None)
+        if fetch is not None:
             with self._translate_errors("fetch_checkpoint", node):
                 await fetch(node, key)
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
-        if (files := getattr(self._engine, "files", None)) is None:
+        files = getattr(self._engine, "files", None)
+        if files is None:
             return UnfetchedFiles()
         with self._translate_errors("files", node):
             unfetched_files: UnfetchedFiles = await files(node, key)
@@ -176,7 +183,8 @@ class GuardedEngine:
             await getattr(self._engine, "keep", self._engine.remove)(node, keys)
 
     async def reserve(self, node: str, reservation: Reservation) -> None:
-        if (reserve := getattr(self._engine, "reserve", None)) is not None:
+        reserve = getattr(self._engine, "reserve", None)
+        if reserve is not None:
             with self._translate_errors("reserve", node):
                 await reserve(node, reservation)
 

@@ -145,7 +145,8 @@ class LoginHost:
         finally:
             receiver.target = None
             channel.close()
-        if error := receiver.error or receiver.ended.result():
+        error = receiver.error or receiver.ended.result()
+        if error:
             raise error
         if channel.exit_status != 0:
             raise EngineError(

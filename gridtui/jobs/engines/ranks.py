@@ -107,7 +107,8 @@ class RankStarter:
             raise _refuse(rank, str(error), cause) from error
 
     async def _read_interfaces(self, at: int) -> Sequence[Interface]:
-        if not (interfaces := split_interfaces(await read_interfaces(await self._engine.connect(self._nodes[at])))):
+        interfaces = split_interfaces(await read_interfaces(await self._engine.connect(self._nodes[at])))
+        if not interfaces:
             raise _refuse(self._ranks[at], "cannot find its network address; fix: install iproute2")
         return interfaces
 
@@ -124,7 +125,8 @@ class RankStarter:
         script = Path(__file__).with_name("reach.sh").read_text("utf-8")
         command = portable(script, str(port), *(addresses[other].ip for other in partners))
         done = await (await self._engine.connect(node)).run(command, timeout=30)
-        if blocked := sorted(other for other in partners if addresses[other].ip.encode() in done.stdout.split()):
+        blocked = sorted(other for other in partners if addresses[other].ip.encode() in done.stdout.split())
+        if blocked:
             machines = self._engine.machines
             names = [self._nodes[other].name for other in blocked]
             # Placement avoids such pairs, so a second failure means that there are no other nodes.
@@ -135,7 +137,8 @@ class RankStarter:
             raise _refuse(self._ranks[at], reason, Cause.INVALID if is_repeated else Cause.REFUSED)
 
     async def _reserve(self, rank: StartRequest, launcher: str, inputs: str) -> None:
-        if (report := await self._engine.launch(rank, launcher, inputs)).phase is Phase.ENDED:
+        report = await self._engine.launch(rank, launcher, inputs)
+        if report.phase is Phase.ENDED:
             raise _StartAbortedError(report)
         await self._wait(rank, Phase.HELD, Phase.WAITING)
 

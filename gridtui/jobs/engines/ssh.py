@@ -334,7 +334,8 @@ class SshEngine:
         """Note that the node has given the next attempt this one's checkpoint, so that it may overwrite these files."""
         store = _open_checkpoints(key)
         with contextlib.suppress(OSError, GridtuiError):  # they are then set aside
-            if files := (await asyncio.to_thread(store.prepare_restore))[0]:
+            files = (await asyncio.to_thread(store.prepare_restore))[0]
+            if files:
                 await asyncio.to_thread(store.record_restored, (await self._current_stage().manifest(files)).entries)
 
     async def fetch_checkpoint(self, node: str, key: AttemptKey) -> None:
@@ -403,7 +404,8 @@ class SshEngine:
     def _list_holdings(self, node: str) -> frozenset[str]:
         """Return the keys of `inputs` that a node has. Each round asks, and the cache may have 100,000."""
         digests = self._stage.get_cached_digests(node) if self._stage else frozenset()
-        if not (workspaces := self.workspaces.holdings.get(node)):
+        workspaces = self.workspaces.holdings.get(node)
+        if not workspaces:
             return digests
         if self._holdings.get(node, ())[:2] != (digests, workspaces):
             self._holdings[node] = digests, workspaces, digests | workspaces
@@ -411,7 +413,8 @@ class SshEngine:
 
     def last_error(self, node: str) -> str:
         """Return why the last connection to the node's runner failed, if it did."""
-        return channel.error if (channel := self._current_channel(node)) else ""
+        channel = self._current_channel(node)
+        return channel.error if channel else ""
 
     def is_probing(self, node: str) -> bool:
         """Whether `last_error` only says that the node is still testing its sandboxes."""
@@ -552,7 +555,8 @@ class SshEngine:
         if self._inventory is not self._nodes.nodes:
             self._inventory = self._nodes.nodes
             for node in self._inventory.values():
-                if (old := self._known.get(node.name)) and old != node:
+                old = self._known.get(node.name)
+                if old and old != node:
                     self._replaced.setdefault(node.name, set()).add(login_key(old.for_jobs()))
             self._known.update(self._inventory)
             if self._queue:

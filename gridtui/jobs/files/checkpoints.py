@@ -59,7 +59,8 @@ class CheckpointStore:
 
     def prepare_restore(self) -> tuple[list[Input], str]:
         """Return the files as inputs, and a script that restores their times: programs often resume from the newest."""
-        if (newest := self.find_newest()) is None:
+        newest = self.find_newest()
+        if newest is None:
             return [], ""
         dated = sorted((path.lstat().st_mtime, str(path.relative_to(newest))) for path in newest.rglob("*"))
         script = "".join(

@@ -111,7 +111,8 @@ class LeftoverFiles:
         async def one(attempt: Attempt) -> LeftoverResult:
             async with self._slots:
                 try:
-                    if earlier_error := self._unreachable.get((attempt.engine, attempt.node)):
+                    earlier_error = self._unreachable.get((attempt.engine, attempt.node))
+                    if earlier_error:
                         raise earlier_error
                     return await work(attempt, await self._engines.get(attempt.engine).files(attempt.node, attempt.key))
                 except GridtuiError as error:

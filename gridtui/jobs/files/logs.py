@@ -101,7 +101,8 @@ class JobLogStore:
             if spec.log
             else []
         )
-        if not (logs := [(log, reader) for log, reader in logs if log.exists()]):
+        logs = [(log, reader) for log, reader in logs if log.exists()]
+        if not logs:
             return ""
         from .replacement import ReplacementGuard
 

@@ -194,7 +194,8 @@ class ProjectMerge:
         sent = [
             name for name in sent if not self._guard.has_content(arrived / locate_arrival(name), self._guard.sent[name])
         ]
-        if gone := [name for name in sent if not os.path.lexists(self._project / name) and name not in self._delivered]:
+        gone = [name for name in sent if not os.path.lexists(self._project / name) and name not in self._delivered]
+        if gone:
             self.notes.append(f"{format_names(gone)} came back, although deleted here meanwhile")
         sources = [
             name for name in sent if self._history.get(self._locate(name), (0, Origin.SOURCE))[1] == Origin.SOURCE
@@ -280,7 +281,8 @@ class ProjectMerge:
                 name: to for name, to in delivered.get("links", {}).items() if name not in gone
             } | links
             for name, origin in self._origins.items():
-                if (place := self._locate(name)).partition("/")[0] not in ("..", ".git"):
+                place = self._locate(name)
+                if place.partition("/")[0] not in ("..", ".git"):
                     delivered.setdefault("files", {})[place] = [self._delivered.get(name, 0), origin]
         with record.edit() as state:
             state["delivered"] = time.time_ns()
@@ -324,7 +326,8 @@ class ProjectMerge:
                 return False
             if place != name:
                 return True
-            if sent := guard.sent.get(prefix + place):
+            sent = guard.sent.get(prefix + place)
+            if sent:
                 return not guard.has_content(into / place, sent)
             if guard.sent and not prefix and not is_set_aside(place):
                 guard.ignored.add(place)
@@ -356,7 +359,8 @@ class ProjectMerge:
         """Deliver what the job wrote to `..`, and return the names that are left. No node may write beyond the repository."""
         source = incoming_directory(into, self._key) / PARENT
         parent = into.resolve().parent
-        if not (above := [name.partition("/")[2] for name in names if name.startswith(f"{PARENT}/")]):
+        above = [name.partition("/")[2] for name in names if name.startswith(f"{PARENT}/")]
+        if not above:
             return names
         names = [name for name in names if not name.startswith(f"{PARENT}/")]
         if not prefix.strip("./") and (top := find_repository(parent)) and is_sent(str(top)):

@@ -161,7 +161,8 @@ class ReplacementGuard:
             return ""
         place = self._directory.relative_to(project) if self._into == Path(project) else self._directory
         text = f"moved the previous {format_names(self._moved)} to {clean(str(place), 200)}/"
-        if not (ignored := sorted(self.ignored.intersection(self._moved))):
+        ignored = sorted(self.ignored.intersection(self._moved))
+        if not ignored:
             if self.earlier.intersection(self._moved):
                 return f"{text}, because a new attempt gets only the files of --checkpoint"
             return f"{text}, because the job may not have finished the new one" if self.is_running else text

@@ -201,7 +201,8 @@ class FunctionCalls:
         """Return how many jobs with these options the nodes could run at once."""
         options = {key: value for key, value in options.items() if key not in ("trust", "requirements")}
         spec = _parse_options(options, "", self._jobs, self._probed).spec
-        if (engine := self._jobs.engine_for(spec)) in SCHEDULERS:
+        engine = self._jobs.engine_for(spec)
+        if engine in SCHEDULERS:
             cpus = [node.cpus or 0 for node in await self._jobs.engine_nodes(engine)]
         else:
             cpus = [offer.cpus for offer in await self._jobs.offers(contact=False)]
@@ -222,7 +223,8 @@ class FunctionCalls:
         submission = _parse_options(options, function.name, self._jobs, self._probed)
         if requirements:
             submission = await self._add_environment(submission, requirements)
-        if warning := await asyncio.to_thread(describe_withheld, submission.spec):
+        warning = await asyncio.to_thread(describe_withheld, submission.spec)
+        if warning:
             self._warn_once("secret files", warning)
         await self._warn_of_ignored_files(submission.spec)
         self._warn_of_subfolder(submission.spec)
@@ -270,7 +272,8 @@ class FunctionCalls:
         if not spec.project or spec.project in self._walked_projects:
             return
         self._walked_projects.add(spec.project)
-        if warning := await asyncio.to_thread(describe_ignored_now, spec):
+        warning = await asyncio.to_thread(describe_ignored_now, spec)
+        if warning:
             _warn_of_results(warning)
 
     def _warn_of_subfolder(self, spec: Spec) -> None:
@@ -320,7 +323,8 @@ class FunctionCalls:
                 "missing paths",
                 f"the function has looked for {path}, which exists here, but not for job {job.id} on {job.node}; fix: {fix}",
             )
-        if written := _find_unshared(differences.written_paths, job):
+        written = _find_unshared(differences.written_paths, job)
+        if written:
             self._warn_once(
                 "written paths",
                 f"the function has written {written} on {job.node}, which does not come back; "
@@ -505,7 +509,8 @@ class FunctionCalls:
             outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, submission)
             self._warn_of_files(ended, submission.spec)
             self._warn_of_delivery(ended, submission.spec)
-            if repeats := self._jobs._describe_repeats(ended):
+            repeats = self._jobs._describe_repeats(ended)
+            if repeats:
                 self._warn_sparingly("repeated calls", repeats)
             for job, (job_outcomes, differences) in zip(ended, outcomes, strict=True):
                 self._warn_of_differences(job, submission.spec, differences)

@@ -75,7 +75,8 @@ async def create_environment(run: RunOnNodes, text: str, where: str, queue: str)
         command = f"exec {portable(script, mount.path, f'python{VERSION}')}"
         task = Task(command, stdin=text.encode(), timeout=INSTALL_TIMEOUT)
         outcomes = dict(await run(task, where))
-        if supplied := await _supply_uv(run, outcomes):
+        supplied = await _supply_uv(run, outcomes)
+        if supplied:
             outcomes |= await run(task, fold(supplied))
         if all(outcome.exit != _OTHER_OWNER for outcome in outcomes.values()):
             break

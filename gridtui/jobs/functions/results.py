@@ -220,7 +220,8 @@ def read_inline(log: Path) -> bytes | None:
 
 def _open_records(log: Path, file: Path) -> BinaryIO | None:
     try:
-        if (inline := read_inline(log)) is not None:
+        inline = read_inline(log)
+        if inline is not None:
             return io.BytesIO(base64.b64decode(inline, validate=True))
     except binascii.Error:
         raise JobError("the result is damaged") from None

@@ -35,7 +35,8 @@ def plan_backlog(
     known: dict[object, dict[str, list[tuple[int, ...]]]] = {}
     by_name = {offer.node: offer for offer in offers}
     for request in waiting:
-        if offer := by_name.get(request.node):
+        offer = by_name.get(request.node)
+        if offer:
             counts[request.node] += 1
             work[request.node] += max(
                 request.spec.needs.cpus / (offer.cpus or 1), len(request.gpus) / (len(offer.gpus) or 1)
@@ -43,10 +44,12 @@ def plan_backlog(
     for submission in sorted(ready, key=lambda other: (-other.priority, other.submitted, other.number)):
         spec = submission.spec
         number = submission.number
-        if reason := find_central_option(spec):
+        reason = find_central_option(spec)
+        if reason:
             reasons[number] = f"the nodes cannot apply {reason} by themselves"
             continue
-        if (kind := (spec.needs, spec.sandbox, spec.where, spec.idle is None)) not in known:
+        kind = (spec.needs, spec.sandbox, spec.where, spec.idle is None)
+        if kind not in known:
             names = match(spec.where)
             known[kind] = {offer.node: _list_lanes(spec, offer, now) for offer in offers if offer.node in names}
         lanes = {name: own for name, own in known[kind].items() if own}

@@ -29,7 +29,8 @@ def find_latency(one: NodeOffer, other: NodeOffer) -> tuple[float, bool]:
     theirs = other.network
     if other.node in own.blocked or one.node in theirs.blocked:
         return math.inf, True
-    if (measured := own.latency.get(other.node, theirs.latency.get(one.node))) is not None:
+    measured = own.latency.get(other.node, theirs.latency.get(one.node))
+    if measured is not None:
         return measured, True
     return NEAR if own.subnet and own.subnet == theirs.subnet else _OTHER_NETWORK + own.rtt + theirs.rtt, False
 

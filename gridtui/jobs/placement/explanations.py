@@ -99,7 +99,8 @@ def explain(
         reason = obstacles[offer.node]
         if offer.node in failed and not reason and elsewhere:
             reason = ["an earlier attempt failed there"]
-        if reservation := kept.get(offer.node):
+        reservation = kept.get(offer.node)
+        if reservation:
             if reservation.number == submission.number:
                 reason = ["reserved for this job", *reason] if reason else []
             elif not reason and find_obstacles(submission.spec, after_reserving(offer, reservation.needs), True, now):
@@ -186,7 +187,8 @@ def explain_wait(submission: ReadyJobs, offers: Sequence[NodeOffer], match: Node
     if spec.idle is not None and (reason := hours_obstacle(spec.idle, now)):
         return reason
     offers = [_assume_open(offer) if is_too_small(spec.needs, offer) else offer for offer in offers]
-    if reason := _too_large(spec.needs, offers, matching):
+    reason = _too_large(spec.needs, offers, matching)
+    if reason:
         return reason
     groups: dict[tuple[bool, str], list[tuple[str, _WaitCause]]] = {}
     free = 0
@@ -232,10 +234,12 @@ def _too_large(needs: Needs, offers: Sequence[NodeOffer], matching: str) -> str:
         return largest if None not in known and requested > largest + EPSILON else None
 
     none = f"no node{matching} has"
-    if (cpus := insufficient(needs.cpus, (offer.cpus or None for offer in offers))) is not None:
+    cpus = insufficient(needs.cpus, (offer.cpus or None for offer in offers))
+    if cpus is not None:
         hint = f"; {_SLOTS_HINT}" if any(offer.slots for offer in offers) else ""
         return f"{none} {format_cpus(needs.cpus)} cpus; the largest has {format_cpus(cpus)}{hint}"
-    if (memory := insufficient(needs.memory, (offer.memory for offer in offers))) is not None:
+    memory = insufficient(needs.memory, (offer.memory for offer in offers))
+    if memory is not None:
         return f"{none} {size(needs.memory)} of memory; the largest has {size(memory)}"
     gpus = insufficient(needs.gpus, (count_gpus(needs, offer) or (None if offer.closed else 0) for offer in offers))
     if gpus is not None and needs.gpu_id:
@@ -355,7 +359,8 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
             )
     if submission.spec.idle is not None and offer.owner.idle is None:
         parts.append("the node checks for user activity")
-    if (level := choose_level(submission.spec.sandbox, offer.levels)) is not None:
+    level = choose_level(submission.spec.sandbox, offer.levels)
+    if level is not None:
         parts.append(f"sandbox {level.word}")
     if offer.shunned:
         parts.append("last resort because of recent failures")

@@ -351,7 +351,8 @@ class NodeIndex:
 
             return choose_close([self.offers[at] for at in sorted(members(nodes), key=weigh)], count, avoided)
 
-        if (fitting := self.fitting(profile)).bit_count() < count:
+        fitting = self.fitting(profile)
+        if fitting.bit_count() < count:
             return []
         chosen, is_connected = choose(fitting)
         if not is_connected and choose(fitting | self.possible(profile))[1]:
@@ -415,7 +416,8 @@ class NodeIndex:
     def _step(self, at: int) -> int:
         """Return the fullness step of CPUs or memory, whichever is fuller."""
         left = self._cpus.left[at] * self._steps_per_cpu[at]
-        if (per_byte := self._steps_per_byte[at]) and (memory := self._memory.left[at] * per_byte) < left:
+        per_byte = self._steps_per_byte[at]
+        if per_byte and (memory := self._memory.left[at] * per_byte) < left:
             left = memory
         return 0 if left >= STEPS else int(STEPS - left) if left > 1 else STEPS - 1
 

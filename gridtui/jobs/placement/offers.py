@@ -344,9 +344,11 @@ def _find_closure(
         return Closure.OTHER, reach.error
     if reach.pending or status.sample is None:
         return Closure.UNCHECKED, _PENDING[Closure.UNCHECKED]
-    if (age := now - status.sample.time) > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):
+    age = now - status.sample.time
+    if age > max(MAX_SAMPLE_AGE, 3 * (status.node.interval or 0.0)):
         return Closure.OTHER, f"last measured {duration(age)} ago"
-    if (due_in := getattr(status.sample.parts.get("reboot"), "due_in", None)) is not None and due_in < REBOOT_LEAD:
+    due_in = getattr(status.sample.parts.get("reboot"), "due_in", None)
+    if due_in is not None and due_in < REBOOT_LEAD:
         return Closure.OTHER, "about to reboot"
     if not cpus:
         return Closure.CPUS_UNKNOWN, _PENDING[Closure.CPUS_UNKNOWN]
@@ -383,7 +385,8 @@ def _total_and_free_memory(
 ) -> tuple[int | None, int | None]:
     if sample is None or (total := sample.metrics.get("mem.total")) is None:
         return None, None
-    if (free := sample.metrics.get("mem.free")) is None:
+    free = sample.metrics.get("mem.free")
+    if free is None:
         return int(total), None
     reserved = hidden = 0.0
     for share in shares:

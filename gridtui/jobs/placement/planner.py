@@ -221,7 +221,8 @@ class _PlacementRound:
             waiting = [turn for turn in waiting if turn.next < len(turn.submission.ready)]
         turns = TurnOrder((turn for turn in waiting if turn.allowance), used, self._served)
         while (turn := turns.next()) is not None:
-            if (requested := turn.submission.spec.licences) and not self._licences.suffice(requested):
+            requested = turn.submission.spec.licences
+            if requested and not self._licences.suffice(requested):
                 due = self._waits_long(turn.submission) and turn.submission.number not in self.kept
                 if due and self._nodes.possible(self._profile(turn)):
                     self._licences.take(requested)  # otherwise small jobs take each released unit
@@ -258,7 +259,8 @@ class _PlacementRound:
         chosen: Sequence[int] = ()
         if submission.spec.nodes > 1:
             avoided = submission.avoid.get(submission.ready[turn.next], ())
-            if not (chosen := node_index.choose_ranks(profile, submission.spec.nodes, avoided)):
+            chosen = node_index.choose_ranks(profile, submission.spec.nodes, avoided)
+            if not chosen:
                 return False
         elif submission.avoid or submission.voters:
             nodes = self._skip(turn, profile, fitting)
@@ -291,9 +293,11 @@ class _PlacementRound:
         while turn.next < len(submission.ready):
             index = submission.ready[turn.next]
             others = allowed = node_index.of_other_owners(submission.voters.get(index))
-            if failed := submission.avoid.get(index):
+            failed = submission.avoid.get(index)
+            if failed:
                 others &= ~node_index.node_set(failed)
-            if nodes := fitting & others:
+            nodes = fitting & others
+            if nodes:
                 return nodes
             if fitting & allowed and not node_index.possible(profile) & others:
                 return fitting & allowed
@@ -303,7 +307,8 @@ class _PlacementRound:
     def _resume(self, waiting: Mapping[int, SubmissionTurn], used: dict[str, float]) -> None:
         """Serve the reservations of the previous round first. Those jobs have already had their turn."""
         for number, name in self._before.items():
-            if (turn := waiting.get(number)) is None or (user := turn.submission.user) in self._reserving_users:
+            turn = waiting.get(number)
+            if turn is None or (user := turn.submission.user) in self._reserving_users:
                 continue
             if not turn.allowance or not self._licences.suffice(turn.submission.spec.licences):
                 continue

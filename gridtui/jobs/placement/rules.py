@@ -25,7 +25,8 @@ def idle_obstacle(idle: Idle, offer: NodeOffer, now: float) -> str:
     owner = offer.owner
     if owner.word:
         return owner.word
-    if (reason := hours_obstacle(idle, now)) != "":
+    reason = hours_obstacle(idle, now)
+    if reason != "":
         return reason
     if owner.idle is not None and owner.idle < idle.after:
         return f"a user was active {duration(owner.idle)} ago, needs {duration(idle.after)} of inactivity"
@@ -135,7 +136,8 @@ def count_gpus(needs: Needs, offer: NodeOffer) -> float:
 
 def exceeded_limits(needs: Needs, offer: NodeOffer) -> list[str]:
     """List the limits of the owner's policy that the job exceeds, together with this queue's jobs on the node."""
-    if (policy := offer.policy) is None:
+    policy = offer.policy
+    if policy is None:
         return []
     limits = []
     if policy.cpus and needs.cpus and needs.cpus + offer.cpus_placed > policy.cpus + EPSILON:
@@ -220,7 +222,8 @@ def _describe_memory(requested: int, offer: NodeOffer) -> str:
     free = offer.memory_free or 0
     total = offer.memory or 0
     parts = [f"{size(total)} total", f"{size(offer.memory_placed)} placed"]
-    if others := sum(reservation.memory for reservation in offer.reserved):
+    others = sum(reservation.memory for reservation in offer.reserved)
+    if others:
         parts.append(
             f"{size(others)} reserved by {format_users(reservation for reservation in offer.reserved if reservation.memory)}"
         )

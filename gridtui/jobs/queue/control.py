@@ -43,7 +43,8 @@ def retry(tx: QueueTransaction, ids: Sequence[JobId]) -> list[JobId]:
             (*values, *_RETRYABLE, JobState.QUEUED, tx.now),
         ).fetchone():
             continue
-        if reason := submissions.recheck_dependencies(tx, id.number):
+        reason = submissions.recheck_dependencies(tx, id.number)
+        if reason:
             raise UsageError(f"{id} {reason}", hint="retry the dependency first, or resubmit without it")
         # Ignore late results of lost attempts: the inputs may have changed since.
         tx.cursor.execute(

@@ -56,7 +56,8 @@ class ControllerRecords:
         if _read_inode(self._database.path) != self._inode:
             hint = "`gridtui job adopt` restores it from jobs.replicas"
             raise StateError(f"{self._database.path} was deleted or replaced", hint=hint)
-        if reason := self.describe_adoption():
+        reason = self.describe_adoption()
+        if reason:
             hint = f"`gridtui job adopt` takes it back; for a new queue, move {self._database.path} away"
             raise StateError(reason, hint=hint)
 

@@ -138,7 +138,8 @@ def _count_fleets(places: Collection[_Place]) -> int:
     """Inventories that have a node in common are copies or parts of one fleet."""
     fleets: list[set[tuple[str, str]]] = []
     for place in places:
-        if nodes := set(place.nodes.items()):
+        nodes = set(place.nodes.items())
+        if nodes:
             related = [fleet for fleet in fleets if fleet & nodes]
             fleets = [fleet for fleet in fleets if fleet not in related]
             fleets.append(nodes.union(*related))
@@ -166,6 +167,7 @@ def _read_places(folder: Path) -> list[_Place]:
 def _read_object(path: Path) -> dict[str, Any]:
     """A damaged file is no evidence, and must not keep the queue from opening."""
     with contextlib.suppress(StateError):
-        if isinstance(document := files.read_json(path), dict):
+        document = files.read_json(path)
+        if isinstance(document, dict):
             return document
     return {}

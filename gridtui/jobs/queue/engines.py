@@ -29,7 +29,8 @@ class EngineRecords:
         return [row for row in rows if row[0] is not None]
 
     def _write(self, sql: str, rows: Iterable[tuple[object, ...]]) -> None:
-        if values := list(rows):
+        values = list(rows)
+        if values:
             with self._database.write() as cursor:
                 cursor.executemany(sql, values)
 

@@ -171,7 +171,8 @@ class InventoryRecords:
 
     def get(self, id: str) -> StoredInventory:
         """An inventory that is not stored yet has no files and no nodes."""
-        if body := self._database.value("SELECT body FROM inventory WHERE id = ?", (id,)):
+        body = self._database.value("SELECT body FROM inventory WHERE id = ?", (id,))
+        if body:
             return _decode(id, body)
         sources = self._read_earlier_sources() if id == self.first_id and not self.earlier.is_mixed else ()
         return StoredInventory(id, sources, resolve_sources(sources), None)
@@ -271,7 +272,8 @@ class InventoryRecords:
         from ...inventory.host_list import store_host_list
 
         document = self._read_earlier_file()
-        if hosts := document.get("list"):
+        hosts = document.get("list")
+        if hosts:
             return (str(store_host_list(hosts)),)
         return tuple(self.earlier.read_evidence().sources or document.get("sources") or document.get("files", ()))
 

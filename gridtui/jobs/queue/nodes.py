@@ -151,12 +151,14 @@ class NodeRecords:
         restrictions = {}
         sql = "SELECT name, why, quarantined, failures, broken, quarantines FROM node WHERE quarantined OR failures OR broken"
         for stored, why, until, failures, broken, quarantines in self._database.rows(sql):
-            if name := self._scope.find_name(stored):
+            name = self._scope.find_name(stored)
+            if name:
                 quarantined = check_quarantine(until, time.time())
                 restrictions[name] = NodeRestriction(name, False, why, quarantined, failures, broken, quarantines)
         sql = "SELECT node, wrong, last_wrong, unchecked FROM reliability WHERE wrong > 0"
         for stored, wrong, job, unchecked in self._database.rows(sql):
-            if name := self._scope.find_name(stored):
+            name = self._scope.find_name(stored)
+            if name:
                 known = restrictions.get(name, NodeRestriction(name))
                 restrictions[name] = replace(known, wrong_results=wrong, why=_describe_wrong(wrong, job, unchecked))
         return restrictions

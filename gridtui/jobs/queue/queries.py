@@ -134,10 +134,12 @@ def select_jobs(cursor: sqlite3.Cursor, query: JobQuery) -> list[Job]:
             if PLACED.issuperset(states):
                 index = " INDEXED BY job_state"  # as in `select_placed`
     for column in ("name", "user"):
-        if value := query.get(column):
+        value = query.get(column)
+        if value:
             where.append(f"number IN (SELECT number FROM submission WHERE {column} = ?)")
             values.append(value)
-    if node := query.get("node"):
+    node = query.get("node")
+    if node:
         where.append(f"(node = ? OR instr({attempt_column('peers')}, ?))")
         values += node, json.dumps(node)
     direction = "DESC" if query.get("newest") else "ASC"
@@ -379,7 +381,8 @@ def select_progress(cursor: sqlite3.Cursor, query: SubmissionQuery) -> list[Subm
     if numbers:
         where.append(f"number IN ({_placeholders(numbers)})")
         values += numbers
-    if words := query.get("words"):
+    words = query.get("words")
+    if words:
         sql, bound = build_word_filter(words)
         where.append(sql)
         values += bound
@@ -406,7 +409,8 @@ def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: _Outa
     reason = "" if not counts[JobState.QUEUED] else _describe_dependencies(cursor, number) if waits else wait_reason
     # The first job that an engine has represents the others.
     telling = (PendingState.HELD, PendingState.QUEUED, *(sorted(PLACED) if outages.reasons else ()))
-    if state := next((candidate for candidate in telling if counts[candidate]), None):
+    state = next((candidate for candidate in telling if counts[candidate]), None)
+    if state:
         engine, why = cursor.execute(
             f"SELECT {attempt_column('engine')}, why FROM job INDEXED BY job_state WHERE number = ? AND state = ? LIMIT 1",
             (number, state),

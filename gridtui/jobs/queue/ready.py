@@ -127,7 +127,8 @@ class ReadyCache:
                 if position == len(ready) or ready[position] != element:
                     ready.insert(position, element)
                     self._stale.add(number)
-                if avoid := _failed_nodes(cursor, number, element):
+                avoid = _failed_nodes(cursor, number, element)
+                if avoid:
                     submission = self._submissions[number]
                     self._submissions[number] = replace(submission, avoid={**submission.avoid, **avoid})
                 if self._submissions[number].spec.verify:

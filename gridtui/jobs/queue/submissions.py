@@ -156,7 +156,8 @@ def submit(
 ) -> int:
     """Insert a submission and return its number. Raises UsageError."""
     rows = _elements(array, each)
-    if (command := normalise_text(spec.command)) != spec.command:
+    command = normalise_text(spec.command)
+    if command != spec.command:
         spec = replace(spec, command=command)
     state = JobState.HELD if held else JobState.QUEUED
     number = tx.cursor.execute(
@@ -183,7 +184,8 @@ def submit(
     tx.reload.add(number)
     if after:
         tx.flush()  # a dependency may have been submitted in this transaction
-    if blocked := _add_dependencies(tx, number, after):
+    blocked = _add_dependencies(tx, number, after)
+    if blocked:
         tx.flush()
         _cancel_blocked(tx, number, blocked)
     return number

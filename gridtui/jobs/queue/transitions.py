@@ -355,7 +355,8 @@ def mark_lost(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str, may
 
 def abandon(tx: QueueTransaction, keys: Sequence[AttemptKey], reason: str) -> None:
     for key in keys:
-        if (row := load_row(tx, key.id)) and row.attempt == key.attempt and row.state in ACTIVE:
+        row = load_row(tx, key.id)
+        if row and row.attempt == key.attempt and row.state in ACTIVE:
             close_attempt(tx, row, Cause.CANCELLED, reason, bad=False)
             finish_job(tx, row, JobState.CANCELLED, reason)
 
@@ -396,7 +397,8 @@ def publish(
         if row.cause is Cause.EVICTED:
             states[key] = record_rejection(tx, row._replace(exit=None), row.cause, reason, occupied=False)
             continue
-        if (verification := verifications.get(key)) and not failed:
+        verification = verifications.get(key)
+        if verification and not failed:
             states[key] = _apply_verification(tx, row, key, verification)
             continue
         if row.cause is Cause.CANCELLED and not row.has_survivors:

@@ -91,7 +91,8 @@ def record_verification(tx: QueueTransaction, key: AttemptKey, verification: Ver
             f"UPDATE attempt SET verdict = ?, fetched = CASE WHEN ? THEN '' ELSE fetched END {where}",
             (own, earlier_vote.attempt in verification.copies, *job, earlier_vote.attempt),
         )
-        if change := _CHANGES.get(own):
+        change = _CHANGES.get(own)
+        if change:
             node = tx.scope.qualify(earlier_vote.node)
             tx.cursor.execute("INSERT OR IGNORE INTO reliability (node) VALUES (?)", (node,))
             tx.cursor.execute(f"UPDATE reliability SET {change} WHERE node = :node", {"node": node, "job": str(key.id)})

@@ -192,7 +192,8 @@ def _build_scheduler_variables(request: StartRequest) -> dict[str, object]:
             variables |= dict.fromkeys(("SLURM_JOB_NUM_NODES", "SLURM_NNODES"), request.spec.nodes)
         if tasks:  # if set, training libraries expect to be started by srun
             variables["SLURM_NTASKS"] = tasks
-        if memory := request.spec.needs.memory:
+        memory = request.spec.needs.memory
+        if memory:
             variables["SLURM_MEM_PER_NODE"] = memory >> 20
             if _read_memory_per_cpu(request.spec.command):
                 variables["SLURM_MEM_PER_CPU"] = memory // cpus >> 20

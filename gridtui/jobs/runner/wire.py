@@ -220,7 +220,8 @@ def encode_limits(request: StartRequest, now: time.struct_time) -> str:
     wall = "-" if spec.needs.wall is None else str(max(1, _round_finite(spec.needs.wall * 100)))
     grace = 10
     idle_policy = "-"
-    if idle := spec.idle:
+    idle = spec.idle
+    if idle:
         grace = max(0, _round_finite(idle.grace))
         until = "-" if idle.hours is None else str(_count_seconds_left(idle.hours, now) * 100)
         times = f"{_round_finite(idle.freeze * 100)},{_round_finite(idle.evict * 100)},{until}"
@@ -276,7 +277,8 @@ def encode_entry(request: StartRequest, entry: BacklogEntry, now: time.struct_ti
 
 def encode_hours(request: StartRequest, now: time.struct_time) -> str:
     """Encode an idle job's hours for a backlog: the seconds since they last began by the controller's clock, and their length."""
-    if not (hours := request.spec.idle and request.spec.idle.hours):
+    hours = request.spec.idle and request.spec.idle.hours
+    if not hours:
         return "-"
     since = (now.tm_hour * 60 + now.tm_min - hours.begin) % 1440 * 60 + now.tm_sec
     return f"{since},{((hours.end - hours.begin) % 1440 or 1440) * 60}"

@@ -173,7 +173,8 @@ def check_grid_parameter(name: str, values: Sequence[str]) -> tuple[str, tuple[s
 
 def expand_grid(grid: Mapping[str, Sequence[str]]) -> tuple[str, ...]:
     """Return one item per combination, such as `lr=0.1 seed=3`. The last parameter varies fastest."""
-    if (count := math.prod(map(len, grid.values()))) > MAX_ARRAY_SIZE:
+    count = math.prod(map(len, grid.values()))
+    if count > MAX_ARRAY_SIZE:
         raise UsageError(f"the grid has {count:,} combinations; the limit is {MAX_ARRAY_SIZE:,}")
     pairs = [[f"{name}={shlex.quote(value)}" for value in values] for name, values in grid.items()]
     return tuple(map(" ".join, itertools.product(*pairs)))

@@ -73,7 +73,8 @@ def decode_yaml(content: bytes, source: str) -> str:
         raise SpecError(
             f"the job file is larger than {MAX_FILE_BYTES >> 20} MB", file=source, hint="pass a file of items to `each`"
         )
-    if name := script.detect_wide_encoding(content):
+    name = script.detect_wide_encoding(content)
+    if name:
         raise SpecError(f"unsupported encoding {name}", file=source, hint="save it as UTF-8")
     try:
         return content.decode("utf-8-sig")

@@ -52,7 +52,8 @@ def parse_keywords(command: str, defaults: Mapping[str, object], keywords: Mappi
 
     fields = {"run": command, **defaults}
     fields |= {key.replace("_", "-"): value for key, value in keywords.items() if value is not None}
-    if isinstance(indices := fields.get("array"), Iterable) and not isinstance(indices, str):
+    indices = fields.get("array")
+    if isinstance(indices, Iterable) and not isinstance(indices, str):
         fields["array"] = format_indices(list(indices))
     try:
         # JSON is valid YAML, so the job file parser provides validation and hints.
@@ -76,7 +77,8 @@ def _split_text(key: str, text: str) -> Iterator[tuple[JobField, str]]:
 
 def _parse_option(word: str, following: Iterator[str]) -> tuple[JobField, str]:
     flag, equals, attached = word.partition("=")
-    if (field := _OPTIONS.get(flag)) is None:
+    field = _OPTIONS.get(flag)
+    if field is None:
         if flag.startswith(("--each", "--grid", "--idle")):
             raise UsageError(f"cannot use {parsers.quote_input(flag)} here", hint="set it in a job file")
         raise UsageError(f"unknown option {parsers.quote_input(flag)}", hint="see `gridtui job submit --help`")
@@ -84,14 +86,16 @@ def _parse_option(word: str, following: Iterator[str]) -> tuple[JobField, str]:
         if equals:
             raise UsageError(f"{flag} takes no value")
         return field, ""
-    if (value := attached if equals else next(following, None)) is None:
+    value = attached if equals else next(following, None)
+    if value is None:
         raise UsageError(f"{flag} needs a value", hint=f"{flag} {field.metavar}")
     return field, value
 
 
 def _read_file(given: Mapping[str, str], folder: Path, on_warning: Callable[[str], None]) -> list[Submission]:
     """Read a job file. `where` further restricts each of its jobs."""
-    if others := [key for key in given if key not in ("file", "where")]:
+    others = [key for key in given if key not in ("file", "where")]
+    if others:
         raise UsageError(f"cannot combine `{others[0]}` with a job file", hint="set it in the file")
     path = parsers.make_absolute(given["file"], folder)
     if not os.path.isfile(path):  # reading a pipe or the terminal would never end

@@ -69,7 +69,8 @@ def read_script(path: Path) -> str:
         raise UsageError(f"cannot read script {shown}: {(error.strerror or '').lower()}") from None
     if len(content) > MAX_COMMAND_BYTES:
         raise UsageError(f"the script {shown} is over 1 MB", hint=_suggest_input(path))
-    if name := detect_wide_encoding(content):
+    name = detect_wide_encoding(content)
+    if name:
         raise UsageError(f"the script {shown} is {name}, which shells cannot read", hint="save it as UTF-8")
     try:
         # Comments and strings may use any encoding, so preserve the bytes.

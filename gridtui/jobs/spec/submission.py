@@ -113,7 +113,8 @@ def _combine_options(options: Sequence[SbatchOption], needs: Needs) -> dict[str,
     if combined.get("mem-per-gpu") != f"{needs.memory / max(needs.gpus, 1) / 2**20:.10g}M":
         combined.pop("mem-per-gpu", "")
     resources = {option.value.partition(":")[0]: option.value for option in options if option.name == "gres"}
-    if (gpu := resources.pop("gpu", "")) and needs.gpus and not any(name.startswith("gpus") for name in combined):
+    gpu = resources.pop("gpu", "")
+    if gpu and needs.gpus and not any(name.startswith("gpus") for name in combined):
         resources["gpu"] = f"{gpu}:{needs.gpus}"
     if resources:
         combined["gres"] = ",".join(resources.values())
@@ -130,7 +131,8 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
     known = {key: value for key, value in values.items() if value is not None}
     outputs = tuple(known.get("outputs", ()))
     into = known.get("into", "")
-    if project := known.get("project", ""):
+    project = known.get("project", "")
+    if project:
         known.setdefault("output_limit", PROJECT_OUTPUT_LIMIT)
     elif outputs and not into:
         into = str(folder / "job-{number}" / "{index}")
@@ -149,9 +151,11 @@ def build_submission(command: str, values: Mapping[str, Any], folder: Path) -> S
     if into and not outputs and not project:
         raise UsageError("`into` needs `outputs`", hint="add a pattern such as `*.png`")
     env = known.get("env", {})
-    if duplicates := env.keys() & grid.keys():
+    duplicates = env.keys() & grid.keys()
+    if duplicates:
         raise UsageError(f"the variable {min(duplicates)} is in `env` and in `grid`")
-    if arguments := known.get("arguments", ()):
+    arguments = known.get("arguments", ())
+    if arguments:
         if not script.normalise_text(command).startswith("#!"):
             raise UsageError("arguments need a script that begins with `#!`")
         if not isinstance(arguments, str):

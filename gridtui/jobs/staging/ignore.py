@@ -57,7 +57,8 @@ def walk_project(
     """
     rules = _Rules()
     tracked = None
-    if top := find_repository(Path(root)):
+    top = find_repository(Path(root))
+    if top:
         tracked = list_tracked(root)
         for parent in reversed(Path(root).parents):
             rules = rules.extend(str(parent), tracked is None) if parent.is_relative_to(top) else rules
@@ -98,7 +99,9 @@ def _walk(
             is_directory = entry.is_dir(follow_symlinks=False)
             path = entry.path + "/" * is_directory
             is_tracked = False
-            if (is_ignored := (verdict := _match(rules.own, path) if rules.own else None)) is None:
+            verdict = _match(rules.own, path) if rules.own else None
+            is_ignored = verdict
+            if is_ignored is None:
                 is_tracked = entry.path in (tracked or ())
                 git_ignores = bool(rules.git and _match(rules.git, path)) if tracked is None else entry.path in ignored
                 is_ignored = is_in_ignored or git_ignores or is_local_only(entry)

@@ -212,7 +212,8 @@ class _OutputMover:
     def _retarget_link(self, name: bytes, source: bytes, target: bytes) -> None:
         """Update a link whose target was renamed."""
         resolved = os.path.normpath(os.path.join(os.path.dirname(name), target))
-        if (new := apply_renames(resolved, self._renames)) != resolved:
+        new = apply_renames(resolved, self._renames)
+        if new != resolved:
             os.unlink(source)
             os.symlink(os.path.relpath(new, os.path.dirname(apply_renames(name, self._renames)) or b"."), source)
 

@@ -58,7 +58,8 @@ class StagingSessions:
         try:
             # Take the node's slot first, so that waiting for a busy node does not occupy a global slot.
             async with sessions.slots:
-                if closing := self._closing.get(login_key(node)):
+                closing = self._closing.get(login_key(node))
+                if closing:
                     await asyncio.shield(closing)
                 link = await self._masters.open(node)
                 async with (
@@ -127,7 +128,8 @@ async def run_script(link: MasterConnection, text: str, *arguments: str, limit: 
         tail.cancel()
     error = next((clean(line, 400) for line in reversed(stderr.splitlines()) if line.strip()), "")
     link.at_session_limit = link.at_session_limit or _REFUSED in errors.before
-    if lost := link.lost():
+    lost = link.lost()
+    if lost:
         raise lost
     if code == 255 and not link.node.local:
         raise ConnectionLost(f"{node}: connection lost", evidence=Evidence(node=node, stderr=error))

@@ -76,7 +76,8 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
     """
     import asyncio
 
-    if secrets := {path for submission in submissions for path in submission.spec.secret_files}:
+    secrets = {path for submission in submissions for path in submission.spec.secret_files}
+    if secrets:
         await asyncio.to_thread(remember_secret_files, secrets)
     wanted = [find_source(submission.spec) if _can_snapshot_now(submission) else () for submission in submissions]
     commits = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
@@ -176,7 +177,8 @@ def read_notes(snapshot: str) -> dict[str, Any]:
 def load_relative(spec: Spec) -> dict[str, InputEntry]:
     """Return the entries of a job's snapshot by their names relative to the folder in which it starts. Raises InputError."""
     entries = load(spec.snapshot)[0] if spec.snapshot else ()
-    if not (folder := spec._folder):
+    folder = spec._folder
+    if not folder:
         return {entry.name: entry for entry in entries}
     locate = lru_cache(maxsize=None)(
         lambda parent: f"{os.path.relpath(f'/{parent}', f'/{folder}')}/".removeprefix("./")
@@ -282,7 +284,8 @@ def _restore_copy(copy: Path, entry: InputFile, paths: Iterable[str]) -> bool:
     with contextlib.suppress(OSError, StateError):
         copy.unlink(missing_ok=True)
         for path in paths:
-            if (content := _read_content(path, entry)) is not None:
+            content = _read_content(path, entry)
+            if content is not None:
                 files.write(copy, content)
                 return True
     return False
@@ -509,7 +512,8 @@ def _serialise(entries: Sequence[InputEntry], uncopied: Mapping[str, str]) -> by
         "links": [(entry.name, entry.target) for entry in entries if isinstance(entry, InputSymlink)],
         "sources": {file.digest: uncopied[file.digest] for file in files if file.digest in uncopied},
     }
-    if times := [file.mtime for file in files if file.mtime is not None]:
+    times = [file.mtime for file in files if file.mtime is not None]
+    if times:
         document["times"] = times
     return json.dumps(document, separators=(",", ":")).encode()
 

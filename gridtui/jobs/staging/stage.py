@@ -234,7 +234,8 @@ class Stage:
 
     def invalidate_cache(self, node: str) -> None:
         """Forget the known content of a node's cache, after an input turned out to be missing."""
-        if cache := self._caches.get(node):
+        cache = self._caches.get(node)
+        if cache:
             cache.invalidate()
 
     async def fetch(self, node: Node, folder: str, outputs: Sequence[str], into: Path) -> FetchedOutputs:

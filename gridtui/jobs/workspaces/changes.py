@@ -50,9 +50,11 @@ class Changes:
             target = next(records, "") if record.startswith(("@", "*")) else ""
             if record.startswith("* "):
                 changes.data[record[2:]] = [name.removeprefix("./data/") for name in target.split("\n")]
-            if (match := _OUTSIDE.fullmatch(record)) and not _is_shared(match[3], int(match[1]), int(match[2])):
+            match = _OUTSIDE.fullmatch(record)
+            if match and not _is_shared(match[3], int(match[1]), int(match[2])):
                 changes.outside.append(match[3].rstrip("/"))
-            if not (match := _RECORD.fullmatch(record)) or os.path.normpath(path := match[5]) != path:
+            match = _RECORD.fullmatch(record)
+            if not match or os.path.normpath(path := match[5]) != path:
                 continue
             name = path.removeprefix(folder) if path.startswith(folder) else os.path.relpath(path, folder)
             if match[2]:
@@ -79,7 +81,8 @@ class Changes:
         What the job has built must look newer than all that it got, and older than the edits made since. Blocks.
         """
         times = {name: mtime for name, (_, mtime) in self.files.items()}
-        if built := {name: mtime for name, mtime in times.items() if mtime >= self.started}:
+        built = {name: mtime for name, mtime in times.items() if mtime >= self.started}
+        if built:
             lag = scanned + TIME_STEP - self.started if min(built.values()) <= scanned else 0
             latest = min((time.time_ns(), *(edited - TIME_STEP for edited in _list_edits(folder, sent, scanned))))
             limited = limit_times((mtime + lag for mtime in built.values()), latest)

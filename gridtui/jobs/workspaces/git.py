@@ -139,7 +139,8 @@ def _add_history(root: str, directory: Path, commit: str) -> None:
         for words in map(str.split, _list(root, "rev-list", "--parents", f"-{_MAX_COMMITS}", commit))
     }
     boundary = [name for name in parents if not all(parent in parents for parent in parents[name])]
-    if (shallow := Path(root, _list(root, "rev-parse", "--git-path", "shallow")[0])).exists():
+    shallow = Path(root, _list(root, "rev-parse", "--git-path", "shallow")[0])
+    if shallow.exists():
         boundary += parents.keys() & shallow.read_text("ascii").split()
     if boundary:
         _write_lines(directory / "shallow", boundary)

@@ -25,7 +25,8 @@ def suggest_command(spec: Spec, tail: bytes) -> str:
     is_python = _NO_MODULE.search(tail) or any(name.startswith(b"python") for name in missing)
     is_simple = not re.search(r"[;&|<>()`$]|^\w+=", command)
     for name, runner in _LOCK_FILES:
-        if (lock := _read(spec, name)) and runner not in command and (is_python or _mentions(lock, missing)):
+        lock = _read(spec, name)
+        if lock and runner not in command and (is_python or _mentions(lock, missing)):
             wrapped = f"{runner} {command if is_simple else f'sh -c {shlex.quote(command)}'}"
             fixed = shlex.quote(f"{_INSTALL[name]} && {wrapped}") if name in _INSTALL else wrapped
             return f"it ran without the packages of {name}; fix: gridtui run -- {fixed}"

@@ -37,7 +37,8 @@ class WorkspaceIndex:
 
     def add_part(self, lines: Iterable[str]) -> None:
         """Raises InputError for a name with the byte that stands for a line break."""
-        if "\x1f" in (text := "\0".join((*lines, ""))):
+        text = "\0".join((*lines, ""))
+        if "\x1f" in text:
             name = next(line for line in text.split("\0") if "\x1f" in line).rpartition("/")[2]
             raise InputError(f"cannot send {clean(name, 100)}: its path has the control character 31", hint="rename it")
         self.parts.append(self.add_content(text.replace("\n", "\x1f").replace("\0", "\n")))

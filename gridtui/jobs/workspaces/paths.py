@@ -50,7 +50,8 @@ def describe_project_paths(spec: Spec, items: Iterable[str] = ()) -> str:
     for path in find_paths(spec, items):
         if path.startswith("~") or any(map(Path(path).is_relative_to, mounted)):
             continue
-        if (inside := _locate_in(root, path)) is not None:
+        inside = _locate_in(root, path)
+        if inside is not None:
             relative = shlex.quote(os.path.relpath(inside, folder))
             return clean(
                 f"{path} is a path of your machine: on a node that does not share it, the job does not find your files there,"

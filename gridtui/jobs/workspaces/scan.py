@@ -186,7 +186,8 @@ class _Scanner:
 
     def _add_repository(self, top: str, prefix: str) -> None:
         secrets = [os.path.relpath(path, top) for path in self._all_secrets if path.startswith(f"{top}/")]
-        if directory := git.prepare(top, prefix, self._entries, self._record, secrets, self._all_secrets.names):
+        directory = git.prepare(top, prefix, self._entries, self._record, secrets, self._all_secrets.names)
+        if directory:
             self._add_tree(self._tree, Input(str(directory), f"{prefix}.git"), self._source.is_copied)
 
     def _is_ignored(self, name: str) -> bool:
@@ -259,7 +260,8 @@ class _Scanner:
         for top in sorted(groups, key=sizes.__getitem__):
             if len(self._entries) + len(groups[top]) > scanner.MAX_ENTRIES * 0.9:
                 continue  # they are named with the ignored files
-            if (total := total + sizes[top]) > MAX_PRODUCT_BYTES:
+            total = total + sizes[top]
+            if total > MAX_PRODUCT_BYTES:
                 optional.append(top)
             for name in filter(self._add_parents, groups[top]):
                 self._add(name, self._source.is_copied and total <= MAX_PRODUCT_BYTES)

@@ -156,7 +156,8 @@ class WorkspaceSender:
         spec = request.spec
         root = locate_root(request.spec, request.level)
         async with contextlib.AsyncExitStack() as stack:
-            if not (snapshot := spec.snapshot):
+            snapshot = spec.snapshot
+            if not snapshot:
                 source = ProjectSource.of(spec)
                 snapshot = (await stack.enter_async_context(snapshots.take_snapshots([source])))[source]
             notes = await asyncio.to_thread(snapshots.read_notes, snapshot)
@@ -193,9 +194,8 @@ class WorkspaceSender:
         await self._send_files(node, needed, optional, sources, contents, on_progress)
         script += f"use_data {quote(*names)}\n" * bool(names)
         script += f"enter_workspace {quote(name, str(notes['generation']), f'{root}/{spec._folder}'.rstrip('/'), *index.parts)}\n"
-        if caches := [
-            os.path.dirname(f"{root}/{entry.name}") for entry in entries if entry.name.endswith("CMakeCache.txt")
-        ]:
+        caches = [os.path.dirname(f"{root}/{entry.name}") for entry in entries if entry.name.endswith("CMakeCache.txt")]
+        if caches:
             script += f"unconfigure_cmake {quote(*caches[:20])}\n"
         script += hard_links + f"warn_of_absent {quote(root)}\n" * bool(notes["optional"])
         return StagedProject(script, tuple(Mount(f"{directory}/{name}") for name in names))
@@ -274,7 +274,8 @@ class WorkspaceSender:
         self, node: Node, survey: _Survey, on_progress: ProgressCallback, is_sandboxed: bool = False
     ) -> tuple[list[str], str]:
         """Return the name of uv's data set, unless the node has its own, and a script that tells the job where it is."""
-        if (own := survey.values["uv"]) and not is_sandboxed:
+        own = survey.values["uv"]
+        if own and not is_sandboxed:
             return [], f"add_tools {quote(os.path.dirname(own[0]))}\n"
         machine = "".join(survey.values["machine"][:1])
         name = f"uv.{hash_path(machine)}-{uv.VERSION}"

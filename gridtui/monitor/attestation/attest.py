@@ -98,7 +98,8 @@ def evaluate_quote(name: str, output: bytes, nonce: bytes, enrol: bool) -> Attes
     for pcr in changed:
         differences += explain_difference(pcr, before.events.get(pcr) if before else None, now.events.get(pcr))
     if enrol:
-        if twin := baselines.store_baseline(name, now):
+        twin = baselines.store_baseline(name, now)
+        if twin:
             return conclude(AttestationStatus.INVALID, f"this TPM is already enrolled as {twin}")
         is_blank = not int(values[0], 16) and not int(values[4], 16)
         why = "the firmware measures nothing, so only the key is checked" if is_blank else ""

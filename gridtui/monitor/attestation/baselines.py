@@ -37,7 +37,8 @@ def is_enrolled(node: str) -> bool:
 
 
 def load_baseline(node: str) -> Baseline | None:
-    if (data := files.read_json(_path(node))) is None:
+    data = files.read_json(_path(node))
+    if data is None:
         return None
     try:
         values = {int(pcr): str(value) for pcr, value in data["values"].items()}

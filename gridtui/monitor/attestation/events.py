@@ -75,7 +75,8 @@ def _parse(stream: io.BytesIO) -> tuple[dict[int, list[BootEvent]], int]:
     """Return the events, and the locality with which register 0 starts. Raises EOFError or KeyError."""
 
     def read(count: int) -> bytes:
-        if len(data := stream.read(count)) < count:
+        data = stream.read(count)
+        if len(data) < count:
             raise EOFError
         return data
 
@@ -110,7 +111,8 @@ def _describe(kind: int, data: bytes) -> str:
     if kind in _IMAGES:
         return clean(f"EFI program {_find_file(data[32:])}".strip(), 200)
     if kind == _TAGGED:  # a tag, a length and a description
-        if name := _TAGS.get(int.from_bytes(data[:4], "little")):
+        name = _TAGS.get(int.from_bytes(data[:4], "little"))
+        if name:
             return name
         data = data[8:]
     text = ""

@@ -96,7 +96,8 @@ def find_lost_routes(
     by_route: dict[str, list[str]] = {}
     if len(silent) >= MIN_NODES:
         for name in names:
-            if (via := route(name)) is not None:
+            via = route(name)
+            if via is not None:
                 by_route.setdefault(via, []).append(name)
     return {route: names for route, names in by_route.items() if len(names) >= MIN_NODES and silent.issuperset(names)}
 

@@ -127,7 +127,8 @@ def _evaluate_healthy(health: HealthState, observation: Observation, rules: Rule
         return None
     get = metrics.get
     for name, (low, high) in rules.zones.items():
-        if (value := get(name)) is not None and not (low <= value <= high and name in levels):
+        value = get(name)
+        if value is not None and not (low <= value <= high and name in levels):
             return None
     if len(history) < FLAP_WINDOW:
         history = (*history, int(State.OK))
@@ -398,7 +399,8 @@ def _update_objects(
     failing = {name for name, level in troubled.items() if level.missing or not level.last_bad_text}
     readings = {} if value is None else read_objects(metric, value, observation.parts, find_rule, failing)
     for name in {**troubled, **readings}:
-        if (rule := find_rule(name)) is None:
+        rule = find_rule(name)
+        if rule is None:
             continue
         if metric in observation.rechecked:
             rule = replace(rule, clear_after=1)
@@ -477,7 +479,8 @@ def _update_metric(
     old: RuleState | None, rule: Rule, reading: Reading, observation: Observation, now: float
 ) -> RuleState:
     value = effective = reading.value
-    if unknown := rule.metric == CHECK and value == State.UNKNOWN:
+    unknown = rule.metric == CHECK and value == State.UNKNOWN
+    if unknown:
         effective = State.WARNING
     if rule.metric == "clock":
         # Only the offset beyond the measurement error counts.

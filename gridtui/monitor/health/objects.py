@@ -43,7 +43,8 @@ def _read_units(
     value: float, parts: Mapping[str, Any], is_watched: Callable[[str], object], failing: Container[str]
 ) -> dict[str, Reading]:
     texts = {name: "has failed" for name, _ in _list_items(parts, "units", "name")}
-    unfinished = part if isinstance(part := parts.get("unfinished"), tuple) else ()
+    part = parts.get("unfinished")
+    unfinished = part if isinstance(part, tuple) else ()
     held = dict.fromkeys(parts.get("awaited_units", ()), "has failed, and has not succeeded since the reboot")
     held |= dict.fromkeys(unfinished, "has failed and is running again")
     held = {name: text for name, text in held.items() if name in failing and name not in texts}
@@ -53,7 +54,8 @@ def _read_units(
 
 
 def _list_items(parts: Mapping[str, Any], part: str, attribute: str) -> list[tuple[str, Any]]:
-    items = value if isinstance(value := parts.get(part), tuple) else ()
+    value = parts.get(part)
+    items = value if isinstance(value, tuple) else ()
     return [(clean(name, 256), item) for item in items if isinstance(name := getattr(item, attribute, None), str)]
 
 

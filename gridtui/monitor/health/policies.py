@@ -66,11 +66,13 @@ def parse_policy(name: str, table: object) -> Policy:
     where = f"policies.{clean(name, 60)}"
     if not isinstance(table, dict) or not table.keys() & {"warn", "crit"}:
         raise SettingsError(f"invalid {where}: it needs `warn` or `crit`", hint='write nodes = "@render", crit = "10%"')
-    if unknown := table.keys() - _FIELDS:
+    unknown = table.keys() - _FIELDS
+    if unknown:
         raise SettingsError(f"unknown setting {where}.{clean(min(unknown), 60)}", hint=f"use {', '.join(_FIELDS)}")
     problem = str(table.get("problem", "down")).strip()
     rule, subject = split_key(problem)
-    problem = join_key(rule := rule.lower(), subject)
+    rule = rule.lower()
+    problem = join_key(rule, subject)
     if rule not in METRICS and rule not in ("down", ANY, CHECK, FLAPPING, PROBE):
         raise SettingsError(f"invalid {where}.problem `{clean(problem, 60)}`", hint="use `down`, `any` or a metric")
     limits = []
@@ -92,11 +94,13 @@ def evaluate_policies(members: Mapping[Policy, Iterable[str]], verdicts: Mapping
         # A node behind a failed gateway is lost to the group, and is muted with that gateway.
         if verdict.maintenance or verdict.mute or verdict.blamed == CONTROLLER:
             return False
-        return (cause := verdicts.get(verdict.blamed or "")) is None or cause.alert
+        cause = verdicts.get(verdict.blamed or "")
+        return cause is None or cause.alert
 
     results = []
     for policy, names in members.items():
-        if checked := [verdicts[name] for name in names if name in verdicts]:
+        checked = [verdicts[name] for name in names if name in verdicts]
+        if checked:
             affected = [verdict for verdict in checked if verdict.reasons and any(map(policy.covers, verdict.reasons))]
             matching = tuple(verdict.node for verdict in affected if counts(verdict))
             state = policy.evaluate(len(matching), len(checked))

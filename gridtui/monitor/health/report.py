@@ -115,7 +115,8 @@ class CheckReport:
         states = [least, *(result.state for result in self.policies)]
         covered = find_covered(self.policies, {node.name: node.verdict for node in self.nodes}) if self.policies else ()
         for node in self.all:
-            if (verdict := node.verdict).alert:
+            verdict = node.verdict
+            if verdict.alert:
                 reasons = [reason for reason in verdict.reasons if not reason.soft]
                 own = [
                     reason.state

@@ -360,7 +360,8 @@ def parse_thresholds(arguments: Iterable[str], option: str = "--warn") -> dict[s
         name = name.strip()
         if not equals:
             raise UsageError(f"{option} {argument}: missing `=`", hint="write METRIC=RANGE, as in disk=80")
-        if error := _explain_key(name):
+        error = _explain_key(name)
+        if error:
             raise UsageError(f"{option} {argument}: {error[0]}", hint=error[1])
         try:
             limits[name] = None if _is_off(text) else Range.parse(text, _get_unit(name))

@@ -229,7 +229,8 @@ def _read_rule(item: Any, setup: bool = False) -> RuleState | None:
 def _read_levels(entries: dict[str, Any]) -> dict[str, RuleState]:
     levels: dict[str, RuleState] = {}
     for key, entry in entries.items():
-        if (level := _read_rule(entry)) is INACTIVE:
+        level = _read_rule(entry)
+        if level is INACTIVE:
             levels[key] = INACTIVE
         elif level is not None:
             levels.setdefault(split_key(key)[0], INACTIVE)

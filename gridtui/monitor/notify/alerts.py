@@ -182,7 +182,8 @@ def track(known: dict[Key, Problem], findings: Findings, now: float) -> None:
             continue
         if findings.is_fine(key):
             old.resolved = now
-            if (rules := findings.rules.get(old.subject)) and rules._is_off(key[1]):
+            rules = findings.rules.get(old.subject)
+            if rules and rules._is_off(key[1]):
                 old.closed = "no longer measured"
         elif old.subject in findings.explained and not old.announced:
             del known[key]
@@ -277,11 +278,13 @@ def shorten(body: str, fits: Callable[[str], bool]) -> str:
         return "\n".join([*shown, f"and {left_out} more; {number}" if left_out else number])
 
     for count in range(len(lines), 0, -1):
-        if fits(shortened := join(lines[:count])):
+        shortened = join(lines[:count])
+        if fits(shortened):
             return shortened
     worst_line = lines[0]
     for length in range(len(worst_line), 0, -1):
-        if fits(shortened := join([f"{worst_line[:length]}..."])):
+        shortened = join([f"{worst_line[:length]}..."])
+        if fits(shortened):
             return shortened
     return body
 
@@ -303,7 +306,8 @@ def _describe(group: Sequence[Problem]) -> Line:
         lasted = duration(max(problem.earlier_seconds + problem.resolved - problem.since for problem in group))
         how = f"{first.earlier + 1} times, {lasted} in total" if first.earlier else f"after {lasted}"
         return Line(State.OK, title, f"{word} {subject}, {first.closed or how}; was: {text}")
-    if behind := sum(problem.behind for problem in group):
+    behind = sum(problem.behind for problem in group)
+    if behind:
         text += f"; {behind} more unreachable as a result"
     if first.earlier:
         lasted = duration(max(problem.earlier_seconds for problem in group))

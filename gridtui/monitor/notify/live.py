@@ -103,7 +103,8 @@ def add_report(
         findings = find_problems(verdicts, report.policies, selection, lambda rule: alone or rule in own)
         findings = replace(findings, rules={node.name: node.rules for node in report.nodes if node.rules})
         if alone and any(node.parts.get("reboots") for node in report.nodes):
-            (mutes := MuteStore(inventory.nodes)).refresh()
+            mutes = MuteStore(inventory.nodes)
+            mutes.refresh()
             recent = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
             findings = replace(findings, reboots=list_reboots(recent, mutes))
         if alone or thresholds:

@@ -355,7 +355,8 @@ class Outbox:
             until = time.strftime("%H:%M", time.localtime(state.sent[-limit][0] + self.settings.period + 59))
             note = f"Further changes are held until {until}, except the first CRITICAL of a node."
         messages = [self._queue(state, alerts.compose(unsent_changes, events, now, note=note))]
-        if ended := [problem for problem in unsent_changes if problem.resolved and problem.escalated]:
+        ended = [problem for problem in unsent_changes if problem.resolved and problem.escalated]
+        if ended:
             messages.append(self._queue(state, alerts.compose(ended, (), now), ESCALATION))
         alerts.mark_announced(known, unsent_changes, now)
         if events:
@@ -407,7 +408,8 @@ class Outbox:
         error = ""
         allowed = 1 + (failure.attempts >= SKIP_AFTER)
         for message in [message for message in state.messages if service in self.list_receivers(message)]:
-            if failed := services.send(service, message.title, message.body, message.state, self.settings.timeout):
+            failed = services.send(service, message.title, message.body, message.state, self.settings.timeout)
+            if failed:
                 error = failed
                 allowed = allowed - 1
             else:

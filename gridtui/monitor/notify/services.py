@@ -64,7 +64,8 @@ def read_services(settings: NotifySettings) -> list[Service]:
 
 
 def _parse_line(line: str, path: Path, number: int) -> Service:
-    if not (match := _LINE.fullmatch(line)):
+    match = _LINE.fullmatch(line)
+    if not match:
         raise SettingsError(f"{path}, line {number}: invalid URL", hint="write one Apprise URL per line")
     tag = (match[1] or "").lower()
     url = match[2]
@@ -100,7 +101,8 @@ def add_service(settings: NotifySettings, url: str, undo: ExitStack) -> Service 
         elif any(service.url == url and not service.tag for service in read_services(settings)):
             return None
         else:
-            text = decode_text(before := path.read_bytes(), str(path))
+            before = path.read_bytes()
+            text = decode_text(before, str(path))
             undo.callback(files.write, path, before, path.stat().st_mode & 0o777)
     files.write(path, "\n".join([*text.splitlines(), url, ""]))
     return read_services(settings)[-1]
@@ -114,7 +116,8 @@ def load_plugin(service: Service) -> apprise.NotifyBase:
     warnings.filterwarnings("ignore", "'imghdr' is deprecated", DeprecationWarning)  # imported by a plugin
     asset = apprise.AppriseAsset(service_timeout=0)  # its timeout would abandon a thread that may still deliver
     asset.app_id = asset.app_desc = "gridtui"
-    if not (plugin := apprise.Apprise.instantiate(service.url, asset)):
+    plugin = apprise.Apprise.instantiate(service.url, asset)
+    if not plugin:
         raise SettingsError("invalid URL, or a service that Apprise does not support", hint="see `apprise --details`")
     return plugin
 

@@ -40,7 +40,8 @@ def _find(pattern: bytes, text: bytes) -> int | None:
 
 
 def parse(text: bytes) -> ContainerLimits | Unsupported:
-    if not (cpus := _find(rb"cpus #", text)):
+    cpus = _find(rb"cpus #", text)
+    if not cpus:
         return Unsupported("not a container")
     quota = _find(rb"\S+/cpu\.(?:max|cfs_quota_us):#", text)
     period = _find(rb"\S+/cpu\.(?:max:\S+ |cfs_period_us:)#", text)

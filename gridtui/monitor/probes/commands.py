@@ -116,7 +116,8 @@ def parse_disks(output: bytes, before: Result, counts: Counts, now: float) -> Re
     errors = {}
     for name, kind in kinds.items():
         reading, error = _read_disk(name, replies.get(name, b""), counts, now)
-        if reading := reading or (None if error else before.readings.get(name)):
+        reading = reading or (None if error else before.readings.get(name))
+        if reading:
             readings[name] = reading
         elif error and name in before.readings:
             readings[name] = UNMEASURED
@@ -146,7 +147,8 @@ def _read_disk(name: str, reply: bytes, counts: Counts, now: float) -> tuple[Rea
     """Return a reading or an error; neither if the disk sleeps."""
     try:
         disk = json.loads(reply)
-        if reading := evaluate_disk(name, disk, counts, now):
+        reading = evaluate_disk(name, disk, counts, now)
+        if reading:
             return reading, ""
         message = "; ".join(entry["string"] for entry in disk.get("smartctl", {}).get("messages", ()))
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):

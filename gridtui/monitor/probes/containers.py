@@ -136,7 +136,8 @@ def parse_containers(nonce: str, stdout: bytes) -> Containers:
                 errors.pop(engine, None)
                 denied.discard(engine)
         elif engine and not failed:
-            if container := _container(engine, line, needs_root):
+            container = _container(engine, line, needs_root)
+            if container:
                 containers.setdefault((container.id, container.name), container)  # `docker` may be an alias of podman
         elif engine:
             output.append(line)

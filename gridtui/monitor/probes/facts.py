@@ -355,7 +355,8 @@ def _capabilities(parts: Mapping[str, bytes]) -> frozenset[str]:
     if flags & {b"tdx_guest"}:
         capabilities.add("tdx")
     # Guests behind a paravisor, as on Azure, have no device. systemd 254 and later detect them.
-    if (kind := parts.get("cvm", b"").strip()) in (b"sev-snp", b"tdx"):
+    kind = parts.get("cvm", b"").strip()
+    if kind in (b"sev-snp", b"tdx"):
         capabilities.add(kind.decode())
     if flags & {b"vmx", b"svm"}:
         capabilities.add("hardware-virtualisation")

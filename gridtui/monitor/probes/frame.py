@@ -260,7 +260,8 @@ class Decoder:
             name, _, text = piece.partition(b"\n")
             if _SECTION.match(name) is None:
                 raise ProbeError("malformed probe output: invalid section name")
-            if (key := name.decode("ascii")) in sections:
+            key = name.decode("ascii")
+            if key in sections:
                 raise ProbeError("malformed probe output: duplicate section")
             sections[key] = text
         return MappingProxyType(sections)

@@ -174,7 +174,8 @@ def _build_broken(bus: str, problem: str) -> Gpu:
 
 
 def _find_bus(text: bytes) -> str:
-    return match[1].decode().lower() if (match := _BUS.search(text)) else ""
+    match = _BUS.search(text)
+    return match[1].decode().lower() if match else ""
 
 
 def _parse_card(line: bytes) -> Gpu | None:
@@ -219,7 +220,8 @@ def _parse_card(line: bytes) -> Gpu | None:
 
 
 def _add_main_memory(gpu: Gpu, text: bytes) -> Gpu:
-    if not (match := re.search(rb"^MemTotal: +(\d{1,12}) kB\nMemAvailable: +(\d{1,12}) kB", text, re.M)):
+    match = re.search(rb"^MemTotal: +(\d{1,12}) kB\nMemAvailable: +(\d{1,12}) kB", text, re.M)
+    if not match:
         return gpu
     used = sum(process.memory or 0 for process in gpu.processes)
     return replace(gpu, memory=int(match[1]) << 10, memory_used=used, memory_free=int(match[2]) << 10)

@@ -72,7 +72,8 @@ def _read_fields(text: bytes, arcstats: bytes) -> tuple[int, int, int, int, int,
 
 def measure(out: dict[str, float], text: bytes, arcstats: bytes) -> None:
     """Write the metrics into `out`."""
-    if isinstance(fields := _read_fields(text, arcstats), tuple):
+    fields = _read_fields(text, arcstats)
+    if isinstance(fields, tuple):
         total, available, unused, _, _, swap_total, swap_free, _ = fields
         _write_metrics(out, total, available, unused, swap_total, swap_free)
 

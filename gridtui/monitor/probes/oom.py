@@ -28,7 +28,8 @@ class OomKills:
 
 
 def parse(text: bytes) -> OomKills | Unsupported:
-    if (head := _TOTAL.match(text)) is None:
+    head = _TOTAL.match(text)
+    if head is None:
         return Unsupported("the kernel does not count them")
     rows = _COUNTER.findall(text)
     at_limit = {path for path, file, key, _ in rows if key == b"oom" or file == b"oom_control"}

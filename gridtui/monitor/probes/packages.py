@@ -38,7 +38,8 @@ def parse(text: bytes) -> Packages | Unsupported:
     """Parse `MANAGER NOW`, the times of the database, of the last refresh and of each list, and the unconfigured packages."""
     if not text.strip():
         return Unsupported("neither apt nor dnf")
-    if not (head := re.match(rb"(apt|dnf) (\d{1,11})\S*\n", text)):
+    head = re.match(rb"(apt|dnf) (\d{1,11})\S*\n", text)
+    if not head:
         return malformed(text)
     times = [int(time) for time in re.findall(rb"^(\d{1,11})(?: \d+)?$", text, re.M)]
     age = max(0, int(head[2]) - min(times[1], max(times[2:]))) if times[2:] else None

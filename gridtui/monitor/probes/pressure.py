@@ -41,7 +41,8 @@ def measure(out: dict[str, float], cpu: bytes, memory: bytes, io: bytes) -> None
     if matches[0] or matches[1] or matches[2]:
         for index, match in enumerate(matches):
             if match:
-                out[_NAMES[index]] = share if (share := float(match[1])) < 100.0 else 100.0
+                share = float(match[1])
+                out[_NAMES[index]] = share if share < 100.0 else 100.0
 
 
 def metrics(value: Pressure) -> Mapping[str, float]:

@@ -51,7 +51,8 @@ def parse(text: bytes, mounts: bytes) -> Queries:
 
 
 def _parse_home(text: bytes) -> Home:
-    if not (match := re.search(rb"^home (\S+) (/\S*) (\S+) ([0-9a-f.:]{0,45})( hangs)?$", text, re.M)):
+    match = re.search(rb"^home (\S+) (/\S*) (\S+) ([0-9a-f.:]{0,45})( hangs)?$", text, re.M)
+    if not match:
         return Home()
     address = match[4].decode() if match[1].startswith(b"nfs") else ""
     return Home(clean(match[2], 256), clean(match[3], 200), address, bool(match[5]))

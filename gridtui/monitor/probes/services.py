@@ -112,7 +112,8 @@ def parse_list(output: bytes) -> tuple[Service, ...]:
     files = dict(_FILE.findall(installed))
     services = {}
     for line in loaded.split("\n"):
-        if (match := _LOADED.fullmatch(line)) and (match[2], match[3]) != ("not-found", "inactive"):
+        match = _LOADED.fullmatch(line)
+        if match and (match[2], match[3]) != ("not-found", "inactive"):
             services[match[1]] = _listed(match[1], match[3], match[4], files.get(match[1], ""), match[5][:300])
     # systemd unloads stopped units that nothing refers to. Before version 245, aliases are listed as enabled or static.
     for name, boot in files.items():
@@ -146,7 +147,8 @@ def _split(output: bytes, count: int) -> list[str]:
     body, _, last = output.decode("utf-8", "replace").strip().rpartition("\n")
     if last != "@end":
         raise ProbeError(clean(last, 200) or "no reply from the node")
-    if len(parts := re.split(r"^@$", body, flags=re.M)) != count:
+    parts = re.split(r"^@$", body, flags=re.M)
+    if len(parts) != count:
         raise ProbeError("unexpected reply from the node")
     return parts
 

@@ -75,14 +75,17 @@ def evaluate_disk(device: str, disk: dict[str, Any], counts: Counts, now: float)
     }
     news = {kind: count for kind, count in followed.items() if now - count.grown < NEWS}
     problems = [count.describe(kind) for kind, count in news.items()]
-    if bits := log.get("critical_warning"):
+    bits = log.get("critical_warning")
+    if bits:
         causes = ", ".join(text for bit, text in enumerate(_NVME_WARNINGS) if bits >> bit & 1)
         return Reading(2.0, f"{name} is failing: {causes or 'critical warning'}")
     if passed is False:
         return Reading(2.0, f"{name} is failing: its SMART health check failed")
-    if sectors := _read_count(table, _PENDING):
+    sectors = _read_count(table, _PENDING)
+    if sectors:
         problems.insert(0, f"has {sectors} pending or unreadable sector{'s' * (sectors > 1)}")
-    if (used := _read_wear(disk, table)) >= WORN:
+    used = _read_wear(disk, table)
+    if used >= WORN:
         problems.append(f"is worn: {used:.0f} % of its rated life is used")
     if problems:
         return Reading(1.0 + any(count.is_racing for count in news.values()), f"{name} {', and '.join(problems)}")

@@ -86,7 +86,8 @@ def split_sections(output: bytes) -> dict[str, str]:
 
 def parse_updates(sections: Mapping[str, str]) -> PendingUpdates:
     """Raises ProbeError."""
-    if isinstance(system := packages.parse(sections.get("packages", "").encode()), Unsupported):
+    system = packages.parse(sections.get("packages", "").encode())
+    if isinstance(system, Unsupported):
         raise ProbeError(f"cannot list updates: {system.why}")
     if "error" in sections:
         if system.age is None:

@@ -27,5 +27,6 @@ class PrometheusError(GridtuiError):
 
 def require_fields(fields: Iterable[str]) -> None:
     """Raise SelectionError for a field that only SSH provides. Otherwise `-x users>0` would exclude no node."""
-    if missing := {name for name in fields if name in _UNAVAILABLE or name.startswith(FROM_COMMANDS)}:
+    missing = {name for name in fields if name in _UNAVAILABLE or name.startswith(FROM_COMMANDS)}
+    if missing:
         raise SelectionError(f"`{min(missing)}` is not available from Prometheus", hint="use `gridtui --source ssh`")

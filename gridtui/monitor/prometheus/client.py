@@ -84,7 +84,8 @@ class PrometheusClient:
         """Evaluate an expression at a time of the server's clock. Skips NaN and values that no machine has."""
 
         def convert(labels: Labels, series: Mapping[str, Any]) -> None:
-            if abs(value := float(series["value"][1])) < 1e20:
+            value = float(series["value"][1])
+            if abs(value) < 1e20:
                 add(labels, value)
 
         self._request("query", {"query": text, **({"time": f"{at:.3f}"} if at else {})}, convert, timeout)
@@ -110,7 +111,8 @@ class PrometheusClient:
     ) -> None:
         # Without a hook in Python, the parser would hold the interpreter lock, and so the event loop, for the whole reply.
         def consume(item: dict[str, Any]) -> Any:
-            if type(labels := item.get("metric")) is not dict:
+            labels = item.get("metric")
+            if type(labels) is not dict:
                 return item
             "".join(labels.values())  # raises unless all are text
             add(labels, item)
@@ -119,7 +121,8 @@ class PrometheusClient:
         response, body = self._post(path, urlencode({**form, "timeout": f"{timeout:g}"}), timeout)
         status = f"HTTP {response.status} {response.reason}"
         hint = _HINTS.get(response.status, "")
-        if location := response.getheader("Location"):
+        location = response.getheader("Location")
+        if location:
             raise self.build_error(f"redirected to {location.partition('?')[0]}", _CHECK_URL)
         try:
             reply = json.loads(body, object_hook=consume)

@@ -178,7 +178,8 @@ class PrometheusReader:
             if past.get(key := self._identify(labels)) == set():
                 past[key] = {labels.get("nodename", "")}
 
-        if new := silent - known.keys():
+        new = silent - known.keys()
+        if new:
             self._client.query(self._queries.build_past_names({instance for _, _, instance in new}), now, add)
         self._past_names = past
         return {key: names for key, names in past.items() if names}

@@ -120,12 +120,14 @@ def _percent(ratio: float) -> float:
 
 
 def _read_cpu(series: NodeSeries, metrics: dict[str, float]) -> cpu.Cpu | None:
-    if not (count := series.count("cpus")):
+    count = series.count("cpus")
+    if not count:
         return None
     if "load" in metrics:
         metrics["load.cpu"] = metrics["load"] / count
     modes = series.index("mode", "mode")
-    if total := sum(modes.values()):
+    total = sum(modes.values())
+    if total:
         for metric, names in _MODES.items():
             metrics[metric] = _percent(sum(modes.get(name, 0.0) for name in names) / total)
         if "core" in series.values:
@@ -148,7 +150,8 @@ def _read_devices(
 
 def _read_memory(series: NodeSeries) -> memory.MemoryUsage | None:
     count = series.count
-    if not (total := count("MemTotal")) or "MemAvailable" not in series.values:
+    total = count("MemTotal")
+    if not total or "MemAvailable" not in series.values:
         return None
     return memory.MemoryUsage(
         total,
@@ -205,7 +208,8 @@ def _read_power(series: NodeSeries) -> power.Power | Unsupported | None:
         supply = labels.get("power_supply", "")
         files = {name: clean(labels.get(name, ""), 16) for name in ("type", "scope", "status")}
         for name in ("online", "capacity", "present"):
-            if (value := series.index(name, "power_supply").get(supply)) is not None:
+            value = series.index(name, "power_supply").get(supply)
+            if value is not None:
                 files[name] = f"{value:.0f}"
         lines += [f"/sys/class/power_supply/{clean(supply, 64)}/{name}:{text}" for name, text in files.items()]
     return power.parse("\n".join(lines).encode()) if lines else None
@@ -214,7 +218,8 @@ def _read_power(series: NodeSeries) -> power.Power | Unsupported | None:
 def _read_gpus(series: NodeSeries) -> tuple[gpus.Gpu, ...]:
     cards: dict[int, tuple[Labels, dict[str, float]]] = {}
     for labels, value in series.rows.get("gpu", ()):
-        if (number := labels.get("gpu", "")).isdecimal() and len(number) < 4 and value >= 0:
+        number = labels.get("gpu", "")
+        if number.isdecimal() and len(number) < 4 and value >= 0:
             cards.setdefault(int(number), (labels, {}))[1][labels.get(FIELD, "")] = value
     readings = []
     for index, (labels, values) in sorted(cards.items()):

@@ -151,7 +151,8 @@ def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], 
     )
     ambiguous: dict[str, set[str]] = {}
     for of_node, of_target in steps:
-        if not (nodes := [node for node in nodes if node.name not in matched]):
+        nodes = [node for node in nodes if node.name not in matched]
+        if not nodes:
             break
         taken = {key for (key,) in matched.values()}
         index: dict[str, list[str]] = {}

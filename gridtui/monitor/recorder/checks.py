@@ -57,7 +57,8 @@ def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckRe
     reaches = {node.name: node.reach or Reach(now, pending=True) for node in report.nodes}
     batch = WriteBatch(until=now + report.seconds, start=int(now) // STEP)
     batch.events = [(event, reaches.get(event.node or "")) for event in events]
-    if values := [[node.metrics.get(metric, codec.NAN) for metric in codec.RECORDED] for node in report.nodes]:
+    values = [[node.metrics.get(metric, codec.NAN) for metric in codec.RECORDED] for node in report.nodes]
+    if values:
         batch.slots.append(b"".join(map(codec.encode, values)))
         batch.objects.append({node.name: codec.encode_objects(measure_objects(node.parts)) for node in report.nodes})
     changed = {event.node for event in events if isinstance(event, VerdictChanged) and event.time <= now}

@@ -132,7 +132,8 @@ def downsample(name: str, codes: bytes, each: int) -> bytes:
     out = bytearray(len(codes) // each)
     begin, end = len(codes) - len(codes.lstrip(b"\0")), len(codes.rstrip(b"\0"))  # checks leave most slots empty
     for start in range(begin // each * each, min(end, len(out) * each), each):
-        if known := codes[start : start + each].replace(b"\0", b""):
+        known = codes[start : start + each].replace(b"\0", b"")
+        if known:
             is_plain = is_peak or known.count(known[0]) == len(known)
             out[start // each] = max(known) if is_plain else scale.encode(scale.add_up(known) / len(known))
     return bytes(out)
@@ -153,7 +154,8 @@ def merge_pieces(pieces: Iterable[tuple[int, Piece]], first: int, slots: int) ->
     columns = {name: bytearray(slots) for _, piece in every for name in piece}
     for start, piece in every:
         for name, column in columns.items():
-            if codes := piece.get(name) or piece.get(name.removeprefix(PEAK)):
+            codes = piece.get(name) or piece.get(name.removeprefix(PEAK))
+            if codes:
                 _merge_column(column, name, start - first, codes)
     return {name: bytes(column) for name, column in columns.items()}
 

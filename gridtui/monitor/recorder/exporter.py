@@ -135,7 +135,8 @@ def _copy(
     with database.write() as cursor:
         cursor.execute("INSERT INTO about VALUES ('exported', ?)", ("redacted" if redacted else "plain",))
         for number, body, facts in source.rows("SELECT id, body, facts FROM nodes"):
-            if (name := numbers.get(number)) is None:
+            name = numbers.get(number)
+            if name is None:
                 continue
             if redactor:
                 body = redactor.redact_node(name, serialiser.loads(body))

@@ -343,7 +343,8 @@ class Recorder:
             oldest.begins = oldest.start * STEP
         self._has_snapshot = False
         for name in self._nodes:
-            if facts := self._source.status(name).facts:
+            facts = self._source.status(name).facts
+            if facts:
                 self._batch.facts[name] = facts
         self._on_notice(clean(text), True)
 

@@ -108,7 +108,8 @@ class Recording:
         names: dict[bytes, frozenset[str]] = {}
         for number, since, until, ids in self.database.rows("SELECT id, since, until, nodes FROM spans ORDER BY since"):
             segment = Segment(serialiser.read_number(since), serialiser.read_number(until))
-            if schedule := self.about.get(f"{CHECKS}{number}"):
+            schedule = self.about.get(f"{CHECKS}{number}")
+            if schedule:
                 if ids not in names:
                     names[ids] = frozenset(self._names[node] for node in unpack_node_ids(ids) if node in self._names)
                 interval = serialiser.read_number(serialiser.loads(schedule)["interval"])
@@ -389,7 +390,8 @@ class Recording:
         states: dict[str, list[tuple[float, serialiser.StateSnapshot]]] = {}
         with self._translate_errors():
             for name in names:
-                if (number := self._ids.get(name)) is None:
+                number = self._ids.get(name)
+                if number is None:
                     continue
                 before = self.database.rows(
                     f"SELECT time, body FROM happened WHERE node = ? AND time <= ? AND {_STATES} ORDER BY time DESC, id DESC LIMIT 1",  # noqa: S608

@@ -59,7 +59,8 @@ def _encode_verdict(value: Verdict) -> dict[str, Any]:
         data["m"] = 1
     if value.blamed:
         data["b"] = value.blamed
-    if mute := value.mute:
+    mute = value.mute
+    if mute:
         data["u"] = [str(mute.kind), mute.since, mute.until, mute.who, mute.why]
     if value.reasons:
         data["r"] = [_encode_reason(reason) for reason in value.reasons]

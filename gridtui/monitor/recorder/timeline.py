@@ -283,9 +283,11 @@ def _list_marks(
 
     def iter_marks() -> Iterator[Mark]:
         for kind, time, node in keys:
-            if total := totals.pop((kind, window.locate(time), each_node and node), 0):
+            total = totals.pop((kind, window.locate(time), each_node and node), 0)
+            if total:
                 entry = events[kind, time, node]
-                if event := (recording and recording.find_event(entry)) if isinstance(entry, int) else entry:
+                event = (recording and recording.find_event(entry)) if isinstance(entry, int) else entry
+                if event:
                     yield Mark(time, kind, node, explain_event(event, now) or label_event(event), total)
 
     return list(iter_marks())

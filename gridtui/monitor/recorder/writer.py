@@ -177,7 +177,8 @@ class RecordingWriter:
     def add(self, batch: WriteBatch) -> None:
         rows = []
         for event, reach in batch.events:
-            if row := serialiser.encode_event(event, reach):
+            row = serialiser.encode_event(event, reach)
+            if row:
                 time, node, kind, body = row
                 rows.append((time, self._ids.get(node) if node else None, int(kind), self.span, body))
         for time, name, (verdict, reach) in batch.states:

@@ -56,7 +56,8 @@ class RemoteRegistry(LoginRegistry):
             self._link.send("end", ticket)
 
     def on_reply(self, ticket: int, value: Any) -> None:
-        if (reply := self._replies.get(ticket)) and not reply.done():
+        reply = self._replies.get(ticket)
+        if reply and not reply.done():
             reply.set_result(value)
 
     @asynccontextmanager
@@ -157,7 +158,8 @@ class WorkerMonitor:
             await asyncio.sleep(HEARTBEAT)
 
     def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        cause = f"{type(error).__name__}: {error}" if (error := context.get("exception")) else context["message"]
+        error = context.get("exception")
+        cause = f"{type(error).__name__}: {error}" if error else context["message"]
         self.emit(MessageLogged(time.time(), None, f"internal error in a worker process: {clean(cause, 300)}"))
 
 
@@ -179,7 +181,8 @@ async def _serve(end: socket.socket) -> None:
 
 def main(descriptor: int) -> None:
     # A frozen worker would not notice that the link closes.
-    if request := platform.prepare_parent_signal(signal.SIGKILL):
+    request = platform.prepare_parent_signal(signal.SIGKILL)
+    if request:
         request()
     gc_policy.apply()
     end = socket.socket(fileno=descriptor)

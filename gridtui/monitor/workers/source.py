@@ -201,7 +201,8 @@ class WorkerProcess:
             case "ask", question:
                 answer = None
                 with suppress(Exception):  # the worker must get a reply
-                    answer = await ask(question) if (ask := self._pool.keys.ask) else None
+                    ask = self._pool.keys.ask
+                    answer = await ask(question) if ask else None
                 self.send("reply", ticket, answer)
             case "drop", address:
                 self.send("reply", ticket, await self._pool.logins.record_drop(address))

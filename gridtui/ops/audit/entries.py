@@ -134,9 +134,11 @@ def parse_records(lines: Iterable[bytes]) -> Iterator[AuditRecord]:
     """Yield one record per change, joining the entries of its start and its result. Skips invalid lines."""
     unfinished: dict[int, AuditRecord] = {}
     for line in lines:
-        if parsed := parse_entry(line.partition(b"\t")[0]):
+        parsed = parse_entry(line.partition(b"\t")[0])
+        if parsed:
             record = parsed[0]
-            if start := unfinished.pop(record.start, None):
+            start = unfinished.pop(record.start, None)
+            if start:
                 yield replace(record, time=start.time, seconds=max(0.0, record.time - start.time))
             elif record.results.keys() == {STARTED}:
                 unfinished[record.number] = record

@@ -111,7 +111,8 @@ def _read_head(file: BinaryIO, log: str) -> LogHead:
     if not lines:
         return LogHead(log, 0, "")
     body, digest, _ = split_line(lines[-1])
-    if parsed := parse_entry(body):
+    parsed = parse_entry(body)
+    if parsed:
         return LogHead(log, parsed[0].number, digest)
     file.seek(0)
     return LogHead(log, sum(1 for _ in file), digest)

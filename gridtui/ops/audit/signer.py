@@ -39,7 +39,8 @@ class SshSigner:
     def sign(self, data: bytes) -> str:
         """Return the signature in base64, or "" if no key can sign."""
         for key, use_agent in chain([self._working] if self._working else [], self._list_choices()):
-            if signature := _sign(key, data, use_agent):
+            signature = _sign(key, data, use_agent)
+            if signature:
                 self._working = key, use_agent
                 return signature
         return ""

@@ -235,7 +235,8 @@ async def verify_logs(
     async def store_missing(node: Node) -> None:
         stored = set(heads_by_login[node.name, node.user])
         intact = (report.last_signed for report in result.logs if not report.problems)
-        if heads := [head for head in intact if head and head not in stored]:
+        heads = [head for head in intact if head and head not in stored]
+        if heads:
             await witnesses.store_heads(await witnesses.connect(pool, node), heads)
 
     if store:

@@ -187,7 +187,8 @@ class NodeFiles:
         """Hash a file on all nodes, and report each as it answers."""
         reachable = []
         for node in nodes:
-            if obstacle := self._find_obstacle(node):
+            obstacle = self._find_obstacle(node)
+            if obstacle:
                 on_version(_build_version(node, obstacle))
             else:
                 reachable.append(node)
@@ -209,7 +210,8 @@ class NodeFiles:
         return None
 
     async def _run_on_node(self, operation: Operation[Value], node: str, sudo: SudoSession | None) -> Value | FileError:
-        if obstacle := self._find_obstacle(node):
+        obstacle = self._find_obstacle(node)
+        if obstacle:
             return obstacle
         outcomes = await self._executor.run(operation, [node], sudo=sudo)
         _forget_refused_password(outcomes.values(), sudo)

@@ -73,7 +73,8 @@ class DownloadRun:
             raise
 
     async def _fetch(self, download: NodeDownload, source: DirectoryListing | FileContent, staging: str) -> None:
-        if (real_name := posixpath.basename(source.path)) in ("", ".", ".."):
+        real_name = posixpath.basename(source.path)
+        if real_name in ("", ".", ".."):
             raise FileError("failed", "cannot download the root directory")
         # Other matches of the `?` are deleted with `staging`.
         pattern = escape_wildcards(source.path).replace("\\", "?")

@@ -152,7 +152,8 @@ class FileReader(SourceReader):
     async def _report_rotations(self, file: _ListedFile, since: float, listed: Collection[str]) -> None:
         rows = re.findall(rb"^(\d{1,11}) (.+)$", await self._shell.call("rotations", file.path), re.M)
         paths = [path.decode(errors="surrogateescape") for modified, path in rows if int(modified) >= since]
-        if names := [_label(path).rpartition("/")[2] for path in paths if path not in listed]:
+        names = [_label(path).rpartition("/")[2] for path in paths if path not in listed]
+        if names:
             self.inform(f"{_label(file.path)} was rotated in this period; not read: {', '.join(names)}")
 
     async def _read_changes(self, files: dict[str, _ListedFile]) -> None:
@@ -204,7 +205,8 @@ class FileReader(SourceReader):
         data = await self._shell.call("bytes", file.path, file.inode, position.offset - known, known + _CHUNK)
         if not data.startswith(position.overlap) or (len(data) == known and file.size > position.offset):
             return False
-        if (lag := file.size - position.offset) > MAX_LAG:
+        lag = file.size - position.offset
+        if lag > MAX_LAG:
             start = file.size - _CHUNK
             reply = await self._shell.call("count_lines", file.path, file.inode, position.offset, lag - _CHUNK)
             data = await self._shell.call("bytes", file.path, file.inode, start, _CHUNK)

@@ -67,7 +67,8 @@ class SourceReader:
         raise NotImplementedError
 
     def set_state(self, kind: NoticeKind, text: str = "") -> None:
-        if (state := LogNotice(self.node, self.source, kind, clean(text))) != self.state:
+        state = LogNotice(self.node, self.source, kind, clean(text))
+        if state != self.state:
             self.state = state
             self.context.on_notice(state)
 
@@ -148,7 +149,8 @@ class JournalReader(SourceReader):
         self._cursor, self._since, self.has_backlog = newest, max(since, shell.started), True
         backlog = [line for lines in reversed(entries) for line in lines]
         self.add_backlog(self.source, backlog, more=count > wanted, full=space < 0)
-        if (earliest := since or self.query.until) and count <= wanted:
+        earliest = since or self.query.until
+        if earliest and count <= wanted:
             start = (await shell.call("journal_start")).strip()
             if start.isdigit() and earliest < int(start[:11]):
                 self.inform(f"the journal begins at {format_time(int(start[:11]))[:19]}; it has no earlier lines")
@@ -171,7 +173,8 @@ class JournalReader(SourceReader):
 
     def _parse(self, rows: list[bytes], backlog: bool) -> list[tuple[str, list[LogLine]]]:
         entries = [entry for row in rows if (entry := parse_entry(row, self.node, backlog))]
-        if dropped := len(rows) - len(entries):
+        dropped = len(rows) - len(entries)
+        if dropped:
             self.inform(f"invalid or oversized journal entries dropped: {dropped}", dropped)
         return entries
 
@@ -244,7 +247,8 @@ class ContainerReader(SourceReader):
             async for chunk in shell.stream(*call, follow=self.has_backlog):
                 lines = []
                 for row in splitter.feed(chunk):
-                    if (line := self._parse(row)) is None:
+                    line = self._parse(row)
+                    if line is None:
                         error = clean(row, 300) or error
                     elif line.time == start and known:
                         known -= 1
@@ -271,7 +275,8 @@ class ContainerReader(SourceReader):
 
     def _parse(self, row: bytes) -> LogLine | None:
         """A line without a timestamp is a message of the engine."""
-        if not (match := _STAMPED.fullmatch(row)):
+        match = _STAMPED.fullmatch(row)
+        if not match:
             return None
         try:
             when = datetime.fromisoformat(match[1].decode()).timestamp()

@@ -63,7 +63,8 @@ class LogShell:
             self._channel.write(build_password_input(password))
         self._channel.write(SCRIPT + (b"sudo=1\n" if self._privilege == "sudo program" else b""))
         reply = clean((await self.call("hello")).rstrip(b"\n"), 300)
-        if not (match := re.fullmatch(r"(\d*) (\d{1,10}) ([+-][01]\d[0-5]\d) (.*)", reply, re.ASCII)):
+        match = re.fullmatch(r"(\d*) (\d{1,10}) ([+-][01]\d[0-5]\d) (.*)", reply, re.ASCII)
+        if not match:
             raise ProbeError(f"unexpected reply from the node: {reply}")
         self.can_escalate &= match[1] != "0"
         self.started = int(match[2])
@@ -100,7 +101,8 @@ class LogShell:
         data = b""
         while mark not in data:
             # Hold back what may be the start of the mark.
-            if end := max(data.rfind(b"\n") + 1, len(data) - len(mark)):
+            end = max(data.rfind(b"\n") + 1, len(data) - len(mark))
+            if end:
                 yield data[:end]
             data = data[end:] + await self._read(follow)
         data, _, result = data.partition(mark)

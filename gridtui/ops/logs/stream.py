@@ -131,7 +131,8 @@ class LogStream:
             self._notify(notice)
 
     def _start(self, reader: SourceReader) -> None:
-        if node := self._nodes().get(reader.node):
+        node = self._nodes().get(reader.node)
+        if node:
             self._pool.wake(node)
         self._tasks[reader] = asyncio.create_task(self._run(reader), name=f"logs {reader.node}")
 

@@ -86,7 +86,8 @@ def parse_timestamp(text: str, zone: tzinfo, written: float, previous: float = 0
 def infer_zone(texts: Sequence[str], zone: tzinfo, written: float) -> tzinfo | None:
     """Return the zone of a file from its last lines, whose time must be near `written`. Prefers `zone`; None if no zone fits."""
     for text in reversed(texts[-_HEAD:]):
-        if (local := parse_timestamp(text, zone, written, written)) is None:
+        local = parse_timestamp(text, zone, written, written)
+        if local is None:
             continue
         utc = parse_timestamp(text, UTC, written)
         if utc is None or utc == parse_timestamp(text, timezone(timedelta(hours=-1)), written):

@@ -66,7 +66,8 @@ async def broadcast(
             await relay.close()
 
         fanout.raise_if_halted()
-        if direct := [node for node in nodes if node.name in relay.fallbacks and node.name not in fanout.results]:
+        direct = [node for node in nodes if node.name in relay.fallbacks and node.name not in fanout.results]
+        if direct:
             for reason in dict.fromkeys(relay.fallbacks[node.name] for node in direct):
                 names = ", ".join(node.name for node in direct if relay.fallbacks[node.name] == reason)
                 on_note(f"{names}: sending directly: {reason}")
@@ -100,7 +101,8 @@ async def broadcast(
 
 
 def _check_plan(plan: TransferPlan, nodes: Sequence[Node]) -> None:
-    if problem := find_rsync_problem():
+    problem = find_rsync_problem()
+    if problem:
         raise RelayError(problem)
     # The deletion would follow the copy, and so obey the new version of a file of rules, unlike its dry run.
     deletes_by_rules = plan.options.delete and any(word.startswith("--filter") for word in plan.options.filters)

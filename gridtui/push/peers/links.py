@@ -172,7 +172,8 @@ class RelayLinks:
 
     def resend(self, feeder: str, receiver: str, part: int) -> None:
         if feeder == CONTROLLER:
-            if feed := self._feeds.get(receiver):
+            feed = self._feeds.get(receiver)
+            if feed:
                 feed.offer(part)
         elif (member := self._members.get(feeder)) and (to := self._members.get(receiver)):
             member.send("again", str(to.number), str(part))
@@ -188,7 +189,8 @@ class RelayLinks:
                 answer = "" if verb == "linked" else " ".join(reason) or "cannot connect"
             case _:
                 return False
-        if (future := self._waiting.get(key)) and not future.done():
+        future = self._waiting.get(key)
+        if future and not future.done():
             future.set_result(answer)
         return True
 
@@ -205,7 +207,8 @@ class RelayLinks:
 
     def _detach(self, feeder: str, receiver: str) -> None:
         if feeder == CONTROLLER:
-            if feed := self._feeds.pop(receiver, None):
+            feed = self._feeds.pop(receiver, None)
+            if feed:
                 self._start(feed.stop())
         elif (member := self._members.get(feeder)) and (to := self._members.get(receiver)):
             member.send("stop", str(to.number))
@@ -240,7 +243,8 @@ class RelayLinks:
             target.send(
                 "allow", str(grant), source.ready.address, source.agent.public, begin, source.ready.server_command
             )
-            if reason := await self._wait_for_reply("grant", target.number, grant, _GRANT_TIMEOUT):
+            reason = await self._wait_for_reply("grant", target.number, grant, _GRANT_TIMEOUT)
+            if reason:
                 raise RelayError(reason)
             attach = self._swarm.build_attach(receiver)
             if attach.feeder != feeder:
@@ -251,7 +255,8 @@ class RelayLinks:
             skip = ",".join(map(str, attach.skip)) or "-"
             at = (target.ready.user, target.ready.address, str(target.ready.port))
             source.send("feed", str(target.number), *at, algorithms, str(attach.first), skip)
-            if reason := await self._wait_for_reply("link", source.number, target.number, _LOGIN_TIMEOUT):
+            reason = await self._wait_for_reply("link", source.number, target.number, _LOGIN_TIMEOUT)
+            if reason:
                 raise RelayError(reason)
             self._on_link(feeder, receiver, "")
         except (RelayError, KeyError) as error:

@@ -175,7 +175,8 @@ class RelayMember:
             self._ignore("too many messages")
             return
         for line in lines:
-            if fields := clean(line, _MAX_LINE).split():
+            fields = clean(line, _MAX_LINE).split()
+            if fields:
                 self._on_message(self, fields)
 
     def _ignore(self, reason: str) -> None:

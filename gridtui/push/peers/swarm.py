@@ -189,7 +189,8 @@ class Swarm:
 
     def on_linked(self, feeder: str, receiver: str, now: float) -> None:
         """Record an open link."""
-        if (member := self._members.get(receiver)) and member.feeder == feeder:
+        member = self._members.get(receiver)
+        if member and member.feeder == feeder:
             member.linked = True
             member.last_arrival = now
             member.initial_lag = max(0, self._lead(member))

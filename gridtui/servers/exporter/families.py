@@ -120,7 +120,8 @@ def build_families(report: CheckReport, *, live: bool = False) -> Iterator[Metri
         _, divisor = _UNITS[metric.unit]
         family = MetricFamily(metric_name(metric), f"{metric.text[0].upper()}{metric.text[1:]}.")
         for node, labels in labelled:
-            if (number := node.metrics.get(metric.name)) is not None:
+            number = node.metrics.get(metric.name)
+            if number is not None:
                 family.add(number / divisor, labels)
         yield family
 

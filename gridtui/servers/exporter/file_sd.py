@@ -39,6 +39,7 @@ def _build_labels(node: Node) -> dict[str, str]:
     # Commas at both ends let `.*,web,.*` match any position.
     labels = {"node": node.name, "groups": f",{','.join(node.groups)},"}
     for name, value in () if "labels" in node.encrypted else node.labels.items():
-        if not is_secret(key := re.sub(r"\W", "_", name)):
+        key = re.sub(r"\W", "_", name)
+        if not is_secret(key):
             labels[f"label_{key}"] = value  # the prefix protects `job`, `instance` and the labels of metrics
     return labels

@@ -101,7 +101,8 @@ class FleetExporter(Collector):
                 nodes.append(_report_node(fleet.live.status(name)))
             if count % NODES_PER_STEP == 0:
                 await asyncio.sleep(0)
-        controller = NodeReport(verdict) if (verdict := fleet.live.controller) else None
+        verdict = fleet.live.controller
+        controller = NodeReport(verdict) if verdict else None
         members, _ = bind_policies(fleet.settings, fleet.inventory)
         policies = tuple(evaluate_policies(members, {node.name: node.verdict for node in nodes}))
         return CheckReport(started, time.time() - started, tuple(nodes), controller, fleet.inventory.left_out, policies)

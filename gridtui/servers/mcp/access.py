@@ -105,7 +105,8 @@ class AgentAccess:
         if kind not in self.grants:
             fix = f"only the user can allow it, with `gridtui mcp --allow {kind}=SEL`"
             raise UsageError(f"cannot use {kind}: not allowed", hint=fix)
-        if denied := set(names) - self.grants[kind]:
+        denied = set(names) - self.grants[kind]
+        if denied:
             raise UsageError(
                 f"cannot use {kind} on {fold(denied)}: allowed only on {fold(self.grants[kind])}",
                 hint="nothing was changed",

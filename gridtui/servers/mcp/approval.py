@@ -55,7 +55,8 @@ class Approvals:
         asks = _can_ask_user(context)
         call = (arguments.model_copy(update={"confirm": ""}), asks)
         # The agent writes the arguments, so where the user can be asked, `confirm` counts for nothing.
-        if id := request.request_state if asks else arguments.confirm:
+        id = request.request_state if asks else arguments.confirm
+        if id:
             change = self._take(id, call)
             if asks:
                 _require_consent((request.input_responses or {}).get(_KEY))

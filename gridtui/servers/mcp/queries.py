@@ -246,7 +246,8 @@ async def posture(access: AgentAccess, arguments: PostureArguments) -> Findings[
             rows.append((-finding.severity, name, first.setdefault(finding.id, PostureFinding.model_validate(values))))
     rows.sort(key=lambda row: row[0])
     summary = count_statuses(grades)
-    if scans := [report.posture for report in reports.values() if report.posture]:
+    scans = [report.posture for report in reports.values() if report.posture]
+    if scans:
         summary += f"; oldest scan: {format_time(min(scan.time for scan in scans))}"
         summary += f"; at least {min(scan.confidence for scan in scans)} % of the checks could run"
     return Findings(summary, fold_entries(row[1:] for row in rows))
@@ -272,7 +273,8 @@ class LogEntry(NodeEntry):
 async def logs(access: AgentAccess, arguments: LogArguments) -> Findings[LogEntry]:
     """Read the last lines of the journal, containers or allowed files. Newest first; identical lines are counted."""
     # There is no filter by text: it would reveal a masked secret one character at a time.
-    if denied := [file for file in arguments.files if file not in access.log_files]:
+    denied = [file for file in arguments.files if file not in access.log_files]
+    if denied:
         fix = "only the user can allow it, with `gridtui mcp --log-file PATH`"
         raise UsageError(f"cannot read {denied[0]}: not allowed", hint=fix)
     names = await access.choose(arguments.where)
@@ -315,7 +317,8 @@ async def history(access: AgentAccess, arguments: HistoryArguments) -> Findings[
         raise UsageError(f"unknown metric `{arguments.metric}`", hint=f"use one of {', '.join(RECORDED)}")
     since = amounts.parse_time(arguments.since, time.time())
     names = await access.choose(arguments.where)
-    if (path := access.fleet.live.recording) is None:
+    path = access.fleet.live.recording
+    if path is None:
         raise UsageError("no recording for this inventory yet", hint="`check`, `watch` and the dashboard record")
     return await asyncio.to_thread(_read_history, path, names, since, arguments.metric)
 
@@ -339,7 +342,8 @@ def _summarise_metric(
 ) -> Iterator[tuple[float, str, HistoryEntry]]:
     for name in filter(recording.nodes.__contains__, names):
         series = recording.series(name, metric, since, until, (until - since) / 500)
-        if values := [value for value in series.values if math.isfinite(value)]:
+        values = [value for value in series.values if math.isfinite(value)]
+        if values:
             peak = max(values)
             parts = {"min": min(values), "mean": sum(values) / len(values), "max": peak, "last": values[-1]}
             text = ", ".join(f"{key} {_format_metric(metric, value)}" for key, value in parts.items())

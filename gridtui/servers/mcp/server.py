@@ -103,7 +103,8 @@ class AgentServer:
     async def _run_tool(
         self, context: ServerRequestContext[Any], request: types.CallToolRequestParams
     ) -> Findings[Any] | types.InputRequiredResult:
-        if (tool := TOOLS.get(request.name)) is None:
+        tool = TOOLS.get(request.name)
+        if tool is None:
             raise UsageError(f"unknown tool `{request.name}`")
         if tool.grant:
             self._access.require(tool.grant)

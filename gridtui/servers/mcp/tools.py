@@ -127,11 +127,13 @@ def render(findings: Findings[Any], redactor: Redactor) -> dict[str, Any]:
     size = 0
     for entry in findings.entries:
         item = redact(entry.model_dump(mode="json", exclude_defaults=True))
-        if (size := size + len(json.dumps(item, ensure_ascii=False))) > MAX_RESULT and shown:
+        size = size + len(json.dumps(item, ensure_ascii=False))
+        if size > MAX_RESULT and shown:
             break
         shown.append(item)
     result = {"summary": redactor.redact(findings.summary), "untrusted_data": shown}
-    if missing := len(findings.entries) - len(shown):
+    missing = len(findings.entries) - len(shown)
+    if missing:
         result["left_out"] = f"the last {missing} of {len(findings.entries)} entries"
     return result | ({"confirm": findings.confirm} if findings.confirm else {})
 
@@ -162,7 +164,8 @@ def excerpt(text: str, limit: int = MAX_EXCERPT) -> str:
     def count_fitting(ordered: Iterable[str]) -> int:
         size = 0
         for number, line in enumerate(ordered):
-            if (size := size + min(len(line), MAX_TEXT) + 2) > limit // 2 and number:
+            size = size + min(len(line), MAX_TEXT) + 2
+            if size > limit // 2 and number:
                 return number
         return len(lines)
 

@@ -152,7 +152,8 @@ class LiveChecks:
             if fleet.inventory is not inventory:
                 raise CheckDeclined
             for name in direct:
-                if (exam := exams[name]) and exam.reach.up and self._monitor.watch(name).reach.failed:
+                exam = exams[name]
+                if exam and exam.reach.up and self._monitor.watch(name).reach.failed:
                     fleet.live.retry(name)
         if chosen.needs:
             statuses: dict[str, Status] = {name: fleet.live.build_status(name, exam) for name, exam in exams.items()}
@@ -286,7 +287,8 @@ def _is_current(watch: MonitoredNode, facts: bool) -> bool:
 
 
 def _observe(watch: MonitoredNode, node: Node, all_metrics: bool) -> Examination:
-    if (sample := watch.sample) and watch.reach.up:
+    sample = watch.sample
+    if sample and watch.reach.up:
         if not all_metrics:
             sample = Sample(sample.node, sample.time, sample.boot_id, sample.parts, get_eager_metrics(sample))
         return _Observed(node, watch.reach, watch.trips(), sample, watch.facts, via=watch.route)

@@ -53,7 +53,8 @@ def _take_notify_socket() -> str:
 
 def notify_systemd(text: str) -> None:
     """See sd_notify(3)."""
-    if address := _take_notify_socket():
+    address = _take_notify_socket()
+    if address:
         with suppress(OSError), platform.open_socket(socket.AF_UNIX, socket.SOCK_DGRAM) as end:
             end.sendto(text.encode(), address.replace("@", "\0", 1) if address[0] == "@" else address)
 

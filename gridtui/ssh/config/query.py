@@ -150,7 +150,8 @@ def inventory_args(node: Node) -> list[str]:
 
 def config_file_args(node: Node, settings: SshSettings) -> tuple[str, ...]:
     """Return the `-F` arguments from the settings or the inventory; empty for the default files. Raises ResolveError."""
-    if file := settings.config or node.ssh_options.get("config", ""):
+    file = settings.config or node.ssh_options.get("config", "")
+    if file:
         path = file if file == "none" else str(Path(file).expanduser())
         if path != "none" and not os.path.exists(path):
             raise ResolveError(f"{path}: no such ssh_config", hint="see `ssh.config` in the settings")
@@ -264,7 +265,8 @@ def _run(
         key = _RENAMED.get(key.lower(), key.lower())
         if key and key not in dropped:
             effective[key] = (*effective.get(key, ()), value)
-    if missing := [key for key in _ALWAYS_PRINTED if key not in effective]:
+    missing = [key for key in _ALWAYS_PRINTED if key not in effective]
+    if missing:
         raise ResolveError(
             f"cannot read ssh_config: `ssh -G` did not print {', '.join(missing)}",
             hint="check that `ssh -V` names OpenSSH",
@@ -331,7 +333,8 @@ _loaded: tuple[str | None, ...] = ()
 def _load_cache() -> dict[str, Options]:
     """Return the cached results, including those of earlier runs."""
     global _loaded
-    if _loaded != (where := (os.environ.get("XDG_STATE_HOME"), os.environ.get("HOME"))):
+    where = (os.environ.get("XDG_STATE_HOME"), os.environ.get("HOME"))
+    if _loaded != where:
         _loaded = where
         _results.clear()
         lines: list[str] = []

@@ -33,7 +33,8 @@ class MuteControls:
         self.ask(self.targets, MuteKind.MAINTENANCE)
 
     def action_unmute(self) -> None:
-        if names := self.targets:
+        names = self.targets
+        if names:
             self._start(self._unmute(names))
         else:
             self._app.notify(_NO_TARGET)
@@ -63,7 +64,8 @@ class MuteControls:
     def _command(self, kind: MuteKind, arguments: str) -> None:
         from .text import parse_mute
 
-        if not (names := self.targets):
+        names = self.targets
+        if not names:
             raise UsageError(_NO_TARGET)
         seconds, reason = parse_mute(kind, arguments)
         self._refuse_other_nodes(reason, names)
@@ -93,12 +95,14 @@ class MuteControls:
         self._app.run_worker(report(), group="mutes")
 
     async def _mute(self, names: Sequence[str], kind: MuteKind, seconds: float | None, reason: str) -> str:
-        if mutes := await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason):
+        mutes = await self._context.fleet.alerts.mute(names, kind, seconds=seconds, comment=reason)
+        if mutes:
             return self._record(describe_mute(mutes[0], self._context.clock()), mutes)
         return "no alert to acknowledge"
 
     async def _unmute(self, names: Sequence[str]) -> str:
-        if mutes := await self._context.fleet.alerts.unmute(names):
+        mutes = await self._context.fleet.alerts.unmute(names)
+        if mutes:
             return self._record(f"unmuted (was {', '.join(sorted({str(mute.kind) for mute in mutes}))})", mutes)
         return "nothing to unmute"
 

@@ -63,7 +63,8 @@ class EventsScreen(TablePage[Event]):
 
     @property
     def selected_time(self) -> float | None:
-        return event_time(event) if (event := self.table.selected) else None
+        event = self.table.selected
+        return event_time(event) if event else None
 
     @property
     def selected_nodes(self) -> list[str]:

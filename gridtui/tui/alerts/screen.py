@@ -57,7 +57,8 @@ class AlertLines(Lines):
     def _rebuild_rows(self) -> None:
         self._rows = build_rows(self._alerts, self._mutes, self._resolved, self._opened, self._folded)
         names = (width(row.node) for row in self._rows if not isinstance(row, AlertSection))
-        if (column := min(24, max(names, default=0) + 2)) > self._column:
+        column = min(24, max(names, default=0) + 2)
+        if column > self._column:
             self._column = column
             self.refresh()
         self.reload_lines(len(self._rows))
@@ -185,7 +186,8 @@ class AlertsScreen(Page):
     @property
     def node(self) -> str | None:
         """The node under the cursor, unless it has left the inventory."""
-        return name if (name := self.rows.node) in self.context.fleet.nodes else None
+        name = self.rows.node
+        return name if name in self.context.fleet.nodes else None
 
     def applies(self, action: str) -> bool:
         match action:
@@ -268,7 +270,8 @@ class AlertsScreen(Page):
         self.rows.fold_all()
 
     def action_mark(self) -> None:
-        if (node := self.node) is not None:
+        node = self.node
+        if node is not None:
             self.context.marks.toggle(node)
             self.rows.action_down()
             self._marks_changed()
@@ -287,7 +290,8 @@ class AlertsScreen(Page):
         self._show_summary(self.context.clock())
 
     def action_retry(self) -> None:
-        if (node := self.node) is not None:
+        node = self.node
+        if node is not None:
             self.context.retry(node)
 
     def action_events(self) -> None:

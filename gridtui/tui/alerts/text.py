@@ -132,7 +132,8 @@ def format_summary(groups: AlertGroups, mutes: Sequence[Mute], resolved: int) ->
     first += [
         ((f"{GLYPHS[kind]} {kinds[kind]} {STATE_LABELS[kind]}", ROLES[kind]),) for kind in StateKind if kinds[kind]
     ]
-    if behind := sum(len(alert.behind) for alert in (*groups.active, *groups.muted)):
+    behind = sum(len(alert.behind) for alert in (*groups.active, *groups.muted))
+    if behind:
         first.append(((f"{GLYPHS[StateKind.EXPLAINED]} {behind} {STATE_LABELS[StateKind.EXPLAINED]}", "dim"),))
     counts = dict.fromkeys(MuteKind, 0)
     unhealthy = {alert.node for alert in (*groups.active, *groups.muted)}
@@ -277,7 +278,8 @@ def parse_mute(kind: MuteKind, value: str) -> tuple[float | None, str]:
     value = value.strip()
     if kind is MuteKind.ACKNOWLEDGED:
         return None, value
-    if found := amounts.split_duration(value, most=MAX_MUTE_DURATION):
+    found = amounts.split_duration(value, most=MAX_MUTE_DURATION)
+    if found:
         return found
     if kind is MuteKind.SILENCED:
         raise UsageError("a silence needs a duration", hint=f"try {', '.join(f'`{span}`' for span in DURATIONS)}")

@@ -32,7 +32,8 @@ class CustomControls:
 
     @property
     def _targets(self) -> Sequence[str]:
-        return page.targets if isinstance(page := self._app.screen, Page) else ()
+        page = self._app.screen
+        return page.targets if isinstance(page, Page) else ()
 
     def action_custom_key(self, name: str) -> None:
         page = self._app.screen
@@ -72,7 +73,8 @@ class CustomControls:
         from ..runs.exec_screen import ExecScreen
         from .screen import open_editor
 
-        if (task := self._context.navigator.singleton(ExecScreen).current_task()) is None:
+        task = self._context.navigator.singleton(ExecScreen).current_task()
+        if task is None:
             self._app.warn("no typed command to save")
         else:
             open_editor(self._context, task)

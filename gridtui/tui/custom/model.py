@@ -66,7 +66,8 @@ class CustomCommand:
                 raise UsageError(f"unknown parameter `{plain(name)}`", hint=hint)
             if not value:
                 raise UsageError(f"{name} needs a value")
-            if len(choices := self.parameters[name]) > 1 and value not in choices:
+            choices = self.parameters[name]
+            if len(choices) > 1 and value not in choices:
                 raise UsageError(f"invalid {name} `{plain(value)}`", hint="use one of " + ", ".join(choices))
 
 
@@ -143,7 +144,8 @@ class CommandStore:
                 raise SettingsError(f"{where}: {error.message}", hint=error.hint) from None
             if command.key:
                 command = replace(command, key=parse_free_key(command.key, f"{where}.key", keys, KEY_SCOPES))
-                if (owner := owners.setdefault(command.key, name)) != name:
+                owner = owners.setdefault(command.key, name)
+                if owner != name:
                     raise SettingsError(
                         f"{where}.key: the key {format_key(command.key)} is already bound to the command `{owner}`",
                         hint="choose another key",
@@ -152,7 +154,8 @@ class CommandStore:
 
     def all(self, reload: bool = False) -> list[CustomCommand]:
         """Sorted by name. Invalid saved commands are reported and skipped, but not deleted."""
-        if (saved := self._saved) is None or reload:
+        saved = self._saved
+        if saved is None or reload:
             saved = self._saved = {}
             try:
                 for name, document in _read_saved().items():

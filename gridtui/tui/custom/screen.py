@@ -108,7 +108,8 @@ class CustomScreen(TablePage[CustomCommand]):
         return [((f"custom commands for {self.context.marks.describe(self.targets)}", "title"),)]
 
     def default_detail(self) -> list[StyledText]:
-        if (command := self.table.selected) is None:
+        command = self.table.selected
+        if command is None:
             return []
         origin = "settings" if command.name in self.context.custom.configured else "saved"
         return [((origin, "dim"),), ((plain(" ".join(command.command.splitlines())), "text"),)]
@@ -121,24 +122,28 @@ class CustomScreen(TablePage[CustomCommand]):
 
     @on(Lines.Chosen)
     async def action_run_custom(self) -> None:
-        if (command := self.table.selected) is not None:
+        command = self.table.selected
+        if command is not None:
             await self.app.run_action(command.action)
 
     def action_new_command(self) -> None:
         open_editor(self.context)
 
     def _selected_saved(self) -> CustomCommand | None:
-        if (command := self.table.selected) is not None and command.name in self.context.custom.configured:
+        command = self.table.selected
+        if command is not None and command.name in self.context.custom.configured:
             self.show_message(f"cannot change `{command.name}` here: edit the settings file", "text")
             return None
         return command
 
     def action_edit_command(self) -> None:
-        if (command := self._selected_saved()) is not None:
+        command = self._selected_saved()
+        if command is not None:
             open_editor(self.context, command)
 
     def action_delete_command(self) -> None:
-        if (command := self._selected_saved()) is not None:
+        command = self._selected_saved()
+        if command is not None:
             lines = [(command.command, "strong")]
             confirm(self.context.app, f"Delete {command.name}?", lines, lambda: self.run_worker(self._delete(command)))
 

@@ -48,7 +48,8 @@ def build_task(
 
     def fill(values: PlaceholderValues) -> tuple[str, str]:
         for name in template.names:
-            words = [value] if isinstance(value := values[name], str) else value
+            value = values[name]
+            words = [value] if isinstance(value, str) else value
             if name not in parameters and (option := next((word for word in words if word.startswith("-")), "")):
                 raise UsageError(f"cannot use `{plain(option)}` as {{{name}}}: it looks like an option")
         script = template.script(values)
@@ -94,7 +95,8 @@ def _read_value(name: str, node: Node, routes: RouteCache) -> str | tuple[str, .
         return str(getattr(endpoint, _ENDPOINT_FIELDS[name]))
     if name == "labels":
         return ",".join(f"{key}={value}" for key, value in node.labels.items())
-    if not (value := node.labels.get(name.removeprefix(LABEL))):
+    value = node.labels.get(name.removeprefix(LABEL))
+    if not value:
         raise UsageError(f"{where}: the node has no such label")
     return value
 

@@ -146,7 +146,8 @@ class CommandTemplate:
         """The equivalent command as a user would type it. Only for display; values may be missing."""
 
         def quote(part: Placeholder) -> str:
-            if (value := values.get(part.name)) is None:
+            value = values.get(part.name)
+            if value is None:
                 return f"{{{part.name}}}"
             if part.context in _UNQUOTED:
                 return shlex.quote(value) if isinstance(value, str) else shlex.join(value)

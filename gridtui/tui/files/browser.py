@@ -118,7 +118,8 @@ class FilesScreen(TablePage[FileEntry]):
         return [location, *self._sudo.chunks(), *((note,) for note in notes if note[0])]
 
     def default_detail(self) -> list[StyledText]:
-        if (entry := self.table.selected) is None or entry is PARENT:
+        entry = self.table.selected
+        if entry is None or entry is PARENT:
             return []
         exact = f"{entry.size:,} bytes" + f", {entry.links} hard links" * (entry.links > 1)
         return [(_name_cell(entry),), ((exact, "dim") if stat.S_ISREG(entry.mode) else _target_cell(entry),)]
@@ -136,7 +137,8 @@ class FilesScreen(TablePage[FileEntry]):
         return [("path", format_name(self._selected_path("download_file") or self._listing.path))]
 
     def _selected_path(self, action: str) -> str:
-        if (entry := self.table.selected) is None or entry is PARENT or stat.S_IFMT(entry.mode) in _SPECIAL:
+        entry = self.table.selected
+        if entry is None or entry is PARENT or stat.S_IFMT(entry.mode) in _SPECIAL:
             return ""
         return (
             "" if entry.is_directory and action != "download_file" else posixpath.join(self._listing.path, entry.name)
@@ -179,7 +181,8 @@ class FilesScreen(TablePage[FileEntry]):
             self._wanted = directory
             if directory != self._listing.path:
                 with contextlib.suppress(GridtuiError):
-                    if not isinstance(parent := await files.open(self._node, directory, sudo.session), FileContent):
+                    parent = await files.open(self._node, directory, sudo.session)
+                    if not isinstance(parent, FileContent):
                         await self._show_listing(parent, selected)
 
         self._wanted = path
@@ -208,7 +211,8 @@ class FilesScreen(TablePage[FileEntry]):
 
     @on(Lines.Chosen)
     def action_open_file(self) -> None:
-        if (entry := self.table.selected) is PARENT:
+        entry = self.table.selected
+        if entry is PARENT:
             self.action_parent_directory()
         elif entry is not None:
             self._open(posixpath.join(self._listing.path, entry.name))

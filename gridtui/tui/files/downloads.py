@@ -92,12 +92,14 @@ class DownloadScreen(TablePage[NodeDownload]):
         return [format_location("", self._run.path, self.size.width), (result,)]
 
     def default_detail(self) -> list[StyledText]:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return []
         return [((format_name(str(row.saved)), "text") if row.saved else _result_cell(row),)]
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
-        return [("local path", format_name(str(row.saved)))] if (row := self.table.selected) and row.saved else []
+        row = self.table.selected
+        return [("local path", format_name(str(row.saved)))] if row and row.saved else []
 
     def on_mount(self) -> None:
         self.run_worker(self._download)  # type: ignore[arg-type]

@@ -40,7 +40,8 @@ async def edit_file(
     screen = None
     started = time.monotonic()
     try:
-        if (data := await asyncio.to_thread(draft.read)) != content.data:
+        data = await asyncio.to_thread(draft.read)
+        if data != content.data:
             context.app.notify("restored your unsaved edit")
         else:
             draft.base = short_hash(data)

@@ -43,7 +43,8 @@ def format_location(node: str, path: str, width: int) -> StyledText:
     """`node:/path` in about half of the width. A long path loses its start."""
     shown = format_name(path)
     space = max(12, width // 2)
-    if (excess := text.width(shown) - space) > 0:
+    excess = text.width(shown) - space
+    if excess > 0:
         shown = "…" + text.window(shown, excess + 1, space)
     return ((f"{text.plain(node)}:" if node else "", "accent"), (shown, "strong"))
 

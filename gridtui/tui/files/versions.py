@@ -86,7 +86,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return row.names if (row := self.table.selected) else ()
+        row = self.table.selected
+        return row.names if row else ()
 
     def summary(self) -> list[StyledText]:
         counts = [len(row.names) for row in self.rows if row.first.digest]
@@ -155,7 +156,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
             if self.is_active:
                 self._view(content)
 
-        if (row := self.table.selected) and self.applies("open_file"):
+        row = self.table.selected
+        if row and self.applies("open_file"):
             start_request(self, self._sudo, "open", lambda: run(row))
 
     async def _diff(self, row: VersionRow) -> tuple[str, str, list[str]]:
@@ -191,7 +193,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
         row = self.table.selected
         preview = self._preview
         differs = self.applies("diff_file")
-        if (shown := row and (row.first, self.rows[0].first.digest)) != self._previewed:
+        shown = row and (row.first, self.rows[0].first.digest)
+        if shown != self._previewed:
             self._previewed = shown
             preview.border_title = "diff against the first row" if differs else "preview"
             self.run_worker(run, group="preview", exclusive=True)  # type: ignore[arg-type]
@@ -202,7 +205,8 @@ class FileVersionsScreen(TablePage[VersionRow]):
             if self.is_active:
                 self.app.push_screen(screen)
 
-        if (row := self.table.selected) and self.applies("diff_file"):
+        row = self.table.selected
+        if row and self.applies("diff_file"):
             start_request(self, self._sudo, "show the diff", lambda: run(row))
 
     def action_mark(self) -> None:

@@ -74,11 +74,13 @@ class FileActions:
         self._change("undo_edit", "undo")
 
     def action_follow_file(self) -> None:
-        if path := self._path("follow_file"):
+        path = self._path("follow_file")
+        if path:
             self._page.context.navigator.open_logs(self._with_marked(), file=path)
 
     def action_download_file(self) -> None:
-        if path := self._path("download_file"):
+        path = self._path("download_file")
+        if path:
             ask_destination(self._page.context, self._node, self._with_marked(), path, self._sudo)
 
     def action_compare_file(self) -> None:
@@ -87,7 +89,8 @@ class FileActions:
 
         app = self._page.app
         nodes = self._with_marked()
-        if path := self._path("compare_file"):
+        path = self._path("compare_file")
+        if path:
             nodes = nodes if len(nodes) > 1 else list(self._page.context.fleet.nodes)
             app.push_screen(FileVersionsScreen(nodes, path, self._sudo, view))
 

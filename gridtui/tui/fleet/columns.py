@@ -172,7 +172,8 @@ def _role(data: CellData, name: str, value: float | None) -> str:
     for reason in data.status.verdict.reasons:
         if reason.soft or reason.rule == "gpu.temp":  # no column shows that value
             continue
-        if (match := _WORD.match(reason.rule)) and match.group() == noun:
+        match = _WORD.match(reason.rule)
+        if match and match.group() == noun:
             return STATE_ROLES[reason.state]
     return "text"
 
@@ -234,7 +235,8 @@ def _labels(data: CellData, width: int) -> StyledText:
 
 
 def _reason(data: CellData, width: int) -> StyledText:
-    if not (causes := list_causes(data.status, data.state)):
+    causes = list_causes(data.status, data.state)
+    if not causes:
         return ((text.fit(" needs a reboot" * bool(data.metric("reboot")), width), "dim"),)
     verdict = data.status.verdict
     # A muted node keeps its state, but its reason is dimmed.
@@ -444,9 +446,11 @@ def _share_width(columns: Sequence[FleetColumn], width: int, gap: int, name: int
             # Text uses any remaining space, but a bar or a state needs all of its width.
             most = {"name": min(name, widths.get("name", 0) + space), "why": widths.get("why", 0) + space}
             step = {key: min(width, most.get(key, width)) for key, width in step.items() if key in widths}
-        if (needed := sum(width - widths.get(key, -gap) for key, width in step.items())) <= space:
+        needed = sum(width - widths.get(key, -gap) for key, width in step.items())
+        if needed <= space:
             widths |= step
             space -= needed
-    if last := next((key for key in ("labels", "why", "trips") if key in widths), None):
+    last = next((key for key in ("labels", "why", "trips") if key in widths), None)
+    if last:
         widths[last] += space
     return widths

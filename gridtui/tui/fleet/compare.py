@@ -317,7 +317,8 @@ class CompareScreen(Page):
 
     def update_view(self, changed: bool) -> None:
         context = self.context
-        if not (names := [name for name in self.names if name in context.fleet.nodes]):
+        names = [name for name in self.names if name in context.fleet.nodes]
+        if not names:
             context.app.warn("the compared nodes are no longer in the inventory")
             self.action_back()
             return

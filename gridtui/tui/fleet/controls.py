@@ -96,7 +96,8 @@ class FilterControls:
         if self._page.has_class("-filtering"):
             self._apply(self._box.value.strip())  # apply text that is still being debounced
         if self._nodes.selection or self._page.has_class("-filtering"):
-            if left := self._nodes.selection:
+            left = self._nodes.selection
+            if left:
                 self.context.navigator.forward.push(ForwardStep(left, lambda: self.command_filter(left)))
             self._close()
             self._show("")
@@ -190,7 +191,8 @@ class MarkControls:
             self.redraw()
 
     def action_mark_range(self) -> None:
-        if names := self._nodes.selected_nodes:
+        names = self._nodes.selected_nodes
+        if names:
             self.context.marks.add(names)  # a range upwards ends at a group's last node
             self.mark_to(names[-1])
 

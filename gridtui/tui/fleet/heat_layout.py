@@ -148,7 +148,8 @@ def format_tile(
         surface = role
         label = metric.form(value)
     is_value = role == surface
-    if unhealthy := state.kind in (StateKind.CRITICAL, StateKind.WARNING):
+    unhealthy = state.kind in (StateKind.CRITICAL, StateKind.WARNING)
+    if unhealthy:
         role = state.role
         surface = _STATE_SURFACES[state.role]
     parts = [(glyph * size.bars, role, surface)]

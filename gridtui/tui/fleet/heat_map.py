@@ -169,7 +169,8 @@ class HeatMap(Lines):
             self._select_tile(*place)
 
     def seek_group(self, key: str) -> None:
-        if (place := self._row(lambda group: group.key == key)) is not None:
+        place = self._row(lambda group: group.key == key)
+        if place is not None:
             self._select_tile(*place)
 
     # ---- lines ----

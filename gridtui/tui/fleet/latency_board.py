@@ -61,7 +61,8 @@ class HistoryStats:
 
 def compute_stats(track: Track, loss: Track, available: float | None = None) -> HistoryStats:
     lost = loss.summarise()[0] if loss.means else None
-    if not (known := sorted(value for value in track.means if value == value)):
+    known = sorted(value for value in track.means if value == value)
+    if not known:
         return HistoryStats(lost=lost, available=available)
     p95 = known[math.ceil(0.95 * len(known)) - 1]
     return HistoryStats(known[0], statistics.median(known), p95, track.summarise()[1], lost, available)
@@ -240,13 +241,8 @@ class LatencyBoard(FleetLines):
         value = metric.value(status, None)
         word = None
         if cursor:
-            value = (
-                peak
-                if (peak := track.summarise(cursor)[1]) == peak
-                else math.inf
-                if loss.summarise(cursor)[0] > 0
-                else None
-            )
+            peak = track.summarise(cursor)[1]
+            value = peak if peak == peak else math.inf if loss.summarise(cursor)[0] > 0 else None
         elif state.no_data:
             word = STATE_LABELS[state.kind], state.role
         elif metric.name == "rtt" and status.trips.method is PingMethod.LOCAL:

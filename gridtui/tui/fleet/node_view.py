@@ -110,7 +110,8 @@ class NodeView:
     @property
     def node(self) -> str | None:
         """The node under the cursor, unless it has just left the inventory."""
-        return name if (name := self.pane.node) in self.context.fleet.nodes else None
+        name = self.pane.node
+        return name if name in self.context.fleet.nodes else None
 
     @property
     def foldable(self) -> GroupHeader | None:
@@ -126,7 +127,8 @@ class NodeView:
 
     @property
     def selected_nodes(self) -> list[str]:
-        if (name := self.node) is not None:
+        name = self.node
+        if name is not None:
             return [name]
         header = self.header
         return list(header.members) if header is not None else []
@@ -268,13 +270,15 @@ class NodeView:
         self.set_layout(LAYOUTS[(LAYOUTS.index(self.layout) + 1) % len(LAYOUTS)])
 
     def action_next_metric(self) -> None:
-        if (pane := self.metric_pane) is None:
+        pane = self.metric_pane
+        if pane is None:
             self.context.app.notify("switch to the map or the board to choose a metric", timeout=3)
         else:
             self.show_metric(cycle_metric(pane.metric, pane.metrics))
 
     def show_metric(self, metric: DisplayMetric) -> None:
-        if (pane := self.metric_pane) is not None:
+        pane = self.metric_pane
+        if pane is not None:
             pane.set_metric(metric)
             self.on_change()
 
@@ -434,7 +438,8 @@ class NodeView:
         self.grouping = known[name]
 
     def action_fold(self) -> None:
-        if (header := self.foldable) is None:
+        header = self.foldable
+        if header is None:
             return
         if header.gateway:
             self.expanded ^= {header.key}

@@ -261,11 +261,13 @@ class FleetScreen(Page):
         self.context.usage.update(is_asked or (may_be_user and not is_typing), is_shown or may_be_user)
 
     def _request_plots(self) -> PlotRequest:
-        return board.request if (board := self.nodes.board) else self._graphs.request
+        board = self.nodes.board
+        return board.request if board else self._graphs.request
 
     def _draw_plots(self) -> None:
         self._plotted_node = self.nodes.node
-        if board := self.nodes.board:
+        board = self.nodes.board
+        if board:
             board.set_timeline(self.plots.timeline, self.plots.build_axis(board.request.nodes, self.nodes.node))
         elif self._graphs.display:
             self._graphs.draw(self.plots, self.nodes.node)
@@ -289,7 +291,8 @@ class FleetScreen(Page):
         return fit(plain(name), 32).rstrip() + f" +{len(sources) - 1}" * (len(sources) > 1)
 
     def _running_operations(self) -> list[StyledText]:
-        if not (running := self.context.navigator.running()):
+        running = self.context.navigator.running()
+        if not running:
             return []
         from ..runs.results import RUNNING
 
@@ -304,7 +307,8 @@ class FleetScreen(Page):
             return
         now = self.context.clock()
         status = self.context.feed.status
-        if (name := self.nodes.node) is not None:
+        name = self.nodes.node
+        if name is not None:
             login = [((self.context.key("retry"), "key"), (" logs in", "text"))] * status(name).reach.needs_login
             line.show((summary.describe_node(status(name), now), login))
         elif (header := self.nodes.header) is not None:
@@ -354,11 +358,13 @@ class FleetScreen(Page):
 
     def action_retry(self) -> None:
         header = self.nodes.header
-        if (name := header.gateway if header else self.nodes.node) and name in self.context.fleet.nodes:
+        name = header.gateway if header else self.nodes.node
+        if name and name in self.context.fleet.nodes:
             self.context.retry(name)
 
     def action_posture(self) -> None:
-        if (name := self.nodes.node) is not None:
+        name = self.nodes.node
+        if name is not None:
             self.context.navigator.open_posture(name)
 
     def action_check_posture(self) -> None:

@@ -43,7 +43,8 @@ def format_counts(total: Mapping[StateKind, int], nodes: int) -> list[StyledText
     """`40 nodes  ● 38 up  ✖ 1 down  ▲ 1 warning`."""
     chunks: list[StyledText] = [((plural(nodes, "node"), "strong"),)]
     for kind in (StateKind.UP, *(kind for kind in StateKind if kind is not StateKind.UP)):
-        if number := total.get(kind, 0):
+        number = total.get(kind, 0)
+        if number:
             chunks += [((f"{GLYPHS[kind]} {number} {STATE_LABELS[kind]}", ROLES[kind]),)]
     return chunks
 

@@ -59,7 +59,8 @@ class FleetLines(Lines):
                 INDENT * depth + line if isinstance(line, str) else line.label
                 for line, depth in zip(lines, self._depths, strict=True)
             ]
-            if (longest := max(map(width, labels), default=0)) > self.name_width:
+            longest = max(map(width, labels), default=0)
+            if longest > self.name_width:
                 self.name_width = longest
                 self.lay_out()
         self.reload_lines(len(lines), at_once=False)
@@ -87,7 +88,8 @@ class FleetLines(Lines):
 
     @property
     def node(self) -> str | None:
-        return here if isinstance(here := self._selected_key, str) else None
+        here = self._selected_key
+        return here if isinstance(here, str) else None
 
     @property
     def chosen_node(self) -> str | None:
@@ -96,18 +98,21 @@ class FleetLines(Lines):
 
     @property
     def group(self) -> str | None:
-        return here[0] if isinstance(here := self._selected_key, tuple) else None
+        here = self._selected_key
+        return here[0] if isinstance(here, tuple) else None
 
     @property
     def names(self) -> list[str]:
         return [line for line in self._lines if isinstance(line, str)]
 
     def seek(self, name: str) -> None:
-        if (index := self.find(name)) is not None:
+        index = self.find(name)
+        if index is not None:
             self.move_cursor(index)
 
     def seek_group(self, key: str) -> None:
-        if (index := self.find((key,))) is not None:
+        index = self.find((key,))
+        if index is not None:
             self.move_cursor(index)
 
     def surface(self, index: int) -> str:

@@ -55,7 +55,8 @@ def judge_usage(status: Status, uses: Sequence[NodeUse] | None) -> Usage:
     users = {login.user for login in logins if uses is None or not login.user.startswith("uid ")}
     users |= {use.user for use in uses or () if use.kind != "unseen"}
     users |= {process.user for gpu in gpus for process in gpu.processes}
-    if names := sorted(users - {""}):
+    names = sorted(users - {""})
+    if names:
         return Usage(names)
     cpu = sample.metrics.get("cpu")
     kinds = {use.kind for use in uses or ()}

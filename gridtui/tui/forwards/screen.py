@@ -68,12 +68,14 @@ class ForwardsScreen(TablePage[PortForward]):
         return [((text.plural(len(self.rows), "forward"), "title"),), (("kept alive until you quit", "dim"),)]
 
     def default_detail(self) -> list[StyledText]:
-        if (forward := self.table.selected) is None:
+        forward = self.table.selected
+        if forward is None:
             return []
         return [((text.plain(forward.error), "warning") if forward.error else (f"http://{forward.address}/", "dim"),)]
 
     def copy_choices(self) -> list[tuple[str, str]]:
-        return [("URL", f"http://{forward.address}/")] if (forward := self.table.selected) else []
+        forward = self.table.selected
+        return [("URL", f"http://{forward.address}/")] if forward else []
 
     def applies(self, action: str) -> bool:
         return action not in ("stop_forward", "filter_lines") or bool(self.table.rows)
@@ -113,7 +115,8 @@ class ForwardsScreen(TablePage[PortForward]):
         self.app.push_screen(FormScreen("Forward a local port", fields, submit))
 
     def action_stop_forward(self) -> None:
-        if (forward := self.table.selected) is None:
+        forward = self.table.selected
+        if forward is None:
             return
         if forward.clients:
             lines = [(f"This disconnects {text.plural(forward.clients, 'client')}.", "text")]

@@ -97,7 +97,8 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
     for name, node in timeline.nodes.items():
         lengths = [(presence, max(0.0, min(end, until) - start)) for start, end, presence in node.periods]
         watched = max(watched, sum(seconds for _, seconds in lengths))
-        if (seconds := sum(seconds for presence, seconds in lengths if presence is Presence.DOWN)) >= 1:
+        seconds = sum(seconds for presence, seconds in lengths if presence is Presence.DOWN)
+        if seconds >= 1:
             down[name] = seconds
     if down:
         news.append(
@@ -108,15 +109,18 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
         )
     succeeded, failed = jobs
     news += [(f"{plural(failed, 'job')} failed", "warning")] * bool(failed)
-    if rebooted := [mark.node for mark in timeline.marks if mark.kind is MarkKind.REBOOT]:
+    rebooted = [mark.node for mark in timeline.marks if mark.kind is MarkKind.REBOOT]
+    if rebooted:
         news.append((f"{_name_nodes(rebooted)} rebooted", "warning"))
-    if alerts := [mark for mark in timeline.marks if mark.kind is MarkKind.ALERT]:
+    alerts = [mark for mark in timeline.marks if mark.kind is MarkKind.ALERT]
+    if alerts:
         total = plural(sum(mark.total for mark in alerts), "alert")
         news.append((f"{total} on {_name_nodes([mark.node for mark in alerts])}", "warning"))
     news += [(f"{plural(succeeded, 'job')} succeeded", "text")] * bool(succeeded)
     if not news and until - since < MIN_ABSENCE:
         return []
-    if (unwatched := until - since - watched) > max(MIN_UNWATCHED, (until - since) / 20):
+    unwatched = until - since - watched
+    if unwatched > max(MIN_UNWATCHED, (until - since) / 20):
         news.append(("nobody watched" + f" for {duration(unwatched)}" * (watched > MIN_UNWATCHED), "dim"))
     start = time.strftime("%a %H:%M" if until - since < 6 * 86400 else "%b %-d", time.localtime(since))
     spans = [part for span in news or [("no outage, reboot or alert", "text")] for part in (span, ("; ", "dim"))]
@@ -126,4 +130,5 @@ def describe_absence(timeline: Timeline, until: float, jobs: tuple[int, int]) ->
 def _name_nodes(names: Sequence[str]) -> str:
     from ...inventory import fold
 
-    return text if len(text := plain(fold(names))) <= 24 else plural(len(set(names)), "node")
+    text = plain(fold(names))
+    return text if len(text) <= 24 else plural(len(set(names)), "node")

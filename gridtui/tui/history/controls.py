@@ -152,7 +152,8 @@ class ReplayControls:
         elif (cursor := self._view.cursor) and isinstance(page := self._app.screen, Page) and page.plots:
             self._start_replay(lambda replay: cursor, playing=False)
         else:
-            event = screen.selected_time if isinstance(screen := self._app.screen, Page) else None
+            screen = self._app.screen
+            event = screen.selected_time if isinstance(screen, Page) else None
             self._start_replay(
                 lambda replay: event - EVENT_LEAD if event is not None else replay.until - DEFAULT_REWIND
             )
@@ -214,7 +215,8 @@ class ReplayControls:
         self._ticker = self._app.set_interval(TICK, self._tick)
 
     async def _go_live(self) -> None:
-        if (replay := self.replay) is None:
+        replay = self.replay
+        if replay is None:
             return
         self._ticker.stop()
         self.replay = self._feed.replay = None
@@ -246,7 +248,8 @@ class ReplayControls:
         self.seek(wanted)
 
     def seek(self, moment: float) -> None:
-        if (replay := self.replay) is not None:
+        replay = self.replay
+        if replay is not None:
             self._app.run_worker(self._show_after_seek(replay, replay.seek(moment)), group="replay")
 
     async def _show_after_seek(self, replay: Replay, seek: Awaitable[None]) -> None:
@@ -313,7 +316,8 @@ class ReplayControls:
         self._step(-JUMP_STEPS, pause=False)
 
     def _step(self, steps: int, pause: bool = True) -> None:
-        if (replay := self.replay) is not None:
+        replay = self.replay
+        if replay is not None:
             self._playing = self._playing and not pause
             self.seek(replay.target + steps * replay.step)
 

@@ -139,7 +139,8 @@ class PagePlots:
             chunks.append(((self._error, "warning"),))
         if view.cursor and (cell := axis.locate_cursor(self._split)):
             chunks.append(((_format_moment(view.cursor, view.seconds), "accent"),))
-            if (presence := max(axis.presence[cell])) in PRESENCE_LABELS:
+            presence = max(axis.presence[cell])
+            if presence in PRESENCE_LABELS:
                 chunks.append(((PRESENCE_LABELS[presence], "critical" if presence is Presence.DOWN else "dim"),))
             marks = [mark for mark in axis.marks if cell.start <= axis.window.locate(mark.time) < cell.stop]
             if marks:
@@ -239,9 +240,8 @@ class PagePlots:
 
     def _go_to_mark(self, direction: int) -> None:
         start = self._context.time_view.cursor or -direction * math.inf
-        if times := [
-            mark.time * direction for mark in self.timeline.marks if mark.time * direction > start * direction
-        ]:
+        times = [mark.time * direction for mark in self.timeline.marks if mark.time * direction > start * direction]
+        if times:
             self.point_at(min(times) * direction)
         else:
             self._page.app.notify(f"no {'later' if direction > 0 else 'earlier'} mark in this range", timeout=2)

@@ -39,7 +39,8 @@ class ChecklistLines(Lines):
         return box, (text.fit(name, cells) + " ", "strong"), (text.plain(detail), "text")
 
     def clicked(self, event: events.Click) -> None:
-        if (index := event.y + self.scroll_offset.y) < self.count:
+        index = event.y + self.scroll_offset.y
+        if index < self.count:
             self.move_cursor(index)
             self.post_message(self.Chosen())
 

@@ -40,7 +40,8 @@ class InventoryControls:
         self._discovered = False
         """Whether the nodes are the targets of Prometheus."""
         self._fleet.live.on_members_changed = self.reload
-        if (reader := self._fleet.prometheus) and reader.inventory:
+        reader = self._fleet.prometheus
+        if reader and reader.inventory:
             self._discovered, reader.reload = True, self.reload
 
     # ---- reloading ----
@@ -79,7 +80,8 @@ class InventoryControls:
                 self._error = None
                 # Without the position, which moves with every edit above it.
                 known = {text.partition(": ")[2] for text in before.warnings}
-                if warning := next((text for text in after.warnings if text.partition(": ")[2] not in known), ""):
+                warning = next((text for text in after.warnings if text.partition(": ")[2] not in known), "")
+                if warning:
                     self._app.warn(plain(warning))
                 context.banner = (
                     "" if self._banner in _EMPTY_BANNERS and after.sources and after.nodes else self._banner
@@ -121,7 +123,8 @@ class InventoryControls:
         return [name for name in page.selected_nodes if name in self._fleet.nodes] if page else []
 
     def action_edit_node(self) -> None:
-        if len(names := self._selected()) == 1:
+        names = self._selected()
+        if len(names) == 1:
             self.command_edit_node(names[0])
         else:
             self._app.warn("select one node of the inventory")

@@ -35,7 +35,8 @@ def build_form(
     inventory: Inventory, old: NodeFields, shown: NodeFields, submit: Callable[[NodeFields], Awaitable[None]]
 ) -> FormScreen:
     async def preview(values: FormValues) -> Sequence[Span]:
-        if not (new := parse_form(values)).name:
+        new = parse_form(values)
+        if not new.name:
             return ()
         new.check(old, inventory)
         return [(f"new group: {group}", "warning") for group in new.groups if group not in inventory.groups]

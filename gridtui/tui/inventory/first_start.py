@@ -58,7 +58,8 @@ class FirstStart:
         from ...inventory.patch import FilePatch, InventoryPatch
         from .checklist import Checklist
 
-        if not (hosts := await asyncio.to_thread(list_aliases, self._fleet.settings.ssh.config)):
+        hosts = await asyncio.to_thread(list_aliases, self._fleet.settings.ssh.config)
+        if not hosts:
             return
         path = config_folder() / "inventory.yaml"
         names = list(hosts)
@@ -66,11 +67,13 @@ class FirstStart:
         self._app.clear_notifications()
         note = f"These hosts are in your ssh_config. gridtui connects only to those that you tick, and saves them in {shown}."
         create = partial(Checklist, "Which machines do you want to see?", note, list(hosts.items()), "watch")
-        if not (chosen := await self._context.prompter.ask(create)):
+        chosen = await self._context.prompter.ask(create)
+        if not chosen:
             return
         if await asyncio.to_thread(path.exists):  # another dashboard has asked too
             await self._reload((path,))
-            if missing := [names[at] for at in chosen if names[at] not in self._fleet.nodes]:
+            missing = [names[at] for at in chosen if names[at] not in self._fleet.nodes]
+            if missing:
                 lack = f"another program has created {shown} without {self._fleet.fold(missing)}"
                 self._app.warn(plain(f"{lack}; {self._context.key('add_node')} adds a node"))
         else:
@@ -83,7 +86,8 @@ class FirstStart:
         """Return the unknown keys with the nodes that wait for each. That of a jump host holds up several."""
         keys: dict[NewHostKey, list[str]] = {}
         for name in names:
-            if isinstance(error := self._fleet.live.get_setup_error(name), HostKeyUnknown) and error.new_key:
+            error = self._fleet.live.get_setup_error(name)
+            if isinstance(error, HostKeyUnknown) and error.new_key:
                 keys.setdefault(error.new_key, []).append(name)
         return keys
 
@@ -95,7 +99,8 @@ class FirstStart:
 
     def ask_again(self, name: str) -> bool:
         """Open the dialog if this node waits for it. Returns whether it does."""
-        if is_waiting := bool(self._list_keys([name])):
+        is_waiting = bool(self._list_keys([name]))
+        if is_waiting:
             self._app.run_worker(self.offer_keys(), group="host-keys", exclusive=True)
         return is_waiting
 
@@ -118,7 +123,8 @@ class FirstStart:
         self._asked.update(keys)
         self._app.run_worker(self._follow_known_hosts(), group="known-hosts", exclusive=True)
         note = "Compare each with `ssh-keygen -lf /etc/ssh/ssh_host_TYPE_key.pub` on the node's console."
-        if changed := [name for name in fleet.nodes if isinstance(fleet.live.get_setup_error(name), HostKeyChanged)]:
+        changed = [name for name in fleet.nodes if isinstance(fleet.live.get_setup_error(name), HostKeyChanged)]
+        if changed:
             note += f" The key of {fleet.fold(changed)} has CHANGED, and cannot be accepted here."
         rows = [(self._name_host(key, names[0]), f"{key.kind} {key.fingerprint}") for key, names in keys.items()]
         title = f"Trust {plural(len(rows), 'new host key')}?"

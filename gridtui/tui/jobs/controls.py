@@ -152,7 +152,8 @@ class JobPage(DetailPage):
     def action_download_job(self) -> None:
         from .forms import DownloadForm
 
-        if (subject := self.selected_subject()) is None:
+        subject = self.selected_subject()
+        if subject is None:
             return
         if not self.applies("download_job"):
             self.show_message("nothing to download: the job has not started", "text")
@@ -210,7 +211,8 @@ class JobPage(DetailPage):
         self._prioritise(-PRIORITY_STEP)
 
     def _prioritise(self, step: int) -> None:
-        if (subject := self.selected_subject()) is None:
+        subject = self.selected_subject()
+        if subject is None:
             return
         id, name, before = subject
         after = max(-MAX_PRIORITY, min(MAX_PRIORITY, before + step))
@@ -225,7 +227,8 @@ class JobPage(DetailPage):
         confirm_change(self.context, "Change the priority?", lines, change, self.show_message)
 
     def action_drain(self) -> None:
-        if node := self.selected_node():
+        node = self.selected_node()
+        if node:
             toggle_drain(self.context, node, self.show_message)
         else:
             self.show_message(self.explain_no_node(), "text")
@@ -242,11 +245,13 @@ class JobPage(DetailPage):
         return None
 
     def action_show_node(self) -> None:
-        if (name := self._node()) is not None:
+        name = self._node()
+        if name is not None:
             self.context.navigator.open_node(name)
 
     def action_shell(self) -> None:
-        if (name := self._node()) is not None:
+        name = self._node()
+        if name is not None:
             self.context.shells.open([name])
 
     def action_back(self) -> None:

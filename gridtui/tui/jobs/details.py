@@ -60,7 +60,8 @@ def format_state(job: Job, now: float) -> list[StyledText]:
         chunks.append((("on ", "dim"), (text.plain(format_place(job)), "strong")))
     if job.attempt > 1:
         chunks.append((("attempt ", "dim"), (str(job.attempt), "text")))
-    if (seconds := job_text.run_time(job, now)) is not None:
+    seconds = job_text.run_time(job, now)
+    if seconds is not None:
         chunks.append((("for ", "dim"), (format_elapsed(seconds), "text")))
     if job.exit is not None:
         chunks.append((("exit ", "dim"), (str(job.exit), "critical" if job.exit else "ok")))
@@ -157,7 +158,8 @@ def format_requirements(spec: Spec, width: int, engine: str = "") -> list[Styled
     chosen = "only if the owner requires one" if box.weakest else "strongest available"
     sandbox = [levels if (box.least, box.most) != (SandboxLevel.PLAIN, SandboxLevel.CONTAINER) else chosen]
     sandbox += ["with network" if box.network else "no network"]
-    if engine := notable_engine(engine or spec.engine):
+    engine = notable_engine(engine or spec.engine)
+    if engine:
         sandbox = [f"decided by {engine}"]
         lines += _labelled_lines("engine", f"{engine} {format_options(spec.engine_options)}".rstrip(), width)
     sandbox += [f"image {box.image}"] if box.image else []

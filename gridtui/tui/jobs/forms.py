@@ -106,7 +106,8 @@ class SubmitForm:
 
     async def _parse(self, values: FormValues, warnings: list[str]) -> list[Submission]:
         submissions = await asyncio.to_thread(parse_form, values, _current_directory(), warnings.append)
-        if (count := sum(submission.count for submission in submissions)) > MAX_JOBS:
+        count = sum(submission.count for submission in submissions)
+        if count > MAX_JOBS:
             raise UsageError(f"too many jobs: {count:,}, the limit is {MAX_JOBS:,}", hint="use `gridtui job submit`")
         engine_for = self._context.queue.jobs.engine_for
         return [
@@ -122,7 +123,8 @@ class SubmitForm:
         submissions = await self._parse(values, warnings)
         first = submissions[0].spec
         lines = [(warning, "warning") for warning in warnings[:2]]
-        if (count := sum(submission.count for submission in submissions)) > 1:
+        count = sum(submission.count for submission in submissions)
+        if count > 1:
             lines.append((f"{count:,} jobs" + (f"; the first is {first.name}" if submissions[1:] else ""), "text"))
         # Only these fields decide the placement.
         spec = Spec("true", where=first.where, needs=first.needs, sandbox=first.sandbox, idle=first.idle)
@@ -143,7 +145,8 @@ class SubmitForm:
             return [(f"the job would wait: {error}", "warning")]
         noun = f"{notable_engine(jobs.engine_for(spec))} node".lstrip()
         first = (f"no {noun} can start it now: the job would wait", "warning")
-        if names := placement.list_eligible(rows):
+        names = placement.list_eligible(rows)
+        if names:
             first = (f"{plural(len(names), noun)} can start it now: {fleet.fold(names)}", "ok")
         others = [(f"✖ {fit(row.folded, 24).rstrip()}: {row.reason}", "dim") for row in rows if row.answer == "no"]
         return [(fit(line, 74).rstrip(), role) for line, role in (first, *others[:2])]
@@ -154,7 +157,8 @@ class SubmitForm:
         if any(submission.requirements for submission in submissions):  # takes minutes, and may ask for a passphrase
             raise UsageError("cannot install `requirements` from the dashboard", hint="use `gridtui job submit`")
         for submission in submissions:
-            if withheld := await asyncio.to_thread(describe_withheld, submission.spec):
+            withheld = await asyncio.to_thread(describe_withheld, submission.spec)
+            if withheld:
                 context.app.warn(withheld)
         jobs = context.queue.jobs
         before = jobs.on_warning

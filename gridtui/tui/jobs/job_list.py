@@ -271,7 +271,8 @@ class JobLines(NodeLines):
         self._source = source
 
     def cells(self, index: int) -> list[tuple[str, str]]:
-        if (row := self._pages.row(index)) is None:
+        row = self._pages.row(index)
+        if row is None:
             return []
         job = self._source.job(row)
         about = job or row.progress

@@ -108,7 +108,8 @@ class JobScreen(JobPage):
                 self._details = queue.jobs.show(self.job_id)
             queue.schedule_next_read()
             self._select_output()
-            if (states := self.selected_states()) != before:
+            states = self.selected_states()
+            if states != before:
                 self._switch_view(not WAITING.isdisjoint(states))
         self._update_placement()
         self.show()

@@ -124,10 +124,12 @@ def format_totals(rows: Sequence[EngineNodeRow]) -> list[StyledText]:
     for label, name in (("CPUs", "cpus"), ("GPUs", "gpus")):
         machines: dict[str, tuple[float, float]] = {}
         for row in current:
-            if (free := getattr(row.node, f"free_{name}")) is not None:
+            free = getattr(row.node, f"free_{name}")
+            if free is not None:
                 offer = 0 if row.closed else free, getattr(row.node, name) or 0
                 machines[row.node.name] = min(offer, machines.get(row.node.name, offer))
-        if total := sum(total for _, total in machines.values()):
+        total = sum(total for _, total in machines.values())
+        if total:
             free = sum(free for free, _ in machines.values())
             chunks.append(((f"{int(free):,}/{_format_count(total)}", "text"), (f" {label} free", "dim")))
     return chunks
@@ -262,7 +264,8 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         return f"{row.node.name} {row.node.engine} {row.state} {flags}{row.closed} {row.labels}"
 
     def default_detail(self) -> list[StyledText]:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return []
         ids = " ".join(map(str, row.jobs[:5])) + " …" * (len(row.jobs) > 5)
         spans = (
@@ -278,7 +281,8 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return [row.node.name] if (row := self.table.selected) else []
+        row = self.table.selected
+        return [row.node.name] if row else []
 
     def applies(self, action: str) -> bool:
         row = self.table.selected
@@ -310,5 +314,6 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
             self.show_message(message, role)
             self.action_refresh_nodes()
 
-        if row := self.table.selected:
+        row = self.table.selected
+        if row:
             toggle_drain(self.context, row.node.name, report)

@@ -79,7 +79,8 @@ def describe_wait(shown: JobDetails, dispatched: bool, release_key: str) -> str:
         return f"Handed over to {job.node}, which starts it when there is room."
     if not dispatched:
         return "Waiting for a dispatcher: start one with `gridtui job dispatch`."
-    if pending := [dependency.after for dependency in shown.after if dependency.met is None]:
+    pending = [dependency.after for dependency in shown.after if dependency.met is None]
+    if pending:
         more = f", and for {text.plural(len(pending) - 1, 'other job')}" if pending[1:] else ""
         return f"Waiting for job {pending[0].id} to {_VERBS[pending[0].how]}{more}."
     if job.why:

@@ -158,7 +158,8 @@ class JobsScreen(JobPage):
         self.query_one("#summary", TextLine).show((first, self.status_chunks()), (second, ()))
         sizes = [sum(map(self._list.size, view.segments)) for view in self._list.views]
         before: list[StyledText] = [(("filter ", "dim"), (self._filter_text, "accent"))] if self._list.words else []
-        if marked := len(self.context.marks):
+        marked = len(self.context.marks)
+        if marked:
             before.append(((f"{marked} marked", "accent"),))
         self.query_one("#tabs", TextLine).show(
             ([*before, *job_text.format_tabs(self._list.views, self._tab, sizes)], ())
@@ -180,7 +181,8 @@ class JobsScreen(JobPage):
             queue.holder, os.getpid(), now, self.context.dispatcher.error, self.context.dispatch_disabled
         )
         feed = self.context.feed
-        if waiting := [name for name in feed.fleet.nodes if feed.live_status(name).reach.needs_login]:
+        waiting = [name for name in feed.fleet.nodes if feed.live_status(name).reach.needs_login]
+        if waiting:
             second.insert(0, ((f"no news from {text.plain(feed.fleet.fold(waiting))}: needs login", "warning"),))
         excluded = [name for name, restriction in queue.availability.items() if restriction.closed(now)]
         if excluded:
@@ -203,7 +205,8 @@ class JobsScreen(JobPage):
         second: list[StyledText] = [
             (*job_text.progress_bar(progress.counts, max(8, min(40, self.size.width // 4))), (f" {share}", "strong"))
         ]
-        if (left := job_text.estimate_remaining(progress, now)) is not None:
+        left = job_text.estimate_remaining(progress, now)
+        if left is not None:
             second.append(((f"about {text.age(left)} left", "text"),))
         second += [
             (("by ", "dim"), (text.plain(progress.user), "text")),
@@ -215,7 +218,8 @@ class JobsScreen(JobPage):
 
     def default_detail(self) -> list[StyledText]:
         """Describe the row under the cursor."""
-        if error := self.context.queue.error:
+        error = self.context.queue.error
+        if error:
             return [((text.plain(error), "critical"),)]
         row = self._lines.row
         if row is None:
@@ -397,7 +401,8 @@ class JobsScreen(JobPage):
     # ---- marks ----
 
     def action_mark(self) -> None:
-        if (name := self._node()) is not None:
+        name = self._node()
+        if name is not None:
             self.context.marks.toggle(name)
             self._lines.action_down()
             self._lines.refresh()

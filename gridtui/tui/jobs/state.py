@@ -200,7 +200,8 @@ class QueueSnapshot:
             jobs = self.jobs
             self.counts, self.groups = jobs.counts(), jobs.groups()
             self.holder, self.availability = jobs.dispatcher_info(), jobs.node_restrictions()
-        if (span := self.usage.missing(now := self._clock())) is not None:
+        span = self.usage.missing(now := self._clock())
+        if span is not None:
             first, end = span
             before = time.perf_counter()
             with self.reading():

@@ -223,7 +223,8 @@ def describe_job(job: Job) -> Span:
 
 def format_engine_id(job: Job) -> list[StyledText]:
     """A chunk such as `slurm 41_7`; none for `ssh`."""
-    return [((text.plain(engine), "text"),)] if (engine := format_engine(job)) else []
+    engine = format_engine(job)
+    return [((text.plain(engine), "text"),)] if engine else []
 
 
 # ---- array elements ----

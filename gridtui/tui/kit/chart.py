@@ -122,7 +122,8 @@ class Chart:
         known = [value for curve in curves for series in curve.track for value in series if value == value]
         high, share, labels = 1.0, None, [""] * rows
         if known and self.scale:
-            share = (scale := self.scale(known)).share
+            scale = self.scale(known)
+            share = scale.share
             labels = _label_powers(scale, rows, self.form, 32.0 if self.binary else 10.0)
         elif known:
             high = self.high or braille.ceiling(known, self.least, 1024.0 if self.binary else 10.0)
@@ -171,7 +172,8 @@ def read_curve(curve: Curve, axis: TimeAxis, latest: float) -> tuple[float, floa
     """Return the value that a legend shows, infinite for lost pings, and its peak."""
     window = axis.window
     buckets = axis.locate_cursor()
-    if is_latest := not buckets and window.length * window.step <= latest:
+    is_latest = not buckets and window.length * window.step <= latest
+    if is_latest:
         newest = range(window.length - 1, window.length - 4, -1)  # the last cell reaches into the future
         at = next(
             (at for at in newest if any(v == v for v in (*curve.track.means[at : at + 1], *curve.loss[at : at + 1]))),
@@ -199,7 +201,8 @@ def draw_axis(axis: TimeAxis, split: int = 2) -> tuple[list[Span], str]:
         x = window.locate(mark.time) // split
         if 0 <= x < len(cells) and (mark.kind is not MarkKind.JOB or cells[x] != PRESENCE[Presence.DOWN]):
             cells[x] = MARKS[mark.kind]
-    if cursor := axis.locate_cursor(split):
+    cursor = axis.locate_cursor(split)
+    if cursor:
         cells[cursor.start // split] = cells[cursor.start // split][0], "match"
     return join_cells(*zip(*cells, strict=True)), labels[: len(cells)]
 
@@ -211,7 +214,8 @@ def list_ticks(since: float, step: float, cells: int) -> list[tuple[int, str]]:
     for x in range(cells):
         begin = since + x * step
         local = begin + time.localtime(begin).tm_gmtoff - _MONDAY
-        if (tick := math.ceil(local / gap) * gap) < local + step:
+        tick = math.ceil(local / gap) * gap
+        if tick < local + step:
             form = "%b %-d" if gap > _DAY else "%a %-d" if not tick % _DAY else "%H:%M:%S" if gap < 60 else "%H:%M"
             ticks.append((x, time.strftime(form, time.gmtime(tick + _MONDAY))))
     return ticks
@@ -235,10 +239,12 @@ def describe_period(
     """The availability of the nodes and of the selected one, the share that was watched, and the signs on the axis."""
     chunks: list[StyledText] = []
     for label, names in (("", nodes), *([(f"{plain(selected)} ", [selected])] if selected and nodes[1:] else ())):
-        if (percent := timeline.measure_availability(names)) is not None:
+        percent = timeline.measure_availability(names)
+        if percent is not None:
             chunks.append(((f"{label}up ", "dim"), (format_availability(percent), "text")))
     watched = sum(timeline.count_seconds(nodes).values()) / max(1, len(nodes))
-    if (share := 100 * watched / max(1.0, min(now, axis.window.until) - axis.window.since)) < 99:
+    share = 100 * watched / max(1.0, min(now, axis.window.until) - axis.window.since)
+    if share < 99:
         chunks.append((("watched ", "dim"), ("<1%" if 0 < share < 1 else f"{share:.0f}%", "text")))
     shown = set(axis.presence[: axis.window.locate(now)])
     kinds = {mark.kind for mark in axis.marks}

@@ -65,7 +65,8 @@ def rank(typed: str, word: str) -> int | None:
 
 def suggest(word: str, known: Collection[str], otherwise: str = "") -> str:
     """The hint for an unknown word: the closest known one, else `otherwise`, else all of them."""
-    if close := difflib.get_close_matches(word, known, 1):
+    close = difflib.get_close_matches(word, known, 1)
+    if close:
         return f"did you mean `{close[0]}`?"
     return otherwise or "use one of " + ", ".join(filter(None, known))
 

@@ -157,10 +157,13 @@ class TerminalInput:
         for line, column in _CURSOR_REPORT.findall(text):
             self._report(int(column) - 1, int(line) - 1)
         text = _CURSOR_REPORT.sub("", text)
-        if marks := _PASTE_MARK.findall(text):
+        marks = _PASTE_MARK.findall(text)
+        if marks:
             self._pasting = marks[-1] == "0"
-        self._held = match[0] if (match := _UNFINISHED.search(text)) else ""
-        if text := text.removesuffix(self._held):
+        match = _UNFINISHED.search(text)
+        self._held = match[0] if match else ""
+        text = text.removesuffix(self._held)
+        if text:
             yield from self._parser.feed(text)
 
     def expire(self) -> Iterator[Message]:

@@ -53,7 +53,8 @@ class FieldInput(PrintableInput):
         self.field = field
 
     def on_key(self, event: events.Key) -> None:
-        if (choices := self.field.choices) and event.key in ("left", "right"):
+        choices = self.field.choices
+        if choices and event.key in ("left", "right"):
             event.stop()
             step = 1 if event.key == "right" else -1
             self.value = choices[(choices.index(self.value) + step) % len(choices) if self.value in choices else 0]
@@ -116,7 +117,8 @@ class FormScreen(Dialog[FormValues | None]):
 
     async def _describe(self) -> None:
         lines: list[Span] = []
-        if isinstance(box := self.focused, FieldInput):
+        box = self.focused
+        if isinstance(box, FieldInput):
             if box.field.choices:
                 lines.append(("← → " + "  ".join(box.field.choices), "accent"))
             elif words := [
@@ -136,7 +138,8 @@ class FormScreen(Dialog[FormValues | None]):
 
     async def action_complete_field(self) -> None:
         """Complete the text as far as it is unambiguous. If that adds nothing, go to the next field."""
-        if isinstance(box := self.focused, FieldInput) and box.value:
+        box = self.focused
+        if isinstance(box, FieldInput) and box.value:
             common = commonprefix([completion.text for completion in await box.list_completions()])  # noqa: RUF071 - by character
             if len(common) > len(box.value):
                 box.value, box.cursor_position = common, len(common)
@@ -205,7 +208,8 @@ class MenuLines(Lines):
         )
 
     def clicked(self, event: events.Click) -> None:
-        if (index := event.y + self.scroll_offset.y) < self.count:
+        index = event.y + self.scroll_offset.y
+        if index < self.count:
             self.move_cursor(index)
             self.post_message(self.Chosen())
 

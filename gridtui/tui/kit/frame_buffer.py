@@ -124,7 +124,8 @@ class FrameBuffer:
 
     def _scroll(self, writer: CellWriter) -> None:
         """Move a block of lines up or down, if fewer cells differ afterwards."""
-        if not (moves := self._find_moves()):
+        moves = self._find_moves()
+        if not moves:
             return
         shift = Counter(source - y for y, source in moves).most_common(1)[0][0]
         if not shift:

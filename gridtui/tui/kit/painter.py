@@ -160,7 +160,8 @@ class TerminalPainter:
             if streaming and not pacer.measured:
                 urgent = False
                 budget = SILENT_RATE * STREAM_SLICE
-            if (delay := _POLL if self._blocked() else pacer.delay(urgent, now)) > 0:
+            delay = _POLL if self._blocked() else pacer.delay(urgent, now)
+            if delay > 0:
                 self._paint_in(delay)
                 return
             if streaming and not urgent and pacer.rate < math.inf and now > self._pinged + STREAM_TIME:
@@ -171,7 +172,8 @@ class TerminalPainter:
             # Erasing can flicker, and a fast link gains nothing from it.
             silent = self._answered is None and now > self._probed + PROBE_TIMEOUT
             self._features.erase = self._can_erase and (silent or pacer.rate < math.inf)
-            if text := buffer.render(self._features, budget):
+            text = buffer.render(self._features, budget)
+            if text:
                 self._send(text)
 
     def _send(self, text: str) -> None:

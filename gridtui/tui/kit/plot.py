@@ -55,7 +55,8 @@ class Plot(Widget):
     def render_line(self, y: int) -> Strip:
         colours = palette(self.app)
         width, height = self.size
-        if (key := (colours, self.chart, width, height)) != self._key and self._axis:
+        key = (colours, self.chart, width, height)
+        if key != self._key and self._axis:
             self._key = key
             lines = self.chart.draw(self._curves, self._axis, width, height, self._note)
             self._strips = [strip(parts, colours, width) for parts in lines]

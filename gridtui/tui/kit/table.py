@@ -38,7 +38,8 @@ def fit_columns(columns: Sequence[TableColumn[RowT]], wanted: Sequence[int], wid
         if columns[at].optional and free() < 0:
             widths[at] = 0
     for _ in range(free()):
-        if not (short := [at for at, other in enumerate(widths) if 0 < other < wanted[at]]):
+        short = [at for at, other in enumerate(widths) if 0 < other < wanted[at]]
+        if not short:
             break
         widths[min(short, key=widths.__getitem__)] += 1
     return widths

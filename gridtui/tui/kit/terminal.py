@@ -110,7 +110,8 @@ class ForegroundProgram:
 
     async def reap(self) -> None:
         """Wait for the program after `hang_up`, and kill it if it does not exit."""
-        if (process := self._process) is not None and process.returncode is None:
+        process = self._process
+        if process is not None and process.returncode is None:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 await asyncio.to_thread(process.wait, GRACE)
             self.hang_up(signal.SIGKILL)

@@ -43,7 +43,8 @@ class LogFilter:
         self.words: list[str] = []
         """The words to highlight."""
         for negated, phrase, choices in _TERM.findall(text.lower()):
-            if words := [word for word in (phrase, *choices.split("|")) if word]:
+            words = [word for word in (phrase, *choices.split("|")) if word]
+            if words:
                 self._terms.append((bool(negated), re.compile("|".join(map(re.escape, words)))))
                 self.words += [] if negated else words
 
@@ -87,7 +88,8 @@ class LogBuffer:
         self.waiting = []
         self._size = self._size + self._waiting_size
         self._waiting_size = 0
-        if backlog := sorted((row for row in fresh if row.line.backlog), key=_TIME):
+        backlog = sorted((row for row in fresh if row.line.backlog), key=_TIME)
+        if backlog:
             self.rows = list(heapq.merge(self.rows, backlog, key=_TIME))
             fresh = [row for row in fresh if not row.line.backlog]
         self.rows += fresh
@@ -105,7 +107,8 @@ class LogBuffer:
         kept: list[LogRow] = []
         at = 0
         while len(kept) + len(self.rows) - at > MAX_ROWS or self._size > MAX_CHARACTERS:
-            if (row := self.rows[at]) in spared:
+            row = self.rows[at]
+            if row in spared:
                 kept.append(row)
             else:
                 self._size -= len(row.line.text)

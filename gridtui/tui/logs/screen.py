@@ -233,7 +233,8 @@ class LogsScreen(DetailPage):
         spans = [(f"{matching}{len(buffer.rows):,} line{'s' * (len(buffer.rows) != 1)}", "text")]
         spans += [(f"{buffer.dropped:,} dropped", "warning")] if buffer.dropped else []
         spans += [(f"{self.context.key('pause_log')} resumes", "accent")] if self.lines.paused else []
-        if row := self.lines.selected:
+        row = self.lines.selected
+        if row:
             line = row.line
             level = "" if line.priority is None else PRIORITIES[line.priority]
             spans.append((plain(f"{format_time(line.time)}  {line.node}  {line.source}  {level}"), "dim"))
@@ -325,7 +326,8 @@ class LogsScreen(DetailPage):
             self.context.navigator.open_node(name)
 
     def action_log_problems(self) -> None:
-        if entries := [MenuEntry(name, partial(self._open_node, name), text) for name, text in self._problems]:
+        entries = [MenuEntry(name, partial(self._open_node, name), text) for name, text in self._problems]
+        if entries:
             self.app.push_screen(MenuScreen("Problems", entries))
 
     def action_reload_log(self) -> None:

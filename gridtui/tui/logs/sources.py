@@ -21,7 +21,8 @@ def parse_sources(text: str) -> LogQuery:
     files = [word for word in words if "/" in word]
     containers = [word.removeprefix(_CONTAINER) for word in words if word.startswith(_CONTAINER)]
     units = [word for word in words if "/" not in word and not word.startswith(_CONTAINER)]
-    if options := [word for word in words if word.startswith("-")]:
+    options = [word for word in words if word.startswith("-")]
+    if options:
         raise UsageError(f"invalid source `{options[0]}`", hint="try `nginx`, `/var/log/syslog` or `container:web`")
     return LogQuery(units, files, containers)
 

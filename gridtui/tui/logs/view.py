@@ -69,7 +69,8 @@ class LogLines(Lines):
         offset = self.cursor - self.scroll_offset.y
         self._fit_columns(rows[len(self._starts) - 1 :] if rows is self.rows else rows)
         shape = (self.wrapped, self._text_cells)
-        if rebuilt := rows is not self.rows or shape != self._shape:
+        rebuilt = rows is not self.rows or shape != self._shape
+        if rebuilt:
             self.rows = rows
             self._shape = shape
             self._starts = [0]

@@ -198,7 +198,8 @@ def _preview_upgrade(operation: InstallUpdates, fold: Fold, plans: Sequence[Upgr
     states = [plan.require_value() for plan in operation.list_due(plans)]
     reboots = [state.reboot for state in states if state.reboot]
     lines = _list_warnings(reboots, fold)
-    if free := [reboot.node for reboot in reboots if reboot.ok]:
+    free = [reboot.node for reboot in reboots if reboot.ok]
+    if free:
         lines.append((f"reboots if needed: {fold(free)}", "warning"))
     return lines + _preview_plans(operation, fold, plans)
 

@@ -109,7 +109,8 @@ class SpaceScreen(TablePage[SpaceRow]):
         self._fill(0)
 
     def _fill(self, cursor: int | None = None) -> None:
-        if (report := self._find_report()) and self.query("#summary"):
+        report = self._find_report()
+        if report and self.query("#summary"):
             directory = report.directories.get(self._path)
             rows = list(self._build_rows(report, directory)) if directory else []
             empty = "no known cache" if self._view == "caches" else "empty"
@@ -154,7 +155,8 @@ class SpaceScreen(TablePage[SpaceRow]):
                 "" if is_file else path,
                 "text" if is_file else "strong",
             )
-        if (rest := directory.rest)[1]:
+        rest = directory.rest
+        if rest[1]:
             yield SpaceRow(rest[0], "smaller entries", share(*rest), rest[1], role="dim")
         if self._path == report.path:
             yield from (
@@ -169,7 +171,8 @@ class SpaceScreen(TablePage[SpaceRow]):
 
     def summary(self) -> list[StyledText]:
         chunks = [format_location(self.node, self._path, self.size.width)]
-        if report := self._find_report():
+        report = self._find_report()
+        if report:
             directory = report.directories.get(self._path)
             spans = (
                 (f"{text.amount(directory.bytes)} in {directory.files:,} files" if directory else "", "text"),
@@ -182,7 +185,8 @@ class SpaceScreen(TablePage[SpaceRow]):
         return chunks
 
     def default_detail(self) -> list[StyledText]:
-        if (report := self._find_report()) is None:
+        report = self._find_report()
+        if report is None:
             return []
         row = self.table.selected
         inner = report.directories.get(row.directory) if row else None
@@ -200,7 +204,8 @@ class SpaceScreen(TablePage[SpaceRow]):
 
     def applies(self, action: str) -> bool:
         if action == "open_directory":
-            return bool((row := self.table.selected) and row.directory)
+            row = self.table.selected
+            return bool(row and row.directory)
         return action != "parent_directory" or self._has_parent
 
     @property
@@ -221,7 +226,8 @@ class SpaceScreen(TablePage[SpaceRow]):
         self.action_open_directory()
 
     def action_open_directory(self) -> None:
-        if (row := self.table.selected) and row.directory:
+        row = self.table.selected
+        if row and row.directory:
             self._go_to(row.directory)
 
     def action_parent_directory(self) -> None:

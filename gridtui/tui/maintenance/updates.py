@@ -83,7 +83,8 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return row.nodes if (row := self.table.selected) else ()
+        row = self.table.selected
+        return row.nodes if row else ()
 
     @property
     def _known_nodes(self) -> list[str]:
@@ -142,7 +143,8 @@ class UpdatesScreen(SurveyPage[UpdateRow, NodeUpdates]):
         ]
 
     def default_detail(self) -> list[StyledText]:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return []
         if self._by_package:
             return [((text.plain(f"{row.package.name} {row.package.old} → {row.package.new}"), "dim"),)]

@@ -58,7 +58,8 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return row.nodes if (row := self.table.selected) else ()
+        row = self.table.selected
+        return row.nodes if row else ()
 
     def on_screen_resume(self) -> None:
         self.reload(self.replies)  # a playbook may have run
@@ -94,7 +95,8 @@ class UsersScreen(SurveyPage[AccountRow, NodeAccounts]):
         ]
 
     def default_detail(self) -> list[StyledText]:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return []
         account = row.account
         spans = (

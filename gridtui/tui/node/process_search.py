@@ -64,7 +64,8 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return [row.node] if (row := self.table.selected) else ()
+        row = self.table.selected
+        return [row.node] if row else ()
 
     def applies(self, action: str) -> bool:
         return bool(self.table.rows) or action not in ("open", "signal", "shell", "column_right")
@@ -98,12 +99,14 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
     def summary(self) -> list[StyledText]:
         count = len(self.table.rows)
         chunks = [((f"{count:,} process{'' if count == 1 else 'es'}", "strong"),), self.coverage()]
-        if omitted := sum(reply.omitted for reply in self.replies.values()):
+        omitted = sum(reply.omitted for reply in self.replies.values())
+        if omitted:
             chunks.append(((f"{omitted:,} more: search with {self.context.key('filter_lines')}", "accent"),))
         return chunks
 
     def default_detail(self) -> list[StyledText]:
-        return [((text.plain(row.process.command), "text"),)] if (row := self.table.selected) else []
+        row = self.table.selected
+        return [((text.plain(row.process.command), "text"),)] if row else []
 
     def command_processes(self, search: str) -> None:
         self._set_filter(search)
@@ -115,7 +118,8 @@ class ProcessSearchScreen(SurveyPage[NodeProcess, ProcessReply]):
         self.action_show_node()
 
     def action_signal(self) -> None:
-        if row := self.table.selected:
+        row = self.table.selected
+        if row:
             processes.ask_signal(self.context, row.node, row.process, lambda: self.reload([row.node]))
 
     def action_column_left(self) -> None:

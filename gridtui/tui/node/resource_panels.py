@@ -22,7 +22,8 @@ _TICKS = "▁▂▃▄▅▆▇"
 def format_cpu(status: Status, width: int, expanded: bool = False) -> list[StyledText]:
     """CPU time by kind, the load, then each core. If `expanded`, every core gets a bar."""
     value = probe_value(status, "cpu")
-    if lines := format_missing(status, value, "CPU figures"):
+    lines = format_missing(status, value, "CPU figures")
+    if lines:
         return lines
     kinds = (("user", value.user), ("sys", value.system), ("wait", value.iowait), ("steal", value.steal))
     summary: list[Span] = []
@@ -78,7 +79,8 @@ def cpu_rows(data: PanelData, width: int) -> list[PanelRow]:
 def format_memory(status: Status, width: int) -> list[StyledText]:
     metrics = status.sample.metrics if status.sample else {}
     value = probe_value(status, "memory")
-    if lines := format_missing(status, value, "memory figures"):
+    lines = format_missing(status, value, "memory figures")
+    if lines:
         return lines
     lines = [format_gauge("memory", metrics.get("mem"), width, "of " + in_bytes(value.total))]
     lines.append(
@@ -94,7 +96,8 @@ def format_memory(status: Status, width: int) -> list[StyledText]:
 def format_pressure(status: Status, width: int) -> list[StyledText]:
     """The share of the last 10 s in which some tasks waited, and in which all did."""
     value = probe_value(status, "pressure")
-    if lines := format_missing(status, value, "pressure information"):
+    lines = format_missing(status, value, "pressure information")
+    if lines:
         return lines
     kinds = (("cpu", value.cpu, None), ("memory", value.memory, value.memory_full), ("io", value.io, value.io_full))
     return [
@@ -107,7 +110,8 @@ def format_pressure(status: Status, width: int) -> list[StyledText]:
 def format_network(status: Status, cells: int) -> list[StyledText]:
     """Each interface's throughput and errors."""
     value = probe_value(status, "network")
-    if lines := format_missing(status, value, "interfaces"):
+    lines = format_missing(status, value, "interfaces")
+    if lines:
         return lines
     longest = min(15, max((text.width(interface.name) for interface in value), default=1))
     lines = []
@@ -146,7 +150,8 @@ def format_connection(status: Status, width: int) -> list[StyledText]:
             format_pair("sample" if not at else "", part)
             for at, part in enumerate(text.wrap(summary, max(12, width - 10)))
         ]
-        if (clock := sample.metrics.get("clock")) is not None:
+        clock = sample.metrics.get("clock")
+        if clock is not None:
             lines.append(format_pair("clock", _format_clock_offset(clock)))
     return lines
 
@@ -161,7 +166,8 @@ def _format_clock_offset(clock: float) -> str:
 def format_temperatures(status: Status, width: int) -> list[StyledText]:
     """Sensors, hottest first."""
     value = probe_value(status, "temperatures")
-    if lines := format_missing(status, value, "sensors"):
+    lines = format_missing(status, value, "sensors")
+    if lines:
         return lines
     lines = []
     for sensor in sorted(value, key=lambda sensor: -sensor.celsius):
@@ -177,7 +183,8 @@ def format_temperatures(status: Status, width: int) -> list[StyledText]:
 def format_gpus(status: Status, width: int) -> list[StyledText]:
     """Each GPU's use, memory, temperature and power."""
     value = probe_value(status, "gpus")
-    if lines := format_missing(status, value, "GPU"):
+    lines = format_missing(status, value, "GPU")
+    if lines:
         return lines
     lines = []
     for number, gpu in enumerate(value):
@@ -192,7 +199,8 @@ def format_gpus(status: Status, width: int) -> list[StyledText]:
 def format_disks(status: Status, width: int) -> list[StyledText]:
     """Each disk's throughput and utilisation."""
     value = probe_value(status, "disks")
-    if lines := format_missing(status, value, "disks"):
+    lines = format_missing(status, value, "disks")
+    if lines:
         return lines
     name = max(8, min(16, width - 30))
     return [
@@ -208,7 +216,8 @@ def format_disks(status: Status, width: int) -> list[StyledText]:
 def filesystem_rows(data: PanelData, width: int) -> list[PanelRow]:
     """Local file systems, fullest first."""
     value = probe_value(data.status, "filesystems")
-    if lines := format_missing(data.status, value, "local file systems"):
+    lines = format_missing(data.status, value, "local file systems")
+    if lines:
         return [PanelRow(parts) for parts in lines]
     fullest = sorted(value, key=lambda filesystem: -filesystem.percent)
     longest = max((text.width(filesystem.mount) for filesystem in fullest[:MAX_LINES]), default=8)

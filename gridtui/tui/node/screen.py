@@ -108,7 +108,8 @@ class NodeScreen(Page):
         return action not in ("processes", "containers") or action not in self._expanded
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
-        if process := self._process():
+        process = self._process()
+        if process:
             return [("command line", process.command), ("pid", str(process.pid))]
         return [("unit", self._selected_unit())]
 
@@ -190,7 +191,8 @@ class NodeScreen(Page):
         )
 
     def _query_changed(self) -> None:
-        if (result := self._processes.result) and result.value:
+        result = self._processes.result
+        if result and result.value:
             kept = self.context.processes
             kept.pop(self.node, None)
             kept[self.node] = result
@@ -423,7 +425,8 @@ class NodeScreen(Page):
         self.update_view(False)
 
     def action_shift_right(self) -> None:
-        if process := self._process():
+        process = self._process()
+        if process:
             self._shift = max(0, min(self._shift + SHIFT_STEP, text.width(process.command) - SHIFT_STEP))
             self.update_view(False)
 

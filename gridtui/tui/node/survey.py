@@ -154,7 +154,8 @@ class SurveyPage(TablePage[RowT], Generic[RowT, ReplyT]):
         now = time.monotonic()
         due = []
         for node in self.nodes:
-            if obstacle := self._find_obstacle(node):
+            obstacle = self._find_obstacle(node)
+            if obstacle:
                 self._set_problem(node, obstacle)
                 self.reload([node])
             elif node not in self._asking and self._due.get(node, now) <= now:

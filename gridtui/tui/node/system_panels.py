@@ -204,7 +204,8 @@ def _format_unit_state(result: Journal) -> Sequence[StyledText]:
 
 def format_users(status: Status, cells: int) -> list[StyledText]:
     value = probe_value(status, "users")
-    if lines := format_missing(status, value, "login records"):
+    lines = format_missing(status, value, "login records")
+    if lines:
         return lines
     if not value:
         return [(("no users logged in", "dim"),)]

@@ -267,7 +267,8 @@ class ExpandedPanel(Vertical):
         line = self.query_one("#expanded-detail", TextLine)
         width = max(8, self.size.width - 2)
         line.set_class(self.process is not None, "-shown")
-        if process := self.process:
+        process = self.process
+        if process:
             command = text.plain(process.command) or "no command line"
             first = text.window(command, 0, width)
             line.show(*(([((part, "text"),)], ()) for part in (first, fit(command[len(first) :], width))))

@@ -68,7 +68,8 @@ class PostureScreen(TablePage[Finding]):
         return action not in ("next_node", "previous_node") or len(nodes) > 1
 
     def copy_choices(self) -> Sequence[tuple[str, str]]:
-        if (finding := self.table.selected) is None:
+        finding = self.table.selected
+        if finding is None:
             return ()
         values = {"evidence": finding.seen, "advice": finding.advice, "id": finding.id}
         return [(label, text.plain(value)) for label, value in values.items()]

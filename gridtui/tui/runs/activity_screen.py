@@ -159,12 +159,14 @@ class ActivityScreen(NodeListPage):
         return lines
 
     def default_detail(self) -> list[StyledText]:
-        return [((text.plain(error), "critical"),)] if (error := self.context.activity.error) else []
+        error = self.context.activity.error
+        return [((text.plain(error), "critical"),)] if error else []
 
     def applies(self, action: str) -> bool:
         if action not in ("open_entry", "repeat", "rerun"):
             return action != "activity" and super().applies(action)
-        if (entry := self._selected_entry()) is None:
+        entry = self._selected_entry()
+        if entry is None:
             return False
         if action == "open_entry":
             return entry.source is not None or super().applies("show_node")
@@ -207,7 +209,8 @@ class ActivityScreen(NodeListPage):
         self.action_open_entry()
 
     def action_open_entry(self) -> None:
-        if (entry := self._selected_entry()) is None:
+        entry = self._selected_entry()
+        if entry is None:
             return
         source = entry.source
         try:
@@ -247,7 +250,8 @@ class ActivityScreen(NodeListPage):
             self.show_message(str(error))
 
     def action_rerun(self) -> None:
-        if (entry := self._selected_entry()) is not None:
+        entry = self._selected_entry()
+        if entry is not None:
             if entry.kind is ActivityKind.JOB:
                 self._retry(cast("SubmissionProgress", entry.source))
             elif not entry.failed:
@@ -256,7 +260,8 @@ class ActivityScreen(NodeListPage):
                 self._repeat(entry, entry.failed)
 
     def action_repeat(self) -> None:
-        if (entry := self._selected_entry()) is not None:
+        entry = self._selected_entry()
+        if entry is not None:
             if entry.kind is ActivityKind.JOB:
                 self._refuse("cannot repeat a job here: use `gridtui job submit`")
             else:

@@ -102,7 +102,8 @@ def parse_variable_line(content: str) -> dict[str, object]:
         parts = shlex.split(content)
     except ValueError as error:
         raise UsageError(f"invalid variables: {str(error).lower()}") from None
-    if invalid := [part for part in parts if "=" not in part]:
+    invalid = [part for part in parts if "=" not in part]
+    if invalid:
         raise UsageError(f"invalid variable {invalid[0]!r}", hint="use name=value")
     return {name: parse_value(name, text) for name, _, text in (part.partition("=") for part in parts)}
 

@@ -144,7 +144,8 @@ class ExecScreen(RunScreen):
 
     def current_task(self) -> Task | None:
         """The command that is being typed, otherwise the typed one whose results are shown."""
-        if typed := self.query_one(Prompt).value.strip():
+        typed = self.query_one(Prompt).value.strip()
+        if typed:
             return Task(typed, sudo=self._sudo, timeout=self._timeout)
         return None if isinstance(self._exec_task, CustomTask) else self._exec_task
 
@@ -169,7 +170,8 @@ class ExecScreen(RunScreen):
         return super().applies(action)
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
-        if (task := self._exec_task) is None:
+        task = self._exec_task
+        if task is None:
             return []
         return [*super().copy_choices(), ("output of all nodes", self._format_all), ("command", task.command)]
 

@@ -73,16 +73,19 @@ class RunsScreen(TablePage[Activity]):
         super().show()
 
     def default_detail(self) -> list[StyledText]:
-        return [((text.plain(str(run.folder)), "dim"),)] if (run := self._selected_run()) else []
+        run = self._selected_run()
+        return [((text.plain(str(run.folder)), "dim"),)] if run else []
 
     def applies(self, action: str) -> bool:
         return action != "open_run" or self.table.selected is not None
 
     def copy_choices(self) -> Sequence[tuple[str, str | Callable[[], str]]]:
-        return [("run id", run.run), ("directory", str(run.folder))] if (run := self._selected_run()) else []
+        run = self._selected_run()
+        return [("run id", run.run), ("directory", str(run.folder))] if run else []
 
     def _selected_run(self) -> StoredRun | None:
-        return cast("StoredRun", entry.source) if (entry := self.table.selected) else None
+        entry = self.table.selected
+        return cast("StoredRun", entry.source) if entry else None
 
     @on(Lines.Chosen)
     def action_open_run(self) -> None:

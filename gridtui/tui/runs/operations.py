@@ -140,7 +140,8 @@ def preview_task(task: Task, names: Sequence[str]) -> list[Span]:
             break
         shown = (f"{fit(fold(nodes), 40).rstrip()}: {command}" if len(commands) > 1 else command).splitlines()
         lines += [(line, "strong") for line in shown[:MAX_PREVIEW_LINES]]
-        if rest := shown[MAX_PREVIEW_LINES:]:
+        rest = shown[MAX_PREVIEW_LINES:]
+        if rest:
             lines.append((f"… and {plural(len(rest), 'more line')}", "dim"))
     return [*lines, ("as root", "warning")] if task.sudo else lines
 

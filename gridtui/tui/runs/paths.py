@@ -73,7 +73,8 @@ class PathPrompt(Prompt):
     def watch_value(self) -> None:
         if not self.is_mounted or self.screen.focused is not self:
             return
-        if (directory := self._split()[1]) != self._directory:
+        directory = self._split()[1]
+        if directory != self._directory:
             self._directory = directory
             self._names = ()
             self.problem = "reading…"

@@ -362,7 +362,8 @@ class PlaybookScreen(RunScreen):
     def _go_to_part(self, step: int) -> None:
         pane = self._pane
         self.set_focus(pane)
-        if (place := pane.page.heading(pane.cursor, step)) is not None:
+        place = pane.page.heading(pane.cursor, step)
+        if place is not None:
             pane.move_cursor(place)
             pane.scroll_to(y=place, animate=False)  # heading at the top, so that its text is visible
 

@@ -280,7 +280,8 @@ class PlaybookRunState:
 
     def status(self, name: str) -> PlaybookStatus | None:
         """A node's status; None while it runs. Failures are known before the run ends."""
-        if (outcome := self.outcomes.get(name)) is not None:
+        outcome = self.outcomes.get(name)
+        if outcome is not None:
             return outcome.status
         guard = self._guards.get(name)
         if guard is not None and guard[0] in _GUARD_FAILURES:

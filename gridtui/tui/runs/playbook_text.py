@@ -277,7 +277,8 @@ def format_guards(run_state: PlaybookRunState) -> list[StyledText]:
     counts = run_state.guards()
     chunks: list[StyledText] = []
     for state, (glyph, role) in _GUARDS.items():
-        if count := counts.get(state, 0):
+        count = counts.get(state, 0)
+        if count:
             left = run_state.seconds_to_rollback() if state is GuardState.ARMED else None
             more = f", {left:.0f} s left" if left is not None else ""
             chunks.append(((f"{glyph} {count} {state}{more}", role),))
@@ -310,7 +311,8 @@ def format_headline(run_state: PlaybookRunState, seconds: float) -> str:
     """`12 nodes in 31.0 s: 10 ok, 2 failed`."""
     counts: dict[PlaybookStatus, int] = {}
     for name in run_state.names:
-        if (status := run_state.status(name)) is not None:
+        status = run_state.status(name)
+        if status is not None:
             counts[status] = counts.get(status, 0) + 1
     elapsed = format_elapsed(seconds)
     count = len(run_state.names)

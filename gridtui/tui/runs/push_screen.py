@@ -180,7 +180,8 @@ class PushScreen(RunScreen):
         return next((name for name in self._known(self.names) if self.context.feed.status(name).reach.up), None)
 
     async def _list_remote(self, directory: str) -> list[str]:
-        if (name := self._sample_node()) is None:
+        name = self._sample_node()
+        if name is None:
             raise UsageError("no target is reachable")
         opened = await self.context.fleet.files.open(name, directory)
         entries = opened.entries if isinstance(opened, DirectoryListing) else ()
@@ -275,7 +276,8 @@ class PushScreen(RunScreen):
         self.target_marked()
         self.show()
         self.focus_input()
-        if (pushed := self._pushed) is not None and pushed.dry:
+        pushed = self._pushed
+        if pushed is not None and pushed.dry:
             self.query_one("#sources", Prompt).insert_text_at_cursor(shlex.join(pushed.plan.sources))
             self.query_one("#destination", Prompt).insert_text_at_cursor(pushed.plan.destination)
 
@@ -283,7 +285,8 @@ class PushScreen(RunScreen):
         self._submit(dry=True)
 
     def action_apply(self) -> None:
-        if (pushed := self._pushed) is None or not pushed.dry:
+        pushed = self._pushed
+        if pushed is None or not pushed.dry:
             self.show_message("not a dry run", "text")
         else:
             plan = replace(pushed.plan, options=replace(pushed.plan.options, dry_run=False))

@@ -111,7 +111,8 @@ class ExecResults:
         self._node_keys[name] = group.key
 
     def _remove(self, name: str) -> None:
-        if (key := self._node_keys.pop(name, None)) is not None:
+        key = self._node_keys.pop(name, None)
+        if key is not None:
             group = self._groups[key]
             group.names.discard(name)
             group.version += 1
@@ -260,7 +261,8 @@ class ResultGroupLines(NodeLines):
 
     def cells(self, index: int) -> list[tuple[str, str]]:
         nodes = ("nodes", self._fold(self.nodes(index)))
-        if (group := self._groups.get(self._rows[index][0])) is None:
+        group = self._groups.get(self._rows[index][0])
+        if group is None:
             return [nodes, ("status", "running")]
         return [nodes, ("status", status_label(group.sample) or "ok"), ("line", self._preview(group))]
 

@@ -70,7 +70,8 @@ class NodeListPage(DetailPage):
 
     def action_mark(self) -> None:
         rows = self.rows
-        if names := self._known(sorted(rows.selected_nodes)):
+        names = self._known(sorted(rows.selected_nodes))
+        if names:
             self.context.marks.toggle_all(names)
             rows.action_down()
             self._marked()
@@ -109,11 +110,13 @@ class NodeListPage(DetailPage):
         return None
 
     def action_show_node(self) -> None:
-        if (name := self._node()) is not None:
+        name = self._node()
+        if name is not None:
             self.context.navigator.open_node(name)
 
     def action_shell(self) -> None:
-        if (name := self._node()) is not None:
+        name = self._node()
+        if name is not None:
             self.context.shells.open([name])
 
 
@@ -206,7 +209,8 @@ class RunScreen(NodeListPage):
 
     def target_marked(self) -> None:
         """Target the marked nodes, if any."""
-        if len(marks := self.context.marks):
+        marks = self.context.marks
+        if len(marks):
             self.set_targets(marks.names)
 
     def call_when_shown(self, call: Callable[[], None]) -> None:
@@ -311,7 +315,8 @@ class RunScreen(NodeListPage):
         known = self._known(names)
 
         def confirmed() -> None:
-            if gone := [name for name in known if name not in fleet.nodes]:
+            gone = [name for name in known if name not in fleet.nodes]
+            if gone:
                 self.show_message(f"nothing was run: {fleet.fold(gone)} left the inventory")
             else:
                 self._start(stop, run())

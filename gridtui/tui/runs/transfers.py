@@ -79,7 +79,8 @@ def describe_result(done: TransferResult | None) -> str:
 
 def explain_change(line: str) -> str:
     """Translate one of rsync's itemised changes, `YXcstpoguax NAME` (rsync(1), --itemize-changes)."""
-    if (match := re.fullmatch(r"([<>ch.])[fdLDS](\S{9}) (.*)", line)) is None:
+    match = re.fullmatch(r"([<>ch.])[fdLDS](\S{9}) (.*)", line)
+    if match is None:
         return line
     update, flags, name = match.groups()
     if "+" in flags:

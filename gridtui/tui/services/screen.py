@@ -81,11 +81,13 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return row.nodes() if (row := self.table.selected) else ()
+        row = self.table.selected
+        return row.nodes() if row else ()
 
     def applies(self, action: str) -> bool:
         row = self.table.selected
-        if verb := ACTION_VERBS.get(action):
+        verb = ACTION_VERBS.get(action)
+        if verb:
             return row is not None and any(describe_effect(verb, service) for service in row.variants)
         if action == "sudo":
             return bool(HiddenContainers(self).nodes)
@@ -132,7 +134,8 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         return [((total, "strong"),), self.coverage(), *counts]
 
     def default_detail(self) -> list[StyledText]:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return []
         fold = self.context.fleet.fold
         return [
@@ -140,7 +143,8 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         ]
 
     def action_open_unit(self, verb: str = "") -> None:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return
         try:
             self.command_services(row.name, verb)
@@ -154,5 +158,6 @@ class ServicesScreen(SurveyPage[UnitSummary, Sequence[Service]]):
         self.action_open_unit()
 
     def action_logs(self) -> None:
-        if row := self.table.selected:
+        row = self.table.selected
+        if row:
             open_unit_logs(self.context, self.targets, row.name)

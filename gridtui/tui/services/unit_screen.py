@@ -104,7 +104,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
 
     @property
     def selected_nodes(self) -> Sequence[str]:
-        return [row.node] if (row := self.table.selected) else ()
+        row = self.table.selected
+        return [row.node] if row else ()
 
     @property
     def targets(self) -> list[str]:
@@ -114,7 +115,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         return [node for node in self.nodes if node in marks and node in known] or super().targets
 
     def applies(self, action: str) -> bool:
-        if verb := ACTION_VERBS.get(action):
+        verb = ACTION_VERBS.get(action)
+        if verb:
             return any(describe_effect(verb, self.replies[node]) for node in self.targets if node in self.replies)
         if action == "sudo":
             return self.unit.startswith(CONTAINER) and bool(HiddenContainers(self).nodes)
@@ -150,7 +152,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         ]
 
     def default_detail(self) -> list[StyledText]:
-        if (row := self.table.selected) is None:
+        row = self.table.selected
+        if row is None:
             return []
         change = self._describe_change(row)
         return [(change if change[1] == "critical" else (row.service.description or row.service.detail, "dim"),)]
@@ -163,7 +166,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         change = next((change for change in self._changes if row.node in change.nodes), None)
         if change is None:
             return "", "text"
-        if (result := change.results.get(row.node)) is None:
+        result = change.results.get(row.node)
+        if result is None:
             return f"{change.verb}: in progress", "warning"
         return text.plain(f"{change.verb}: {result.error or 'done'}"), "critical" if result.error else "ok"
 
@@ -232,7 +236,8 @@ class UnitScreen(SurveyPage[UnitRow, Service]):
         open_unit_logs(self.context, self.targets, self._find_real_name(self.targets))
 
     def action_journal(self) -> None:
-        if (nodes := super().targets) and not self.context.refuses("logs"):
+        nodes = super().targets
+        if nodes and not self.context.refuses("logs"):
             open_unit_logs(self.context, nodes, self._find_real_name(nodes))
 
     def _find_real_name(self, nodes: Sequence[str]) -> str:

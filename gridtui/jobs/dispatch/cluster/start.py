@@ -100,7 +100,8 @@ class ClusterStartStep:
                 continue
             if limit_obstacle(submission, licences) or self._find_obstacle(submission.spec.where):
                 continue
-            if throttle := self._throttles.get(submission.number):
+            throttle = self._throttles.get(submission.number)
+            if throttle:
                 if loop_time() < throttle.until or submission.number in unconfirmed:
                     continue
                 free_slots = min(free_slots, throttle.size)
@@ -168,7 +169,8 @@ class ClusterStartStep:
             reason = limit_obstacle(submission, self._place_step.licences()) or self._find_obstacle(
                 submission.spec.where
             )
-            if throttle := self._throttles.get(submission.number):
+            throttle = self._throttles.get(submission.number)
+            if throttle:
                 reason = reason or throttle.reason
             reason = reason or f"earlier jobs are waiting in {self._engine.name}"
             is_brief = not self._poll_step.checked or submission.spec.where in self._unchecked

@@ -106,7 +106,8 @@ class HtcondorEngine:
         try:
             await self._pin_login(replace=False)
             for group in groups.values():
-                if rejection := await self._submit(list(group.values())):
+                rejection = await self._submit(list(group.values()))
+                if rejection:
                     cause, why = rejection
                     reports |= {key: AttemptReport(key, Phase.ENDED, cause=cause, why=clean(why, 300)) for key in group}
             # A rejection counts only for keys that HTCondor does not have: condor_submit can fail after its commit.

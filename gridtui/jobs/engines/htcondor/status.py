@@ -96,11 +96,13 @@ def parse_ads(text: bytes) -> list[ClassAd]:
 
 
 def _text(ad: ClassAd, name: str) -> str:
-    return clean(value, 300) if isinstance(value := ad.get(name.lower()), str) else ""
+    value = ad.get(name.lower())
+    return clean(value, 300) if isinstance(value, str) else ""
 
 
 def _number(ad: ClassAd, name: str) -> int:
-    return int(value) if isinstance(value := ad.get(name.lower()), int | float) and 0 <= value < 2**53 else 0
+    value = ad.get(name.lower())
+    return int(value) if isinstance(value, int | float) and 0 <= value < 2**53 else 0
 
 
 def parse_status(text: bytes, rename: Callable[[str], str]) -> dict[AttemptKey, AttemptReport]:
@@ -117,7 +119,8 @@ def parse_status(text: bytes, rename: Callable[[str], str]) -> dict[AttemptKey, 
             logs[name].add(rest.decode("utf-8", "replace"))
     reports = {}
     for name in {**ads, **logs}:
-        if key := AttemptKey.parse(name):
+        key = AttemptKey.parse(name)
+        if key:
             ad = ads.get(name)
             log = logs[name]
             id = f"{_number(ad, 'ClusterId')}.{_number(ad, 'ProcId')}" if ad else log.id
@@ -132,7 +135,8 @@ def _report_queued(key: AttemptKey, node: str, ad: ClassAd, log: _UserLog) -> At
     status = _number(ad, "JobStatus")
     if status == _HELD:
         reason = _text(ad, "HoldReason")
-        if cause := _LIMITS.get((_number(ad, "HoldReasonCode"), _number(ad, "HoldReasonSubCode"))):
+        cause = _LIMITS.get((_number(ad, "HoldReasonCode"), _number(ad, "HoldReasonSubCode")))
+        if cause:
             return AttemptReport(key, Phase.ENDED, node, cause=cause, why=reason)
         return AttemptReport(key, Phase.HELD, why=f"Held: {reason}")
     if status == _IDLE:

@@ -109,7 +109,8 @@ def open_session(kubeconfig: str, context: str, namespace: str) -> ApiSession:
         raise KubeconfigError(f"cannot find kubeconfig {source}", hint="set jobs.kubernetes.kubeconfig or $KUBECONFIG")
     try:
         merged = _merge_kubeconfigs(paths)
-        if (context := context or merged["current"] or "") not in merged["context"]:
+        context = context or merged["current"] or ""
+        if context not in merged["context"]:
             raise ValueError(f"unknown context {context!r}; set jobs.kubernetes.context")
         chosen = merged["context"][context]
         cluster = merged["cluster"][chosen["cluster"]]
@@ -181,7 +182,8 @@ class ApiClient:
                 error = error.exceptions[0]
             if isinstance(error, ConnectError | EngineError | OutputError):
                 raise error from None
-            if response := getattr(error, "response", None):
+            response = getattr(error, "response", None)
+            if response:
                 raise self._to_error(response.status_code, f"cannot open {path}: {response.reason_phrase}") from None
             reason = clean(str(error).strip() or type(error).__name__, 200)
             raise ConnectError(f"cannot reach Kubernetes at {session.http.base_url.host}: {reason}") from None
@@ -281,7 +283,8 @@ class ApiClient:
                 data = message[1:]
                 if channel == b"\1":
                     pending += data
-                    if (limit := limit - len(data)) < 0:
+                    limit = limit - len(data)
+                    if limit < 0:
                         raise EngineError(f"pod {pod} sent too much data")
                 elif channel == b"\2":
                     errors = (errors + data)[:300]

@@ -60,7 +60,8 @@ async def check_request(api: ApiClient, settings: JobSettings, request: StartReq
     no_pods = await review("pods", "create")
     paths = [path for path in PERMISSIONS if path != "networkpolicies" or not request.spec.sandbox.network]
     reviews = await asyncio.gather(*(review(path, verb) for path in paths for verb in PERMISSIONS[path]))
-    if missing := list(filter(None, reviews)):
+    missing = list(filter(None, reviews))
+    if missing:
         raise UsageError(
             f"missing permissions in Kubernetes namespace {namespace}: {', '.join(missing)}",
             hint="use --network" if "networkpolicies" in missing[0] else "ask for the role `edit`",
@@ -97,7 +98,8 @@ class BatchStore:
             path = self.local.path("target")
             target = f"context {session.context}, namespace {session.namespace}"
             try:
-                if (pinned := path.read_text("utf-8")) != target:
+                pinned = path.read_text("utf-8")
+                if pinned != target:
                     raise ConnectError(
                         f"earlier Kubernetes jobs are in {pinned}", hint=f"switch back until they end, or delete {path}"
                     )
@@ -124,7 +126,8 @@ class BatchStore:
         return {id: batch for id, batch in self.batches.items() if batch.number == number}
 
     def _store(self, job: Json) -> None:
-        if batch := parse_job(job):
+        batch = parse_job(job)
+        if batch:
             self.batches[batch.id] = batch
 
     def find(self, keys: Collection[AttemptKey]) -> list[tuple[JobBatch, list[int]]]:
@@ -168,7 +171,8 @@ class BatchStore:
         files = {"wrapper": script}
         if template.spec.inputs:
             max_bytes = MAX_CONFIG - len(script)
-            if inputs := await asyncio.to_thread(self.local.pack, template.spec, number, batch, max_bytes):
+            inputs = await asyncio.to_thread(self.local.pack, template.spec, number, batch, max_bytes)
+            if inputs:
                 files["inputs.tar"] = inputs
             else:
                 pod = manifests.build_pod(template, self._settings, batch, uploads=True)

@@ -114,7 +114,8 @@ class ClusterNodes:
 
     async def list_all(self) -> Sequence[EngineNode]:
         """With rights in the namespace only, return the nodes that run its pods."""
-        if not (nodes := await self._load()):
+        nodes = await self._load()
+        if not nodes:
             own, _ = await self._api.list_all("pods", fieldSelector=_ACTIVE)
             names = {clean(pod["spec"].get("nodeName", "")) for pod in own} - {""}
             return [EngineNode("kubernetes", name, "unknown") for name in sorted(names)]

@@ -38,7 +38,8 @@ class PluginAuth(httpx2.Auth):
             run = self._run
             if run is None or run is rejected or (run.done() and (run.cancelled() or run.exception())):
                 run = self._run = asyncio.create_task(self._fetch())
-            if token := await asyncio.shield(run):
+            token = await asyncio.shield(run)
+            if token:
                 request.headers["Authorization"] = f"Bearer {token}"
             if (yield request).status_code != 401:
                 return

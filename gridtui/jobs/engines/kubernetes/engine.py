@@ -152,7 +152,8 @@ class KubernetesEngine:
             self._start_pod_tasks(*self._watch.pods.values())
             reports = {key: AttemptReport(key, Phase.UNKNOWN) for key in keys}
             for listed in batches:
-                if current := self._store.batches.get(listed.id):
+                current = self._store.batches.get(listed.id)
+                if current:
                     # Marks must be as new as the pods, and finished positions older.
                     batch = replace(listed, keys=current.keys, cancelled=current.cancelled)
                     reports |= {key: self._report(batch, at) for at, key in batch.keys.items()}
@@ -193,7 +194,8 @@ class KubernetesEngine:
             changed = self._changed
             self._changed = {}
             for id, position in changed:
-                if (batch := self._store.batches.get(id)) and position in batch.keys:
+                batch = self._store.batches.get(id)
+                if batch and position in batch.keys:
                     yield self._report(batch, position)
 
     def _start_pod_tasks(self, *pods: PodState) -> None:
@@ -265,7 +267,8 @@ class KubernetesEngine:
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
         with tolerate(404):
-            if pod := await self._open(key):
+            pod = await self._open(key)
+            if pod:
                 return await pod.read_log(offset, limit)
         return b""
 
@@ -283,7 +286,8 @@ class KubernetesEngine:
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
         local = self._get_store(key.queue).local
-        if kept := await asyncio.to_thread(local.list_kept, key):
+        kept = await asyncio.to_thread(local.list_kept, key)
+        if kept:
             return kept
         pod = await self._open(key)
         return await pod.save_written(local, key) if pod and pod.available else UnfetchedFiles()

@@ -56,7 +56,8 @@ def _parse_options(texts: Mapping[str, str]) -> Options:
             raise UsageError(f"unknown kubernetes option {name!r}", hint=f"use {', '.join(_OPTIONS)}")
         pattern, form = _OPTIONS[name]
         for value in filter(None, text.split(",") if form.endswith("...") else [text]):
-            if not (match := re.fullmatch(pattern, value, re.ASCII)):
+            match = re.fullmatch(pattern, value, re.ASCII)
+            if not match:
                 raise UsageError(f"invalid kubernetes option {name}={clean(text, 100)}", hint=f"use {name}={form}")
             options[name].append(match.groups(""))
     return options
@@ -106,11 +107,12 @@ def _build_volumes(spec: Spec, options: Options, batch: str) -> tuple[list[Json]
 
 def _build_affinity(request: StartRequest) -> Json:
     affinity: Json = {}
-    if rules := [
+    rules = [
         {"key": HOSTNAME, "operator": operator, "values": list(names)}
         for operator, names in (("In", request.allowed), ("NotIn", request.excluded))
         if names
-    ]:
+    ]
+    if rules:
         affinity["nodeAffinity"] = {
             "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": rules}]}
         }

@@ -166,7 +166,8 @@ def _report_pod(report: AttemptReport, pod: PodState, cancelled: bool, warning: 
         return _end(report, Cause.CANCELLED) if cancelled else _report_removal(report, pod, disruption)
     if ended:
         return _report_exit(report, pod, ended, cancelled)
-    if running := pod.get_state("job", "running"):
+    running = pod.get_state("job", "running")
+    if running:
         elapsed = (datetime.now(UTC) - datetime.fromisoformat(running["startedAt"])).total_seconds()
         return replace(report, phase=Phase.RUNNING, elapsed=max(0.0, elapsed))
     if stopped:

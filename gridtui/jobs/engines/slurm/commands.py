@@ -212,7 +212,8 @@ def explain_rejection(status: int, stderr: bytes) -> EngineError | UsageError:
     """Classify a failure of sbatch. Sites reject jobs in their own words, so an unknown message is permanent."""
     noise = rb"sbatch: (error: )?|Batch job submission failed: |allocation failure: |Try .sbatch --help.*"
     text = clean(b"; ".join(filter(None, re.sub(noise, b"", stderr).splitlines())), 400)
-    verdict = clean(match[1], 400) if (match := _VERDICT.search(stderr)) else text
+    match = _VERDICT.search(stderr)
+    verdict = clean(match[1], 400) if match else text
     if _LIMITED.search(text) or _BUSY.search(verdict):
         return SlurmBusyError(f"Slurm takes no more jobs now: {text}")
     if status not in (1, 255) or not text or _UNAVAILABLE.search(verdict):

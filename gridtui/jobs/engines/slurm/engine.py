@@ -169,17 +169,20 @@ class SlurmEngine:
         return next((task for task in await self._journal.find([key]) if task.state != "forgotten"), None)
 
     async def read(self, node: str, key: AttemptKey, offset: int, limit: int) -> bytes:
-        return await self._files.read(task, offset, limit) if (task := await self._find(key)) else b""
+        task = await self._find(key)
+        return await self._files.read(task, offset, limit) if task else b""
 
     async def fetch(
         self, node: str, key: AttemptKey, patterns: Sequence[str], into: Path, log: Path, limit: int
     ) -> Sequence[str]:
-        if (task := await self._find(key)) is None:
+        task = await self._find(key)
+        if task is None:
             raise EngineError(f"the files of job {key.id} no longer exist")
         return await self._files.fetch(task, patterns, into, log, limit)
 
     async def files(self, node: str, key: AttemptKey) -> UnfetchedFiles:
-        return await self._files.list_files(task) if (task := await self._find(key)) else UnfetchedFiles()
+        task = await self._find(key)
+        return await self._files.list_files(task) if task else UnfetchedFiles()
 
     async def keep(self, node: str, keys: Sequence[AttemptKey]) -> None:
         await self._set_state(keys, "kept")
@@ -195,7 +198,8 @@ class SlurmEngine:
         ended = {key: task for key, task in tasks.items() if task.state == "kept" or key in self._tracker.results}
         await self._set_state(list(ended), "forgotten")
         removals = await self._tracker.clean_up(list(ended.values()))
-        if (active := list(tasks.keys() - ended.keys())) and await self._refresh():
+        active = list(tasks.keys() - ended.keys())
+        if active and await self._refresh():
             await self._journal.update("kill_at", dict.fromkeys(active, 0))
             await self._set_state(active, "forgotten")
             await self._refresh()
@@ -214,7 +218,8 @@ class SlurmEngine:
     async def drain(self, node: str, drained: bool, reason: str) -> None:
         self._guard.allow_changes()
         cluster = await self._commands.describe(max_age=0)
-        if (name := cluster.names.to_scheduler(node)) not in cluster.nodes:
+        name = cluster.names.to_scheduler(node)
+        if name not in cluster.nodes:
             raise EngineError(f"Slurm has no node {clean(node, 100)}")
         if drained:
             await self._commands.update_node(

@@ -115,7 +115,8 @@ class AttemptFiles:
                 return
             for name, origin, log, report in _SCANNED.findall(output):
                 # A requeued job leaves a directory without a report on its earlier node.
-                if (key := keys.get(name)) and (report or key not in directories or host == node):
+                key = keys.get(name)
+                if key and (report or key not in directories or host == node):
                     directories[key] = AttemptDirectory(
                         host, parse_node_name(origin.decode()), base64.b64decode(log), report
                     )
@@ -195,7 +196,8 @@ class AttemptFiles:
 
     async def remove(self, tasks: Sequence[SlurmTask]) -> None:
         """Remove the directories of tasks with the same array and node."""
-        if unknown := [task for task in tasks if task.key not in self._hosts]:
+        unknown = [task for task in tasks if task.key not in self._hosts]
+        if unknown:
             directories, error = await self.locate(unknown)
             if error and len(directories) < len(unknown):
                 raise error

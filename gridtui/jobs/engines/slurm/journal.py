@@ -159,7 +159,8 @@ class SlurmJournal:
         await self._write(("DELETE FROM upload WHERE host = ? AND path = ?", [(host, path)]))
 
     async def close(self) -> None:
-        if thread := self._thread:
+        thread = self._thread
+        if thread:
             await asyncio.wrap_future(thread.submit(lambda: self._database.close() if self._database else None))
             thread.shutdown()
             self._thread = self._database = None

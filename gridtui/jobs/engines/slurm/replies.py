@@ -83,7 +83,8 @@ def parse_queue(output: bytes) -> list[SlurmJob]:
     """Parse `squeue --array --Format=QUEUE_FORMAT`."""
     jobs = []
     for name, array, task, state, node, code, elapsed, reason in _split_lines(output, 8):
-        if number := _parse_number(array):
+        number = _parse_number(array)
+        if number:
             details = (parse_node_name(node), _parse_status(code), _parse_time(elapsed))
             jobs.append(SlurmJob(name, number, _parse_number(task), state, *details, _drop_placeholder(reason)))
     return jobs
@@ -180,7 +181,8 @@ def parse_node_name(text: str) -> str:
 
 def _split_lines(output: bytes, count: int) -> Iterator[list[str]]:
     for line in output.splitlines():
-        if len(fields := clean(line, 4000).split("|", count - 1)) == count:
+        fields = clean(line, 4000).split("|", count - 1)
+        if len(fields) == count:
             yield [field.strip() for field in fields]
 
 

@@ -135,14 +135,16 @@ class ArraySubmitter:
             array = SlurmArray(_make_name(first), cluster.name, cluster.login, cluster.user, root)
             keys = [request.key for request in requests]
             own = {"hold": "", "job-name": array.name}
-            if ranges := format_ranges(index for index in indices if index is not None):
+            ranges = format_ranges(index for index in indices if index is not None)
+            if ranges:
                 own["array"] = ranges
             await self._journal.add(array, dict(zip(keys, indices, strict=True)))
             try:
                 id = await self._commands.submit(format_options(options | own), cluster.nodes.keys() - allowed, script)
             except SlurmBusyError:
                 if await self._journal.abandon(keys):
-                    if not (size := len(requests) // 2):
+                    size = len(requests) // 2
+                    if not size:
                         raise
                     continue
             else:

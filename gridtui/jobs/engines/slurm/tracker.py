@@ -104,7 +104,8 @@ class TaskTracker:
             if f".gridtui-{self._queue}-" in name and not await self._journal.confirm(name, id):
                 await self._commands.apply_to_ids([str(id)], "scancel")
         jobs = _match_jobs(tasks, listed)
-        if new := {task.array.name for task in tasks if not task.array.released}:
+        new = {task.array.name for task in tasks if not task.array.released}
+        if new:
             own = [task for task in tasks if task.array.name in new and task.key in jobs]
             own = [
                 task for task in own if jobs[task.key].state == "PENDING" and jobs[task.key].reason != "JobHeldAdmin"
@@ -252,11 +253,13 @@ class TaskTracker:
     async def wait_for_results(self, keys: Iterable[AttemptKey]) -> None:
         """Wait until the current search for the results of these tasks ends."""
         names = {(task.array.name, task.node) for key in keys if (task := self.tasks.get(key))}
-        if work := [self._background[name] for name in names if name in self._background]:
+        work = [self._background[name] for name in names if name in self._background]
+        if work:
             await asyncio.wait(work)
 
     async def close(self) -> None:
-        if work := list(self._background.values()):
+        work = list(self._background.values())
+        if work:
             await asyncio.wait(work, timeout=2)  # let removals finish
             for task in work:
                 task.cancel()

@@ -216,7 +216,8 @@ class SlurmTranslator(OptionTranslator):
         if days is None and parts[2] is None:
             parts = ["0", *parts[:2]]  # minutes, or minutes and seconds
         hours, minutes, seconds = (int(part or 0) for part in parts)
-        if wall := ((int(days or 0) * 24 + hours) * 60 + minutes) * 60 + seconds:
+        wall = ((int(days or 0) * 24 + hours) * 60 + minutes) * 60 + seconds
+        if wall:
             self.add_field("wall", f"{wall}s")
 
     def translate_path(self, value: str) -> str:

@@ -84,7 +84,8 @@ class OptionTranslator:
         self.result.warnings.append(self.locate(text))
 
     def ignore(self, option: str, name: str = "") -> None:
-        if isinstance(problem := self.describe_unsupported(option, name), SpecError):
+        problem = self.describe_unsupported(option, name)
+        if isinstance(problem, SpecError):
             raise problem
         self.result.warnings.append(problem)
 

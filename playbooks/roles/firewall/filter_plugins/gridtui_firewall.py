@@ -150,7 +150,8 @@ def parse_access(ruleset: str, ports: list[int]) -> Access:
 def describe_access(access: Access, ports: list[int], mesh: bool) -> str:
     sources = access["controllers"] | access["rules"]
     words = sorted(sources) + [f"interface {name}" for name in sorted(access["interfaces"])]
-    if count := len(access["grid"]):
+    count = len(access["grid"])
+    if count:
         words.append(f"{count} grid address{'es' if count > 1 else ''}")
     if mesh:
         words.append("the mesh")
@@ -225,11 +226,14 @@ def plan_access(settings: Mapping[str, Any], node: Mapping[str, str]) -> dict[st
         raise InvalidFirewall(f"{reason}; fix: -e firewall_controllers=NETWORK")
 
     allowed = set().union(*after.values())
-    if removed := sorted(item for kind in kept for item in kept[kind] - after[kind]):
+    removed = sorted(item for kind in kept for item in kept[kind] - after[kind])
+    if removed:
         notes.append(f"removed: {', '.join(removed)}")
-    if remaining := sorted(remove - uncovered(remove, allowed)):
+    remaining = sorted(remove - uncovered(remove, allowed))
+    if remaining:
         notes.append(f"still allowed by the settings, this login or a larger network: {', '.join(remaining)}")
-    if extra := sorted({item for kind in after for item in uncovered(after[kind], wanted[kind])}):
+    extra = sorted({item for kind in after for item in uncovered(after[kind], wanted[kind])})
+    if extra:
         notes.append(f"kept from earlier rules; to remove: -e {shlex.quote('firewall_remove=' + ','.join(extra))}")
     if client and uncovered({client}, allowed):
         notes.append(f"warning: this login comes from {client}, which is not listed")

@@ -144,7 +144,8 @@ def assign_addresses(members, networks):
                 )
             taken[address] = name
             addresses[name].append(ipaddress.ip_interface(f"{address}/{network.prefixlen}"))
-        if left := [str(address) for address in given if not any(address in network for network in networks)]:
+        left = [str(address) for address in given if not any(address in network for network in networks)]
+        if left:
             raise InvalidMesh(f"{name}: mesh_addresses: {', '.join(left)} is outside the mesh's networks")
     return addresses
 

@@ -33,7 +33,8 @@ def join_names(names: Iterable[str]) -> str:
 
 def refuse(names: Iterable[str], message: str) -> None:
     """Raise if there are any names; they replace `{}`."""
-    if text := join_names(names):
+    text = join_names(names)
+    if text:
         raise InvalidCluster(message.replace("{}", text))
 
 
@@ -88,7 +89,8 @@ def describe_node(name: str, report: Data) -> Data:
 def find_version(reports: Data) -> str:
     versions = {name: report["version"] for name, report in reports.items() if report["version"]}
     refuse(reports.keys() - versions.keys(), "cannot find the package slurmd on {}; fix: run apt-get update there")
-    if difference := describe_difference(versions):
+    difference = describe_difference(versions)
+    if difference:
         raise InvalidCluster(f"cannot mix Slurm versions: {difference}; fix: upgrade nodes, or set slurm_group")
     refuse((name for name in versions if versions[name] < "22.05"), "Slurm is older than 22.05 on {}; fix: upgrade")
     return str(min(versions.values()))
@@ -97,7 +99,8 @@ def find_version(reports: Data) -> str:
 def find_uid_conflict(user: str, uid: int, reports: Data) -> str:
     """Slurm identifies users by uid: after a conflict, a job would run as another user."""
     uids = {name: report["users"][user] for name, report in reports.items() if user in report["users"]}
-    if difference := describe_difference(uids):
+    difference = describe_difference(uids)
+    if difference:
         return f"user {user} has uid {difference}"
     for name, report in reports.items():
         if uids.get(name, uid) != uid:
@@ -146,7 +149,8 @@ def plan_users(common: Data, old: Data, reports: Data, notes: list[str]) -> Data
         users[user] = {"uid": uid, "share": share, "limits": limits | parse_limits(entry.get("limits", {}))}
     logins = {user for report in reports.values() for user in report["logins"] if existing.get(user)}
     for user, uid in (existing | {user: entry["uid"] for user, entry in users.items()}).items():
-        if conflict := find_uid_conflict(user, uid, reports):
+        conflict = find_uid_conflict(user, uid, reports)
+        if conflict:
             if user in users or user == "slurm":
                 raise InvalidCluster(f"{conflict}; fix: usermod --uid")
             notes.append(f"warning: {conflict}, so jobs can run as another user; fix: usermod --uid")
@@ -225,7 +229,8 @@ class ClusterPlanner:
                 )
                 stored[name] = json.loads(report["cluster"])
         ids = {name: stored[name]["id"] for name in names if name in stored}
-        if difference := describe_difference(ids):
+        difference = describe_difference(ids)
+        if difference:
             raise InvalidCluster(f"found several clusters: {difference}; fix: undo one of them, or set slurm_group")
         copies = {name: copy for name, copy in stored.items() if copy["id"] in ids.values()}
         return max(copies.values(), key=lambda copy: copy["serial"], default={}), copies
@@ -245,7 +250,8 @@ class ClusterPlanner:
             self.refuse_unless_forced(self.removed, "cannot remove {}: jobs are queued; fix: cancel them")
         if self.removed:
             self.notes.append(f"removing {join_names(self.removed)}")
-        if gone := self.removed - self.inventory:
+        gone = self.removed - self.inventory
+        if gone:
             self.notes.append(f"warning: Slurm and the munge key remain on {join_names(gone)}: not in the inventory")
 
     def place_controllers(self) -> Data:
@@ -323,7 +329,8 @@ class ClusterPlanner:
             self.notes.append(
                 f"members: {join_names(self.nodes)}; controller: {', backup: '.join(cluster['controllers'])}"
             )
-            if plain := [name for name in self.staying if not self.nodes[name]["cgroups"]]:
+            plain = [name for name in self.staying if not self.nodes[name]["cgroups"]]
+            if plain:
                 self.notes.append(
                     f"no cgroups on {join_names(plain)}: memory is polled, CPUs and GPUs are not confined"
                 )
@@ -338,7 +345,8 @@ class ClusterPlanner:
                     silent, "cannot check {} for an existing cluster: unreachable; fix: start them"
                 )
             self.notes.append(f"warning: creating a new cluster without checking {join_names(silent)}: unreachable")
-        if missed := self.nodes.keys() - self.reachable.keys():
+        missed = self.nodes.keys() - self.reachable.keys()
+        if missed:
             self.notes.append(
                 f"warning: cannot update the members {join_names(missed)}; fix: run again when they are reachable"
             )

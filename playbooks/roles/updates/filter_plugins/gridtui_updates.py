@@ -23,7 +23,8 @@ def set_key(text: str, section: str, name: str, line: str) -> str:
     header = re.search(rf"(?m)^\[{section}\].*\n", text)
     assert header
     body = re.split(r"(?m)^\[", text[header.end() :], maxsplit=1)[0]
-    start, end = found.span() if (found := re.search(find_key(name), body)) else (0, 0)
+    found = re.search(find_key(name), body)
+    start, end = found.span() if found else (0, 0)
     return text[: header.end() + start] + line + text[header.end() + end :]
 
 

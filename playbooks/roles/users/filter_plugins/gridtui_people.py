@@ -102,7 +102,8 @@ def parse_person(entry):
 
 def is_public_key(line):
     """A key that was cut off while it was copied does not end with its last field."""
-    if not (match := KEY.search(line)) or len(match[2]) % 4 or not line.isprintable():
+    match = KEY.search(line)
+    if not match or len(match[2]) % 4 or not line.isprintable():
         return False
     data = base64.b64decode(match[2])
     fields = []
