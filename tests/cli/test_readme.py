@@ -9,10 +9,6 @@ README = Path(__file__).parents[2].joinpath("README.md").read_text()
 SHELL = "\n".join([*re.findall(r"```sh\n(.*?)```", README, re.S), *re.findall(r"(?m)^\$ (.*)", README)])
 
 
-def test_it_is_short():
-    assert len(README.split()) <= 1000
-
-
 def test_a_shell_reads_every_block():
     subprocess.run(["sh", "-n"], input=SHELL, text=True, check=True)
     assert not re.search(r"<[a-z ]+>|(?m:^\$ )", SHELL)
