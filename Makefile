@@ -27,9 +27,12 @@ TEST_NEEDS := openssl ssh ssh-keygen ssh-agent sshd rsync tmux ping free git pat
 	swtpm tpm2_quote chromium chromedriver tc kinit debootstrap dockerd
 PEER_NEEDS := btop fping pdsh parallel-ssh parallel nmap ssh-audit
 BENCH_NEEDS := ssh ssh-keygen sshd rsync tc node_exporter prometheus debootstrap dockerd $(PEER_NEEDS)
-SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh gridtui/monitor/posture/scan.sh playbooks/roles/guard/files/guard
+SCRIPTS := .ci/run tests/needs.sh tests/ansibles.sh tests/lab/lab tests/lab/kubernetes.sh tests/lab/kernel.sh playbooks/roles/guard/files/guard
 # Run on nodes by whatever their /bin/sh is.
-NODE_SCRIPTS := gridtui/fleet/uninstall.sh gridtui/ops/logs/node.sh gridtui/monitor/shutdown.sh gridtui/monitor/probes/commands.sh $(wildcard gridtui/ops/files/*.sh) gridtui/playbooks/drift.sh gridtui/playbooks/losses.sh gridtui/playbooks/undo_preview.sh gridtui/push/precheck.sh $(wildcard gridtui/jobs/*.sh) gridtui/ops/network/power.sh $(wildcard gridtui/ops/*.sh) gridtui/monitor/probes/updates.sh gridtui/monitor/attestation/quote.sh $(filter-out %/htcondor/files/owner.sh %/policy/files/policy.sh,$(wildcard playbooks/roles/*/files/*.sh)) $(foreach name,editable mpi project ranks shell slurm_ranks srun,gridtui/jobs/runner/$(name).sh) $(foreach room,sandbox functions engines engines/*,$(wildcard gridtui/jobs/$(room)/*.sh))
+# The runner's parts are checked together, because they share variables.
+RUNNER_PARTS = $(shell $(BIN)/python -c 'from gridtui.jobs.runner.installer import list_parts; print(*list_parts())')
+UNCHECKED := $(wildcard gridtui/jobs/staging/*.sh) %/onnode.sh %/htcondor/files/owner.sh %/policy/files/policy.sh
+NODE_SCRIPTS = $(filter-out $(RUNNER_PARTS:$(CURDIR)/%=%) $(UNCHECKED),$(shell find gridtui playbooks -name '*.sh'))
 
 .PHONY: demo test test-portable test-changed test-all lab-test coverage needs check lint types contracts playbooks scripts bench pictures venv upgrade clean
 .DELETE_ON_ERROR:
@@ -78,11 +81,11 @@ contracts: $(VENV)/.dev
 playbooks: $(VENV)/.dev
 	$(IN_VENV) ansible-lint --offline playbooks
 
-# The runner uses `local`, `-nt` and `-ef`, which dash, bash and busybox have, and passes programs in single quotes.
+# Scripts use `local`. The runner also uses `-nt` and `-ef`, which dash, bash and busybox have, and passes programs in single quotes.
 scripts: $(VENV)/.dev
 	tests/needs.sh shellcheck
 	shellcheck $(SCRIPTS)
-	shellcheck --shell=sh $(NODE_SCRIPTS)
+	shellcheck --shell=sh --exclude=SC3043 $(NODE_SCRIPTS)
 	runner=$$($(BIN)/python -c 'from gridtui.jobs.runner.installer import read_parts; print(read_parts())') && \
 		printf '%s\n' "$$runner" | shellcheck --shell=sh --exclude=SC3043,SC3013,SC2016 -
 

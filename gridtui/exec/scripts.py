@@ -6,7 +6,6 @@ import asyncio
 import os
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,11 +18,6 @@ from .model import ExecResult, ExecStatus, Task
 
 if TYPE_CHECKING:
     from ..ssh import Pool
-
-
-@cache
-def read_script(*paths: Path) -> str:
-    return "\n".join(path.read_text("utf-8") for path in paths)
 
 
 class SudoSession:

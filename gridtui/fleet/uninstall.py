@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from pathlib import Path
 
+from .._base.scripts import read_script
 from ..errors import Cause, GridtuiError
-from ..exec.scripts import read_script
 from ..jobs.cleaning import build_cleanup, find_awaited_nodes
 from ..jobs.jobs import Jobs
 from ..model import Node, clean

@@ -8,9 +8,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from .._base.scripts import read_script
 from ..errors import Cause, SelectionError
 from ..exec import ExecResult, Task
-from ..exec.scripts import explain_failure, read_script
+from ..exec.scripts import explain_failure
 from ..ops.handles import NodeBatch, NodeHandle
 from ..ops.operation import Operation
 from ..ops.outcome import Outcome, Status, choose_status

@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from .._base.scripts import read_script
 from ..errors import GridtuiError
-from ..exec.scripts import read_script
 from ..model import clean
 from ..playbooks.losses import NO_SHELLS, explain_denial
 from .handles import NodeHandle

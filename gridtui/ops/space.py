@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._base.causes import parse_cause
+from .._base.scripts import read_script
 from ..errors import Cause, UsageError
-from ..exec.scripts import read_script
 from ..model import Layer, Sample, clean, size
 from ..ssh import quote
 from .handles import NodeBatch, NodeHandle

@@ -41,9 +41,14 @@ PARTS = (
 )
 
 
+def list_parts() -> list[Path]:
+    """Return the files of `PARTS`."""
+    return [Path(__file__).with_name(f"{part}.sh") for part in PARTS]
+
+
 def read_parts() -> str:
     """Return the runner without the sandbox probe, which has its own variables. `make scripts` checks this text."""
-    return "".join(Path(__file__).with_name(f"{part}.sh").read_text("utf-8") for part in PARTS)
+    return "".join(path.read_text("utf-8") for path in list_parts())
 
 
 @cache

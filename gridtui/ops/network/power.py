@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING
 
 from ... import ping
 from ..._base.cancellation import time_limit
+from ..._base.scripts import read_script
 from ...errors import Cause, GridtuiError, LoginError, SshError
 from ...exec.model import ExecResult, ExecStatus
-from ...exec.scripts import is_sudo_failure, read_script
+from ...exec.scripts import is_sudo_failure
 from ...model import MuteKind, Node, clean, duration
 from ...monitor.network import Interface, Machine, MachineStore, read_listing, split_interfaces
 from ...ssh import portable
