@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 
 from ..errors import LockedError
 from ..model import Node
+from .engine_features import features_of, may_use_runner
 from .model import Attempt, AttemptKey
 from .queue import Queue
 from .queue.earlier import SCHEDULERS
@@ -37,7 +38,7 @@ class Claims:
         """Return the attempts of which only the node with their node's name can say whether it has them."""
         doubtful = defaultdict(list)
         for attempt in self._list_foreign():
-            is_on_node = attempt.engine in ("ssh", "")
+            is_on_node = may_use_runner(attempt.engine)
             if is_on_node and attempt.node in self._nodes and not self.is_certain(attempt.node):
                 doubtful[attempt.node].append(attempt.key)
         return doubtful
@@ -86,7 +87,7 @@ class Claims:
 
     def _list_places(self, attempt: Attempt) -> tuple[str, ...]:
         """Return the nodes of an active attempt, or `SCHEDULERS`."""
-        is_on_node = attempt.engine == "ssh" or attempt.node in self._busy_nodes
+        is_on_node = features_of(attempt.engine).uses_runner or attempt.node in self._busy_nodes
         return (attempt.node, *attempt.peers) if is_on_node else (SCHEDULERS,)
 
     def _is_open(self, number: int) -> bool:

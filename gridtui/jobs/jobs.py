@@ -40,6 +40,7 @@ from ..model import list_names
 from ..settings import state_folder
 from .dispatch.routing import EngineRouter, engines_in_use
 from .dispatch.validation import validate_submissions
+from .engine_features import SSH_ENGINE, is_scheduler, may_use_runner
 from .inventories import STEP_BACK, InventoryQueues, StandIns
 from .model import (
     ENDED,
@@ -393,7 +394,7 @@ class Jobs:
         wanted = set(ids)
         active = {placed.attempt.key.id: placed.attempt.engine for placed in reversed(self._queues.whole.placed())}
         for engine, id in {engine: id for id, engine in active.items() if wanted & {id, JobId(id.number)}}.items():
-            if engine not in ("", "ssh") and not self._open_engines().get(engine).can_hold:  # opens no connection
+            if not may_use_runner(engine) and not self._open_engines().get(engine).can_hold:  # opens no connection
                 raise UsageError(
                     f"cannot hold job {id}: the engine {engine} does not support it",
                     hint=f"`gridtui job cancel {id}` now, and `gridtui job retry {id}` later",
@@ -528,7 +529,7 @@ class Jobs:
         answers = NewAddresses()
         names = self._queues.list_readdressed(queue)
         if names:
-            attempts = [placed.attempt for placed in queue.placed() if placed.attempt.engine == "ssh"]
+            attempts = [placed.attempt for placed in queue.placed() if not is_scheduler(placed.attempt.engine)]
             is_known = await self._ask_new_addresses(attempts, names)
             replaced = frozenset(name for name, knows in is_known.items() if not knows)
             answers = NewAddresses(replaced, silent=frozenset(names - is_known.keys()))
@@ -791,7 +792,7 @@ class Jobs:
 
         async def ask(node: str, keys: Sequence[AttemptKey]) -> None:
             try:
-                reports = await engines.get("ssh").poll(node, keys)
+                reports = await engines.get(SSH_ENGINE).poll(node, keys)
             except GridtuiError as error:
                 self.on_warning(f"cannot ask {node} for the jobs of {origin}: {error}")
                 return
@@ -900,7 +901,7 @@ class Jobs:
         Call it after `drain` or `undrain` instead of waiting for the dispatcher. It opens only nodes that this queue has closed.
         """
         self._fleet.gate.admit()
-        if self.engine_names() == ["ssh"]:
+        if not any(map(is_scheduler, self.engine_names())):
             return {}  # without loading an engine
         from .dispatch.cluster.drains import forward_drain
 
@@ -1012,10 +1013,10 @@ class Jobs:
         await self._require_claims({id.number for id in active if id._is_in(ids)}, verb)
         async with self._open_engines(earlier) as engines:
             for attempt in self.leftovers(ids):
-                if not attempt.kept or attempt.engine not in ("ssh", "") or claims.is_certain(attempt.node):
+                if not attempt.kept or not may_use_runner(attempt.engine) or claims.is_certain(attempt.node):
                     continue
                 is_known = attempt.node in self._fleet.nodes
-                if not is_known or not (await engines.get("ssh").files(attempt.node, attempt.key)).files:
+                if not is_known or not (await engines.get(SSH_ENGINE).files(attempt.node, attempt.key)).files:
                     raise self._queues.build_error(attempt.key.id.number, verb)
 
     @asynccontextmanager

@@ -35,6 +35,7 @@ from ..push.command import install_hint, pull_directory
 from ..push.rsync import Rsync, RsyncMissingError
 from ..ssh import portable
 from .dispatch.routing import accepts_engine, find_candidates
+from .engine_features import SSH_ENGINE, features_of, may_use_runner
 from .engines.guarded import WarningCallback
 from .files.logs import JobLogStore
 from .files.replacement import is_same_file
@@ -431,7 +432,9 @@ def _compare_nodes(queue: Queue, replies: _NodeReplies, name: str, is_settled: b
     collected = [
         f"job {attempt.key.id}"
         for attempt in started
-        if attempt.engine == "ssh" and attempt.node in replies.reached and attempt.key not in replies.attempts
+        if features_of(attempt.engine).uses_runner
+        and attempt.node in replies.reached
+        and attempt.key not in replies.attempts
     ]
     if collected and is_settled:
         doubts.append(f"the nodes no longer have {_join_first(collected)}, which the copy shows as running")
@@ -495,7 +498,7 @@ def _choose_queue(queues: set[str], wanted: str, own_id: str, errors: Mapping[st
 
 async def _ask_nodes(fleet: JobView, replicas: Sequence[Node], verb: str, id: str, *more: str) -> _NodeReplies:
     """Run `inspect` or `claim` on the replicas, and on all nodes that may have jobs."""
-    nodes = {node.name: node.for_jobs() for node in fleet.nodes.values() if accepts_engine(node, "ssh")}
+    nodes = {node.name: node.for_jobs() for node in fleet.nodes.values() if accepts_engine(node, SSH_ENGINE)}
     replies = _NodeReplies()
 
     async def ask(node: Node) -> None:
@@ -545,7 +548,7 @@ def _install(
         if queue.controllers.can_add_others(own.controllers):
             queue.controllers.add_others(own.controllers)
         queue.controllers.take_over(epoch, name, moved, missed, last_number)
-        engines = sorted(set(queue.engines.active()) - {"", "ssh"})
+        engines = sorted({engine for engine in queue.engines.active() if not may_use_runner(engine)})
         if engines:
             result.warnings.append(f"jobs that {' and '.join(engines)} already had may be submitted again")
         ids = _list_without_checkpoint(queue)

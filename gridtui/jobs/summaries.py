@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from .engine_features import SSH_ENGINE
 from .model import Attempt, EngineNode, Job, JobState, Needs, Spec, Verification
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ STATE_ORDER = (
 
 def notable_engine(name: str) -> str:
     """Return an engine's name, or "" for `ssh`, which needs no mention."""
-    return "" if name == "ssh" else name
+    return "" if name == SSH_ENGINE else name
 
 
 def format_engine(job: Job | Attempt) -> str:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from .._base.fanout import Stop
 from ..errors import LockedError, UsageError
 from .dispatch.routing import EngineRouter, find_candidates
+from .engine_features import features_of, is_scheduler
 from .engines.ssh import SshEngine
 from .model import AttemptKey, JobId, JobState
 from .queue.inventories import identify_node
@@ -126,13 +127,14 @@ class NodeVisit:
                 map(queue.handovers.list_unconfirmed, awaited)
             )
 
-        await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or engine != "ssh", awaited=())
+        await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or is_scheduler(engine), awaited=())
         holder = queue.dispatcher_info()
         return self.describe(numbers, holder._describe_stall() if holder else "")
 
     def _uses_backlogs(self, number: int) -> bool:
         with contextlib.suppress(UsageError):
-            return EngineRouter(self._fleet).engine_for(self._queue.spec(number)) == "ssh"
+            engine = EngineRouter(self._fleet).engine_for(self._queue.spec(number))
+            return features_of(engine).has_backlogs
         return False
 
     def describe(self, numbers: Sequence[int], obstacle: str = "") -> Handover:
@@ -155,7 +157,7 @@ class NodeVisit:
             number = placed.attempt.key.id.number
             if number not in wanted or placed.cancelled or placed.held:
                 continue
-            place = attempt.node if attempt.engine == "ssh" else attempt.engine
+            place = attempt.engine if is_scheduler(attempt.engine) else attempt.node
             if attempt.key.id in unconfirmed or (obstacle and placed.is_in_backlog and place in drained):
                 record_dependent(number, 1, obstacle or f"{place} has not confirmed them")
             elif holder and place in holder.fleeting:
@@ -182,7 +184,7 @@ class NodeVisit:
         requests: dict[str, dict[AttemptKey, str]] = defaultdict(dict)
         for placed in queue.placed():
             key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else "release"
-            if placed.attempt.engine != "ssh":
+            if is_scheduler(placed.attempt.engine):
                 continue
             if key.id._is_in(ids):
                 for rank, node in enumerate((placed.attempt.node, *placed.attempt.peers)):

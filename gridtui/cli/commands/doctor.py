@@ -19,6 +19,7 @@ import click
 
 from ..._base import libraries
 from ...errors import GridtuiError, HostKeyError, LoginError, PingError, ShellError, SshError, StateError
+from ...jobs.engine_features import SSH_ENGINE, is_scheduler
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
@@ -201,7 +202,7 @@ async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[Setup
             return f"not checked, because the node fails at the layer {error.layer}; fix: {format_command(context, 'check')}"
         return str(parse_capabilities(done.stdout.decode(errors="replace")).job_limits or "unexpected reply")
 
-    nodes = [node for node in fleet.nodes.values() if accepts_engine(node, "ssh") and not fleet.prometheus]
+    nodes = [node for node in fleet.nodes.values() if accepts_engine(node, SSH_ENGINE) and not fleet.prometheus]
     groups: dict[str, list[str]] = {}
     failures: dict[str, SshError] = {}
     async with fleet.access.hold_connections() as pool:
@@ -263,7 +264,7 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
         with contextlib.closing(fleet.jobs):
             return await asyncio.gather(*map(check, engines))
 
-    engines = [name for name in configured_engines(fleet.settings.jobs, fleet.nodes) if name != "ssh"]
+    engines = [name for name in configured_engines(fleet.settings.jobs, fleet.nodes) if is_scheduler(name)]
     return run(check_all()) if engines else []
 
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import EngineError, SshError, UsageError
+from ...jobs.engine_features import features_of, is_scheduler, may_use_runner
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, with_absolute_paths
 from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
@@ -144,7 +145,7 @@ command.allow_interspersed_args = False
 
 def _check_sync(engine: str, spec: Spec, hint: str) -> None:
     """Raise UsageError if a job's files cannot be fetched while it runs."""
-    if engine != "ssh":
+    if not features_of(engine).fetches_unfinished:
         raise UsageError(f"cannot use --sync with the engine {engine}", hint=hint)
     if spec.verify:
         raise UsageError("cannot use --sync with a job whose results are verified first")
@@ -254,7 +255,7 @@ async def _follow(
     def on_signal(number: int) -> None:
         signals.append(number)
         # Only a project's command gets SIGINT back from the shell that starts it in the background.
-        begins_gently = signals[0] == signal.SIGINT and bool(spec.project) and spec.engine in ("", "ssh")
+        begins_gently = signals[0] == signal.SIGINT and bool(spec.project) and may_use_runner(spec.engine)
         if number == signal.SIGHUP or len(signals) > 1 + begins_gently:
             waiting.cancel()
         elif begins_gently and len(signals) == 1:
@@ -328,7 +329,7 @@ def _choose_status(ended: Sequence[Job]) -> int:
 
 def _find_logins(fleet: FleetCore, attempt: Attempt, spec: Spec) -> tuple[str, str]:
     """Return the login that runs a job, and the user's own if that is another. Either may be unknown."""
-    if attempt.engine != "ssh" or (node := fleet.nodes.get(attempt.node)) is None:
+    if is_scheduler(attempt.engine) or (node := fleet.nodes.get(attempt.node)) is None:
         return "", ""
     user = spec.user or node.for_jobs().public("user") or ""
     own = node.public("user") or "LOGIN"

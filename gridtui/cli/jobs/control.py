@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from ...errors import UsageError
+from ...jobs.engine_features import is_scheduler
 from ...jobs.model import JobId, JobState
 from ...jobs.queue import PlacedAttempt, Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
@@ -148,7 +149,7 @@ def _list_pending(queue: Queue, ids: Set[JobId]) -> set[JobId]:
     """Return those of the jobs whose nodes have not yet obeyed a cancel, hold or release. Schedulers are asked only by a dispatcher."""
 
     def is_pending(placed: PlacedAttempt) -> bool:
-        if placed.attempt.engine != "ssh" or placed.attempt.ended is not None:
+        if is_scheduler(placed.attempt.engine) or placed.attempt.ended is not None:
             return False
         if placed.state is JobState.FROZEN:
             return placed.cancelled or not placed.held

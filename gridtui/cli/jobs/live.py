@@ -12,6 +12,7 @@ import stat
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, TextIO
 
+from ...jobs.engine_features import features_of
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState
 from ...jobs.queue.transitions import HANDED_OVER, SENDING
 from ...model import clean
@@ -109,7 +110,11 @@ async def follow_job(
         if details.job.state not in ENDED or details.job.attempt > number:
             attempt = next(attempt for attempt in details.attempts if attempt.key.attempt == number)
             why = attempt.why
-            if attempt.cause is None and attempt.engine == "ssh" and (details.spec.project or details.spec.checkpoints):
+            if (
+                attempt.cause is None
+                and features_of(attempt.engine).fetches_unfinished
+                and (details.spec.project or details.spec.checkpoints)
+            ):
                 why += f"; what it wrote there is not delivered: gridtui job fetch {id}"
             note(_describe_retry(id, number, ", ".join((attempt.node, *attempt.peers)) or attempt.engine, why))
         number += 1

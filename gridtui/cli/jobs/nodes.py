@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import InventoryError, SelectionError, UsageError
+from ...jobs.engine_features import is_scheduler
 from ...jobs.model import Closure, EngineNode, JobState, Needs
 from ...jobs.queue.model import MAX_WRONG_RESULTS
 from ...jobs.summaries import describe_refusals, format_free, session_bound_warnings, summarise_offer
@@ -91,7 +92,7 @@ async def _apply_drain(
 
 async def _list_engine_nodes(fleet: FleetCore) -> Sequence[EngineNode]:
     fleet.jobs.on_warning = output.warning
-    return await fleet.jobs.engine_nodes() if set(fleet.jobs.engine_names()) - {"ssh"} else ()
+    return await fleet.jobs.engine_nodes() if any(map(is_scheduler, fleet.jobs.engine_names())) else ()
 
 
 async def _select_nodes(fleet: FleetCore, where: str) -> list[str]:
@@ -217,7 +218,9 @@ def _fetch_nodes(
     async def ask() -> tuple[Sequence[NodeOffer], Sequence[EngineNode]]:
         if not engine:
             return await asyncio.gather(jobs.offers(), _list_engine_nodes(fleet))
-        return (await jobs.offers(), ()) if engine == "ssh" else ((), await jobs.engine_nodes(engine))
+        if is_scheduler(engine):
+            return (), await jobs.engine_nodes(engine)
+        return await jobs.offers(), ()
 
     async def ask_and_measure() -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int]]:
         async with fleet.access.hold_connections() as pool:

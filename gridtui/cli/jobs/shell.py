@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import SshError, UsageError
+from ...jobs.engine_features import features_of
 from ...jobs.model import ENDED, AttemptKey, JobId, JobState, SandboxLevel, StartRequest
 from ...jobs.spec.fields import FIELDS
 from ...jobs.spec.submission import Submission, build_submission
@@ -86,12 +87,12 @@ def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> i
     values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
     (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
     engine = fleet.jobs.engine_for(submission.spec)
-    if engine != "ssh":
+    if not features_of(engine).has_terminals:
         own = f"run {_OWN_SHELLS[engine]}, or " if engine in _OWN_SHELLS else ""
         raise UsageError(
             f"shells need the engine `ssh`, not {engine}", hint=f"{own}use --engine ssh on nodes outside {engine}"
         )
-    spec = replace(submission.spec, engine="ssh")  # whatever the dispatcher's default is
+    spec = replace(submission.spec, engine=engine)  # whatever the dispatcher's default is
     return run(_run_session(fleet, replace(submission, spec=spec), " ".join(words)))
 
 
@@ -142,7 +143,7 @@ async def _run_session(fleet: FleetCore, submission: Submission, command: str) -
 
 async def _visit_job(fleet: FleetCore, id: JobId, command: str) -> int:
     job = fleet.jobs.show(id).job
-    if job.state is not JobState.RUNNING or job.engine != "ssh":
+    if job.state is not JobState.RUNNING or not features_of(job.engine).has_terminals:
         reason = f"it is {job.state}" if job.state is not JobState.RUNNING else f"its engine is {job.engine}"
         raise UsageError(f"cannot enter job {id}: {reason}", hint="gridtui run --tty -- bash")
     return await enter_job(fleet, id, command, None)

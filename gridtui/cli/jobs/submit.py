@@ -16,6 +16,7 @@ from click.core import ParameterSource
 
 from ..._base import inputs
 from ...errors import SelectionError, SpecError, UsageError
+from ...jobs.engine_features import is_scheduler
 from ...jobs.model import JobId, Spec
 from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
@@ -392,7 +393,8 @@ async def _submit(
             await visits.detach(fleet, numbers)
         await fleet.close()
         if no_dispatcher and not detach:
-            engines = " or ".join(sorted({router.engine_for(submission.spec) for submission in submissions} - {"ssh"}))
+            used = {router.engine_for(submission.spec) for submission in submissions}
+            engines = " or ".join(sorted(filter(is_scheduler, used)))
             unsent = engines and f"not sent to {engines} yet: "
             output.note(
                 f"{unsent}no dispatcher is running; start gridtui job dispatch, gridtui job wait or the dashboard"
@@ -407,7 +409,7 @@ def _runs_only_here(fleet: FleetCore, spec: Spec) -> bool:
     """Whether this machine is the only node that a job can get."""
     from ...jobs.dispatch.routing import find_candidates
 
-    if fleet.jobs.engine_for(spec) != "ssh":
+    if is_scheduler(fleet.jobs.engine_for(spec)):
         return False
     view = fleet.job_view
     return all(view.nodes[name].local for name in find_candidates(view, spec.where))

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
+from ...jobs.engine_features import features_of, is_scheduler
 from ...jobs.model import ENDED, Attempt, JobId, JobState
 from ...model import clean
 from .. import exits, output
@@ -141,7 +142,10 @@ async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None
 
 
 def warn_of_ranks(fleet: FleetCore, numbers: Iterable[int]) -> None:
-    if any(spec.nodes > 1 and fleet.jobs.engine_for(spec) == "ssh" for spec in map(fleet.jobs._queue.spec, numbers)):
+    if any(
+        spec.nodes > 1 and not is_scheduler(fleet.jobs.engine_for(spec))
+        for spec in map(fleet.jobs._queue.spec, numbers)
+    ):
         output.warning(
             "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs; --wall limits that"
         )
@@ -212,7 +216,7 @@ def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
         handed = queue.handovers.read()
         if not handed and not queue.engines.active():
             return exits.OK
-        jobs = [placed for placed in queue.placed() if placed.attempt.engine == "ssh"]
+        jobs = [placed for placed in queue.placed() if features_of(placed.attempt.engine).uses_runner]
         ready = {submission.number for submission in queue.ready_jobs(time.time())}
     from ...jobs.dispatch.backlog import find_closed
 
@@ -301,7 +305,9 @@ def _deliver_to_inventory(
             has_lost_node = inventory.nodes is not None and attempt.node not in inventory.nodes
             return is_attended and attempt.key.id.number not in handed and not has_lost_node
 
-        placed_attempts = (placed.attempt for placed in queue.placed() if placed.attempt.engine == "ssh")
+        placed_attempts = (
+            placed.attempt for placed in queue.placed() if features_of(placed.attempt.engine).uses_runner
+        )
         attempts = [attempt for attempt in placed_attempts if not is_left_to_dispatcher(attempt)]
         is_on_nodes = any(attempt.key.id._is_in(ids) for attempt in attempts)
         displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}

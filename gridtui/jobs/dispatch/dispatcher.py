@@ -20,6 +20,7 @@ from ..._base.fanout import Stop
 from ..._base.store.database import is_damaged
 from ..._base.ticks import wait_for_tick
 from ...errors import EngineError, GridtuiError, SshError, StateError, UsageError
+from ..engine_features import SSH_ENGINE, is_scheduler
 from ..engines.guarded import WarningCallback
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, Phase, ReadyJobs
@@ -201,7 +202,7 @@ class Dispatcher:
             if rounds == 1:
                 self._background.spawn(hurry())
                 if asked:
-                    self._get_engine_loop("ssh").ask(asked)
+                    self._get_engine_loop(SSH_ENGINE).ask(asked)
                 return False
             if is_late and awaited is None:
                 return True
@@ -237,7 +238,7 @@ class Dispatcher:
             self._get_engine_loop(candidates[0]).adopt(key for keys in unassigned.values() for key in keys)
         else:
             for node, keys in unassigned.items():
-                asked = [name for name in candidates if node or name != "ssh"]
+                asked = [name for name in candidates if node or is_scheduler(name)]
                 self._background.spawn(self._find_engine(node, keys, asked))
         self._restored = True
 

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
 
+from ..engine_features import features_of
 from ..engines.ssh import SshEngine
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Closure, Needs, Phase, ReadyJobs
@@ -81,7 +82,7 @@ class EngineLoop:
         self.adopt(())
         context.spawn(self._watch_engine())
         context.spawn(self._poll_step.watch())
-        if self.engine.name == "ssh":
+        if features_of(self.engine.name).uses_runner:
             context.spawn(self.power_step.run())
 
     def adopt(self, keys: Iterable[AttemptKey]) -> None:
@@ -349,8 +350,9 @@ class EngineLoop:
         if (report.node, number := report.key.id.number) not in self._named_orphans:
             self._named_orphans.add((report.node, number))
             text = f"the adopted queue lacks an attempt of job {number}, which is neither stopped nor fetched"
-            place = f"; its files stay in ~/.local/state/gridtui/jobs/spool/{report.key}"
-            self._context.on_warning(report.node or None, text + place * (self.engine.name == "ssh"))
+            if features_of(self.engine.name).uses_runner:
+                text += f"; its files stay in ~/.local/state/gridtui/jobs/spool/{report.key}"
+            self._context.on_warning(report.node or None, text)
 
     def _apply_reports(
         self, reports: Mapping[AttemptKey, AttemptReport], reported_by: Mapping[AttemptKey, str], now: float

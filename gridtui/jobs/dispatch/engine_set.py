@@ -9,6 +9,7 @@ from typing import NoReturn, Self
 from ...errors import EngineError, UsageError
 from ...model import NOTHING
 from .. import engines
+from ..engine_features import SSH_ENGINE
 from ..engines.guarded import GuardedEngine, WarningCallback
 from ..model import AttemptReport
 
@@ -51,7 +52,7 @@ class EngineSet:
         """Return the engines that may have an attempt of a queue before version 4, the likeliest first."""
         plugins = engines.find_plugins()
         is_plugin = self.default in plugins or self.default not in engines.BUILT_IN
-        return list(dict.fromkeys([self.default if is_plugin else "ssh", "ssh", *plugins]))
+        return list(dict.fromkeys([self.default if is_plugin else SSH_ENGINE, SSH_ENGINE, *plugins]))
 
     async def __aenter__(self) -> Self:
         return self

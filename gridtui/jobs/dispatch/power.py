@@ -17,6 +17,7 @@ from ...model import Layer, Node, duration
 from ...monitor.network import Machine
 from ...ops.network.power import Sleep, Wake, read_period
 from ...ops.outcome import Status
+from ..engine_features import SSH_ENGINE
 from ..model import Needs, ReadyJobs
 from ..placement import limit_obstacle
 from ..placement.offers import configured_slots
@@ -59,7 +60,9 @@ class PowerStep:
             if self.is_paused:
                 continue
             self._wake_holders()
-            nodes = [node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, "ssh")]
+            nodes = [
+                node for node in self._fleet.nodes.values() if node.auto_power and accepts_engine(node, SSH_ENGINE)
+            ]
             if nodes:
                 self._machines.refresh()
                 with contextlib.suppress(GridtuiError), self._context.queue.nonblocking():
@@ -79,7 +82,7 @@ class PowerStep:
             if node.auto_power
             and not self.is_paused
             and not {name, submission.number} <= self._considered
-            and accepts_engine(node, "ssh")
+            and accepts_engine(node, SSH_ENGINE)
             and self._is_off(node)
         }
         return bool(names) and not names.isdisjoint(find_candidates(self._fleet, submission.spec.where))

@@ -13,6 +13,7 @@ from ... import inventory
 from ...errors import SelectionError, UsageError
 from ...model import Node, clean
 from ...settings import configured_engines
+from ..engine_features import SSH_ENGINE, may_use_runner
 from ..model import Spec
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ def find_candidates(fleet: JobView, where: str) -> list[str]:
 def find_owners(fleet: JobView, where: str) -> set[str]:
     """Return the owners of the nodes on which gridtui may place a job. Raises SelectionError."""
     nodes = (fleet.nodes[name] for name in find_candidates(fleet, where))
-    return {node.owner for node in nodes if accepts_engine(node, "ssh")}
+    return {node.owner for node in nodes if accepts_engine(node, SSH_ENGINE)}
 
 
 def engines_in_use(fleet: JobView, queue: Queue | None) -> list[str]:
@@ -80,7 +81,7 @@ class EngineRouter:
             return engine
         if not spec.engine and len(assigned) == 1:
             return min(assigned)
-        if spec.engine not in ("", "ssh") and not spec.where.strip():
+        if not may_use_runner(spec.engine) and not spec.where.strip():
             return engine  # a scheduler may have nodes outside the inventory
         nodes = f"the nodes of `{clean(spec.where, 100)}`" if spec.where.strip() else "the nodes"
         problem = f"cannot use the engine {clean(engine, 60)}" if spec.engine else "cannot choose an engine"

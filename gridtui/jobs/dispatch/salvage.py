@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 
 from ...errors import GridtuiError, UsageError
+from ..engine_features import features_of
 from ..model import AttemptReport, Phase
 from .context import FINAL_PHASES, DispatchContext
 
@@ -18,7 +19,7 @@ def is_worth_keeping(context: DispatchContext, node: str, report: AttemptReport)
     has_run = report.files or report.phase in (Phase.LOST, Phase.RUNNING, Phase.FROZEN)
     with contextlib.suppress(UsageError):  # the job has expired
         spec = context.queue.spec(report.key.id.number)
-        if has_run and context.engine.name == "ssh" and (spec.project or spec.checkpoints):
+        if has_run and features_of(context.engine.name).fetches_unfinished and (spec.project or spec.checkpoints):
             attempts = context.queue.attempts(report.key.id)
             return any((attempt.key, attempt.node, attempt.fetched) == (report.key, node, "") for attempt in attempts)
     return False

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from ..._base.cancellation import time_limit
 from ...errors import EngineError, SshError, UsageError
 from ...model import clean
+from ..engine_features import features_of, is_scheduler
 from ..model import FUNCTION_OUTPUTS, AttemptKey, JobId, Spec, StartRequest, Verification, with_absolute_paths
 from ..spec.headers import find_schedulers
 from ..spec.submission import Submission, check_licences
@@ -50,12 +51,13 @@ async def validate_submissions(
     for submission in submissions:
         engine = router.engine_for(submission.spec)
         spec = _validate(submission, fleet, engine)
-        if spec.engine_options and engine == "ssh":
+        features = features_of(engine)
+        if spec.engine_options and not features.takes_options:
             raise UsageError(
-                f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine ssh has no options",
+                f"invalid engine option {clean(min(spec.engine_options), 60)}: the engine {engine} has no options",
                 hint="remove it, or choose another engine with --engine",
             )
-        if spec.checkpoints and engine != "ssh":
+        if spec.checkpoints and not features.saves_checkpoints:
             raise UsageError(f"cannot save checkpoints with the engine {engine}", hint="use --engine ssh")
         if spec.verify:
             _check_verification(spec, spec.verify, engine, owners(spec.where))
@@ -66,7 +68,7 @@ async def validate_submissions(
         if needs_ssh or spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
             spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
         valid.append(replace(submission, spec=spec))
-        if engine != "ssh":
+        if is_scheduler(engine):
             samples.setdefault(engine, {}).setdefault(_describe_requirements(spec), valid[-1])
     for engine, distinct in samples.items():
         async with open_engines() as engines:
@@ -86,7 +88,7 @@ def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
     for_workspace = {"--data": spec.data, "--fresh": spec.fresh, "--delete": spec.delete}
     for_one_node = {"--user": spec.user, "--tty": spec._has_terminal}
     for option, value in (for_workspace | for_one_node | {"--secret": spec.secrets or spec.secret_files}).items():
-        if value and engine != "ssh":
+        if value and is_scheduler(engine):
             raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh")
         if value and option in for_workspace and not spec._root:
             raise UsageError(f"cannot use {option} without a project", hint="use gridtui run in a project's folder")
@@ -101,19 +103,19 @@ def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
 
 def _check_ranks(spec: Spec, engine: str, fleet: JobView) -> None:
     option = "--nodes" if spec.nodes > 1 else "--mpi"
-    if engine not in ("ssh", "slurm"):
+    if not features_of(engine).runs_ranks:
         raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh or --engine slurm")
     if spec.verify or FUNCTION_OUTPUTS[0] in spec.outputs:
         raise UsageError(f"cannot use {option} with {'--verify' if spec.verify else 'a function'}")
     count = sum(accepts_engine(fleet.nodes[name], engine) for name in find_candidates(fleet, spec.where))
-    if engine == "ssh" and count < spec.nodes:
+    if features_of(engine).uses_runner and count < spec.nodes:
         raise UsageError(
             f"cannot run on {spec.nodes} nodes: {'the selection' if spec.where else 'the inventory'} has {count}"
         )
 
 
 def _check_verification(spec: Spec, rule: Verification, engine: str, owners: set[str]) -> None:
-    if engine != "ssh":
+    if not features_of(engine).can_verify:
         raise UsageError(
             f"cannot verify results with the engine {engine}: it chooses the nodes", hint="use --engine ssh"
         )
@@ -171,7 +173,9 @@ def _validate(submission: Submission, fleet: JobView, engine: str) -> Spec:
     if spec.project:
         from ..files.projects import prepare_project
 
-        spec = prepare_project(spec, bool(submission.array or submission.each), has_workspace=engine == "ssh")
+        spec = prepare_project(
+            spec, bool(submission.array or submission.each), has_workspace=features_of(engine).has_workspaces
+        )
     _check_options(submission, spec, engine)
     indices = submission.array or range(1, len(submission.each) + 1)
     if indices and "#SBATCH" in find_schedulers(spec.command):

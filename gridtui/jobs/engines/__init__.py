@@ -7,9 +7,10 @@ from importlib.metadata import EntryPoint, entry_points
 from ..._base.compat import EngineAdapter, install_aliases
 from ...errors import UsageError
 from ...settings import ENTRY_POINT_GROUP
+from ..engine_features import SSH_ENGINE
 from .protocol import Engine, NodeCapabilities, NodeSource
 
-BUILT_IN = ("ssh", "slurm", "htcondor", "kubernetes")
+BUILT_IN = (SSH_ENGINE, "slurm", "htcondor", "kubernetes")
 """These also work in a checkout that is not installed."""
 
 __all__ = ["ENTRY_POINT_GROUP", "Engine", "NodeCapabilities", "NodeSource", "create_engine"]
@@ -21,7 +22,7 @@ def find_plugins() -> dict[str, EntryPoint]:
     return {
         point.name: point
         for point in points
-        if point.name != "ssh" and not point.value.startswith(f"{__name__}.{point.name}:")
+        if point.name != SSH_ENGINE and not point.value.startswith(f"{__name__}.{point.name}:")
     }
 
 
@@ -31,7 +32,7 @@ def create_engine(name: str, nodes: NodeSource, queue: str = "") -> Engine:
         built_in: EntryPoint(built_in, f"{__name__}.{built_in}:{built_in.title()}Engine", ENTRY_POINT_GROUP)
         for built_in in BUILT_IN
     }
-    if name != "ssh":
+    if name != SSH_ENGINE:
         points |= find_plugins()
     if name not in points:
         raise UsageError(

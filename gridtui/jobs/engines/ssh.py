@@ -29,6 +29,7 @@ from ...model import Node, clean, login_key
 from ...monitor.network import MachineStore
 from ...ssh import Connection, Pool, quote
 from .. import sandbox
+from ..engine_features import SSH_ENGINE
 from ..files.checkpoints import CheckpointStore, format_globs
 from ..files.logs import JobLogStore
 from ..model import (
@@ -68,7 +69,7 @@ LOG_MARGIN = 4096
 class SshEngine:
     """Runs attempts on inventory nodes. Use it within one event loop, and call `close` at the end."""
 
-    name: ClassVar[str] = "ssh"
+    name: ClassVar[str] = SSH_ENGINE
     self_placing: ClassVar[bool] = False
 
     def __init__(self, nodes: NodeSource, queue: str = "") -> None:

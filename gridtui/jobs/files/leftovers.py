@@ -16,6 +16,7 @@ from ..._base.compat import install_aliases, renamed_members
 from ...errors import GridtuiError, SshError, StagingError
 from ...model import clean
 from ..dispatch.engine_set import EngineSet
+from ..engine_features import SSH_ENGINE, features_of
 from ..engines.ssh import SshEngine
 from ..model import ENDED, Attempt, AttemptKey, JobId, Phase, UnfetchedFiles, with_absolute_paths
 from ..queue import Queue
@@ -80,7 +81,7 @@ class LeftoverFiles:
         """Skips the jobs of schedulers, and results that have to be verified first."""
 
         async def fetch(attempt: Attempt) -> LeftoverResult:
-            engine = cast("SshEngine", self._engines.get("ssh").unguarded)
+            engine = cast("SshEngine", self._engines.get(SSH_ENGINE).unguarded)
             try:
                 async with self._slots:
                     early = await fetch_running(self._queue, engine, attempt, outputs, into)
@@ -93,7 +94,9 @@ class LeftoverFiles:
 
         attempts = [placed.attempt for placed in self._queue.placed() if placed.attempt.key.id._is_in(ids)]
         attempts = [
-            item for item in attempts if item.engine == "ssh" and not self._queue.spec(item.key.id.number).verify
+            item
+            for item in attempts
+            if features_of(item.engine).fetches_unfinished and not self._queue.spec(item.key.id.number).verify
         ]
         return await asyncio.gather(*(fetch(attempt) for attempt in attempts if attempt.started and not attempt.ended))
 
@@ -132,7 +135,7 @@ class LeftoverFiles:
 
     async def _ask_for_stranded(self, key: AttemptKey, node: str) -> LeftoverResult | None:
         """Record the files of a lost attempt whose node no dispatcher has met again. Returns only a failure."""
-        engine = self._engines.get("ssh")
+        engine = self._engines.get(SSH_ENGINE)
         try:
             reports = await engine.poll(node, [key])
             if any(report.key == key and report.phase in (Phase.RUNNING, Phase.FROZEN) for report in reports):

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from ..._base.store import ensure_state_dir, write_json
 from ...errors import EngineError, SshError, StateError, UsageError
 from ...model import clean, size
+from ..engine_features import features_of
 from ..model import ENDED, PLACED, PROJECT_INPUT, Attempt, AttemptKey, JobId, JobState, Spec
 from ..staging import expand_placeholders
 from ..staging.outputs import is_shared_path
@@ -155,8 +156,10 @@ FOLLOW_TIMEOUT = 60.0
 
 def _build_readers(spec: Spec) -> list[Callable[[bytes], list[tuple[bool, bytes]]]]:
     """Return a function for each log of an attempt, which turns its chunks into (is standard error, data)."""
-    if spec.has_ranks and (spec.mpi or spec.engine == "ssh"):
-        return [RankLabeller(rank, spec.mpi).feed for rank in range(spec.nodes if spec.engine == "ssh" else 1)]
+    has_log_per_rank = features_of(spec.engine).uses_runner
+    if spec.has_ranks and (spec.mpi or has_log_per_rank):
+        logs = spec.nodes if has_log_per_rank else 1
+        return [RankLabeller(rank, spec.mpi).feed for rank in range(logs)]
     return [StreamSplitter().feed if spec.project else lambda chunk: [(False, chunk)] * bool(chunk)]
 
 

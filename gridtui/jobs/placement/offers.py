@@ -20,6 +20,7 @@ from ...model import Layer, Node, Sample, Status, duration
 from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
 from ...monitor.probes.gpus import Gpu
+from ..engine_features import SSH_ENGINE
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
 from ..model import Closure, JobLimits, Needs, SandboxLevel
 
@@ -193,7 +194,7 @@ class NodeOffer:
     """How many more jobs the node accepts."""
     degraded: str = ""
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
-    engine: str = "ssh"
+    engine: str = SSH_ENGINE
     owned_by: str = ""
     """See `Node.owner`."""
     policy: OwnerPolicy | None = None

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import TypedDict
 
 from ...errors import UsageError
+from ..engine_features import features_of
 from ..model import After, Attempt, AttemptKey, JobId, JobState, SubmissionStage
 
 MAX_WRONG_RESULTS = 3
@@ -92,7 +93,7 @@ class PlacedAttempt:
 
     @property
     def is_in_backlog(self) -> bool:
-        return self.state is JobState.QUEUED and self.attempt.engine == "ssh"
+        return self.state is JobState.QUEUED and features_of(self.attempt.engine).has_backlogs
 
 
 @dataclass(frozen=True, slots=True)

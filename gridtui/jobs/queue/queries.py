@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...errors import UsageError
 from ...model import NOTHING, name_gpu
+from ..engine_features import SSH_ENGINE, features_of
 from ..model import (
     PLACED,
     After,
@@ -179,7 +180,7 @@ def _build_job(row: tuple[Any, ...], submissions: _SubmissionFields) -> Job:
         if not_before and not is_due(not_before, time.time()):
             wait_reason = time.strftime("retry at %H:%M:%S", time.localtime(not_before))
         reason = f"{reason}; {wait_reason}" if reason and wait_reason not in ("", reason) else reason or wait_reason
-    elif state == PendingState.QUEUED and engine == "ssh" and wait_reason:
+    elif state == PendingState.QUEUED and features_of(engine).has_backlogs and wait_reason:
         reason = f"{reason}; {wait_reason}".removeprefix("; ")
     elif state in ACTIVE:
         reason = submissions.outages.find(number, engine) or reason
@@ -357,7 +358,7 @@ def select_by_node(
     ):
         for name in (node, *name_peers(peers)):
             for alias in translate(inventory, name):
-                by_node.setdefault((engine or "ssh", alias), []).append(job_id(number, element))
+                by_node.setdefault((engine or SSH_ENGINE, alias), []).append(job_id(number, element))
     return by_node
 
 
@@ -415,7 +416,7 @@ def _build_progress(cursor: sqlite3.Cursor, row: tuple[Any, ...], outages: _Outa
             f"SELECT {attempt_column('engine')}, why FROM job INDEXED BY job_state WHERE number = ? AND state = ? LIMIT 1",
             (number, state),
         ).fetchone()
-        if engine == "ssh":  # the dispatcher knows why a backlog waits
+        if features_of(engine).has_backlogs:  # the dispatcher knows why a backlog waits
             why = wait_reason or why
         reason = outages.find(number, engine) or (reason if state in PLACED else why)
     return SubmissionProgress(

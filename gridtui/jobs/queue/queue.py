@@ -21,6 +21,7 @@ from ..._base.store import files
 from ..._base.store.database import Database
 from ...errors import StateError
 from ...model import clean
+from ..engine_features import SSH_ENGINE
 from ..model import (
     After,
     Attempt,
@@ -378,7 +379,7 @@ class Queue:
     def hand_over(self, placements: Sequence[Placement], now: float) -> list[StartRequest]:
         """Like `place`, for the backlogs of nodes. The jobs stay queued."""
         with self._transaction(now) as tx:
-            requests = transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), "ssh")
+            requests = transitions.place(tx, placements, lambda number: self._specs.get(tx.cursor, number), SSH_ENGINE)
             transitions.move_to_backlog(tx, requests)
             return requests
 

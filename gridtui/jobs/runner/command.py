@@ -10,6 +10,7 @@ from functools import cache, lru_cache
 from pathlib import Path
 
 from ...ssh import quote
+from ..engine_features import may_use_runner
 from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest
 from ..spec import arrays, headers
 
@@ -61,7 +62,7 @@ def build_scripts(
     if (spec.secrets or spec.secret_files) and has_secrets:
         secrets = _READ_SECRETS.format(directory=temporary.replace("$GRIDTUI_DIR", "${0%/*}"))
         exports += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
-    if spec.project and request.engine in ("", "ssh"):
+    if spec.project and may_use_runner(request.engine):
         exports += _ADD_TOOLS.format(directory=temporary)
     if spec._root and not request.level:
         root = os.path.relpath("/", f"/{spec._folder}")

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from ...errors import GridtuiError
 from ...jobs.dispatch.routing import accepts_engine
+from ...jobs.engine_features import is_scheduler
 from ...jobs.model import ENDED, PLACED, Job, JobId, JobState
 from ...jobs.summaries import describe_refusals
 from ..context import DashboardContext
@@ -73,7 +74,7 @@ def toggle_drain(context: DashboardContext, node: str, on_message: MessageCallba
     with queue.reading():
         host = context.fleet.nodes.get(node)
         engines = " or ".join(
-            name for name in queue.jobs.engine_names() if name != "ssh" and accepts_engine(host, name)
+            name for name in queue.jobs.engine_names() if is_scheduler(name) and accepts_engine(host, name)
         )
     if drain:
         done = f"{text.plain(node)} is drained; its running jobs continue"

@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ...errors import EngineError, GridtuiError, UsageError
+from ...jobs.engine_features import is_scheduler
 from ...jobs.files.download import JobDownload, download
 from ...jobs.model import ENDED, JobId, Spec
 from ...jobs.spec import FIELDS, Submission
@@ -74,7 +75,7 @@ class SubmitForm:
             hint=f"as configured; or {', '.join(engines)}",
             complete=lambda typed: [Completion(name, name) for name in engines if typed],
         )
-        cluster = engines != ["ssh"]
+        cluster = any(map(is_scheduler, engines))
         examples = "--engine-option KEY=VALUE" if cluster else "--after 12 --network"
         fields = (
             FormField("command", command, "shell command"),

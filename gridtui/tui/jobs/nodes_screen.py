@@ -15,6 +15,7 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
+from ...jobs.engine_features import SSH_ENGINE, features_of
 from ...jobs.model import Closure, EngineNode, JobId
 from ...jobs.summaries import format_free, format_options, summarise_offer
 from ..actions import BY_NAME, bindings
@@ -109,7 +110,7 @@ def build_rows(
     return sorted(
         rows,
         key=lambda row: (
-            row.node.engine == "ssh",
+            features_of(row.node.engine).uses_runner,
             row.node.engine,
             _NUMBER.sub(lambda match: match[0].zfill(9), row.node.name),
         ),
@@ -184,7 +185,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         try:
             nodes = (
                 [*map(summarise_offer, await jobs.offers(contact=False))]
-                if engine == "ssh"
+                if features_of(engine).uses_runner
                 else await jobs.engine_nodes(engine)
             )
             self.listings[engine] = EngineListing(nodes, self.context.clock())
@@ -200,7 +201,7 @@ class EngineNodesScreen(TablePage[EngineNodeRow]):
         """Update the engines and the restrictions, and return the jobs that are on nodes."""
         queue = self.context.queue
         try:
-            names = (*queue.jobs.engine_names(), "ssh")
+            names = (*queue.jobs.engine_names(), SSH_ENGINE)
             self.listings = {name: self.listings.get(name, EngineListing()) for name in names}
             queue.availability = queue.jobs.node_restrictions()
             return await queue.jobs.by_node()

@@ -166,7 +166,10 @@ class QueueSnapshot:
     def has_cluster(self, fleet: FleetSource) -> bool:
         """Whether an engine other than `ssh` is configured. Computed once per inventory, without the queue."""
         if self._cluster[0] is not fleet.nodes:
-            self._cluster = fleet.nodes, configured_engines(fleet.settings.jobs, fleet.nodes) != ["ssh"]
+            from ...jobs.engine_features import is_scheduler
+
+            engines = configured_engines(fleet.settings.jobs, fleet.nodes)
+            self._cluster = fleet.nodes, any(map(is_scheduler, engines))
         return self._cluster[1]
 
     @property

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from ....errors import EngineError, SshError
 from ....model import clean
+from ...engine_features import is_scheduler
 from ...engines.guarded import GuardedEngine
 from ...queue import Queue
 from ...view import JobView
@@ -26,7 +27,7 @@ async def forward_drain(
     for name in engines_in_use(fleet, queue):
         own = queue.engines.own_drains().get(name, {})
         nodes = [node for node in names if node in own or accepts_engine(fleet.nodes.get(node), name)]
-        if name != "ssh" and nodes and (engine := engines.get_or_unavailable(name)).can_drain:
+        if is_scheduler(name) and nodes and (engine := engines.get_or_unavailable(name)).can_drain:
             try:
                 refusals |= await (_drain(queue, engine, nodes, reason) if drained else _undrain(queue, engine, nodes))
             except (SshError, EngineError) as error:
