@@ -56,6 +56,7 @@ from .model import (
     Phase,
     Spec,
     SubmissionStage,
+    is_among,
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
 from .queue.queue import NAME
@@ -548,7 +549,7 @@ class Jobs:
     async def _dismiss_stand_in(self, queue: Queue) -> None:
         """A process with another inventory may lack nodes or groups of this one, and may stay open for days."""
         deadline = time.monotonic() + STOP_TIMEOUT
-        while (holder := queue.dispatcher_info()) and holder._is_stand_in and time.monotonic() < deadline:
+        while (holder := queue.dispatcher_info()) and holder.is_stand_in and time.monotonic() < deadline:
             queue.tell_dispatcher(STEP_BACK)
             await asyncio.sleep(POLL_INTERVAL)
 
@@ -663,7 +664,7 @@ class Jobs:
         def list_free(names: Iterable[str]) -> list[str]:
             """Leave out what a person has drained."""
             restrictions = self._queue.node_restrictions()
-            lasting = {name for name, old in restrictions.items() if old.drained and not old._is_temporary}
+            lasting = {name for name, old in restrictions.items() if old.drained and not old.is_temporary}
             return [name for name in names if name not in lasting]
 
         queue = await self.when_unlocked(self._queues.store_own)
@@ -755,7 +756,7 @@ class Jobs:
                     shared_at = time.monotonic()
                     self._share_secrets(with_secrets)
                 holder = self.dispatcher_info()
-                stall = holder._describe_stall() if holder else ""
+                stall = holder.describe_stall() if holder else ""
                 stalled_polls = stalled_polls + 1 if stall else 0
                 if stalled_polls == round(3 / POLL_INTERVAL):  # not at once: this machine may just have woken
                     self.on_warning(f"{stall}; fix: resume or end it")
@@ -852,7 +853,7 @@ class Jobs:
         unserved: dict[int, Queue] = {}
         for queue in map(self._queues.get, self._queues.whole.inventories.list_active()):
             holder = queue.dispatcher_info()
-            if not holder or holder._is_stand_in:  # otherwise an earlier release still dispatches them all
+            if not holder or holder.is_stand_in:  # otherwise an earlier release still dispatches them all
                 unserved |= dict.fromkeys(sorted(self._list_unclaimed(queue).intersection(numbers)), queue)
             if queue is self._queue or (counts_dispatchers and holder and holder.pid != os.getpid()):
                 continue
@@ -1010,7 +1011,7 @@ class Jobs:
         earlier = self._queues.earlier
         claims = self._queues.claims
         active = [placed.attempt.key.id for placed in earlier.placed()]
-        await self._require_claims({id.number for id in active if id._is_in(ids)}, verb)
+        await self._require_claims({id.number for id in active if is_among(id, ids)}, verb)
         async with self._open_engines(earlier) as engines:
             for attempt in self.leftovers(ids):
                 if not attempt.kept or not may_use_runner(attempt.engine) or claims.is_certain(attempt.node):

@@ -14,6 +14,7 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, IntEnum, StrEnum, auto
 from types import MappingProxyType
+from typing import Any, NamedTuple
 
 from .._base.compat import install_aliases, renamed_keywords, renamed_members
 from ..errors import UsageError
@@ -317,15 +318,14 @@ class Spec:
     """Local files with more of them, as lines `NAME=VALUE`."""
     user: str = ""
     """The login on the node; empty for its job login."""
+
+    # gridtui fills in the following fields, and programs may not rely on them. `Checkout` and `uses_terminal` explain
+    # them, and other modules go through these. The names are keys in `queue.db`.
     _root: str = ""
-    """The real path of the directory that a workspace mirrors: the project or a parent. Empty for a job without a workspace."""
     _folder: str = ""
-    """Where the command starts, relative to `_root`."""
     _commit: str = ""
     _is_dirty: bool = False
-    """Whether tracked files differed from the commit at submission."""
     _has_terminal: bool = False
-    """The job only holds resources and files. The terminal of `run --tty` enters it, and runs the command."""
 
     @property
     def has_ranks(self) -> bool:
@@ -359,6 +359,45 @@ class Spec:
             raise UsageError(f"invalid image name {self.sandbox.image!r}")  # docker would read it as an option
 
 
+class Checkout(NamedTuple):
+    """The local files from which a project's job was submitted. A *workspace* is their copy on a node."""
+
+    root: str = ""
+    """The real path of the directory that the workspace mirrors: the project or a parent. Empty without a workspace."""
+    folder: str = ""
+    """Where the command starts, relative to `root`."""
+    commit: str = ""
+    """The git commit at submission. Empty outside a repository."""
+    is_dirty: bool = False
+    """Whether tracked files differed from the commit."""
+
+
+def get_checkout(spec: Spec) -> Checkout:
+    """Return the checkout of a project's job. For any other job, all its fields are empty."""
+    return Checkout(spec._root, spec._folder, spec._commit, spec._is_dirty)
+
+
+def with_checkout(spec: Spec, **changes: Any) -> Spec:
+    """Return a copy of `spec` with other values for some fields of its `Checkout`."""
+    new = get_checkout(spec)._replace(**changes)
+    return replace(spec, _root=new.root, _folder=new.folder, _commit=new.commit, _is_dirty=new.is_dirty)
+
+
+def uses_workspace(spec: Spec) -> bool:
+    """Whether the job runs in a copy of its project that stays on the node between runs."""
+    return bool(spec._root)
+
+
+def uses_terminal(spec: Spec) -> bool:
+    """Whether the job only holds resources and files. The terminal of `run --tty` enters it, and runs the command."""
+    return spec._has_terminal
+
+
+def with_terminal(spec: Spec) -> Spec:
+    """Return a copy of `spec` for which `uses_terminal` is true."""
+    return replace(spec, _has_terminal=True)
+
+
 @dataclass(frozen=True, slots=True, order=True)
 class JobId:
     """A submission's number, and the element's index in an array; None for a single job."""
@@ -369,10 +408,6 @@ class JobId:
     def __str__(self) -> str:
         return str(self.number) if self.index is None else f"{self.number}.{self.index}"
 
-    def _is_in(self, ids: Container[JobId]) -> bool:
-        """Whether `ids` has this job or its whole submission."""
-        return self in ids or JobId(self.number) in ids
-
     @classmethod
     def parse(cls, text: str) -> JobId:
         """Parse `12` or `12.7`. Raises UsageError."""
@@ -380,6 +415,11 @@ class JobId:
         if not match:
             raise UsageError(f"invalid job id {text!r}", hint="try `12`, or `12.7` for an array element")
         return cls(int(match[1]), int(match[2]) if match[2] else None)
+
+
+def is_among(job: JobId, ids: Container[JobId]) -> bool:
+    """Whether `ids` has this job or its whole submission."""
+    return job in ids or JobId(job.number) in ids
 
 
 @dataclass(frozen=True, slots=True)
@@ -502,17 +542,19 @@ class AttemptReport:
     """The id that the engine's own commands use, such as Slurm's `41_7`."""
     age: float | None = field(default=None, compare=False)
     """Seconds since the start of an attempt that ended earlier, if known."""
-    _is_continued: bool = field(default=False, compare=False, repr=False)
+
+    # Only gridtui's own engines set the following fields.
+    is_continued: bool = field(default=False, compare=False, repr=False)
     """The node has put the job's next attempt into its backlog."""
-    _has_changes: bool = field(default=False, compare=False, repr=False)
+    has_changes: bool = field(default=False, compare=False, repr=False)
     """The attempt has a list of what it has changed in its workspace."""
-    _throttled: int = field(default=0, compare=False, repr=False)
+    throttled: int = field(default=0, compare=False, repr=False)
     """Seconds for which the CPU limit has held processes back, summed over the cores."""
-    _survivors: str = field(default="", repr=False)
+    survivors: str = field(default="", repr=False)
     """A warning of the processes that the node could not freeze or end; see `describe_survivors`."""
-    _is_by_owner: bool = field(default=False, kw_only=True, compare=False, repr=False)
+    is_by_owner: bool = field(default=False, kw_only=True, compare=False, repr=False)
     """The node's owner has closed it to this job."""
-    _awaits_match: bool = field(default=False, kw_only=True, compare=False, repr=False)
+    awaits_match: bool = field(default=False, kw_only=True, compare=False, repr=False)
     """The scheduler has not found a node for it yet."""
 
 
@@ -709,7 +751,7 @@ class EngineNode:
     free_gpus: int | None = None
     labels: Mapping[str, str] = field(default_factory=lambda: NOTHING)
     """Such as `partition`."""
-    _closure: Closure | None = field(default=None, kw_only=True, compare=False, repr=False)
+    closure: Closure | None = field(default=None, kw_only=True, compare=False, repr=False)
     """The kind of `closed`, for a node on which gridtui itself places jobs."""
 
 

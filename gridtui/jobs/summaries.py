@@ -67,7 +67,7 @@ def summarise_offer(offer: NodeOffer) -> EngineNode:
         None if offer.memory_free is None else max(0, offer.memory_free),
         len(find_candidates(Needs(), offer.gpus)) if known else None,
         sum(gpu_fits(Needs(), gpu) for gpu in offer.gpus) if known else None,
-        _closure=offer.closure,
+        closure=offer.closure,
     )
 
 

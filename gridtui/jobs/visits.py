@@ -19,7 +19,7 @@ from ..errors import LockedError, UsageError
 from .dispatch.routing import EngineRouter, find_candidates
 from .engine_features import features_of, is_scheduler
 from .engines.ssh import SshEngine
-from .model import AttemptKey, JobId, JobState
+from .model import AttemptKey, JobId, JobState, is_among
 from .queue.inventories import identify_node
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ class NodeVisit:
                     self._holder = self._queue.dispatcher_info()
                     return silent
             holder = self._holder = self._queue.dispatcher_info()
-            is_stalled = holder is None or holder._silence > timeout
+            is_stalled = holder is None or holder.silence > timeout
             extension = 0.0 if is_stalled or awaited is None else self._fleet.settings.jobs.lost_after
             if is_done() or time.monotonic() > deadline + extension:
                 return set()
@@ -129,7 +129,7 @@ class NodeVisit:
 
         await self._visit(VISIT_TIMEOUT, is_done, lambda engine: starts or is_scheduler(engine), awaited=())
         holder = queue.dispatcher_info()
-        return self.describe(numbers, holder._describe_stall() if holder else "")
+        return self.describe(numbers, holder.describe_stall() if holder else "")
 
     def _uses_backlogs(self, number: int) -> bool:
         with contextlib.suppress(UsageError):
@@ -173,7 +173,7 @@ class NodeVisit:
                 )
                 record_dependent(number, count, reason or "not ready to start yet")
         result.nodes = dict(+stored)
-        result.volatile = sorted(holder._volatile.intersection(result.independent)) if holder else []
+        result.volatile = sorted(holder.volatile.intersection(result.independent)) if holder else []
         return result
 
     async def deliver(self, ids: Collection[JobId], nodes: Collection[str]) -> dict[str, str]:
@@ -186,7 +186,7 @@ class NodeVisit:
             key, request = placed.attempt.key, "cancel" if placed.cancelled else "hold" if placed.held else "release"
             if is_scheduler(placed.attempt.engine):
                 continue
-            if key.id._is_in(ids):
+            if is_among(key.id, ids):
                 for rank, node in enumerate((placed.attempt.node, *placed.attempt.peers)):
                     requests[node][key.of_rank(rank)] = request
             elif placed.attempt.node in nodes and key.id.number in handed:
@@ -196,7 +196,7 @@ class NodeVisit:
         being_held = {key.id for key in queue.hold_requests()}
         abandoned: dict[AttemptKey, str] = {}
         for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
-            if (node, key.id) in current or not (node in nodes or key.id._is_in(ids)):
+            if (node, key.id) in current or not (node in nodes or is_among(key.id, ids)):
                 continue
             abandoned[key] = node
             state = queue.job(key.id).state

@@ -12,7 +12,7 @@ import pytest
 import gridtui
 from gridtui.errors import InputError
 from gridtui.jobs.files.projects import prepare_project
-from gridtui.jobs.model import Input, Spec
+from gridtui.jobs.model import Input, Spec, get_checkout
 from gridtui.jobs.queue import Queue
 from gridtui.jobs.spec.submission import Submission
 from gridtui.jobs.staging import secret_files, snapshots
@@ -218,7 +218,7 @@ async def test_a_damaged_copy_is_not_replaced_by_an_edited_file(project):
         copy.write_text("damage")
     write(project, {"main.c": "edit"})
     with pytest.raises(InputError, match=r"the stored copy of main\.c is damaged"):
-        snapshots.repair(spec.snapshot, spec.inputs, spec._root)
+        snapshots.repair(spec.snapshot, spec.inputs, get_checkout(spec).root)
     write(project, {"main.c": "code"})
     await submit(project=str(project))
     assert b"damage" not in read_snapshot(spec.snapshot).values()

@@ -18,7 +18,21 @@ import click
 
 from ...errors import EngineError, SshError, UsageError
 from ...jobs.engine_features import features_of, is_scheduler, may_use_runner
-from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, with_absolute_paths
+from ...jobs.model import (
+    ENDED,
+    Attempt,
+    Job,
+    JobId,
+    JobState,
+    SandboxLevel,
+    Spec,
+    get_checkout,
+    uses_terminal,
+    uses_workspace,
+    with_absolute_paths,
+    with_checkout,
+    with_terminal,
+)
 from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
 from ...model import clean
@@ -107,7 +121,7 @@ def command(
     if stdin:
         spec = replace(spec, inputs=(*spec.inputs, projects.store_stdin(fleet.settings.jobs.keep, fleet.jobs._queue)))
     elif tty:
-        spec = replace(spec, _has_terminal=True, sandbox=replace(spec.sandbox, most=SandboxLevel.PLAIN))
+        spec = replace(with_terminal(spec), sandbox=replace(spec.sandbox, most=SandboxLevel.PLAIN))
     else:
         projects.warn_of_stdin()
     submissions = submit.resolve_sbatch_options(fleet, [replace(submission, spec=spec)])
@@ -116,12 +130,12 @@ def command(
 
     async def submit_and_follow() -> int:
         fleet.jobs.on_warning = output.warning
-        await visits.collect_project(fleet, spec._root or with_absolute_paths(spec).project)
+        await visits.collect_project(fleet, get_checkout(spec).root or with_absolute_paths(spec).project)
         (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
         stored = fleet.jobs._queue.spec(number)
         projects.report_withheld(stored)
         projects.warn_of_git(stored)
-        shows_warning_in_log = stored._root and not (detach or tty or submission.array or submission.each)
+        shows_warning_in_log = uses_workspace(stored) and not (detach or tty or submission.array or submission.each)
         if not shows_warning_in_log:
             projects.warn_of_paths(stored, submission.each)
         if not detach:
@@ -168,7 +182,7 @@ def _check_port(text: str) -> None:
 def _build_submission(args: Sequence[str], values: dict[str, Any]) -> Submission:
     root = "" if values["project"] else projects.find_root(str(Path.cwd()))
     submission = _read_arguments(args, values)
-    return replace(submission, spec=replace(submission.spec, _root=root))
+    return replace(submission, spec=with_checkout(submission.spec, root=root))
 
 
 def _read_arguments(args: Sequence[str], values: dict[str, Any]) -> Submission:
@@ -233,7 +247,7 @@ async def _follow(
                     note(clean(f"forwarding http://{forward.address}/ to {attempt.node}:{forward.port}"))
                 except UsageError as error:
                     note(output.format_error(error))
-        if spec._has_terminal and is_own and job.state not in ENDED:
+        if uses_terminal(spec) and is_own and job.state not in ENDED:
             await shell.enter_job(fleet, job.id, spec.command, waiting)
             handle_signals()
 
@@ -243,7 +257,7 @@ async def _follow(
             await asyncio.sleep(_SYNC_INTERVAL)
             async with jobs._open_leftovers(jobs._queues.get_owner(ids[0].number)) as files:
                 for result in await files.fetch_running(ids, sync, ""):
-                    text = f"cannot sync: {output.format_error(result.error)}" if result.error else result._note
+                    text = f"cannot sync: {output.format_error(result.error)}" if result.error else result.note
                     if text not in reported:
                         reported.add(text)
                         note(clean(text))

@@ -12,7 +12,7 @@ import click
 
 from ...errors import UsageError
 from ...jobs.engine_features import is_scheduler
-from ...jobs.model import JobId, JobState
+from ...jobs.model import JobId, JobState, is_among
 from ...jobs.queue import PlacedAttempt, Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
@@ -157,7 +157,7 @@ def _list_pending(queue: Queue, ids: Set[JobId]) -> set[JobId]:
         return is_running and (placed.cancelled or placed.held)
 
     pending = (placed.attempt.key.id for placed in queue.placed() if is_pending(placed))
-    return {id for id in pending if id._is_in(ids)}
+    return {id for id in pending if is_among(id, ids)}
 
 
 def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
@@ -165,7 +165,7 @@ def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
     warned = set()
     for number in sorted({id.number for id in ids}):
         for attempt in queue.list_with_survivors(number):
-            if attempt.key.id._is_in(ids):
+            if is_among(attempt.key.id, ids):
                 warned.add(attempt.key.id)
                 output.warning(clean(f"job {attempt.key.id}: {attempt.why.removeprefix('cancelled; ')}", 1000))
     return warned
@@ -193,7 +193,7 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
     """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run again."""
 
     def retry(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
-        pending = [key.id for key in queue.cancel_requests() if key.id._is_in(ids)]
+        pending = [key.id for key in queue.cancel_requests() if is_among(key.id, ids)]
         if pending:
             output.warning(
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"

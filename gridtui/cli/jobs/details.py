@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...jobs.files.results import find_leftovers, format_files
-from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec
+from ...jobs.model import ENDED, Attempt, Job, JobId, JobState, SandboxLevel, Spec, get_checkout
 from ...jobs.summaries import (
     describe_verification,
     format_counts,
@@ -66,8 +66,12 @@ def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -
                 "submission": formats.submission_document(submission),
                 "job": None if whole else formats.job_document(jobs[0]),
                 "spec": _to_json(spec),
-                "repository": {"root": spec._root or spec.project, "commit": spec._commit, "dirty": spec._is_dirty}
-                if spec._commit
+                "repository": {
+                    "root": get_checkout(spec).root or spec.project,
+                    "commit": get_checkout(spec).commit,
+                    "dirty": get_checkout(spec).is_dirty,
+                }
+                if get_checkout(spec).commit
                 else None,
                 "inputs": _list_inputs(spec),
                 "after": [{"id": str(need.after.id), "how": need.after.how, "met": need.met} for need in after],
@@ -201,7 +205,11 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
         ("secrets", clean(", ".join((*spec.secrets, *spec.secret_files)))),
         ("login", spec.user),
         ("project", clean(spec.project)),
-        ("commit", spec._commit and f"{spec._commit}, {'with' if spec._is_dirty else 'no'} uncommitted changes"),
+        (
+            "commit",
+            get_checkout(spec).commit
+            and f"{get_checkout(spec).commit}, {'with' if get_checkout(spec).is_dirty else 'no'} uncommitted changes",
+        ),
         ("data", clean(", ".join(spec.data))),
         ("checkpoints", clean(", ".join(spec.checkpoints))),
         ("inputs", clean(", ".join(file.name for file in spec.inputs))),

@@ -92,17 +92,17 @@ def _report(results: Sequence[LeftoverResult], words: Sequence[str], as_json: bo
     for result in results:
         if result.fetched and result.fetched.note:
             output.note(f"{result.key.id}: {result.fetched.note}")
-        if result._note:
-            output.note(clean(f"{result.key.id}: {result._note}"))
+        if result.note:
+            output.note(clean(f"{result.key.id}: {result.note}"))
         if result.error:
             errors.setdefault(output.format_error(result.error), []).append(result.key.id)
     for text, ids in errors.items():
         output.note(output.styled(f"{format_ids(ids)}: {text}", "red", sys.stderr))
-    line = format_fetch_hint((result.key.id, result.remaining) for result in results if not result._is_exhausted)
+    line = format_fetch_hint((result.key.id, result.remaining) for result in results if not result.is_exhausted)
     if line:
         output.note(line)
     for result in results:
-        if result._is_exhausted and result.remaining:
+        if result.is_exhausted and result.remaining:
             output.note(_advise_on_links(result.key.id, result.node, result.remaining))
     if any(isinstance(result.error, SshError) for result in results):
         return exits.UNREACHABLE

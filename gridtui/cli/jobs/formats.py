@@ -104,11 +104,11 @@ def _note_if_outdated(queue: Queue, command: str) -> None:
     if adoption:
         output.warning(f"{adoption}, so these states are outdated")
     elif holder := queue.dispatcher_info():
-        stall = holder._describe_stall()
+        stall = holder.describe_stall()
         if stall:
             output.warning(f"{stall}, so these states are outdated; fix: resume or end it")
-        elif holder._silent:
-            output.warning(clean(f"no answer from {', '.join(sorted(holder._silent))}; {WAITS_FOR_NODE}", 1000))
+        elif holder.silent:
+            output.warning(clean(f"no answer from {', '.join(sorted(holder.silent))}; {WAITS_FOR_NODE}", 1000))
     elif queue.engines.active():
         last = queue.read_last_heartbeat()
         age = "may be outdated" if last is None else f"are {duration(max(0.0, time.time() - last))} old"

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from ..._base.store import files
 from ...errors import GridtuiError, InputError, UsageError
-from ...jobs.model import STDIN_INPUT, Input, Spec
+from ...jobs.model import STDIN_INPUT, Input, Spec, get_checkout, uses_workspace
 from ...model import clean, size
 from .. import output
 
@@ -93,7 +93,7 @@ def describe_folder(spec: Spec) -> None:
         return
     if not shutil.which("git") and find_repository(Path(spec.project)):
         output.warning("git is not installed, so its tracked files and its global ignore file are not considered")
-    root = spec._root or os.path.realpath(spec.project)
+    root = get_checkout(spec).root or os.path.realpath(spec.project)
     sizes = Counter[str]()
     count = 0
     if network_type(Path(root)) or ProjectRecord(root).read().get("scanned"):
@@ -102,7 +102,9 @@ def describe_folder(spec: Spec) -> None:
         for name, entry in walk_project(root, withheld=spec.data):
             count = count + 1
             if count > MAX_ENTRIES:
-                hint = "list some in .gridtuiignore" + ", or send only this folder with --project ." * bool(spec._root)
+                hint = "list some in .gridtuiignore" + ", or send only this folder with --project ." * uses_workspace(
+                    spec
+                )
                 raise UsageError(f"{clean(root, 200)} has more than {MAX_ENTRIES:,} files", hint=hint)
             sizes[name.partition("/")[0]] += entry.stat().st_size if entry.is_file() else 0
     if sizes.total() > _LARGE_BYTES or count > _LARGE_FILES:
@@ -118,7 +120,7 @@ def warn_of_git(spec: Spec) -> None:
     from ...jobs.staging.ignore import is_sent
     from ...jobs.workspaces.git import describe_commit
 
-    if spec._commit or not spec.project or not is_sent(spec.project):
+    if get_checkout(spec).commit or not spec.project or not is_sent(spec.project):
         return
     try:
         describe_commit(spec.project)

@@ -22,7 +22,7 @@ import click
 
 from ...errors import SshError, UsageError
 from ...jobs.engine_features import features_of
-from ...jobs.model import ENDED, AttemptKey, JobId, JobState, SandboxLevel, StartRequest
+from ...jobs.model import ENDED, AttemptKey, JobId, JobState, SandboxLevel, StartRequest, uses_terminal
 from ...jobs.spec.fields import FIELDS
 from ...jobs.spec.submission import Submission, build_submission
 from ...model import Node, clean
@@ -201,7 +201,7 @@ async def _prepare_session(
         raise UsageError(f"cannot enter job {key.id}: {clean(node)} is not in the inventory")
     login = await JobLogins(get_pool, fleet.settings.ssh).find(fleet.nodes[node], key)
     connection = await pool.connect(login)
-    if is_owner and not request.spec._has_terminal:
+    if is_owner and not uses_terminal(request.spec):
         output.note(clean(f"job {key.id} on {node}: resources are reserved until the shell exits"))
         return login, installer.build_enter_command(key, command)
     scripts = build_scripts(request, session=command or 'exec "${SHELL:-/bin/sh}"', has_secrets=is_owner)

@@ -17,7 +17,7 @@ from click.core import ParameterSource
 from ..._base import inputs
 from ...errors import SelectionError, SpecError, UsageError
 from ...jobs.engine_features import is_scheduler
-from ...jobs.model import JobId, Spec
+from ...jobs.model import JobId, Spec, uses_workspace
 from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
 from ...jobs.spec.submission import (
@@ -384,7 +384,7 @@ async def _submit(
         if submission.spec.project or submission.spec.inputs:
             spec = jobs._queue.spec(number)
             await asyncio.to_thread(_report_files, spec)
-            if not (wait and is_single and spec._root):  # otherwise the log has the warning
+            if not (wait and is_single and uses_workspace(spec)):  # otherwise the log has the warning
                 await asyncio.to_thread(projects.warn_of_paths, spec, submission.each)
         if not submission.spec.project and not _runs_only_here(fleet, submission.spec):
             await asyncio.to_thread(projects.warn_of_current_folder, submission.spec, submission.each)

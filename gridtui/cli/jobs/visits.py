@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
 from ...jobs.engine_features import features_of, is_scheduler
-from ...jobs.model import ENDED, Attempt, JobId, JobState
+from ...jobs.model import ENDED, Attempt, JobId, JobState, get_checkout, is_among
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, run_and_close
@@ -37,7 +37,7 @@ class UnattendedJobs:
     def __init__(self, jobs: Jobs, own: Collection[JobId] = ()) -> None:
         active = () if jobs.dispatcher_info() else jobs.list(states=set(JobState) - ENDED, limit=1000)
         self._jobs = jobs
-        self._ids = {job.id for job in active if not job.id._is_in(own)}
+        self._ids = {job.id for job in active if not is_among(job.id, own)}
         self._earlier = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
 
     def print_deliveries(self) -> None:
@@ -127,7 +127,7 @@ async def collect_project(fleet: FleetCore, project: str) -> None:
 async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None:
     attempts = [placed.attempt for placed in queue.placed()]
     specs = {number: queue.spec(number) for number in {attempt.key.id.number for attempt in attempts}}
-    numbers = {number for number, spec in specs.items() if project in (spec.project, spec._root)}
+    numbers = {number for number, spec in specs.items() if project in (spec.project, get_checkout(spec).root)}
     if numbers:
         if not fleet.jobs._queues.can_dispatch(queue):
             if not queue.dispatcher_info():
@@ -309,7 +309,7 @@ def _deliver_to_inventory(
             placed.attempt for placed in queue.placed() if features_of(placed.attempt.engine).uses_runner
         )
         attempts = [attempt for attempt in placed_attempts if not is_left_to_dispatcher(attempt)]
-        is_on_nodes = any(attempt.key.id._is_in(ids) for attempt in attempts)
+        is_on_nodes = any(is_among(attempt.key.id, ids) for attempt in attempts)
         displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
         numbers = displaced.union(filter(queue.count_waiting, handed if opened else handed.keys() & resumed))
         abandoned = queue.handovers.list_abandoned({id.number for id in ids} or handed)
@@ -321,7 +321,7 @@ def _deliver_to_inventory(
     async def deliver(fleet: FleetCore) -> int:
         if is_mixed:
             await fleet.jobs._require_claims(
-                {attempt.key.id.number for attempt in attempts if attempt.key.id._is_in(ids)}, "wait"
+                {attempt.key.id.number for attempt in attempts if is_among(attempt.key.id, ids)}, "wait"
             )
         async with open_visit(fleet, "telling the nodes", inventory.id) as visit:
             await visit.copy_queue()

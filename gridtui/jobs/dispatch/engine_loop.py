@@ -307,7 +307,7 @@ class EngineLoop:
                 if attempt:
                     if attempt.handed_over:
                         self._tracker.confirm_handover(attempt, report.elapsed or 0.0)
-                    attempt.is_continued |= report._is_continued
+                    attempt.is_continued |= report.is_continued
                     self._tracker.move(attempt, report.node, loop_time())
                     attempt.report = report
                     if attempt.request.spec.checkpoints and not attempt.ended and report.phase not in FINAL_PHASES:
@@ -368,9 +368,9 @@ class EngineLoop:
                 self._fetch_step.start(attempt, reports[key])
         fetched = set(actions.fetch)
         unwanted = set(actions.remove)
-        self._follow(key for key, report in reports.items() if report._is_continued and key not in fetched)
+        self._follow(key for key, report in reports.items() if report.is_continued and key not in fetched)
         if self._backlog_step:
-            self._backlog_step.drop(report for report in reports.values() if report._is_continued)
+            self._backlog_step.drop(report for report in reports.values() if report.is_continued)
         for key, report in reports.items():
             if report.phase in FINAL_PHASES and key not in fetched:
                 self._untrack(key)

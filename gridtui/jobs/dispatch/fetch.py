@@ -36,6 +36,7 @@ from ..model import (
     ResultVerdict,
     Spec,
     UnfetchedFiles,
+    uses_workspace,
 )
 from ..queue import Queue
 from ..queue.transitions import is_success
@@ -126,7 +127,7 @@ class FetchStep:
         # A short function result is part of the log.
         has_outputs = request.spec.outputs and (request.spec.outputs != FUNCTION_OUTPUTS or report.files is None)
         if request.spec.project and report.files == 0:
-            has_outputs = report._has_changes or self._logs.early(key).exists()
+            has_outputs = report.has_changes or self._logs.early(key).exists()
         has_log = len(report.tail) == report.output if report.output else report.no_output
         if (
             has_log
@@ -293,7 +294,7 @@ class FetchStep:
                 notes.append((await asyncio.to_thread(move)).note)
             if any(name.startswith(f"{PARENT}/") for name in fetched):
                 notes.append(f"the files written to ../ are in {into / PARENT}/")
-        if spec.checkpoints and report._is_continued and isinstance(self._engine.unguarded, SshEngine):
+        if spec.checkpoints and report.is_continued and isinstance(self._engine.unguarded, SshEngine):
             await self._engine.unguarded.record_resumed(key)
         for rank in emptied:
             rank.keeps_files = False
@@ -307,8 +308,8 @@ class FetchStep:
         engine = self._engine.unguarded
         patterns = _extend_outputs(spec)
         notes = await asyncio.to_thread(_read_notes, spec)
-        if not (report._has_changes and isinstance(engine, SshEngine)):
-            is_unchanged = bool(spec._root) and report.files == 0
+        if not (report.has_changes and isinstance(engine, SshEngine)):
+            is_unchanged = uses_workspace(spec) and report.files == 0
             await asyncio.to_thread(_forget_optional, guard, notes)
             fetched = await self._engine.fetch(
                 attempt.node, key, () if is_unchanged else patterns, target, log, spec.output_limit
@@ -398,7 +399,7 @@ class FetchStep:
 
 def _read_notes(spec: Spec) -> Mapping[str, Any]:
     with contextlib.suppress(InputError):
-        return snapshots.read_notes(spec.snapshot) if spec._root and spec.snapshot else {}
+        return snapshots.read_notes(spec.snapshot) if uses_workspace(spec) and spec.snapshot else {}
     return {}
 
 

@@ -48,7 +48,7 @@ class RankStep:
             phase = Phase.FROZEN if any(other.frozen for other in group.ranks) else Phase.RUNNING
             survivors = _combine_survivors(group.ranks)
             return AttemptReport(
-                report.key.of_rank(0), phase, group.ranks[0].node, elapsed=report.elapsed, _survivors=survivors
+                report.key.of_rank(0), phase, group.ranks[0].node, elapsed=report.elapsed, survivors=survivors
             )
         return None
 
@@ -153,9 +153,9 @@ def _combine_results(ranks: Sequence[TrackedAttempt]) -> AttemptReport:
         elapsed=max((report.elapsed for report in reports if report.elapsed is not None), default=None),
         cpu=sum(cpu) if len(cpu) == len(reports) else None,
         memory=max((report.memory for report in reports if report.memory is not None), default=None),
-        _survivors=_combine_survivors(ranks),
+        survivors=_combine_survivors(ranks),
     )
 
 
 def _combine_survivors(ranks: Sequence[TrackedAttempt]) -> str:
-    return join_reasons(*(rank.report._survivors for rank in ranks))
+    return join_reasons(*(rank.report.survivors for rank in ranks))

@@ -16,7 +16,7 @@ from dataclasses import replace
 from ...errors import EngineError, GridtuiError, InputError, OutputError, SshError
 from ...model import clean
 from ..engines.ssh import SshEngine
-from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec
+from ..model import AttemptKey, AttemptReport, Cause, JobLimits, Phase, Placement, ReadyJobs, Spec, uses_workspace
 from ..placement import explain_wait, limit_obstacle
 from ..placement.explanations import awaits_first_check
 from ..placement.rules import is_too_small
@@ -156,7 +156,7 @@ class StartStep:
         self._first_seen = {
             submission.number: self._first_seen.get(submission.number, loop_time())
             for submission in ready
-            if submission.spec.nodes > 1 or submission.spec._root
+            if submission.spec.nodes > 1 or uses_workspace(submission.spec)
         }
         new = {number for number, since in self._first_seen.items() if loop_time() - since < CHECK_PATIENCE}
         offers = self._place_step.offers(self._context.fleet.nodes, {}, now) if new else ()

@@ -14,7 +14,17 @@ from ..._base.cancellation import time_limit
 from ...errors import EngineError, SshError, UsageError
 from ...model import clean
 from ..engine_features import features_of, is_scheduler
-from ..model import FUNCTION_OUTPUTS, AttemptKey, JobId, Spec, StartRequest, Verification, with_absolute_paths
+from ..model import (
+    FUNCTION_OUTPUTS,
+    AttemptKey,
+    JobId,
+    Spec,
+    StartRequest,
+    Verification,
+    uses_terminal,
+    uses_workspace,
+    with_absolute_paths,
+)
 from ..spec.headers import find_schedulers
 from ..spec.submission import Submission, check_licences
 from .routing import SCHEDULERS, EngineRouter, accepts_engine, find_candidates, find_owners
@@ -64,7 +74,7 @@ async def validate_submissions(
         if spec.has_ranks:
             _check_ranks(spec, engine, fleet)
             spec = replace(spec, sandbox=replace(spec.sandbox, network=True))
-        needs_ssh = spec._root or spec.user or spec.secrets or spec.secret_files
+        needs_ssh = uses_workspace(spec) or spec.user or spec.secrets or spec.secret_files
         if needs_ssh or spec.engine_options or spec.verify or spec.has_ranks or engine in SCHEDULERS:
             spec = replace(spec, engine=engine)  # a dispatcher with other settings must not bypass the scheduler
         valid.append(replace(submission, spec=spec))
@@ -86,11 +96,11 @@ async def validate_submissions(
 
 def _check_options(submission: Submission, spec: Spec, engine: str) -> None:
     for_workspace = {"--data": spec.data, "--fresh": spec.fresh, "--delete": spec.delete}
-    for_one_node = {"--user": spec.user, "--tty": spec._has_terminal}
+    for_one_node = {"--user": spec.user, "--tty": uses_terminal(spec)}
     for option, value in (for_workspace | for_one_node | {"--secret": spec.secrets or spec.secret_files}).items():
         if value and is_scheduler(engine):
             raise UsageError(f"cannot use {option} with the engine {engine}", hint="use --engine ssh")
-        if value and option in for_workspace and not spec._root:
+        if value and option in for_workspace and not uses_workspace(spec):
             raise UsageError(f"cannot use {option} without a project", hint="use gridtui run in a project's folder")
         if value and option in for_one_node and spec.has_ranks:
             raise UsageError(f"cannot combine {option} with --nodes or --mpi")

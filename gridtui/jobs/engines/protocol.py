@@ -124,7 +124,7 @@ class NodeCapabilities:
     """Why jobs get a weaker sandbox than the node has installed, if they do."""
     policy: OwnerPolicy | None = None
     limits: JobLimits | None = None
-    _is_outside_hours: bool = field(default=False, kw_only=True, repr=False)
+    is_outside_hours: bool = field(default=False, kw_only=True, repr=False)
     """`closed` ends by itself, when the hours begin that the owner allows."""
 
 

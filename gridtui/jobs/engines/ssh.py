@@ -44,6 +44,8 @@ from ..model import (
     Spec,
     StartRequest,
     UnfetchedFiles,
+    get_checkout,
+    uses_workspace,
 )
 from ..placement.offers import configured_slots
 from ..runner import RunnerClient
@@ -109,7 +111,7 @@ class SshEngine:
         self._holdings: dict[str, tuple[frozenset[str], frozenset[str], frozenset[str]]] = {}
 
     async def inputs(self, spec: Spec) -> Mapping[str, int]:
-        if spec._root:
+        if uses_workspace(spec):
             with contextlib.suppress(GridtuiError):
                 return await self.workspaces.weigh(spec)
             return {}
@@ -217,7 +219,7 @@ class SshEngine:
     def forgets_at_boot(self, node: str) -> bool:
         """Whether it is known that the node's backlog waits for a dispatcher after a reboot."""
         channel = self._current_channel(node)
-        return bool(channel and channel.greeting and not channel.greeting._is_lasting)
+        return bool(channel and channel.greeting and not channel.greeting.is_lasting)
 
     def find_login(self, name: str) -> Node:
         """Return a node with its job login. Raises SshError."""
@@ -253,12 +255,12 @@ class SshEngine:
         staged = StagedProject()
         on_progress = partial(self.progress.__setitem__, request.key)
         is_in_place = await self._runs_in_place(node, request)
-        has_workspace = bool(spec._root) and not is_in_place
+        has_workspace = uses_workspace(spec) and not is_in_place
         if spec.project:
             async with self._channel(node).runner():  # installs it
                 pass
         if has_workspace:
-            place = self._workspace_users[request.key] = node.name, spec._root
+            place = self._workspace_users[request.key] = node.name, get_checkout(spec).root
             is_alone = request.key.id.index is None and self.find_entry(request) is None
             is_alone = is_alone and countOf(self._workspace_users.values(), place) == 1
             staged = await self.workspaces.send(node, request, is_alone, on_progress)
@@ -304,7 +306,9 @@ class SshEngine:
         if not spec.project or request.level is not SandboxLevel.PLAIN or has_other_files:
             return False
         for path in spec.data:
-            if not Path(await asyncio.to_thread(os.path.realpath, os.path.dirname(path))).is_relative_to(spec._root):
+            if not Path(await asyncio.to_thread(os.path.realpath, os.path.dirname(path))).is_relative_to(
+                get_checkout(spec).root
+            ):
                 return False
         return await self._sees_project(node, request)
 
@@ -320,7 +324,7 @@ class SshEngine:
             return script  # a sandbox lets the job write only where the user has said so
         watched = (await asyncio.to_thread(paths.find_paths, spec))[: paths.MAX_PATHS]
         if not is_shared:
-            watched.append(f"{spec._root}/")  # a script or a file of settings may have this path too
+            watched.append(f"{get_checkout(spec).root}/")  # a script or a file of settings may have this path too
         return f"{script}watch_paths {quote(*watched)}\n" if watched else script
 
     async def _sees_project(self, node: Node, request: StartRequest) -> bool:
@@ -399,7 +403,7 @@ class SshEngine:
             channel.offered.degraded,
             greeting.policy,
             channel.offered.job_limits,
-            _is_outside_hours=greeting._is_outside_hours,
+            is_outside_hours=greeting.is_outside_hours,
         )
 
     def _list_holdings(self, node: str) -> frozenset[str]:

@@ -18,7 +18,7 @@ from ...model import clean
 from ..dispatch.engine_set import EngineSet
 from ..engine_features import SSH_ENGINE, features_of
 from ..engines.ssh import SshEngine
-from ..model import ENDED, Attempt, AttemptKey, JobId, Phase, UnfetchedFiles, with_absolute_paths
+from ..model import ENDED, Attempt, AttemptKey, JobId, Phase, UnfetchedFiles, is_among, with_absolute_paths
 from ..queue import Queue
 from ..staging import check_placeholders, expand_placeholders, parse_patterns
 from .logs import JobLogStore
@@ -51,8 +51,8 @@ class LeftoverResult:
     """Files that remain on the node."""
     error: GridtuiError | None = None
     """An SshError if the node is unreachable."""
-    _note: str = ""
-    _is_exhausted: bool = False
+    note: str = ""
+    is_exhausted: bool = False
     """Whether `remaining` was asked for and refused, so that another fetch would not help."""
 
 
@@ -88,11 +88,9 @@ class LeftoverFiles:
             except GridtuiError as error:
                 return LeftoverResult(attempt.key, attempt.node, error=error)
             directory = str(early.directory)
-            return LeftoverResult(
-                attempt.key, attempt.node, directory, early.moved, error=early.error, _note=early.note
-            )
+            return LeftoverResult(attempt.key, attempt.node, directory, early.moved, error=early.error, note=early.note)
 
-        attempts = [placed.attempt for placed in self._queue.placed() if placed.attempt.key.id._is_in(ids)]
+        attempts = [placed.attempt for placed in self._queue.placed() if is_among(placed.attempt.key.id, ids)]
         attempts = [
             item
             for item in attempts
@@ -126,7 +124,7 @@ class LeftoverFiles:
         stranded = (
             self._ask_for_stranded(key, node)
             for key, node in self._queue.engines.list_stranded().items()
-            if key.id._is_in(ids) and self._queue.job(key.id).state in ENDED
+            if is_among(key.id, ids) and self._queue.job(key.id).state in ENDED
         )
         errors = list(filter(None, await asyncio.gather(*stranded)))
         return errors + await asyncio.gather(
@@ -179,7 +177,7 @@ class LeftoverFiles:
             error = StagingError(
                 f"cannot fetch {format_files(kept)} from {node}: only special files or links outside the job's directory"
             )
-            return LeftoverResult(key, node, remaining=kept, error=error, _is_exhausted=True)
+            return LeftoverResult(key, node, remaining=kept, error=error, is_exhausted=True)
 
         guard = ReplacementGuard(directory, key.id, early=self._logs.early(key))
         counted = await asyncio.to_thread(count_outputs, fetched, spec, arrived, on_node.files) if whole else 0
@@ -189,7 +187,7 @@ class LeftoverFiles:
             )
         remaining = subtract_fetched(on_node if whole else kept, fetched, counted)
         await self._record_remaining(attempt, remaining)
-        return LeftoverResult(key, node, str(directory), moved, remaining, _is_exhausted=not (outputs or whole))
+        return LeftoverResult(key, node, str(directory), moved, remaining, is_exhausted=not (outputs or whole))
 
 
 install_aliases(__name__)

@@ -19,7 +19,17 @@ from typing import Any
 from ..._base.store import files, filesystem
 from ...errors import InputError, StateError, UsageError
 from ...model import clean
-from ..model import FUNCTION_OUTPUTS, PROJECT_INPUT, PROJECT_OUTPUTS, AttemptKey, Input, Spec
+from ..model import (
+    FUNCTION_OUTPUTS,
+    PROJECT_INPUT,
+    PROJECT_OUTPUTS,
+    AttemptKey,
+    Input,
+    Spec,
+    get_checkout,
+    uses_workspace,
+    with_checkout,
+)
 from ..queue import Queue
 from ..spec import headers
 from ..staging import parse_patterns
@@ -58,17 +68,18 @@ def prepare_project(spec: Spec, is_array: bool, *, has_workspace: bool = False) 
     real = os.path.realpath(spec.project)
     root = ""
     if has_workspace and is_sent(spec.project) and "\n" not in real:
-        root = spec._root if spec._root and f"{real}/".startswith(f"{spec._root}/") and is_sent(spec._root) else real
+        wanted = get_checkout(spec).root
+        contains_project = bool(wanted) and f"{real}/".startswith(f"{wanted}/")
+        root = wanted if contains_project and is_sent(wanted) else real
+    folder = real.removeprefix(root).lstrip("/") if root else ""
     log = spec.log
     if not log and "#SBATCH" in headers.find_schedulers(spec.command) and "{" not in spec.project:
         log = os.path.join(spec.project, "slurm-{number}_{index}.out" if is_array else "slurm-{number}.out")
     return replace(
-        spec,
+        with_checkout(spec, root=root, folder=folder),
         inputs=tuple(inputs),
         outputs=spec.outputs or PROJECT_OUTPUTS,
         log=log,
-        _root=root,
-        _folder=root and real.removeprefix(root).lstrip("/"),
         sandbox=replace(spec.sandbox, network=True, weakest=True),
         # The nodes probably see it too, so a copy would be wasted.
         late_inputs=spec.late_inputs or bool(filesystem.network_type(Path(spec.project))),
@@ -129,8 +140,8 @@ class ProjectMerge:
         self._guard.earlier.update(self._delivered if self._key.attempt > 1 else ())
         self._spec, self._changes = spec or self._spec, changes or self._changes
         arrived = incoming_directory(self._project, self._key)
-        record = ProjectRecord(self._spec._root)
-        self._history = record.read("delivered").get("files", {}) if self._spec._root else {}
+        record = ProjectRecord(get_checkout(self._spec).root)
+        self._history = record.read("delivered").get("files", {}) if uses_workspace(self._spec) else {}
         try:
             with files.translate_errors(self._project, "take the job's files"):
                 names = [*fetched, *(_add_checkpoint(checkpoint, arrived) if checkpoint else ())]
@@ -144,7 +155,7 @@ class ProjectMerge:
         finally:
             if self._delivered:
                 files.write(self._record, json.dumps({"schema": 1, "files": self._delivered}))
-            if self._spec._root:
+            if uses_workspace(self._spec):
                 self._remember(record)
 
     def _divert_function_results(self, arrived: Path, names: Sequence[str]) -> list[str]:
@@ -160,7 +171,7 @@ class ProjectMerge:
 
     def _locate(self, name: str) -> str:
         """Return the name relative to the root."""
-        return os.path.normpath(os.path.join(self._spec._folder, name))
+        return os.path.normpath(os.path.join(get_checkout(self._spec).folder, name))
 
     def _is_wanted(self, name: str) -> bool:
         return any(pattern.matches(locate_arrival(name)) for pattern in parse_patterns(self._spec.outputs))
@@ -173,7 +184,7 @@ class ProjectMerge:
 
     @cached_property
     def _tracked(self) -> Container[str]:
-        return list_tracked(self._spec._root) or () if self._spec._root else ()
+        return list_tracked(get_checkout(self._spec).root) or () if uses_workspace(self._spec) else ()
 
     def _is_in_repository(self, name: str) -> bool:
         """Whether a name is inside one of the user's `.git`, as opposed to one that a job has made."""
@@ -200,7 +211,7 @@ class ProjectMerge:
         sources = [
             name for name in sent if self._history.get(self._locate(name), (0, Origin.SOURCE))[1] == Origin.SOURCE
         ]
-        commit = self._spec._commit
+        commit = get_checkout(self._spec).commit
         if not (sources and commit):
             return
         changed = f"has changed {format_names(sources)}"
@@ -250,7 +261,9 @@ class ProjectMerge:
                 continue
             if sent is None and name not in early and not self._spec.late_inputs:
                 continue  # the job has not seen this file
-            is_product = self._is_product(name) and f"{self._spec._root}/{self._locate(name)}" not in self._tracked
+            is_product = (
+                self._is_product(name) and f"{get_checkout(self._spec).root}/{self._locate(name)}" not in self._tracked
+            )
             is_seen = name in early or guard.has_content(path, sent)
             if not is_seen or not (is_product or self._spec.delete or locate_arrival(name) in needed):
                 staying += [name] * (path.is_symlink() or not path.is_dir())
@@ -343,7 +356,7 @@ class ProjectMerge:
         names = [name for name in names if name not in withheld and name not in installed and is_news(name)]
         parents = {str(parent) for name in names for parent in Path(name).parents} - {"."}
         origins = {name: self._find_origin(prefix + name) for name in {*parents, *(name.rstrip("/") for name in names)}}
-        depth = len(Path(self._locate(prefix)).parts) if self._spec._root and not prefix.strip("./") else 0
+        depth = len(Path(self._locate(prefix)).parts) if uses_workspace(self._spec) and not prefix.strip("./") else 0
         moved = move_into_place(into, self._key, names, (), find_taken, guard, depth)
         self.notes.append(moved.note and prefix + moved.note)
         self.arrived += (prefix + name for name in moved.names)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from ...errors import EngineError, InputError, OutputError, StagingError
 from ...model import clean
-from ..model import Attempt, AttemptKey, JobId, Spec, UnfetchedFiles
+from ..model import Attempt, AttemptKey, JobId, Spec, UnfetchedFiles, uses_workspace
 from ..queue import Queue
 from ..staging import parse_patterns
 from ..staging.model import InputEntry, InputFile
@@ -49,7 +49,7 @@ def count_outputs(fetched: Sequence[str], spec: Spec, directory: Path, total: in
     ]
     sent = files if spec.project else sent
     counted = len(files) - len(sent)
-    if spec._root:
+    if uses_workspace(spec):
         return len(files)  # a workspace returns no unchanged inputs
     if counted < total and sent and spec.snapshot:
         from ..staging import snapshots

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from heapq import heapify, heappop, heapreplace
 
-from ..model import Closure, JobId, Placement, ReadyJobs, Spec, StartRequest
+from ..model import Closure, JobId, Placement, ReadyJobs, Spec, StartRequest, uses_terminal
 from ..sandbox import choose_level
 from .index import NodeMatcher
 from .offers import NodeOffer
@@ -80,7 +80,7 @@ def plan_backlog(
 def find_central_option(spec: Spec) -> str:
     """Return an option that needs a dispatcher, or ""."""
     uses = (("--nodes", spec.nodes > 1), ("--mpi", spec.mpi), ("--verify", spec.verify), ("--licence", spec.licences))
-    others = (("--secret", spec.secrets or spec.secret_files), ("--user", spec.user), ("--tty", spec._has_terminal))
+    others = (("--secret", spec.secrets or spec.secret_files), ("--user", spec.user), ("--tty", uses_terminal(spec)))
     return next((option for option, is_used in (*uses, *others) if is_used), "")
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple
 
 from ...model import NOTHING, duration, size
-from ..model import Closure, Needs, ReadyJobs, SandboxLevel, Spec
+from ..model import Closure, Needs, ReadyJobs, SandboxLevel, Spec, uses_workspace
 from ..sandbox import choose_level
 from .distances import USUAL_RATE, choose_close, find_latency, weigh_transfer
 from .index import STEPS, InputSizes, NodeMatcher, count_missing
@@ -344,7 +344,7 @@ def _describe_fit(submission: ReadyJobs, offer: NodeOffer, inputs: InputSizes, k
     if submission.spec.needs.gpus:
         cards = find_candidates(submission.spec.needs, offer.gpus)
         parts.append(f"{sum(not (gpu.taken or gpu.busy) for gpu in cards)} of {len(cards)} GPUs free")
-    if inputs and submission.spec._root:
+    if inputs and uses_workspace(submission.spec):
         held = sum(key in offer.holds for key in inputs)
         parts.append(f"has {('no', 'an older', 'the newest')[held]} workspace of the project")
     elif inputs:

@@ -357,7 +357,7 @@ def _find_closure(
         return Closure.NOT_CONTACTED, _PENDING[Closure.NOT_CONTACTED]
     if not capabilities.closed:
         return None, ""
-    return Closure.OUTSIDE_HOURS if capabilities._is_outside_hours else Closure.OTHER, capabilities.closed
+    return Closure.OUTSIDE_HOURS if capabilities.is_outside_hours else Closure.OTHER, capabilities.closed
 
 
 def configured_slots(node: Node) -> float | None:

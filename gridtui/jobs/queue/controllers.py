@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from ..._base.store.database import Database
 from ...errors import StateError
-from ..model import AttemptKey, SandboxLevel
+from ..model import AttemptKey, SandboxLevel, get_checkout, with_checkout
 from .inventories import NO_INVENTORY
 from .schema import decode_spec, encode_spec, to_utf8
 from .scope import Scope
@@ -171,7 +171,8 @@ class ControllerRecords:
                     spec, inputs=inputs, into=move(spec.into), log=move(spec.log), project=move(spec.project)
                 )
                 paths = {name: tuple(map(move, getattr(spec, name))) for name in ("data", "secret_files")}
-                spec = replace(spec, _root=move(spec._root), data=paths["data"], secret_files=paths["secret_files"])
+                spec = replace(spec, data=paths["data"], secret_files=paths["secret_files"])
+                spec = with_checkout(spec, root=move(get_checkout(spec).root))
                 cursor.execute("UPDATE spec SET body = ? WHERE number = ?", (encode_spec(spec), number))
             cursor.connection.create_function("move", 1, lambda path: to_utf8(move(path)))
             cursor.execute(f"UPDATE attempt SET fetched = move(fetched) WHERE fetched <> '' AND {own}")

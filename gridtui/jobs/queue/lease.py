@@ -38,20 +38,20 @@ class DispatcherInfo:
     """The time of the last heartbeat."""
     fleeting: Mapping[str, str] = field(default_factory=dict)
     """Why jobs end with the dispatcher's connection, by node."""
-    _volatile: frozenset[str] = frozenset()
+    volatile: frozenset[str] = frozenset()
     """Nodes whose backlogs wait for a dispatcher after a reboot."""
-    _silent: frozenset[str] = frozenset()
+    silent: frozenset[str] = frozenset()
     """Nodes that keep their handed-over jobs although they do not answer."""
-    _is_stand_in: bool = False
+    is_stand_in: bool = False
     """It was started with another inventory that has some of the same nodes."""
 
     @property
-    def _silence(self) -> float:
+    def silence(self) -> float:
         """Seconds since the last heartbeat. One from the future is as old: the holder has not run since the clock was set back."""
         return abs(time.time() - self.beat)
 
-    def _describe_stall(self) -> str:
-        is_stalled = self._silence > _STALL_TIMEOUT
+    def describe_stall(self) -> str:
+        is_stalled = self.silence > _STALL_TIMEOUT
         return f"the dispatcher, process {self.pid}, is stopped or hangs" if is_stalled else ""
 
 
@@ -117,7 +117,7 @@ def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
     if dispatcher.host == socket.gethostname():
         # A killed process leaves the file behind. The start time detects a reused pid.
         return dispatcher if platform.read_start_time(dispatcher.pid) == document.get("born") else None
-    return dispatcher if dispatcher._silence < _HEARTBEAT_TIMEOUT else None
+    return dispatcher if dispatcher.silence < _HEARTBEAT_TIMEOUT else None
 
 
 def read_last_heartbeat(directory: Path, name: str) -> float | None:

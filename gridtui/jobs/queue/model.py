@@ -126,7 +126,7 @@ class NodeRestriction:
     """Quarantines since the last success. Each lasts twice as long as the previous one."""
     wrong_results: int = 0
     """Results that other nodes refuted. The node gets one job at a time."""
-    _is_temporary: bool = False
+    is_temporary: bool = False
     """The drain ends with the process that has asked for it."""
 
     @property

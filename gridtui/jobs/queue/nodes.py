@@ -120,7 +120,7 @@ class NodeRecords:
                 continue
             for name in self._translate_stored(stored):
                 known = restrictions.get(name, NodeRestriction(name))
-                restrictions[name] = replace(known, drained=True, why=why, _is_temporary=bool(process))
+                restrictions[name] = replace(known, drained=True, why=why, is_temporary=bool(process))
         return dict(sorted(restrictions.items()))
 
     def list_drains(self, name: str) -> list[str]:

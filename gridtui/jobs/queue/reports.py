@@ -65,7 +65,7 @@ def apply_reports(tx: QueueTransaction, reports: Sequence[AttemptReport], engine
                 row = load_row(tx, key.id)
                 current = True
         if row is None or not current:
-            if row and report._survivors:
+            if row and report.survivors:
                 _record_late_survivors(tx, row, report)
             if report.phase is not Phase.UNKNOWN:
                 # With stored files, RUNNING is outdated: the reply to a start may arrive after the end.
@@ -140,12 +140,12 @@ def _record_late_survivors(tx: QueueTransaction, row: JobRow, report: AttemptRep
         return
     tx.cursor.execute(
         f"UPDATE attempt SET why = ?, has_survivors = 1 WHERE {where}",
-        (join_reasons(stored[0], report._survivors), *attempt),
+        (join_reasons(stored[0], report.survivors), *attempt),
     )
     if row.state is JobState.CANCELLED:
         tx.cursor.execute(
             "UPDATE job SET why = why || '; ' || ? WHERE number = ? AND element = ?",
-            (report._survivors, row.number, row.element),
+            (report.survivors, row.number, row.element),
         )
         tx.touch(row.number)
 
@@ -161,7 +161,7 @@ def _has_files(tx: QueueTransaction, key: AttemptKey) -> bool:
 def _apply_report(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
     before = row
     row = _record_location(tx, row, report)
-    if report._is_continued:
+    if report.is_continued:
         row = row._replace(continued=_accept_successor(tx, row))
     if report.phase is Phase.ENDED:
         if row.peers:
@@ -216,7 +216,7 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, move
     """Record a waiting, held, running or frozen attempt. Writes only on change."""
     state = _ALIVE[report.phase]
     pending = isinstance(state, PendingState)
-    reason = clean(report.why, 300) if row.self_placed else report._survivors
+    reason = clean(report.why, 300) if row.self_placed else report.survivors
     if state is row.state is PendingState.QUEUED and not row.self_placed:
         _confirm_handover(tx, row)
     if (pending and not row.self_placed) or (state is row.state and reason == row.why and not moved):
@@ -225,7 +225,7 @@ def _record_alive(tx: QueueTransaction, row: JobRow, report: AttemptReport, move
     tx.cursor.execute(
         "UPDATE attempt SET started = ?, why = ?, has_survivors = ?, level = coalesce(?, level), is_sending = 0"
         " WHERE number = ? AND element = ? AND attempt = ?",
-        (started, reason, bool(report._survivors), report.level, row.number, row.element, row.attempt),
+        (started, reason, bool(report.survivors), report.level, row.number, row.element, row.attempt),
     )
     _update_active_job(tx, row, state, started, reason)
 
@@ -278,11 +278,11 @@ def _record_start(tx: QueueTransaction, row: JobRow, report: AttemptReport) -> f
 def _record_end(tx: QueueTransaction, row: JobRow, report: AttemptReport, actions: ReportActions) -> None:
     key = tx.key(row.number, row.element, row.attempt)
     reason = clean(report.why, 500) or (REASONS.get(report.cause, "") if report.cause else "")
-    row = row._replace(has_survivors=bool(report._survivors))
+    row = row._replace(has_survivors=bool(report.survivors))
     if row.has_survivors:
         if not (reason or is_success(report.exit, report.cause)):
             reason = describe_exit(report.exit)
-        reason = join_reasons(reason, report._survivors)
+        reason = join_reasons(reason, report.survivors)
     has_run = report.cause is Cause.EVICTED and not row.self_placed  # it is queued again once its files have arrived
     if (report.cause in REJECTED and not has_run) or report.cause is Cause.INVALID:
         actions.remove.append(key)

@@ -71,7 +71,7 @@ class _RunnerRequest:
 
 def _is_turned_away(report: AttemptReport) -> bool:
     """Not after a shutdown, when the node would no longer answer."""
-    return report.cause is Cause.REFUSED or (report.cause is Cause.EVICTED and report._is_by_owner)
+    return report.cause is Cause.REFUSED or (report.cause is Cause.EVICTED and report.is_by_owner)
 
 
 class RunnerClient:
@@ -170,7 +170,7 @@ class RunnerClient:
             session_bound=clean(first.get("fleeting", known.session_bound), 300),
             reserved=_parse_reservations(reply),
             policy=policy and replace(policy, sandbox="sandbox" in first),
-            _is_lasting=known._is_lasting or "lasting" in first,
+            is_lasting=known.is_lasting or "lasting" in first,
         )
 
     @property
@@ -426,7 +426,7 @@ class RunnerClient:
         report = wire.parse_report(rest, self.node)
         if report is None:
             return
-        has_survived = report.key in self._killed and report._survivors
+        has_survived = report.key in self._killed and report.survivors
         if report.key not in self._running and not has_survived:
             return
         if report.phase is Phase.ENDED and (0 < report.output <= MAX_INLINE_OUTPUT or _is_turned_away(report)):

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ...ssh import quote
 from ..engine_features import may_use_runner
-from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest
+from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest, get_checkout, uses_terminal, uses_workspace
 from ..spec import arrays, headers
 
 MAX_EXTRA_BYTES = 2000
@@ -49,7 +49,7 @@ def build_scripts(
     Without `variables`, the caller exports those of `build_variables`. `session` is a command for a terminal that enters the attempt.
     """
     spec = request.spec
-    if spec._has_terminal and not session:
+    if uses_terminal(spec) and not session:
         text = build_scripts(request, session=spec.command).script
         return JobScripts(_encode(f"gt_status=129\n{_read_script('shell')}"), text, b"")
     temporary = '"$GRIDTUI_DIR/tmp"' if request.level is SandboxLevel.PLAIN or session else "/tmp"  # noqa: S108
@@ -64,8 +64,8 @@ def build_scripts(
         exports += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
     if spec.project and may_use_runner(request.engine):
         exports += _ADD_TOOLS.format(directory=temporary)
-    if spec._root and not request.level:
-        root = os.path.relpath("/", f"/{spec._folder}")
+    if uses_workspace(spec) and not request.level:
+        root = os.path.relpath("/", f"/{get_checkout(spec).folder}")
         check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:10_000])
         exports += (
             f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ] || {check} >&2\n"
@@ -92,7 +92,9 @@ def build_scripts(
     if spec.project or session:
         has_login = session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
         values = {"setup": exports, "command": command, "terminal": "1" if session else ""}
-        values["folder"] = spec._folder if request.level and not session else ""  # a sandbox starts in the root
+        values["folder"] = (
+            get_checkout(spec).folder if request.level and not session else ""
+        )  # a sandbox starts in the root
         exports = " ".join(f"gt_{name}={quote(value)}" for name, value in values.items())
         exports = f"{exports} gt_shell={'${SHELL:-/bin/sh}' if has_login else ''}\n"
         command = _read_script("project")

@@ -82,11 +82,11 @@ class Greeting:
     reserved: tuple[Reservation, ...] = ()
     """Reservations of all queues."""
     policy: OwnerPolicy | None = None
-    _is_lasting: bool = False
+    is_lasting: bool = False
     """Whether a backlog resumes after a reboot."""
 
     @property
-    def _is_outside_hours(self) -> bool:
+    def is_outside_hours(self) -> bool:
         """Whether the node is closed only at this time of day."""
         return self.closed == OUTSIDE_HOURS
 
@@ -154,7 +154,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
     text = fields[2] if len(fields) > 2 else ""
     if phase in (Phase.LOST, Phase.UNKNOWN):
         reason = text.removeprefix("continued=1 ")
-        return AttemptReport(key, phase, node, why=clean(reason, 300), _is_continued=reason != text)
+        return AttemptReport(key, phase, node, why=clean(reason, 300), is_continued=reason != text)
     head, _, reason = text.partition("why=")
     values = dict(word.split("=", 1) for word in head.split(" ") if "=" in word)
     took = _parse_number(values.get("took"))
@@ -177,11 +177,11 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
         files=_parse_number(values.get("files")),
         no_output=values.get("wrote") == "0",
         age=None if (age := _parse_number(values.get("age"))) is None else age / 100,
-        _is_continued="continued" in values,
-        _has_changes="changes" in values,
-        _throttled=_parse_number(values.get("throttled")) or 0,
-        _is_by_owner=reason.startswith(BY_OWNER),
-        _survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
+        is_continued="continued" in values,
+        has_changes="changes" in values,
+        throttled=_parse_number(values.get("throttled")) or 0,
+        is_by_owner=reason.startswith(BY_OWNER),
+        survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
     )
 
 

@@ -18,7 +18,7 @@ _NO_COMMAND = re.compile(rb": ([^\s:/]+): (?:command )?not found$")
 
 def explain_throttling(spec: Spec, report: AttemptReport) -> str:
     """A single busy thread touches the limit too, but hardly waits. An idle job is throttled on purpose."""
-    if spec.needs.cpus == 1 and not spec.idle and report._throttled >= max(1.0, (report.elapsed or 0.0) / 4):
+    if spec.needs.cpus == 1 and not spec.idle and report.throttled >= max(1.0, (report.elapsed or 0.0) / 4):
         return "slowed down by the default limit of one CPU; fix: --cpus N"
     return ""
 

@@ -22,7 +22,7 @@ from ..._base.store import files
 from ...errors import InputError, StateError, UsageError
 from ...model import clean
 from ...settings import state_folder
-from ..model import Spec
+from ..model import Spec, get_checkout
 from ..spec import script
 from .ignore import is_sent
 
@@ -106,7 +106,9 @@ def list_withheld(spec: Spec) -> list[str]:
     """Return the remembered files that a job lacks, although they are in its folders. Raises InputError."""
     inputs = [item.path for item in spec.inputs]
     folders = [
-        os.path.realpath(path) for path in (spec._root or spec.project, *inputs, *spec.data) if path and is_sent(path)
+        os.path.realpath(path)
+        for path in (get_checkout(spec).root or spec.project, *inputs, *spec.data)
+        if path and is_sent(path)
     ]
     named = {os.path.realpath(path) for path in (*spec.secret_files, *inputs, *spec.data)}
 

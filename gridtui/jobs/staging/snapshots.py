@@ -33,7 +33,7 @@ from ..._base import platform
 from ..._base.store import files
 from ...errors import GridtuiError, InputError, StateError
 from ...model import clean
-from ..model import PROJECT_INPUT, Input, Spec
+from ..model import PROJECT_INPUT, Input, Spec, get_checkout, uses_workspace, with_checkout
 from . import secret_files
 from .model import InputDirectory, InputEntry, InputFile, InputSymlink
 from .scanner import (
@@ -83,10 +83,14 @@ async def attach_snapshots(submissions: Sequence[Submission]) -> AsyncIterator[l
     commits = asyncio.create_task(asyncio.to_thread(_describe_commits, submissions))
     try:
         async with take_snapshots(wanted) as snapshots:
-            yield [
-                replace(submission, spec=replace(submission.spec, snapshot=snapshots[source], **commit))
-                for submission, source, commit in zip(submissions, wanted, await commits, strict=True)
-            ]
+            ready = []
+            for submission, source, (commit, is_dirty) in zip(submissions, wanted, await commits, strict=True):
+                spec = replace(submission.spec, snapshot=snapshots[source])
+                old = get_checkout(spec)
+                if (commit, is_dirty) != (old.commit, old.is_dirty):  # a copy is slow, and there may be thousands
+                    spec = with_checkout(spec, commit=commit, is_dirty=is_dirty)
+                ready.append(replace(submission, spec=spec))
+            yield ready
     finally:
         if not commits.cancel():
             commits.exception()
@@ -98,7 +102,8 @@ def remember_secret_files(paths: Iterable[str]) -> None:
     secret_files.remember({path: list_variables(path) for path in paths})
 
 
-def _describe_commits(submissions: Sequence[Submission]) -> list[dict[str, Any]]:
+def _describe_commits(submissions: Sequence[Submission]) -> list[tuple[str, bool]]:
+    """Return for each submission its project's git commit, and whether tracked files differ from that."""
     commits = {"": ("", False)}
     for project in {submission.spec.project for submission in submissions} - {""}:
         from ..workspaces.git import describe_commit
@@ -107,11 +112,11 @@ def _describe_commits(submissions: Sequence[Submission]) -> list[dict[str, Any]]
         commits[project] = commits[""]
         with contextlib.suppress(InputError):  # the job may need no git; the command line shows the error
             commits[project] = describe_commit(project) if is_sent(project) else commits[""]
-    return [dict(zip(("_commit", "_is_dirty"), commits[other.spec.project], strict=True)) for other in submissions]
+    return [commits[submission.spec.project] for submission in submissions]
 
 
 def find_source(spec: Spec) -> SnapshotSource:
-    if not spec._root:
+    if not uses_workspace(spec):
         return spec.inputs
     from ..workspaces.scan import ProjectSource
 
@@ -177,7 +182,7 @@ def read_notes(snapshot: str) -> dict[str, Any]:
 def load_relative(spec: Spec) -> dict[str, InputEntry]:
     """Return the entries of a job's snapshot by their names relative to the folder in which it starts. Raises InputError."""
     entries = load(spec.snapshot)[0] if spec.snapshot else ()
-    folder = spec._folder
+    folder = get_checkout(spec).folder
     if not folder:
         return {entry.name: entry for entry in entries}
     locate = lru_cache(maxsize=None)(

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..model import SandboxLevel, Spec
+from ..model import SandboxLevel, Spec, get_checkout
 from ..staging.model import PARENT, InputEntry, InputFile
 from .index import TIME_STEP, limit_times, locate_root
 
@@ -41,7 +41,7 @@ class Changes:
     @classmethod
     def parse(cls, content: bytes, spec: Spec, level: SandboxLevel | None) -> Changes:
         root = locate_root(spec, level)
-        folder = os.path.join(root, spec._folder, "")
+        folder = os.path.join(root, get_checkout(spec).folder, "")
         changes = cls()
         records = iter(os.fsdecode(content).split("\0"))
         if match := re.fullmatch(r"= ([0-9]{1,11})(?:\.([0-9]{9}))?", next(records)):

@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 
-from ..model import Spec
+from ..model import Spec, get_checkout
 
 _NO_MODULE = re.compile(rb"ModuleNotFoundError: |: No module named ")
 _NO_PACKAGE = re.compile(rb"Cannot find (?:module|package) '[^./]|ERR_MODULE_NOT_FOUND.*package")
@@ -41,7 +41,7 @@ def suggest_command(spec: Spec, tail: bytes) -> str:
 
 
 def _read(spec: Spec, name: str) -> bytes:
-    for folder in filter(None, (spec.project, spec._root)):
+    for folder in filter(None, (spec.project, get_checkout(spec).root)):
         if os.path.isfile(path := os.path.join(folder, name)) and os.access(path, os.R_OK):
             with open(path, "rb") as stream:
                 return stream.read(_MAX_LOCK_BYTES)

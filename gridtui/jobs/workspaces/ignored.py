@@ -9,7 +9,7 @@ import shlex
 
 from ...errors import GridtuiError
 from ...model import clean
-from ..model import Spec
+from ..model import Spec, get_checkout, uses_workspace
 from ..staging import snapshots
 from ..staging.ignore import walk_project
 from .record import ProjectRecord
@@ -21,11 +21,11 @@ _MAX_REMEMBERED = 1000
 
 def describe_ignored(spec: Spec, *, is_repeated: bool = False) -> str:
     """Name the ignored files that stay here: each once, or all of them again."""
-    if not (spec._root and spec.snapshot):
+    if not (uses_workspace(spec) and spec.snapshot):
         return ""
     with contextlib.suppress(GridtuiError):
         names = snapshots.read_notes(spec.snapshot)["ignored"]
-        return _format_ignored(spec, names if is_repeated else _take_unnamed(spec._root, names))
+        return _format_ignored(spec, names if is_repeated else _take_unnamed(get_checkout(spec).root, names))
     return ""
 
 
@@ -58,7 +58,7 @@ def _take_unnamed(root: str, names: list[str]) -> list[str]:
 
 def _format_ignored(spec: Spec, names: list[str]) -> str:
     def locate(name: str) -> str:
-        return os.path.relpath(f"/{name}", f"/{spec._folder}") + "/" * name.endswith("/")
+        return os.path.relpath(f"/{name}", f"/{get_checkout(spec).folder}") + "/" * name.endswith("/")
 
     if not names:
         return ""

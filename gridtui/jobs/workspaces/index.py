@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 
 from ...errors import InputError
 from ...model import clean
-from ..model import SandboxLevel, Spec
+from ..model import SandboxLevel, Spec, get_checkout
 from ..staging.index import format_time
 from ..staging.model import InputDirectory, InputEntry, InputFile
 from ..staging.snapshots import split_entries
@@ -46,7 +46,7 @@ class WorkspaceIndex:
 
 def locate_root(spec: Spec, level: SandboxLevel | None) -> str:
     """Return the project's path below the workspace's `root`. A sandbox shows no parents, and its options take no odd names."""
-    return "/project" if level else spec._root
+    return "/project" if level else get_checkout(spec).root
 
 
 def limit_times(times: Iterable[int], latest: int) -> dict[int, int]:

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from ...model import clean
-from ..model import Spec
+from ..model import Spec, get_checkout
 
 MAX_PATHS = 20
 _MAX_CHARACTERS = 20_000
@@ -45,7 +45,7 @@ def find_paths(spec: Spec, items: Iterable[str] = ()) -> list[str]:
 def describe_project_paths(spec: Spec, items: Iterable[str] = ()) -> str:
     """Return a warning if a job names a file of its project by this machine's path."""
     folder = os.path.realpath(spec.project)
-    root = spec._root or folder
+    root = get_checkout(spec).root or folder
     mounted = [mount.inside or mount.path for mount in spec.sandbox.mounts]
     for path in find_paths(spec, items):
         if path.startswith("~") or any(map(Path(path).is_relative_to, mounted)):

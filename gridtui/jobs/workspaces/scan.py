@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from ...errors import InputError
 from ...model import clean
 from ...settings import state_folder
-from ..model import PROJECT_INPUT, Input, Spec
+from ..model import PROJECT_INPUT, Input, Spec, get_checkout
 from ..staging import scanner
 from ..staging.databases import list_database
 from ..staging.ignore import is_local_only, walk_project
@@ -52,7 +52,15 @@ class ProjectSource(NamedTuple):
     @classmethod
     def of(cls, spec: Spec) -> ProjectSource:
         inputs = tuple(item for item in spec.inputs if item.name != PROJECT_INPUT)
-        return cls(spec._root, spec._folder, inputs, spec.data, spec.secret_files, spec.fresh, not spec.late_inputs)
+        return cls(
+            get_checkout(spec).root,
+            get_checkout(spec).folder,
+            inputs,
+            spec.data,
+            spec.secret_files,
+            spec.fresh,
+            not spec.late_inputs,
+        )
 
 
 @dataclass(slots=True)

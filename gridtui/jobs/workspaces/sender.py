@@ -23,7 +23,7 @@ from pathlib import Path
 from ...errors import GridtuiError, InputError, SshError, StagingError
 from ...model import Node, clean, login_key
 from ...ssh import Connection, Pool, portable, quote
-from ..model import Mount, Spec, StartRequest
+from ..model import Mount, Spec, StartRequest, get_checkout
 from ..runner.installer import HOME, build_runner_command
 from ..staging import Stage, scanner, snapshots
 from ..staging.index import build_manifest, read_script
@@ -97,14 +97,14 @@ class WorkspaceSender:
 
     async def weigh(self, spec: Spec) -> Mapping[str, int]:
         """Return what a node saves by having a workspace of the project, and the newest one. Raises GridtuiError."""
-        nodes = await asyncio.to_thread(ProjectRecord(spec._root).list_nodes)
-        self._note_nodes(spec._root, nodes)
+        nodes = await asyncio.to_thread(ProjectRecord(get_checkout(spec).root).list_nodes)
+        self._note_nodes(get_checkout(spec).root, nodes)
         notes = await asyncio.to_thread(snapshots.read_notes, spec.snapshot) if spec.snapshot else {}
         weight = _WORKSPACE_WEIGHT + notes.get("bytes", 0)
-        return {f"workspace {spec._root}": 3 * weight, f"newest {spec._root}": weight}
+        return {f"workspace {get_checkout(spec).root}": 3 * weight, f"newest {get_checkout(spec).root}": weight}
 
     def find_preferred(self, spec: Spec) -> Sequence[str]:
-        return self._nodes.get(spec._root, ())[:1]
+        return self._nodes.get(get_checkout(spec).root, ())[:1]
 
     def _note_nodes(self, root: str, nodes: Sequence[str]) -> None:
         for node in {*self._nodes.get(root, ()), *nodes}:
@@ -122,7 +122,7 @@ class WorkspaceSender:
     ) -> StagedProject:
         """`is_alone` means that the job gets the workspace that is free now. Raises SshError, StagingError or InputError."""
         spec = request.spec
-        place = (login_key(node), request.spec._root)
+        place = (login_key(node), get_checkout(request.spec).root)
         submission = request.key.id.number, request.level
         async with self._locks[place]:
             last, sent_at, staged = self._staged.get(place, (None, 0.0, StagedProject()))
@@ -136,11 +136,13 @@ class WorkspaceSender:
                     if attempt == 1:
                         raise InputError(error.message, hint=snapshots.RESUBMIT_HINT) from None
                     if spec.snapshot:
-                        await asyncio.to_thread(snapshots.repair, spec.snapshot, spec.inputs, spec._root)
+                        await asyncio.to_thread(snapshots.repair, spec.snapshot, spec.inputs, get_checkout(spec).root)
             if not spec.late_inputs:
                 self._staged[place] = submission, time.monotonic(), staged
         if not request.key.rank:
-            self._note_nodes(spec._root, await asyncio.to_thread(_record_node, spec._root, node.name))
+            self._note_nodes(
+                get_checkout(spec).root, await asyncio.to_thread(_record_node, get_checkout(spec).root, node.name)
+            )
         return staged
 
     async def send_tools(self, node: Node, request: StartRequest, on_progress: ProgressCallback) -> StagedProject:
@@ -161,7 +163,7 @@ class WorkspaceSender:
                 source = ProjectSource.of(spec)
                 snapshot = (await stack.enter_async_context(snapshots.take_snapshots([source])))[source]
             notes = await asyncio.to_thread(snapshots.read_notes, snapshot)
-            name = f"{self._queue}.{hash_path(spec._root)}/{f'{request.level.word}-' if request.level else ''}"
+            name = f"{self._queue}.{hash_path(get_checkout(spec).root)}/{f'{request.level.word}-' if request.level else ''}"
             survey, (entries, sources) = await asyncio.gather(
                 self._survey(node, name, notes["generation"]), asyncio.to_thread(snapshots.load, snapshot)
             )
@@ -193,7 +195,7 @@ class WorkspaceSender:
         }
         await self._send_files(node, needed, optional, sources, contents, on_progress)
         script += f"use_data {quote(*names)}\n" * bool(names)
-        script += f"enter_workspace {quote(name, str(notes['generation']), f'{root}/{spec._folder}'.rstrip('/'), *index.parts)}\n"
+        script += f"enter_workspace {quote(name, str(notes['generation']), f'{root}/{get_checkout(spec).folder}'.rstrip('/'), *index.parts)}\n"
         caches = [os.path.dirname(f"{root}/{entry.name}") for entry in entries if entry.name.endswith("CMakeCache.txt")]
         if caches:
             script += f"unconfigure_cmake {quote(*caches[:20])}\n"
@@ -317,11 +319,15 @@ def _record_node(root: str, node: str) -> list[str]:
 def _place_data(spec: Spec, root: str, path: str, entries: Iterable[InputEntry]) -> list[str]:
     """Return where a data set appears: at its own place, and if that is outside the project, also in the job's folder."""
     path = os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
-    is_inside = path.startswith(f"{spec._root}/")
-    name = path.removeprefix(f"{spec._root}/") if is_inside else os.path.join(spec._folder, os.path.basename(path))
+    is_inside = path.startswith(f"{get_checkout(spec).root}/")
+    name = (
+        path.removeprefix(f"{get_checkout(spec).root}/")
+        if is_inside
+        else os.path.join(get_checkout(spec).folder, os.path.basename(path))
+    )
     if any(entry.name == name for entry in entries):
         raise InputError(f"cannot place the data {clean(path, 200)}: the name {clean(name, 200)} is in use")
-    return [f"{root}/{name}", *[path] * (not is_inside and root == spec._root)]
+    return [f"{root}/{name}", *[path] * (not is_inside and root == get_checkout(spec).root)]
 
 
 def _find_missing(

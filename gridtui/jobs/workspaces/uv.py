@@ -18,7 +18,7 @@ from pathlib import Path
 from ..._base.store import files
 from ...errors import StagingError, UsageError
 from ...model import clean
-from ..model import Input, Spec
+from ..model import Input, Spec, get_checkout
 from ..spec.script import read_option_file
 from ..staging import scanner
 from ..staging.model import InputEntry, InputFile
@@ -50,7 +50,7 @@ exec "${0%/*}/program/uv" "$@"
 
 def is_wanted(spec: Spec) -> bool:
     """A Makefile or script of a project with uv.lock may call it too."""
-    folders = (spec.project, spec._root or spec.project)
+    folders = (spec.project, get_checkout(spec).root or spec.project)
     return bool(re.search(r"(?<![\w./-])uvx?\s", spec.command)) or any(Path(at, "uv.lock").exists() for at in folders)
 
 

@@ -100,10 +100,10 @@ def build_rows(
     rows = []
     for listing in listings.values():
         for node in listing.nodes:
-            is_new = node._closure is Closure.NOT_CONTACTED  # watching installs no runner
+            is_new = node.closure is Closure.NOT_CONTACTED  # watching installs no runner
             closed = ("" if is_new else node.closed) or restricted.get(node.name, "")
             opened = "busy" if node.name in busy else "standby" if is_new else "ready"
-            unavailable = "down" if node._closure is Closure.DOWN else "closed"
+            unavailable = "down" if node.closure is Closure.DOWN else "closed"
             state = node.state or (unavailable if closed else opened)
             on_node = jobs.get((node.engine, node.name), ())
             rows.append(EngineNodeRow(node, state, closed, on_node, bool(listing.error), format_options(node.labels)))

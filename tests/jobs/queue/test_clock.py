@@ -30,7 +30,7 @@ def test_the_lease_stays_with_its_holder_and_a_stopped_one_is_noticed(queue, oth
         set_clock(monkeypatch, jump)
         with pytest.raises(LockedError), other.lease():
             pass
-        assert "is stopped or hangs" in other.dispatcher_info()._describe_stall()
+        assert "is stopped or hangs" in other.dispatcher_info().describe_stall()
 
 
 @JUMPS

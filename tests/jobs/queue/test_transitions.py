@@ -336,7 +336,7 @@ def test_an_attempt_that_was_lost_at_night_ends_when_its_node_starts_the_next(qu
     id = JobId(queue.submit(TRUE))
     queue.request_handover([id.number])
     (request,) = queue.hand_over([Placement(id, "a", SandboxLevel.PLAIN)], NOW)
-    queue.apply_reports([AttemptReport(request.key, Phase.LOST, "a", _is_continued=True)], NOW + 40000, "ssh")
+    queue.apply_reports([AttemptReport(request.key, Phase.LOST, "a", is_continued=True)], NOW + 40000, "ssh")
     queue.apply_reports(
         [AttemptReport(queue.attempts(id)[1].key, Phase.RUNNING, "a", elapsed=39900.0)], NOW + 40000, "ssh"
     )
@@ -393,7 +393,7 @@ def test_a_cancel_is_unconfirmed_until_every_silent_node_has_it(queue: Queue, st
 def test_survivors_prevent_a_retry_in_any_wording(queue: Queue) -> None:
     id = JobId(queue.submit(Spec("true", retries=1)))
     (request,) = queue.place([Placement(id, "n1", SandboxLevel.PLAIN)], NOW)
-    report = AttemptReport(request.key, Phase.ENDED, "n1", exit=3, cause=Cause.EXIT, _survivors="some remain")
+    report = AttemptReport(request.key, Phase.ENDED, "n1", exit=3, cause=Cause.EXIT, survivors="some remain")
     queue.apply_reports([report], NOW + 5)
     queue.publish([(request.key, "", True, "")], NOW + 6)
     assert queue.job(id).state is JobState.FAILED

@@ -99,7 +99,7 @@ async def test_a_node_uses_the_retries_of_a_job(home, runner, visitor, tmp_path,
     await wait_for(lambda: not any((home / "backlog").iterdir()))
     assert read_words(tmp_path / "log") == ["1", "2", "3"]
     reports = await visitor.poll([replace(request.key, attempt=number) for number in (1, 2, 3)])
-    assert [(report.exit, report._is_continued) for report in reports] == [(3, True), (3, True), (3, False)]
+    assert [(report.exit, report.is_continued) for report in reports] == [(3, True), (3, True), (3, False)]
     assert [report.key for report in await visitor.poll()] == [request.key]
 
 

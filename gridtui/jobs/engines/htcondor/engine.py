@@ -195,7 +195,7 @@ class HtcondorEngine:
             await self._update_names()
             reply = await self._ask("status", status.JOB_ATTRIBUTES)
             reports = await asyncio.to_thread(status.parse_status, reply, lambda name: self._names.get(name, name))
-            reports |= await self._explain([report for report in reports.values() if report._awaits_match])
+            reports |= await self._explain([report for report in reports.values() if report.awaits_match])
             if reports != self._reports:
                 self._changed.set()
             self._reports = reports

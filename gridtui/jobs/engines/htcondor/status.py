@@ -142,7 +142,7 @@ def _report_queued(key: AttemptKey, node: str, ad: ClassAd, log: _UserLog) -> At
     if status == _IDLE:
         after = f" after {_REQUEUES[log.event]} on {node or 'a node'}" if log.event in _REQUEUES else ""
         detail = f" ({log.detail})" if after and log.detail else ""
-        return AttemptReport(key, Phase.WAITING, why=f"Idle{after}{detail}", _awaits_match=True)
+        return AttemptReport(key, Phase.WAITING, why=f"Idle{after}{detail}", awaits_match=True)
     if not node or log.event in _REQUEUES:
         return AttemptReport(key, Phase.WAITING, why="Removed" if status == _REMOVED else "Starting")
     if log.event == _SUSPEND:
