@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 
 from ..errors import LockedError
 from ..model import Node
-from .engine_features import features_of, may_use_runner
+from ..model.engines import features_of, may_use_runner
 from .model import Attempt, AttemptKey
 from .queue import Queue
 from .queue.earlier import SCHEDULERS

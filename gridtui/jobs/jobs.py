@@ -37,10 +37,10 @@ from .._base.fanout import Stop
 from .._base.store import database
 from ..errors import GridtuiError, LockedError, SelectionError, StateError, UsageError
 from ..model import list_names
+from ..model.engines import SSH_ENGINE, is_scheduler, may_use_runner
 from ..settings import state_folder
 from .dispatch.routing import EngineRouter, engines_in_use
 from .dispatch.validation import validate_submissions
-from .engine_features import SSH_ENGINE, is_scheduler, may_use_runner
 from .inventories import STEP_BACK, InventoryQueues, StandIns
 from .model import (
     ENDED,

@@ -30,12 +30,12 @@ from .._base import store
 from .._base.store import files
 from ..errors import GridtuiError, LockedError, SshError, StagingError, StateError, UsageError
 from ..model import Node, clean
+from ..model.engines import SSH_ENGINE, features_of, may_use_runner
 from ..push import Direction, TransferOptions, TransferPlan
 from ..push.command import install_hint, pull_directory
 from ..push.rsync import Rsync, RsyncMissingError
 from ..ssh import portable
 from .dispatch.routing import accepts_engine, find_candidates
-from .engine_features import SSH_ENGINE, features_of, may_use_runner
 from .engines.guarded import WarningCallback
 from .files.logs import JobLogStore
 from .files.replacement import is_same_file

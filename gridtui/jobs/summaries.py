@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from .engine_features import SSH_ENGINE
+from ..model.engines import SSH_ENGINE
 from .model import Attempt, EngineNode, Job, JobState, Needs, Spec, Verification
 
 if TYPE_CHECKING:

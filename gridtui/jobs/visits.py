@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 
 from .._base.fanout import Stop
 from ..errors import LockedError, UsageError
+from ..model.engines import features_of, is_scheduler
 from .dispatch.routing import EngineRouter, find_candidates
-from .engine_features import features_of, is_scheduler
 from .engines.ssh import SshEngine
 from .model import AttemptKey, JobId, JobState, is_among
 from .queue.inventories import identify_node

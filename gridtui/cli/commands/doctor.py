@@ -19,8 +19,8 @@ import click
 
 from ..._base import libraries
 from ...errors import GridtuiError, HostKeyError, LoginError, PingError, ShellError, SshError, StateError
-from ...jobs.engine_features import SSH_ENGINE, is_scheduler
 from ...model import clean
+from ...model.engines import SSH_ENGINE, is_scheduler
 from .. import exits, output
 from ..base import CliContext, as_json, run, subcommand
 from ..fixes import complete_hint, format_command

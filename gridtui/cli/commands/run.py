@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import EngineError, SshError, UsageError
-from ...jobs.engine_features import features_of, is_scheduler, may_use_runner
 from ...jobs.model import (
     ENDED,
     Attempt,
@@ -36,6 +35,7 @@ from ...jobs.model import (
 from ...jobs.spec import arrays, headers, parsers, script
 from ...jobs.spec.submission import Submission
 from ...model import clean
+from ...model.engines import features_of, is_scheduler, may_use_runner
 from .. import exits, output
 from ..base import CliContext, run, subcommand
 from ..interrupts import pause_dispatcher_on_suspend

@@ -11,12 +11,12 @@ from typing import Any
 import click
 
 from ...errors import UsageError
-from ...jobs.engine_features import is_scheduler
 from ...jobs.model import JobId, JobState, is_among
 from ...jobs.queue import PlacedAttempt, Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
 from ...model import clean
+from ...model.engines import is_scheduler
 from .. import exits, output
 from ..base import CliContext, as_json, combine_options, subcommand
 from . import formats, open_queue, visits

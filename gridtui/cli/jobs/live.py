@@ -12,10 +12,10 @@ import stat
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, TextIO
 
-from ...jobs.engine_features import features_of
 from ...jobs.model import ENDED, Attempt, Job, JobId, JobState
 from ...jobs.queue.transitions import HANDED_OVER, SENDING
 from ...model import clean
+from ...model.engines import features_of
 from .. import output
 from ..progress import ProgressBoard
 

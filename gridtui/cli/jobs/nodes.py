@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import InventoryError, SelectionError, UsageError
-from ...jobs.engine_features import is_scheduler
 from ...jobs.model import Closure, EngineNode, JobState, Needs
 from ...jobs.queue.model import MAX_WRONG_RESULTS
 from ...jobs.summaries import describe_refusals, format_free, session_bound_warnings, summarise_offer
 from ...model import Node, clean, duration, name_gpu, size
+from ...model.engines import is_scheduler
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, subcommand
 from . import formats, open_queue

@@ -21,11 +21,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import SshError, UsageError
-from ...jobs.engine_features import features_of
 from ...jobs.model import ENDED, AttemptKey, JobId, JobState, SandboxLevel, StartRequest, uses_terminal
 from ...jobs.spec.fields import FIELDS
 from ...jobs.spec.submission import Submission, build_submission
 from ...model import Node, clean
+from ...model.engines import features_of
 from .. import exits, output
 from ..base import CliContext, run, run_and_close, subcommand
 from . import formats

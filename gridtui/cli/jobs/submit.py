@@ -16,7 +16,6 @@ from click.core import ParameterSource
 
 from ..._base import inputs
 from ...errors import SelectionError, SpecError, UsageError
-from ...jobs.engine_features import is_scheduler
 from ...jobs.model import JobId, Spec, uses_workspace
 from ...jobs.spec import arrays, document, headers, parsers, script
 from ...jobs.spec.fields import FIELDS, IDLE, FieldShape, JobField
@@ -28,6 +27,7 @@ from ...jobs.spec.submission import (
     decode_items,
     find_mistakes,
 )
+from ...model.engines import is_scheduler
 from .. import exits, output
 from ..base import Body, CliContext, Subcommand, as_json, combine_options, run, subcommand
 from . import projects, visits

@@ -11,9 +11,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
-from ...jobs.engine_features import features_of, is_scheduler
 from ...jobs.model import ENDED, Attempt, JobId, JobState, get_checkout, is_among
 from ...model import clean
+from ...model.engines import features_of, is_scheduler
 from .. import exits, output
 from ..base import CliContext, run_and_close
 from . import open_queue

@@ -20,7 +20,7 @@ from ..._base.fanout import Stop
 from ..._base.store.database import is_damaged
 from ..._base.ticks import wait_for_tick
 from ...errors import EngineError, GridtuiError, SshError, StateError, UsageError
-from ..engine_features import SSH_ENGINE, is_scheduler
+from ...model.engines import SSH_ENGINE, is_scheduler
 from ..engines.guarded import WarningCallback
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, Phase, ReadyJobs

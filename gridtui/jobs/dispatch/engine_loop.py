@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
 
-from ..engine_features import features_of
+from ...model.engines import features_of
 from ..engines.ssh import SshEngine
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, AttemptReport, Cause, Closure, Needs, Phase, ReadyJobs

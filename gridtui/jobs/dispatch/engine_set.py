@@ -8,8 +8,8 @@ from typing import NoReturn, Self
 
 from ...errors import EngineError, UsageError
 from ...model import NOTHING
+from ...model.engines import SSH_ENGINE
 from .. import engines
-from ..engine_features import SSH_ENGINE
 from ..engines.guarded import GuardedEngine, WarningCallback
 from ..model import AttemptReport
 

@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from ..._base.ticks import wait_for_tick
 from ...errors import Cause, GridtuiError, SshError, UnknownNodeError
 from ...model import Layer, Node, duration
+from ...model.engines import SSH_ENGINE
 from ...monitor.network import Machine
 from ...ops.network.power import Sleep, Wake, read_period
 from ...ops.outcome import Status
-from ..engine_features import SSH_ENGINE
 from ..model import Needs, ReadyJobs
 from ..placement import limit_obstacle
 from ..placement.offers import configured_slots

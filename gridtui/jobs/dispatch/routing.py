@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from ... import inventory
 from ...errors import SelectionError, UsageError
 from ...model import Node, clean
+from ...model.engines import SSH_ENGINE, may_use_runner
 from ...settings import configured_engines
-from ..engine_features import SSH_ENGINE, may_use_runner
 from ..model import Spec
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 
 from ...errors import GridtuiError, UsageError
-from ..engine_features import features_of
+from ...model.engines import features_of
 from ..model import AttemptReport, Phase
 from .context import FINAL_PHASES, DispatchContext
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from ..._base.cancellation import time_limit
 from ...errors import EngineError, SshError, UsageError
 from ...model import clean
-from ..engine_features import features_of, is_scheduler
+from ...model.engines import features_of, is_scheduler
 from ..model import (
     FUNCTION_OUTPUTS,
     AttemptKey,

@@ -6,8 +6,8 @@ from importlib.metadata import EntryPoint, entry_points
 
 from ..._base.compat import EngineAdapter, install_aliases
 from ...errors import UsageError
+from ...model.engines import SSH_ENGINE
 from ...settings import ENTRY_POINT_GROUP
-from ..engine_features import SSH_ENGINE
 from .protocol import Engine, NodeCapabilities, NodeSource
 
 BUILT_IN = (SSH_ENGINE, "slurm", "htcondor", "kubernetes")

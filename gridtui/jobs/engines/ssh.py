@@ -26,10 +26,10 @@ from typing import ClassVar
 from ..._base.compat import renamed_engine_members, renamed_keywords
 from ...errors import ConnectError, EngineError, GridtuiError, InputError, OutputError, SshError, StagingError
 from ...model import Node, clean, login_key
+from ...model.engines import SSH_ENGINE
 from ...monitor.network import MachineStore
 from ...ssh import Connection, Pool, quote
 from .. import sandbox
-from ..engine_features import SSH_ENGINE
 from ..files.checkpoints import CheckpointStore, format_globs
 from ..files.logs import JobLogStore
 from ..model import (

@@ -15,8 +15,8 @@ from typing import Any, cast
 from ..._base.compat import install_aliases, renamed_members
 from ...errors import GridtuiError, SshError, StagingError
 from ...model import clean
+from ...model.engines import SSH_ENGINE, features_of
 from ..dispatch.engine_set import EngineSet
-from ..engine_features import SSH_ENGINE, features_of
 from ..engines.ssh import SshEngine
 from ..model import ENDED, Attempt, AttemptKey, JobId, Phase, UnfetchedFiles, is_among, with_absolute_paths
 from ..queue import Queue

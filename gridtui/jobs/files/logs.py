@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from ..._base.store import ensure_state_dir, write_json
 from ...errors import EngineError, SshError, StateError, UsageError
 from ...model import clean, size
-from ..engine_features import features_of
+from ...model.engines import features_of
 from ..model import ENDED, PLACED, PROJECT_INPUT, Attempt, AttemptKey, JobId, JobState, Spec
 from ..staging import expand_placeholders
 from ..staging.outputs import is_shared_path

@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 
 from ..._base.compat import renamed_keywords, renamed_members
 from ...model import Layer, Node, Sample, Status, duration
+from ...model.engines import SSH_ENGINE
 from ...monitor.mutes import REBOOT_LEAD
 from ...monitor.network import Machine, split_interfaces
 from ...monitor.probes.gpus import Gpu
-from ..engine_features import SSH_ENGINE
 from ..engines.protocol import NodeCapabilities, OwnerPolicy, Reservation
 from ..model import Closure, JobLimits, Needs, SandboxLevel
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TypedDict
 
 from ...errors import UsageError
-from ..engine_features import features_of
+from ...model.engines import features_of
 from ..model import After, Attempt, AttemptKey, JobId, JobState, SubmissionStage
 
 MAX_WRONG_RESULTS = 3

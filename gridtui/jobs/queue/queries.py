@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...errors import UsageError
 from ...model import NOTHING, name_gpu
-from ..engine_features import SSH_ENGINE, features_of
+from ...model.engines import SSH_ENGINE, features_of
 from ..model import (
     PLACED,
     After,

@@ -21,7 +21,7 @@ from ..._base.store import files
 from ..._base.store.database import Database
 from ...errors import StateError
 from ...model import clean
-from ..engine_features import SSH_ENGINE
+from ...model.engines import SSH_ENGINE
 from ..model import (
     After,
     Attempt,

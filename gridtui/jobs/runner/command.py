@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from functools import cache, lru_cache
 from pathlib import Path
 
+from ...model.engines import may_use_runner
 from ...ssh import quote
-from ..engine_features import may_use_runner
 from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest, get_checkout, uses_terminal, uses_workspace
 from ..spec import arrays, headers
 

@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from ...errors import GridtuiError
 from ...jobs.dispatch.routing import accepts_engine
-from ...jobs.engine_features import is_scheduler
 from ...jobs.model import ENDED, PLACED, Job, JobId, JobState
 from ...jobs.summaries import describe_refusals
+from ...model.engines import is_scheduler
 from ..context import DashboardContext
 from ..kit import text
 from ..kit.dialogs import confirm

@@ -10,13 +10,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from ...errors import EngineError, GridtuiError, UsageError
-from ...jobs.engine_features import is_scheduler
 from ...jobs.files.download import JobDownload, download
 from ...jobs.model import ENDED, JobId, Spec
 from ...jobs.spec import FIELDS, Submission
 from ...jobs.spec.form import parse_form
 from ...jobs.staging.secret_files import describe_withheld
 from ...jobs.summaries import notable_engine
+from ...model.engines import is_scheduler
 from ...settings import configured_engines
 from ..context import DashboardContext
 from ..fleet import completion

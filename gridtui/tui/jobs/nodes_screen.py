@@ -15,9 +15,9 @@ from textual.app import ComposeResult
 from textual.binding import BindingType
 
 from ...errors import GridtuiError
-from ...jobs.engine_features import SSH_ENGINE, features_of
 from ...jobs.model import Closure, EngineNode, JobId
 from ...jobs.summaries import format_free, format_options, summarise_offer
+from ...model.engines import SSH_ENGINE, features_of
 from ..actions import BY_NAME, bindings
 from ..fleet.usage import is_loaded
 from ..kit import text

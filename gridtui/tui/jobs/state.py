@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from ..._base.fanout import Stop
 from ...errors import GridtuiError, LockedError, UsageError
 from ...model import Status
+from ...model.engines import is_scheduler
 from ...settings import configured_engines
 
 if TYPE_CHECKING:
@@ -166,8 +167,6 @@ class QueueSnapshot:
     def has_cluster(self, fleet: FleetSource) -> bool:
         """Whether an engine other than `ssh` is configured. Computed once per inventory, without the queue."""
         if self._cluster[0] is not fleet.nodes:
-            from ...jobs.engine_features import is_scheduler
-
             engines = configured_engines(fleet.settings.jobs, fleet.nodes)
             self._cluster = fleet.nodes, any(map(is_scheduler, engines))
         return self._cluster[1]

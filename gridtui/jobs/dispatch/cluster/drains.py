@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ....errors import EngineError, SshError
 from ....model import clean
-from ...engine_features import is_scheduler
+from ....model.engines import is_scheduler
 from ...engines.guarded import GuardedEngine
 from ...queue import Queue
 from ...view import JobView

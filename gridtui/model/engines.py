@@ -15,7 +15,7 @@ SSH_ENGINE = "ssh"
 
 @dataclass(frozen=True, slots=True)
 class EngineFeatures:
-    """What an engine can do beyond `engines.protocol.Engine`. The defaults hold for engines of other packages."""
+    """What an engine can do beyond `jobs.engines.protocol.Engine`. The defaults hold for engines of other packages."""
 
     uses_runner: bool = False
     """gridtui chooses nodes of the inventory, logs in, and starts the job with its own runner script."""
