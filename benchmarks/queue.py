@@ -61,17 +61,17 @@ class GridtuiQueue:
     def work(self, jobs: int) -> int:
         now = time.time()
         chosen: list[Placement] = []
-        for submission in self.queue.ready_jobs(now):
+        for submission in self.queue.dispatch.ready_jobs(now):
             chosen += [
                 Placement(JobId(submission.number, index), "n1", SandboxLevel.PLAIN)
                 for index in submission.ready[:jobs]
             ]
             if len(chosen) >= jobs:
                 break
-        orders = self.queue.place(chosen[:jobs], now)
+        orders = self.queue.dispatch.place(chosen[:jobs], now)
         ended = [AttemptReport(order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT) for order in orders]
-        taken = self.queue.apply_reports(ended, now)
-        return len(self.queue.publish([(key, "/out", True, "") for key in taken.fetch], now))
+        taken = self.queue.dispatch.apply_reports(ended, now)
+        return len(self.queue.dispatch.publish([(key, "/out", True, "") for key in taken.fetch], now))
 
 
 class Litequeue:
@@ -194,12 +194,12 @@ def measure_large_queue(base: Path, jobs: int) -> None:
     used = time.process_time()
     timed("submit an array of all in one", lambda: queue.submit(SPEC, array=elements), 1)
     submitted = time.process_time() - used
-    queue.cancel([JobId(numbers[-1] + 1)])
+    queue.requests.cancel([JobId(numbers[-1] + 1)])
     queue.submit(SPEC, array=range(jobs // 10))
-    first, _ = timed("lots, the first time", lambda: queue.ready_jobs(time.time()), 1)
+    first, _ = timed("lots, the first time", lambda: queue.dispatch.ready_jobs(time.time()), 1)
     gc.collect()
     resident = memory() - before
-    steady, ready = timed("lots, nothing changed", lambda: queue.ready_jobs(time.time()))
+    steady, ready = timed("lots, nothing changed", lambda: queue.dispatch.ready_jobs(time.time()))
     spent: dict[str, list[float]] = {}
     for _ in range(9):
         step(queue, spent)
@@ -215,8 +215,8 @@ def measure_large_queue(base: Path, jobs: int) -> None:
         "counts and groups": lambda: (queue.counts(), queue.groups()),
         "a page of 100 jobs": lambda: queue.jobs(numbers=numbers[:1], states=[JobState.QUEUED], limit=100),
         "placed jobs": queue.placed,
-        "pending requests": queue.cancel_requests,
-        "use over the last hour": lambda: queue.usage(time.time() - 3600, time.time(), 60.0),
+        "pending requests": queue.requests.list_cancels,
+        "use over the last hour": lambda: queue.usage.reserved_cpus(time.time() - 3600, time.time(), 60.0),
     }.items():
         timed(name, query)
     queue.close()
@@ -239,14 +239,14 @@ def step(queue: Queue, spent: dict[str, list[float]]) -> None:
         spent.setdefault(name, []).append(time.perf_counter() - begin)
         return done
 
-    ready = time_of("lots, after a step", lambda: queue.ready_jobs(time.time()))
+    ready = time_of("lots, after a step", lambda: queue.dispatch.ready_jobs(time.time()))
     chosen = [Placement(JobId(ready[0].number, index), "n1", SandboxLevel.PLAIN) for index in ready[0].ready[:BATCH]]
-    orders = time_of("place", lambda: queue.place(chosen, time.time()))
+    orders = time_of("place", lambda: queue.dispatch.place(chosen, time.time()))
     runs = [AttemptReport(order.key, Phase.RUNNING, "n1") for order in orders]
-    time_of("take, they run", lambda: queue.apply_reports(runs, time.time()))
+    time_of("take, they run", lambda: queue.dispatch.apply_reports(runs, time.time()))
     ends = [AttemptReport(order.key, Phase.ENDED, "n1", exit=0, cause=Cause.EXIT, elapsed=1.0) for order in orders]
-    taken = time_of("take, they ended", lambda: queue.apply_reports(ends, time.time()))
-    time_of("published", lambda: queue.publish([(key, "/out", True, "") for key in taken.fetch], time.time()))
+    taken = time_of("take, they ended", lambda: queue.dispatch.apply_reports(ends, time.time()))
+    time_of("published", lambda: queue.dispatch.publish([(key, "/out", True, "") for key in taken.fetch], time.time()))
 
 
 def timed(name: str, query: Callable[[], Any], times: int = 9) -> tuple[float, Any]:

@@ -122,7 +122,9 @@ class AsyncJob:
         warn = logging.getLogger("gridtui").warning
         jobs = self._fleet.jobs
         queue = jobs._queues.get(jobs._queue.inventories.find_owner(self._id.number))
-        with_survivors = {str(attempt.key.id): attempt for attempt in queue.list_with_survivors(self._id.number)}
+        with_survivors = {
+            str(attempt.key.id): attempt for attempt in queue.results.list_with_survivors(self._id.number)
+        }
         for id, attempt in with_survivors.items():
             if id in results:
                 warn("job %s: %s", id, attempt.why)

@@ -56,7 +56,7 @@ class Claims:
         `found` has doubtful attempts that their nodes have confirmed. Does nothing while such jobs are being dispatched.
         """
         if self.choose(named, found):
-            with contextlib.suppress(LockedError), self._queue.lease(is_stand_in=True):
+            with contextlib.suppress(LockedError), self._queue.lease.hold(is_stand_in=True):
                 self._queue.claim(self.choose(named, found), self._inventory)
 
     def choose(self, named: Collection[int], found: Collection[AttemptKey]) -> set[int]:

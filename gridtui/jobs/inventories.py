@@ -170,12 +170,12 @@ class InventoryQueues:
 
     def list_readdressed(self, queue: Queue) -> set[str]:
         """Return the nodes that have to be asked for their attempts, for `follow_renames`."""
-        return set() if self.is_mixed(queue.id) else queue.list_readdressed(self._identify_nodes(queue))
+        return set() if self.is_mixed(queue.id) else queue.renames.list_readdressed(self._identify_nodes(queue))
 
     def follow_renames(self, queue: Queue, answers: NewAddresses) -> None:
         """Give a queue's attempts the names that their machines have now. Call it with the lease, before the dispatcher starts."""
         if not self.is_mixed(queue.id):
-            queue.record_nodes(self._identify_nodes(queue), answers)
+            queue.renames.record_nodes(self._identify_nodes(queue), answers)
         if queue is self.own:
             self._followed = self.loaded
 
@@ -187,7 +187,7 @@ class InventoryQueues:
         """Like `follow_renames`, while the fleet's own dispatcher runs. Return False if it has to start again for that."""
         loaded = self.loaded
         if self._followed is not loaded:
-            if self.rerouted or queue.has_renamed_attempts(loaded.nodes or {}):
+            if self.rerouted or queue.renames.has_renamed_attempts(loaded.nodes or {}):
                 return False
             self.follow_renames(queue, NewAddresses())  # its connections to the old addresses stay open
         return True
@@ -314,7 +314,7 @@ class InventoryQueues:
     def has_work(self, queue: Queue) -> bool:
         if queue.controllers.describe_adoption():
             return False
-        if queue.cancel_requests() or queue.release_requests():
+        if queue.requests.list_cancels() or queue.requests.list_releases():
             return True
         if self.find_former(queue) and queue.list_busy_nodes():
             return True

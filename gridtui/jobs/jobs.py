@@ -59,7 +59,7 @@ from .model import (
     is_among,
 )
 from .queue import DispatcherInfo, JobDependency, NodeRestriction, Queue, SubmissionProgress
-from .queue.queue import NAME
+from .queue.connection import NAME
 from .queue.renames import NewAddresses
 from .queue.waiting import AwaitedJobs, ProgressCallback
 from .secrets import SecretStore, read_secrets
@@ -256,7 +256,7 @@ class Jobs:
 
     def usage(self, since: float, until: float, step: float) -> Sequence[float]:
         """Return the mean number of reserved CPUs in each interval of `step` seconds."""
-        return self._queue.usage(since, until, step)
+        return self._queue.usage.reserved_cpus(since, until, step)
 
     async def by_node(self) -> Mapping[tuple[str, str], Sequence[JobId]]:
         """Return the jobs that are on nodes, by (engine, node)."""
@@ -310,7 +310,7 @@ class Jobs:
         from .staging import secret_files, snapshots
 
         self._queue.controllers.require_current()
-        if not secret_files.is_stored() and (paths := self._queues.whole.list_earlier_secret_files()):
+        if not secret_files.is_stored() and (paths := self._queues.whole.specs.list_earlier_secret_files()):
             await asyncio.to_thread(snapshots.remember_secret_files, paths)
         queue = await self.when_unlocked(self._queues.store_own)
         async with self._open_replicas(queue) as replicas:
@@ -334,7 +334,7 @@ class Jobs:
     def _recover_secrets(self, ids: Sequence[JobId]) -> Sequence[int]:
         """Read the secrets of these jobs again, as far as this process has them. Return the submissions that have some."""
         numbers = [id.number for id in ids]
-        for number in self._queue.list_with_secrets(numbers):
+        for number in self._queue.specs.list_with_secrets(numbers):
             if number not in self._secrets.values:
                 with contextlib.suppress(UsageError):  # the job then says what it lacks
                     self._secrets.values[number] = read_secrets(self._queue.spec(number))
@@ -377,17 +377,17 @@ class Jobs:
     def cancel(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Cancel waiting jobs and terminate running ones."""
         with self._changing() as queue:
-            return queue.cancel(ids)
+            return queue.requests.cancel(ids)
 
     def _interrupt(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Cancel jobs as Ctrl-C would."""
         with self._changing() as queue:
-            return queue.interrupt(ids)
+            return queue.requests.interrupt(ids)
 
     def retry(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Queue failed, lost or cancelled jobs again."""
         with self._changing() as queue:
-            return queue.retry(ids)
+            return queue.requests.retry(ids)
 
     def hold(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Hold queued jobs and freeze running ones. Raises UsageError if one is in an engine that cannot hold jobs."""
@@ -401,27 +401,27 @@ class Jobs:
                     hint=f"`gridtui job cancel {id}` now, and `gridtui job retry {id}` later",
                 )
         with self._changing() as queue:
-            return queue.hold(ids)
+            return queue.requests.hold(ids)
 
     def release(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         """Release held jobs, including those that their engine holds."""
         with self._changing() as queue:
-            return queue.release(ids)
+            return queue.requests.release(ids)
 
     def prioritise(self, ids: Sequence[JobId], priority: int) -> Sequence[JobId]:
         """Set the priority, which orders the jobs of one user. Skips submissions that wait entirely in a scheduler."""
         with self._changing() as queue:
-            return queue.prioritise(ids, priority)
+            return queue.requests.prioritise(ids, priority)
 
     def drain(self, node: str, why: str = "") -> None:
         """Stop placing jobs on a node. Running jobs continue. The dispatcher forwards this and `undrain` to the node's engine."""
         with self._changing() as queue:
-            queue.drain(node, why)
+            queue.requests.drain(node, why)
 
     def undrain(self, node: str) -> None:
         """Resume placing jobs on a node, and end its quarantine."""
         with self._changing() as queue:
-            queue.undrain(node)
+            queue.requests.undrain(node)
 
     # ---- dispatching ----
 
@@ -501,7 +501,7 @@ class Jobs:
 
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(self._note_stop, stop)
-            waker = stack.enter_context(queue.lease(is_stand_in=not is_own))
+            waker = stack.enter_context(queue.lease.hold(is_stand_in=not is_own))
             waker.on_message = on_message
             await self._follow_edits(queue)
             if not self._queues.can_dispatch(queue):  # only with the lease is that certain
@@ -550,7 +550,7 @@ class Jobs:
         """A process with another inventory may lack nodes or groups of this one, and may stay open for days."""
         deadline = time.monotonic() + STOP_TIMEOUT
         while (holder := queue.dispatcher_info()) and holder.is_stand_in and time.monotonic() < deadline:
-            queue.tell_dispatcher(STEP_BACK)
+            queue.lease.tell_dispatcher(STEP_BACK)
             await asyncio.sleep(POLL_INTERVAL)
 
     @asynccontextmanager
@@ -599,7 +599,7 @@ class Jobs:
                 error = self._queues.build_error(number, "wait")
                 result.remaining[number] = f"{error}; {error.hint}"
             if self._queues.can_dispatch(queue):
-                await self.when_unlocked(partial(self._queue.request_handover, numbers))
+                await self.when_unlocked(partial(self._queue.requests.hand_over, numbers))
                 result.add(await self._prepare_visit(queue.id).hand_over(numbers, starts=False))
             else:
                 fix = self._queues.format_fix(queue, "job handover")
@@ -641,7 +641,9 @@ class Jobs:
     def _is_idle(self) -> bool:
         if self._queue.list_unfinished(limit=1, with_held=False) or not self._stand_ins.is_idle:
             return False
-        requests = self._queue.cancel_requests() or self._queue.release_requests()  # for jobs that an engine holds
+        requests = (
+            self._queue.requests.list_cancels() or self._queue.requests.list_releases()
+        )  # for jobs that an engine holds
         return not requests and self._dispatcher is not None and self._dispatcher.is_current
 
     def has_active_jobs(self) -> bool:
@@ -680,7 +682,7 @@ class Jobs:
         self._draining.update(ours)
         try:
             for name in ours:
-                await self.when_unlocked(partial(queue.drain, name, _REBOOT_REASON, is_temporary=True))
+                await self.when_unlocked(partial(queue.requests.drain, name, _REBOOT_REASON, is_temporary=True))
             await forward(True)
             while left := self._count_placed(names):
                 if stop.count:
@@ -702,7 +704,7 @@ class Jobs:
             self._draining.difference_update(ours)
             ours = list_free(ours)
             for name in ours:
-                await self.when_unlocked(partial(queue.undrain, name, clear_quarantine=False))
+                await self.when_unlocked(partial(queue.requests.undrain, name, clear_quarantine=False))
             await forward(False)
             if not stop.count and (recalled := list(filter(self._queue.count_waiting, self._queue.handovers.read()))):
                 for number, reason in (await self._prepare_visit().hand_over(recalled, starts=False)).remaining.items():

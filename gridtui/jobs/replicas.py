@@ -140,7 +140,7 @@ class Replicas:
             if len(queue.inventories.list_ids()) > 1:
                 with Queue.open(bundle, queue.id) as copy:
                     copy.controllers.remove_others()
-                inputs = self._link_inputs(inputs, queue.snapshots(queue.id))
+                inputs = self._link_inputs(inputs, queue.specs.list_snapshots(queue.id))
             about = QueueCopy(queue.id, queue.controllers.read()[0], change, time.time(), str(Path.home()), str(state))
             (bundle / "about.json").write_text(json.dumps(about._asdict() | {"schema": 1}))
             for name in ("queue.db", "about.json"):  # rsync compares whole seconds
@@ -360,7 +360,7 @@ def _hold_leases(stack: contextlib.AsyncExitStack, loaded: StoredInventory) -> s
     with Queue.open() as whole:
         for id in whole.inventories.list_ids():
             with Queue.open(inventory=id) as queue:
-                stack.enter_context(queue.lease())
+                stack.enter_context(queue.lease.hold())
         return whole.inventories.find(loaded)
 
 

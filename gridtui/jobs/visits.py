@@ -112,7 +112,7 @@ class NodeVisit:
         queue = self._queue
         deadline = time.monotonic() + VISIT_TIMEOUT
         try:
-            queue.require_backlogs()
+            queue.lease.require_backlogs()
         except UsageError as error:
             return self.describe(numbers, str(error))
         queue.handovers.set_reasons(dict.fromkeys(numbers, ""))
@@ -122,7 +122,7 @@ class NodeVisit:
         def is_done() -> bool:
             awaited = own if time.monotonic() > deadline else set(numbers)
             handed = queue.handovers.read()
-            ready = {submission.number for submission in queue.ready_jobs(time.time())}
+            ready = {submission.number for submission in queue.dispatch.ready_jobs(time.time())}
             return all(handed[number].unsent for number in awaited & ready & handed.keys()) and not any(
                 map(queue.handovers.list_unconfirmed, awaited)
             )
@@ -192,8 +192,8 @@ class NodeVisit:
             elif placed.attempt.node in nodes and key.id.number in handed:
                 requests[placed.attempt.node][key] = "recall"
         current = {(placed.attempt.node, placed.attempt.key.id) for placed in queue.placed()}
-        being_cancelled = {key.id for key in queue.cancel_requests()}
-        being_held = {key.id for key in queue.hold_requests()}
+        being_cancelled = {key.id for key in queue.requests.list_cancels()}
+        being_held = {key.id for key in queue.requests.list_holds()}
         abandoned: dict[AttemptKey, str] = {}
         for key, node in queue.handovers.list_abandoned({id.number for id in ids} or handed).items():
             if (node, key.id) in current or not (node in nodes or is_among(key.id, ids)):
@@ -246,7 +246,7 @@ class NodeVisit:
     async def _follow_edits(self) -> None:
         """Open a dispatcher if attempts may have to get other node names. Otherwise, a request could go to the wrong machine."""
         nodes = {name: identify_node(node, self._fleet.settings.ssh) for name, node in self._fleet.nodes.items()}
-        if self._queue.has_renamed_attempts(nodes) or self._queue.list_readdressed(nodes):
+        if self._queue.renames.has_renamed_attempts(nodes) or self._queue.renames.list_readdressed(nodes):
             with contextlib.suppress(LockedError):  # that dispatcher still has the right connections
                 async with self._open_dispatcher(Stop()):
                     pass

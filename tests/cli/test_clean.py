@@ -40,7 +40,7 @@ def clean(program, files, sql, *options):
     (state := program.home / ".local/state/gridtui").mkdir(parents=True, exist_ok=True)
     state.chmod(0o700)
     with Queue.open(state) as queue, closing(sqlite3.connect(state / "queue.db")) as database:
-        queue.hand_over([Placement(JobId(queue.submit(Spec("true"))), "b", SandboxLevel.PLAIN)], 2e9)
+        queue.dispatch.hand_over([Placement(JobId(queue.submit(Spec("true"))), "b", SandboxLevel.PLAIN)], 2e9)
         database.executescript(sql)
     for name, text in files.items():
         (path := state / "jobs" / name.replace("OWN", queue.id)).parent.mkdir(parents=True, exist_ok=True)

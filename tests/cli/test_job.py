@@ -400,10 +400,10 @@ def test_python_gets_the_cause_of_a_job(
 ) -> None:
     id = JobId(int(submitted(inside, "--", "true")))
     with Queue.open() as queue:
-        (request,) = queue.place([Placement(id, "localhost", SandboxLevel.PLAIN)], time.time())
+        (request,) = queue.dispatch.place([Placement(id, "localhost", SandboxLevel.PLAIN)], time.time())
         report = AttemptReport(request.key, Phase.ENDED, "localhost", status, ended_by, "in any words")
-        queue.apply_reports([report], time.time())
-        queue.publish([(request.key, "", True, "")], time.time())
+        queue.dispatch.apply_reports([report], time.time())
+        queue.dispatch.publish([(request.key, "", True, "")], time.time())
     with gridtui.connect() as grid:
         assert grid.job("1").wait()["1"].cause is expected
 
@@ -429,8 +429,8 @@ def test_read_only_mode_judges_nodes_without_a_runner(inside: Inside, words: lis
 def test_read_only_mode_reads_a_running_log_without_a_runner(inside: Inside) -> None:
     id = JobId(int(submitted(inside, "--", "true")))
     with Queue.open() as queue:
-        (request,) = queue.place([Placement(id, "localhost", SandboxLevel.PLAIN)], time.time())
-        queue.apply_reports([AttemptReport(request.key, Phase.RUNNING, "localhost")], time.time())
+        (request,) = queue.dispatch.place([Placement(id, "localhost", SandboxLevel.PLAIN)], time.time())
+        queue.dispatch.apply_reports([AttemptReport(request.key, Phase.RUNNING, "localhost")], time.time())
     log = inside.state / f"gridtui/jobs/spool/{request.key}/out"
     log.parent.mkdir(parents=True)
     log.write_text("epoch 1\n")
@@ -487,9 +487,9 @@ def test_drain_and_undrain(inside: Inside) -> None:
 
 def test_list_shows_a_stopped_dispatcher_and_the_cancel_that_waits_for_it(inside):
     submitted(inside, "--array", "1-3", "--", "true")
-    with Queue.open() as queue, queue.lease():
-        queue.place([Placement(JobId(1, 1), "n1", SandboxLevel.PLAIN)], time.time(), "ssh")
-        queue.cancel([JobId(1, 1)])
+    with Queue.open() as queue, queue.lease.hold():
+        queue.dispatch.place([Placement(JobId(1, 1), "n1", SandboxLevel.PLAIN)], time.time(), "ssh")
+        queue.requests.cancel([JobId(1, 1)])
         assert not inside.run("job", "list").stderr
         os.utime(next(inside.state.rglob("dispatcher.json")), (0, time.time() - 20))
         done = inside.run("job", "list")
@@ -499,8 +499,8 @@ def test_list_shows_a_stopped_dispatcher_and_the_cancel_that_waits_for_it(inside
 
 @pytest.mark.slow
 def test_session_bound_nodes_are_listed(inside: Inside) -> None:
-    with Queue.open() as queue, queue.lease():
-        queue.set_session_bound(
+    with Queue.open() as queue, queue.lease.hold():
+        queue.lease.set_session_bound(
             {"n1": "logind ends \x1b[31mit", "n2": "logind ends \x1b[31mit", "n3": "another reason"}
         )
         done = inside.run("job", "nodes")

@@ -104,9 +104,9 @@ def test_invalid_options(inside: Inside, words: str, error: str) -> None:
 def test_a_requeued_job(inside: Inside) -> None:
     submitted(inside, "-p", "gpu", "--", "true")
     with Queue.open() as queue:
-        (request,) = queue.place([Placement(JobId(1), "", SandboxLevel.PLAIN)], time.time(), "slurm")
+        (request,) = queue.dispatch.place([Placement(JobId(1), "", SandboxLevel.PLAIN)], time.time(), "slurm")
         for phase, node, why in ((Phase.RUNNING, "c1", ""), (Phase.WAITING, "", "PENDING Resources")):
-            queue.apply_reports(
+            queue.dispatch.apply_reports(
                 [AttemptReport(request.key, phase, node, why=why, engine_id="41")], time.time(), "slurm"
             )
     for verb in ("list", "show"):
@@ -123,7 +123,7 @@ def test_a_requeued_job(inside: Inside) -> None:
 def test_the_priority_of_an_array_that_is_partly_handed_over(inside: Inside) -> None:
     submitted(inside, "--array", "1-2", "--", "true")
     with Queue.open() as queue:
-        queue.place([Placement(JobId(1, 1), "", SandboxLevel.PLAIN)], time.time(), "slurm")
+        queue.dispatch.place([Placement(JobId(1, 1), "", SandboxLevel.PLAIN)], time.time(), "slurm")
     assert "keep their place" in inside.run("job", "priority", "1", "--to", "5").stderr
 
 

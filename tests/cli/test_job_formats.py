@@ -68,13 +68,15 @@ def test_list_shows_wait_reasons_and_usage(program: Program, monkeypatch: pytest
     now = time.time()
     with Queue.open() as queue:
         number = queue.submit(Spec("true", name="a", retries=1), each=["one", "two"], user="ada", now=now - 30)
-        requests = queue.place([Placement(JobId(number, index), "n1", SandboxLevel.PLAIN) for index in (1, 2)], now)
+        requests = queue.dispatch.place(
+            [Placement(JobId(number, index), "n1", SandboxLevel.PLAIN) for index in (1, 2)], now
+        )
         ends = [
             AttemptReport(request.key, Phase.ENDED, "n1", exit=1, cause=Cause.EXIT, cpu=2.5, memory=7)
             for request in requests
         ]
-        queue.apply_reports(ends, now)
-        queue.publish([(request.key, "", True, "") for request in requests], now + 60)
+        queue.dispatch.apply_reports(ends, now)
+        queue.dispatch.publish([(request.key, "", True, "") for request in requests], now + 60)
     at = time.strftime("%H:%M:%S", time.localtime(now + 61))
     assert f"exit status 1; retry at {at}" in program.run("job", "list").stdout
     assert f"two: exit status 1; retry at {at}" in program.run("job", "list", "--elements").stdout

@@ -322,5 +322,5 @@ def test_the_drain_of_a_reboot_ends_with_its_process(tmp_path, monkeypatch):
             finally:
                 process.kill()
         assert list(here.node_restrictions()) == ["n2"]
-        here._queue.end_abandoned_drains()
+        here._queue.requests.end_abandoned_drains()
         assert here._queue.engines.drain_requests()[False, ""] == ["n1"]  # for its scheduler

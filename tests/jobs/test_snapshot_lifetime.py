@@ -31,13 +31,13 @@ async def test_a_retryable_job_keeps_its_inputs(
     assert await here.submit(Spec("true", inputs=inputs, late_inputs=True)) == number + 1
     snapshot = here.show(JobId(number)).spec.snapshot
     with Queue.open() as queue:
-        assert queue.snapshots() == {snapshot: True}
+        assert queue.specs.list_snapshots() == {snapshot: True}
         await here.wait()
-        assert queue.snapshots() == {snapshot: True}, "it failed"
+        assert queue.specs.list_snapshots() == {snapshot: True}, "it failed"
         (tmp_path / "go").touch()
         here.retry([JobId(number)])
         await here.wait()
-        assert queue.snapshots() == {snapshot: False}
+        assert queue.specs.list_snapshots() == {snapshot: False}
     main(["job", "show", str(number), "--json"])
     (shown,) = json.loads(capsys.readouterr().out)["inputs"]
     assert (shown["name"], shown["size"], len(shown["sha256"])) == ("in", 2, 64)
@@ -49,7 +49,7 @@ async def test_a_specification_may_contain_infinity(here: Jobs, tmp_path: Path) 
     inputs = (Input(str(tmp_path / "in"), "in"),)
     number = await here.submit(Spec("true", inputs=inputs, idle=Idle(load=math.inf)))
     with Queue.open() as queue:
-        assert queue.snapshots() == {here.show(JobId(number)).spec.snapshot: True}
+        assert queue.specs.list_snapshots() == {here.show(JobId(number)).spec.snapshot: True}
 
 
 async def test_nothing_is_submitted_without_its_inputs(here: Jobs, tmp_path: Path) -> None:

@@ -336,7 +336,7 @@ async def test_the_monitor_dispatches_and_exports_as_soon_as_it_can(site, monkey
         async with watch():
             with monkeypatch.context() as patch:
                 patch.setattr(Dispatcher, "_restore", lambda self: 1 / 0)
-                with jobs._queue.lease():
+                with jobs._queue.lease.hold():
                     await expect("standing by to dispatch jobs", "address already in use")
                 await expect("cannot dispatch jobs: internal error", "ZeroDivisionError")
             port.close()

@@ -164,7 +164,7 @@ def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
     """Warn of the processes of these jobs that a node could not stop, and return the jobs that had some."""
     warned = set()
     for number in sorted({id.number for id in ids}):
-        for attempt in queue.list_with_survivors(number):
+        for attempt in queue.results.list_with_survivors(number):
             if is_among(attempt.key.id, ids):
                 warned.add(attempt.key.id)
                 output.warning(clean(f"job {attempt.key.id}: {attempt.why.removeprefix('cancelled; ')}", 1000))
@@ -183,7 +183,9 @@ def cancel_command(context: CliContext, **options: Any) -> int:
 
     ID is 12 for a whole submission, 12.7 for an array element, or a range such as 12.1-10 or 12-15.
     """
-    return _apply_change(context, _Request.CANCEL, "cancelled", Queue.cancel, **options)
+    return _apply_change(
+        context, _Request.CANCEL, "cancelled", lambda queue, ids: queue.requests.cancel(ids), **options
+    )
 
 
 @subcommand("retry", changes=True)
@@ -193,12 +195,12 @@ def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> i
     """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run again."""
 
     def retry(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
-        pending = [key.id for key in queue.cancel_requests() if is_among(key.id, ids)]
+        pending = [key.id for key in queue.requests.list_cancels() if is_among(key.id, ids)]
         if pending:
             output.warning(
                 f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
             )
-        retried = queue.retry(ids)
+        retried = queue.requests.retry(ids)
         _warn_of_survivors(queue, set(retried))
         if any(queue.spec(number).snapshot for number in {id.number for id in retried}):
             output.note("a retry uses the same files as before; to send your edits, submit the job again")
@@ -219,7 +221,7 @@ def hold_command(context: CliContext, **options: Any) -> int:
 
     def hold(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
         if not formats.list_busy_engines(queue):
-            return queue.hold(ids)  # works without a readable inventory
+            return queue.requests.hold(ids)  # works without a readable inventory
         with contextlib.closing(context.fleet().jobs) as jobs:
             return jobs.hold(ids)
 
@@ -230,7 +232,9 @@ def hold_command(context: CliContext, **options: Any) -> int:
 @_job_options
 def release_command(context: CliContext, **options: Any) -> int:
     """Release held jobs, so that they start or resume."""
-    return _apply_change(context, _Request.RELEASE, "released", Queue.release, **options)
+    return _apply_change(
+        context, _Request.RELEASE, "released", lambda queue, ids: queue.requests.release(ids), **options
+    )
 
 
 @subcommand("priority", changes=True)
@@ -247,6 +251,6 @@ def priority_command(context: CliContext, priority: int, **options: Any) -> int:
     """Change the priority of submissions. Among your own jobs, higher priorities start first. An array has one priority."""
 
     def prioritise(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
-        return queue.prioritise(ids, priority)
+        return queue.requests.prioritise(ids, priority)
 
     return _apply_change(context, _Request.PRIORITY, f"priority set to {priority}", prioritise, **options)

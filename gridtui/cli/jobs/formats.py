@@ -110,7 +110,7 @@ def _note_if_outdated(queue: Queue, command: str) -> None:
         elif holder.silent:
             output.warning(clean(f"no answer from {', '.join(sorted(holder.silent))}; {WAITS_FOR_NODE}", 1000))
     elif queue.engines.active():
-        last = queue.read_last_heartbeat()
+        last = queue.lease.read_last_heartbeat()
         age = "may be outdated" if last is None else f"are {duration(max(0.0, time.time() - last))} old"
         output.note(f"no dispatcher is running, so these states {age}; run {command}")
 

@@ -337,8 +337,8 @@ def usage_command(context: CliContext, since: float, step: float | None, as_json
         raise UsageError(f"cannot show {duration(back)} in steps of {width:g} s: more than {_MAX_STEPS:,} steps")
     until = time.time()
     with open_queue(context) as queue:
-        averages = queue.usage(until - back, until, width)
-        hours = queue.gpu_hours(until - back, until)
+        averages = queue.usage.reserved_cpus(until - back, until, width)
+        hours = queue.usage.gpu_hours(until - back, until)
     by_user, by_owner = _sum_gpu_hours(context, hours)
     if as_json:
         output.document(

@@ -146,7 +146,7 @@ class _Reasons:
         }
         self._foreign = foreign
         self._handed = queue.handovers.read()
-        self._cancelled = {key.id for key in queue.cancel_requests()}
+        self._cancelled = {key.id for key in queue.requests.list_cancels()}
 
     def _has_dispatcher(self, number: int) -> bool:
         return self._inventories.find_owner(number) in self._attended
@@ -231,7 +231,7 @@ def _print_table(rows: Sequence[tuple[str, ...]]) -> None:
 
 def _print_json(queue: Queue, jobs: Sequence[Job], submissions: Sequence[SubmissionProgress]) -> None:
     numbers = sorted({job.id.number for job in jobs})
-    usage = {id: used for page in _pages(numbers) for id, used in queue.job_usage(page).items()}
+    usage = {id: used for page in _pages(numbers) for id, used in queue.usage.job_usage(page).items()}
     output.document(
         {
             "schema": 1,

@@ -161,7 +161,7 @@ async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.
     messages = list[str]()
     job = jobs.show(id).job
     queue = jobs._require_reach(id.number, "shell", [job.node])
-    (request,) = queue.start_requests([AttemptKey(queue.id, id, job.attempt)])
+    (request,) = queue.dispatch.start_requests([AttemptKey(queue.id, id, job.attempt)])
     async with fleet.access.hold_connections() as pool:
         login, remote = await _prepare_session(fleet, pool, request, command, waiting is not None)
         argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote)

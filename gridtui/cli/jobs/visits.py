@@ -217,7 +217,7 @@ def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
         if not handed and not queue.engines.active():
             return exits.OK
         jobs = [placed for placed in queue.placed() if features_of(placed.attempt.engine).uses_runner]
-        ready = {submission.number for submission in queue.ready_jobs(time.time())}
+        ready = {submission.number for submission in queue.dispatch.ready_jobs(time.time())}
     from ...jobs.dispatch.backlog import find_closed
 
     with contextlib.closing(fleet.jobs):

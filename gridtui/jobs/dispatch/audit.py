@@ -42,7 +42,7 @@ class AuditStep:
     async def _record_batch(self) -> int:
         by_number: dict[int, list[tuple[AttemptKey, str, str]]] = {}
         with self._queue.nonblocking():
-            attempts = self._queue.unaudited(BATCH_SIZE)
+            attempts = self._queue.announcements.list_unaudited(BATCH_SIZE)
             for attempt in attempts:
                 by_number.setdefault(attempt[0].id.number, []).append(attempt)
             records = [self._describe(number, own) for number, own in by_number.items()]
@@ -50,7 +50,7 @@ class AuditStep:
         nodes = [self._fleet.nodes[name].for_jobs() for name in reached if name in self._fleet.nodes]
         if not records or not await self._fleet.audit.add(records, nodes):
             return 0
-        self._queue.mark_audited(attempts)
+        self._queue.announcements.mark_audited(attempts)
         return len(attempts)
 
     def _describe(self, number: int, attempts: list[tuple[AttemptKey, str, str]]) -> AuditRecord:

@@ -203,7 +203,7 @@ class BacklogStep:
     ) -> None:
         """No node has the job between the recall and the start. So all slow steps come before."""
         if self._context.copy_queue:
-            await self._context.retry_locked(lambda: self._queue.announce_move(request.key, request.node))
+            await self._context.retry_locked(lambda: self._queue.dispatch.announce_move(request.key, request.node))
             await self._context.replicate()
         if find_closed(self._context.fleet, self._queue, [request.node]) or not attempt.handed_over:
             return
@@ -222,7 +222,9 @@ class BacklogStep:
             self._context.inbox.add_reports([await self._engine.launch(request, *scripts)])
 
     async def _reassign(self, key: AttemptKey, placement: Placement, *, is_recalled: bool) -> bool:
-        return await self._context.retry_locked(lambda: self._queue.reassign(key, placement, is_recalled=is_recalled))
+        return await self._context.retry_locked(
+            lambda: self._queue.dispatch.reassign(key, placement, is_recalled=is_recalled)
+        )
 
     # ---- recalling ----
 
@@ -234,7 +236,7 @@ class BacklogStep:
         closed = find_closed(
             self._context.fleet, self._queue, (node for node, record in self._tracker.nodes() if record.attempts)
         )
-        requested = {*self._queue.cancel_requests(), *self._queue.hold_requests()}
+        requested = {*self._queue.requests.list_cancels(), *self._queue.requests.list_holds()}
         self._recalled = {key for key in self._recalled if key in self._tracker}
         for node, record in self._tracker.nodes() if closed or requested else ():
             attempts = {
@@ -282,7 +284,7 @@ class BacklogStep:
         """Track the attempts that follow these, and ask for their states. Raises StateError."""
         users = {replace(attempt.key, attempt=attempt.key.attempt + 1): attempt.user for attempt in ended}
         by_node: dict[str, list[TrackedAttempt]] = {}
-        for request in self._queue.start_requests(list(users)) if users else ():
+        for request in self._queue.dispatch.start_requests(list(users)) if users else ():
             attempt = self._tracker.add(request, users[request.key], loop_time(), time.time(), handed_over=True)
             by_node.setdefault(attempt.node, []).append(attempt)
         for node, attempts in by_node.items():

@@ -218,7 +218,7 @@ class AttemptTracker:
     def restore(self, queue: Queue, attempts: Iterable[PlacedAttempt], now: float) -> None:
         """Track stored attempts that are not tracked yet: those of an earlier dispatcher, or of a node that has returned."""
         new = {placed.attempt.key: placed for placed in attempts if placed.attempt.key not in self}
-        for request in queue.start_requests(sorted(new, key=lambda key: new[key].attempt.placed)):
+        for request in queue.dispatch.start_requests(sorted(new, key=lambda key: new[key].attempt.placed)):
             placed = new[request.key]
             handed_over = bool(request.node) and placed.state is JobState.QUEUED
             first = self.add(request, placed.user, now, placed.attempt.placed, placed.attempt.node, handed_over)
@@ -304,7 +304,7 @@ class AttemptTracker:
 
 
 class AttemptOutputs(NamedTuple):
-    """The result of fetching an ended attempt's outputs; see `Queue.publish`."""
+    """The result of fetching an ended attempt's outputs; see `Queue.dispatch.publish`."""
 
     key: AttemptKey
     directory: str = ""

@@ -25,7 +25,7 @@ from ..engines.guarded import WarningCallback
 from ..files.logs import JobLogStore
 from ..model import AttemptKey, Phase, ReadyJobs
 from ..queue import Queue, WakeSocket
-from ..queue.queue import DAY
+from ..queue.dispatching import DAY
 from ..staging import snapshots
 from ..view import JobView
 from . import poll
@@ -163,7 +163,7 @@ class Dispatcher:
                     for task in self._background.tasks:
                         task.cancel()
                     with contextlib.suppress(StateError), self._queue.nonblocking():
-                        self._queue.clear_wait_reasons()  # they are stale without a dispatcher
+                        self._queue.dispatch.clear_wait_reasons()  # they are stale without a dispatcher
         except ExceptionGroup as group:  # in Python 3.11.2, `except*` would wrap the raised error again
             if group.split(GridtuiError)[1]:
                 raise
@@ -220,11 +220,11 @@ class Dispatcher:
 
     def _restore(self) -> None:
         """Take over the stored attempts. Raises UsageError if the only engine in use cannot be loaded."""
-        self._queue.clear_wait_reasons()
+        self._queue.dispatch.clear_wait_reasons()
         attempts = [placed.attempt for placed in self._queue.placed()]
         default = self.engines.default
         names = {default, *(attempt.engine for attempt in attempts)}
-        if names | self._route(self._queue.ready_jobs(time.time()))[0].keys() == {default}:
+        if names | self._route(self._queue.dispatch.ready_jobs(time.time()))[0].keys() == {default}:
             self.engines.get(default)
         used = self._queue.engines.used(time.time() - self._settings.keep * DAY)
         for name in sorted(names.union(used) - {""}):
@@ -295,7 +295,7 @@ class Dispatcher:
         with self._queue.nonblocking():
             if self._settings.licences:
                 self._count_foreign_licences()
-            routed = self._route(self._queue.ready_jobs(time.time()))[0]
+            routed = self._route(self._queue.dispatch.ready_jobs(time.time()))[0]
             self.before_placing()
             engine_loops = [self._get_engine_loop(name) for name in dict.fromkeys([*self._engine_loops, *routed])]
         for engine_loop in engine_loops:
@@ -307,7 +307,7 @@ class Dispatcher:
             yield from (partial(engine_loop.plan, ready), engine_loop.place)
 
     def _count_foreign_licences(self) -> None:
-        held = self._queue.count_foreign_licences()
+        held = self._queue.dispatch.count_foreign_licences()
         self._licences.subtract(self._foreign_licences)
         self._licences.update(held)
         self._foreign_licences = held
@@ -372,7 +372,7 @@ class Dispatcher:
         while True:
             with contextlib.suppress(StateError):
                 with self._queue.nonblocking():
-                    self._queue.end_abandoned_drains()
+                    self._queue.requests.end_abandoned_drains()
                 requests = self._queue.engines.drain_requests()
                 if requests != tried or self._loop.time() - tried_at >= poll.POLL_INTERVAL:
                     for (drained, why), names in requests.items():
@@ -401,7 +401,7 @@ class Dispatcher:
             asleep = self._loop.time()
             await wait_for_tick(TICK)
             stalled = max(0.0, self._loop.time() - asleep - TICK)
-            self._queue.update_heartbeat()
+            self._queue.lease.update_heartbeat()
             self._idle_ticks += 1
             if self._idle_ticks > IDLE_TICKS and self._idle_ticks % IDLE_TICKS:
                 continue
@@ -422,14 +422,14 @@ class Dispatcher:
         try:
             with self._queue.nonblocking():
                 inventories = self._queue.inventories.list_ids()
-                numbers = self._queue.prune(time.time(), days=self._settings.keep, limit=PRUNE_BATCH)
+                numbers = self._queue.dispatch.prune(time.time(), days=self._settings.keep, limit=PRUNE_BATCH)
         except StateError:
             return True
         if numbers:
             # Shielded: the submissions are gone, so nothing would remove their logs later.
             await asyncio.shield(self._loop.run_in_executor(None, _remove_logs, inventories, numbers))
         if len(numbers) < PRUNE_BATCH:
-            self._background.spawn(asyncio.to_thread(snapshots.prune, self._queue.snapshots))
+            self._background.spawn(asyncio.to_thread(snapshots.prune, self._queue.specs.list_snapshots))
         return len(numbers) == PRUNE_BATCH
 
 

@@ -181,10 +181,10 @@ class EngineLoop:
                 )
             else:
                 reason = f"cancelled, but may still run: {self.engine.name} was unavailable"
-                self._queue.abandon(keys, reason, time.time())
+                self._queue.dispatch.abandon(keys, reason, time.time())
                 self._remove_from_nodes(keys)
         self._rank_step.tick()
-        self._queue.set_start_progress(self.engine.progress)
+        self._queue.dispatch.set_start_progress(self.engine.progress)
 
     # ---- steps of a round, each limited in size ----
 
@@ -206,7 +206,7 @@ class EngineLoop:
         remaining = {result.key: result.remaining for result in batch if result.remaining and result.remaining.files}
         done = [(result.key, result.directory, result.ok, result.note) for result in batch]
         verifications = {result.key: result.verification for result in batch if result.verification}
-        states = self._queue.publish(
+        states = self._queue.dispatch.publish(
             done, time.time(), remaining, {result.key for result in batch if result.final}, verifications
         )
         self._follow(result.key for result in batch)
@@ -255,7 +255,7 @@ class EngineLoop:
     def place(self) -> None:
         self.start_step.place(BATCH_SIZE)
         if self._handover_step and isinstance(self._poll_step, PollStep) and not self.start_step.has_plan:
-            ready = self._queue.ready_jobs(time.time()) if self._handed_ready else ()
+            ready = self._queue.dispatch.ready_jobs(time.time()) if self._handed_ready else ()
             ready = [submission for submission in ready if submission.number in self._handed_ready]
             self._handover_step.fill(ready, self._poll_step.wanted)
             self._handover_step.report_problems()
@@ -323,7 +323,7 @@ class EngineLoop:
                     )
                 else:
                     resend[attempt.node].append(attempt)
-        has_moved = self._queue.take_back(recalled, now)
+        has_moved = self._queue.dispatch.take_back(recalled, now)
         for key in recalled:
             self._untrack(key)
         if has_moved:
@@ -357,7 +357,7 @@ class EngineLoop:
     def _apply_reports(
         self, reports: Mapping[AttemptKey, AttemptReport], reported_by: Mapping[AttemptKey, str], now: float
     ) -> None:
-        actions = self._queue.apply_reports(list(reports.values()), now, self.engine.name)
+        actions = self._queue.dispatch.apply_reports(list(reports.values()), now, self.engine.name)
         new = [key for key in reports.keys() - {*actions.remove, *actions.keep} if key not in self._tracker]
         if new:
             self.adopt(new)
@@ -388,7 +388,7 @@ class EngineLoop:
         self._remove_from_nodes(actions.keep, reported_by, keep_files=True)
 
     def _mark_lost(self, keys: Sequence[AttemptKey], reason: str, *, may_still_run: bool = False) -> None:
-        self._queue.mark_lost(keys, reason, time.time(), may_still_run=may_still_run)
+        self._queue.dispatch.mark_lost(keys, reason, time.time(), may_still_run=may_still_run)
         for key in keys:
             self._untrack(key)
 

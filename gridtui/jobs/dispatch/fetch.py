@@ -446,7 +446,7 @@ def _check_conflicts(attempt: TrackedAttempt) -> ConflictCheck:
 def _claim_names(id: JobId, places: Mapping[bytes, bytes]) -> list[bytes]:
     """Claim output names, and return the files whose names other elements hold. Runs in a thread, so it opens the queue itself."""
     with Queue.open() as queue:
-        others = queue.claim_outputs(id, list(places.values()))
+        others = queue.results.claim_outputs(id, list(places.values()))
     return [name for name, place in places.items() if place in others]
 
 

@@ -71,7 +71,7 @@ class HandoverStep:
             if record.last_contact < deadline and not all(map(self._context.may_repeat, record.attempts))
         }
         if (volatile, silent) != (self._volatile, self._silent):
-            self._queue.set_backlog_problems(volatile, silent)
+            self._queue.lease.set_backlog_problems(volatile, silent)
             for name in sorted(silent - self._silent):
                 self._context.on_warning(name, f"no answer; {WAITS_FOR_NODE}")
             self._volatile = volatile
@@ -133,7 +133,7 @@ class HandoverStep:
         stored = (attempt.request for attempt in self._tracker if attempt.handed_over)
         placements, reasons = plan_backlog(ready, usable, match, now, stored)
         by_node: dict[tuple[str, int], list[StartRequest]] = defaultdict(list)
-        for request in self._queue.hand_over(placements, now) if placements else ():
+        for request in self._queue.dispatch.hand_over(placements, now) if placements else ():
             by_node[request.node, request.key.id.number].append(request)
         for requests in by_node.values():
             for start in range(0, len(requests), BATCH_SIZE):
@@ -190,6 +190,6 @@ class HandoverStep:
         finally:
             self._is_waiting = True  # until the next round has seen what came back
             with contextlib.suppress(StateError), self._queue.nonblocking():  # else the next poll does it
-                self._queue.take_back(unsent, time.time())
+                self._queue.dispatch.take_back(unsent, time.time())
                 for key in unsent:
                     self._tracker.remove(key)

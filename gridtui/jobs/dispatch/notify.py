@@ -43,7 +43,7 @@ class NotifyStep:
 
     def _announce(self, last: bool) -> list[str]:
         with self._queue.reopen() as queue:
-            change, ended = queue.ended_with_notify(self._change)
+            change, ended = queue.announcements.ended_with_notify(self._change)
             lines = {
                 f"{queue.id}.{submission.number}": (submission.ended or 0.0, *_describe(queue, submission))
                 for submission in ended

@@ -271,7 +271,7 @@ class WaitReasons:
         if clock < self._next_update:
             return
         now = time.time()
-        ready = [*self._queue.ready_jobs(now), *stored]
+        ready = [*self._queue.dispatch.ready_jobs(now), *stored]
         self._next_update = clock + len(ready) / SUBMISSIONS_PER_SECOND
         by_number = {submission.number: submission for submission in ready}
         for number in self._ready_since.keys() - by_number.keys():
@@ -294,7 +294,7 @@ class WaitReasons:
                 if number not in self._stored or self._stored[number][1].text != reason.text:
                     changes[number] = reason.text
                 self._stored[number] = clock, reason
-        self._queue.set_wait_reasons(changes)
+        self._queue.dispatch.set_wait_reasons(changes)
         self._stored = {number: entry for number, entry in self._stored.items() if number in by_number}
 
     def _is_due(self, number: int, clock: float) -> bool:

@@ -246,7 +246,7 @@ class PollStep:
         if current != self._session_bound.get(node, ""):
             self._session_bound[node] = current
             with contextlib.suppress(StateError):  # informational only
-                self._context.queue.set_session_bound(
+                self._context.queue.lease.set_session_bound(
                     {name: reason for name, reason in self._session_bound.items() if reason}
                 )
 

@@ -35,4 +35,4 @@ async def keep_files(context: DispatchContext, node: str, report: AttemptReport)
             return
         await engine.keep(node, [key])
         files = await engine.files(node, key)
-        await context.retry_locked(lambda: context.queue.set_remaining_files(key, files))
+        await context.retry_locked(lambda: context.queue.results.set_remaining_files(key, files))

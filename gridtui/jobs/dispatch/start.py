@@ -129,7 +129,7 @@ class StartStep:
             if closed.isdisjoint(rank.node for rank in (chosen, *chosen.peers))
             and (placement := self.start_stored(chosen))
         }
-        for request in self._queue.place(list(placements.values()), now, self._engine.name):
+        for request in self._queue.dispatch.place(list(placements.values()), now, self._engine.name):
             attempt = self._tracker.add(request, self._users[request.key.id.number], loop_time(), now)
             by_node[attempt.node].append(attempt)
             if request.spec.needs.memory:
@@ -235,7 +235,9 @@ class StartSender:
                 try:
                     async with snapshots.take_snapshots([source := snapshots.find_source(spec)]) as snapshot_by_source:
                         snapshot = snapshot_by_source[source]
-                        spec = await self._context.retry_locked(lambda: self._queue.pin_snapshot(number, snapshot))
+                        spec = await self._context.retry_locked(
+                            lambda: self._queue.specs.pin_snapshot(number, snapshot)
+                        )
                 except GridtuiError as error:
                     self._snapshot_errors[number] = loop_time(), error
                     raise
@@ -299,8 +301,8 @@ class RequestStep:
 
     def _send_cancels(self, now: float) -> None:
         to_terminate: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
-        requests = self._queue.cancel_requests()
-        interrupts = set(self._queue.interrupt_requests() if requests else ())
+        requests = self._queue.requests.list_cancels()
+        interrupts = set(self._queue.requests.list_interrupts() if requests else ())
         for key in requests:
             attempt = self._tracker.get(key)
             if attempt is None:
@@ -320,7 +322,7 @@ class RequestStep:
 
     def _send_holds(self, now: float) -> None:
         to_freeze: dict[tuple[str, bool], list[AttemptKey]] = defaultdict(list)
-        held = set(self._queue.hold_requests())
+        held = set(self._queue.requests.list_holds())
         for attempt in self._tracker:
             hold = attempt.key.of_rank(0) in held
             # Also resume attempts that the node froze. Only the node reliably knows whether a hold or its owner is the cause.

@@ -57,7 +57,12 @@ class NodeSurvey:
             id.number, job.user, job.priority, spec, job.submitted, (job.id.index,), len(active - {job.id})
         )
         ready = next(
-            (submission for submission in self._queue.ready_jobs(time.time()) if submission.number == id.number), None
+            (
+                submission
+                for submission in self._queue.dispatch.ready_jobs(time.time())
+                if submission.number == id.number
+            ),
+            None,
         )
         if ready:
             submission = replace(submission, avoid=ready.avoid, voters=ready.voters)

@@ -102,7 +102,7 @@ class VerifyStep:
             raise OutputError(f"cannot read {error.filename}: {error.strerror}") from error
         node = context.fleet.nodes.get(attempt.node)
         vote = Vote(key.attempt, attempt.node, node.owner if node else f"({attempt.node})", result)
-        earlier, reliable = await context.retry_locked(lambda: context.queue.votes(key, attempt.node))
+        earlier, reliable = await context.retry_locked(lambda: context.queue.results.votes(key, attempt.node))
         # Decided only now, so that a node cannot tell which of its results will be checked.
         if reliable and not earlier and random.SystemRandom().random() >= spec.verify.sample:
             return VerificationResult(vote, ResultVerdict.UNCHECKED, "")

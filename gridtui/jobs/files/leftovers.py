@@ -139,7 +139,7 @@ class LeftoverFiles:
             if any(report.key == key and report.phase in (Phase.RUNNING, Phase.FROZEN) for report in reports):
                 raise StagingError(f"the lost attempt {key.attempt} still runs on {node}", hint="gridtui job dispatch")
             await engine.keep(node, [key])
-            self._queue.set_remaining_files(key, await engine.files(node, key))
+            self._queue.results.set_remaining_files(key, await engine.files(node, key))
         except GridtuiError as error:
             return LeftoverResult(key, node, error=error)
         return None
@@ -148,7 +148,7 @@ class LeftoverFiles:
         """Record the remaining files, and remove the attempt from its node if there are none."""
         if remaining is None:
             await self._engines.get(attempt.engine).remove(attempt.node, [attempt.key])
-        self._queue.set_remaining_files(attempt.key, remaining)
+        self._queue.results.set_remaining_files(attempt.key, remaining)
 
     async def _fetch(
         self, attempt: Attempt, on_node: UnfetchedFiles, outputs: Sequence[str], into: str

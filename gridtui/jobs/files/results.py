@@ -106,7 +106,7 @@ def find_leftovers(queue: Queue, ids: Iterable[JobId]) -> list[Attempt]:
     for number in sorted({id.number for id in wanted}):
         queue.spec(number)
         whole = JobId(number) in wanted
-        attempts += [attempt for attempt in queue.leftovers(number) if whole or attempt.key.id in wanted]
+        attempts += [attempt for attempt in queue.results.list_leftovers(number) if whole or attempt.key.id in wanted]
     return attempts
 
 

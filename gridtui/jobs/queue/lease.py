@@ -12,14 +12,18 @@ import os
 import re
 import socket
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from ..._base import platform
 from ..._base.store import files, lock
 from ...errors import StateError, UsageError
+from .scope import Scope
+
+if TYPE_CHECKING:
+    from .inventories import InventoryRecords
 
 NAME = "dispatcher"
 _HEARTBEAT_TIMEOUT = 60.0
@@ -55,6 +59,69 @@ class DispatcherInfo:
         return f"the dispatcher, process {self.pid}, is stopped or hangs" if is_stalled else ""
 
 
+class DispatcherLease:
+    """`Queue.lease`: the right to dispatch one inventory's jobs, and the messages to and from its holder."""
+
+    def __init__(self, folder: Path, scope: Scope, inventories: InventoryRecords) -> None:
+        self._folder = folder
+        self._name = scope.lease_name
+        self._inventories = inventories
+
+    @contextlib.contextmanager
+    def hold(self, *, is_stand_in: bool = False) -> Iterator[WakeSocket]:
+        """Hold the lease, and listen for messages. Raises LockedError at once if it is taken."""
+        with hold_lease(self._folder, self._name, is_stand_in), WakeSocket(self._folder, self._name) as waker:
+            yield waker
+
+    def read_holder(self, inventory: str = "") -> DispatcherInfo | None:
+        """Return the running dispatcher, if any, of this inventory or of the one with the given id."""
+        name = self._name_lease(inventory) if inventory else self._name
+        return read_holder(self._folder, name)
+
+    def read_last_heartbeat(self) -> float | None:
+        """Return when a dispatcher last ran. A killed one leaves its file behind; the others touch the lock."""
+        for suffix in ("json", "lock"):
+            with contextlib.suppress(OSError):
+                return (self._folder / f"{self._name}.{suffix}").stat().st_mtime
+        return None
+
+    def require_backlogs(self) -> None:
+        """Raise UsageError if the running dispatcher is too old to hand jobs over."""
+        require_support(self._folder, "backlogs", "hand over")
+
+    def tell_dispatcher(self, message: bytes) -> None:
+        """Send a message to `WakeSocket.on_message` of this inventory's dispatcher."""
+        wake_dispatcher(self._folder, self._name, message)
+
+    def wake_all(self, message: bytes = b"") -> None:
+        """Wake the dispatchers of all inventories: their jobs may share nodes, or depend on each other. Never fails."""
+        with contextlib.suppress(StateError):
+            for inventory in self._inventories.list_ids():
+                wake_dispatcher(self._folder, self._name_lease(inventory), message)
+
+    def update_heartbeat(self) -> None:
+        """Show that the holder is alive, without waiting for the disk. Call this every few seconds."""
+        with contextlib.suppress(OSError):
+            os.utime(self._folder / f"{self._name}.json")
+
+    def set_session_bound(self, reasons: Mapping[str, str]) -> None:
+        """Publish why jobs end with the dispatcher's connection, by node. Raises StateError."""
+        self._update_holder(fleeting=dict(reasons))
+
+    def set_backlog_problems(self, volatile: Collection[str], silent: Collection[str]) -> None:
+        """Publish these fields of `DispatcherInfo`. Raises StateError."""
+        self._update_holder(volatile=sorted(volatile), silent=sorted(silent))
+
+    def _update_holder(self, **values: object) -> None:
+        path = self._folder / f"{self._name}.json"
+        document = files.read_json(path) or {}
+        files.write_json(path, {**document, **values})
+
+    def _name_lease(self, inventory: str) -> str:
+        is_first = inventory == self._inventories.first_id
+        return Scope(inventory, is_first).lease_name
+
+
 @contextlib.contextmanager
 def hold_lease(directory: Path, name: str, is_stand_in: bool = False) -> Iterator[None]:
     """Hold the lease. Raises LockedError at once if another process holds it."""
@@ -82,18 +149,6 @@ def hold_lease(directory: Path, name: str, is_stand_in: bool = False) -> Iterato
                 os.utime(directory / f"{name}.lock")
 
 
-def update_holder(directory: Path, name: str, **values: object) -> None:
-    """Store what `DispatcherInfo` says about nodes. Raises StateError."""
-    path = directory / f"{name}.json"
-    files.write_json(path, {**(files.read_json(path) or {}), **values})
-
-
-def update_heartbeat(directory: Path, name: str) -> None:
-    """Update the heartbeat without waiting for the disk."""
-    with contextlib.suppress(OSError):
-        os.utime(directory / f"{name}.json")
-
-
 def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
     """Return the lease holder, if any, without touching the lock."""
     path = directory / f"{name}.json"
@@ -118,14 +173,6 @@ def read_holder(directory: Path, name: str) -> DispatcherInfo | None:
         # A killed process leaves the file behind. The start time detects a reused pid.
         return dispatcher if platform.read_start_time(dispatcher.pid) == document.get("born") else None
     return dispatcher if dispatcher.silence < _HEARTBEAT_TIMEOUT else None
-
-
-def read_last_heartbeat(directory: Path, name: str) -> float | None:
-    """Return when a dispatcher last ran. A killed one leaves its file behind; the others touch the lock."""
-    for suffix in ("json", "lock"):
-        with contextlib.suppress(OSError):
-            return (directory / f"{name}.{suffix}").stat().st_mtime
-    return None
 
 
 def require_support(directory: Path, feature: str, action: str) -> None:

@@ -7,7 +7,7 @@ If a name now leads to a machine that does not know its attempts, they get a nam
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -18,6 +18,7 @@ from .transaction import ACTIVE_SQL, QueueTransaction, job_id
 
 if TYPE_CHECKING:
     from ..._base.store.database import Database
+    from .connection import QueueConnection
 
 Nodes = Mapping[str, NodeIdentity]
 
@@ -29,6 +30,33 @@ class NewAddresses(NamedTuple):
     """They know none, so the name now means another machine."""
     silent: frozenset[str] = frozenset()
     """They have not answered, and are asked again next time."""
+
+
+class RenameRecords:
+    """`Queue.renames`: compares the nodes that the last dispatcher had with the current ones."""
+
+    def __init__(self, connection: QueueConnection, list_busy_nodes: Callable[[], set[str]]) -> None:
+        self._connection = connection
+        self._database = connection.database
+        self._scope = connection.scope
+        self._list_busy_nodes = list_busy_nodes
+
+    def has_renamed_attempts(self, current: Nodes) -> bool:
+        """Whether a machine with an active attempt has another name among the `current` nodes."""
+        renamed = find_renames(read_dispatched(self._database, self._scope.id), current)
+        return bool(renamed) and not self._list_busy_nodes().isdisjoint(renamed)
+
+    def list_readdressed(self, current: Nodes) -> set[str]:
+        """Return the nodes with an active attempt that have a new address among the `current` nodes."""
+        readdressed = find_readdressed(read_dispatched(self._database, self._scope.id), current)
+        return readdressed & self._list_busy_nodes() if readdressed else set()
+
+    def record_nodes(self, current: Nodes, answers: NewAddresses) -> None:
+        """Store the nodes that the dispatcher has, and give each attempt its machine's current name."""
+        before = read_dispatched(self._database, self._scope.id)
+        if not current.items() <= before.items() or find_renames(before, current):
+            with self._connection.transaction() as tx:
+                _record_nodes(tx, before, current, answers)
 
 
 def read_dispatched(database: Database, inventory: str) -> dict[str, NodeIdentity]:
@@ -58,7 +86,7 @@ def find_readdressed(before: Nodes, nodes: Nodes) -> set[str]:
     return {name for name, old in before.items() if name in nodes and old.machine not in machines}
 
 
-def record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes, answers: NewAddresses) -> None:
+def _record_nodes(tx: QueueTransaction, before: Nodes, nodes: Nodes, answers: NewAddresses) -> None:
     """Give the attempts their machines' names in `nodes`. A node that is missing is remembered, because it may return."""
     former_names = {name: f"{name} (old address)" for name in answers.replaced}
     renames = find_renames(before, nodes) | former_names

@@ -228,7 +228,7 @@ def _elements(array: Sequence[int], each: Sequence[str]) -> Iterator[tuple[int, 
 
 
 def prune(database: Database, before: float, most: int, limit: int | None = None) -> list[int]:
-    """Implement `Queue.prune`, in one transaction."""
+    """Implement `Queue.dispatch.prune`, in one transaction."""
     left = most
     old = []
     jobs = " + ".join(STATES)

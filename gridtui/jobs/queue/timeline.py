@@ -11,7 +11,7 @@ from ..._base.store.database import Database
 from ...model import clean
 from ...monitor.timeline import Mark, MarkKind, Window
 from ...settings import state_folder
-from .queue import NAME
+from .connection import NAME
 from .schema import MIGRATIONS
 
 # The longest duration bounds how late an attempt can have ended.

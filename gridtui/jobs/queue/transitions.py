@@ -369,7 +369,7 @@ def publish(
     verifications: Mapping[AttemptKey, VerificationResult],
     spec: Callable[[int], Spec],
 ) -> dict[AttemptKey, JobState]:
-    """Implement `Queue.publish`."""
+    """Implement `Queue.dispatch.publish`."""
     states = {}
     for key, fetched, ok, message in done:
         row = load_row(tx, key.id) if key.queue == tx.queue else None

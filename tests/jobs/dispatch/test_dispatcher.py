@@ -45,6 +45,7 @@ from gridtui.jobs.model import (
     UnfetchedFiles,
 )
 from gridtui.jobs.queue import Queue, WakeSocket, transitions
+from gridtui.jobs.queue.dispatching import DispatchRecords
 from gridtui.jobs.queue.schema import MIGRATIONS
 from gridtui.model import Layer
 from tests.jobs.engines.memory import MemoryEngine, World
@@ -95,7 +96,7 @@ async def dispatching(queue: Queue, world: World, grid: FakeFleet) -> AsyncItera
     """Run a dispatcher for the duration of the context."""
     stop = Stop()
     engine = MemoryEngine(world)
-    with queue.lease() as waker:
+    with queue.lease.hold() as waker:
         made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
         try:
@@ -136,7 +137,7 @@ async def test_jobs_run_and_their_logs_are_stored(queue: Queue, world: World, gr
 async def test_an_idle_dispatcher_finds_a_job_whose_wake_up_was_lost(queue, world, grid, monkeypatch):
     async with dispatching(queue, world, grid) as idle:
         await async_until(lambda: idle._idle_ticks > 2 * dispatcher.IDLE_TICKS)
-        monkeypatch.setattr(queue, "wake", lambda: None)
+        monkeypatch.setattr(queue.lease, "wake_all", lambda *_: None)
         number = queue.submit(Spec("true"))
         await async_until(lambda: ended(queue))
     assert state(queue, number) is JobState.SUCCEEDED
@@ -170,7 +171,7 @@ async def test_a_cancelled_job_is_terminated(queue: Queue, world: World, grid: F
     number = queue.submit(Spec("sleep 600"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
-        queue.cancel([JobId(number)])
+        queue.requests.cancel([JobId(number)])
         await async_until(lambda: state(queue, number) is JobState.CANCELLED)
     assert not any(machine.spool for machine in world.machines.values())
 
@@ -179,10 +180,10 @@ async def test_a_held_job_is_frozen_and_resumed(queue: Queue, world: World, grid
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
-        queue.hold([JobId(number)])
+        queue.requests.hold([JobId(number)])
         await async_until(lambda: state(queue, number) is JobState.FROZEN)
         (tmp_path / "go").touch()
-        queue.release([JobId(number)])
+        queue.requests.release([JobId(number)])
         await async_until(lambda: state(queue, number) is JobState.SUCCEEDED)
 
 
@@ -192,9 +193,9 @@ async def test_a_job_released_without_a_dispatcher_resumes(
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
-        queue.hold([JobId(number)])
+        queue.requests.hold([JobId(number)])
         await async_until(lambda: state(queue, number) is JobState.FROZEN)
-    queue.release([JobId(number)])
+    queue.requests.release([JobId(number)])
     (tmp_path / "go").touch()
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.SUCCEEDED)
@@ -217,7 +218,7 @@ async def test_a_lost_request_is_sent_again(
     monkeypatch.setattr(MemoryEngine, "freeze", freeze)
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
-        queue.hold([JobId(number)])
+        queue.requests.hold([JobId(number)])
         await async_until(lambda: state(queue, number) is JobState.FROZEN)
 
 
@@ -297,10 +298,12 @@ async def test_transient_queue_errors_are_retried(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dispatcher, "FAST_RETRY", 0.01)
-    failures = dict.fromkeys((one.__name__ for one in (Queue.place, Queue.apply_reports, Queue.publish)), 2)
+    failures = dict.fromkeys(
+        (one.__name__ for one in (DispatchRecords.place, DispatchRecords.apply_reports, DispatchRecords.publish)), 2
+    )
 
     def fails(name: str, real: Callable[..., object]) -> Callable[..., object]:
-        def call(self: Queue, what: Sequence[object], now: float, *more: object) -> object:
+        def call(self: DispatchRecords, what: Sequence[object], now: float, *more: object) -> object:
             if what and failures[name]:
                 failures[name] -= 1
                 raise StateError("queue.db cannot be written: the disk is full")
@@ -309,7 +312,7 @@ async def test_transient_queue_errors_are_retried(
         return call
 
     for name in failures:
-        monkeypatch.setattr(Queue, name, fails(name, getattr(Queue, name)))
+        monkeypatch.setattr(DispatchRecords, name, fails(name, getattr(DispatchRecords, name)))
     number = queue.submit(Spec("echo hi"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: ended(queue))
@@ -343,14 +346,14 @@ async def test_a_locked_queue_warns_once_and_does_not_block_the_loop(
 async def test_a_damaged_queue_ends_the_dispatching(
     queue: Queue, world: World, grid: FakeFleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def place(self: Queue, what: Sequence[object], now: float, engine: str) -> object:
+    def place(self: DispatchRecords, what: Sequence[object], now: float, engine: str) -> object:
         error = sqlite3.DatabaseError("database disk image is malformed")
         error.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
         raise StateError("queue.db is damaged") from error
 
-    monkeypatch.setattr(Queue, "place", place)
+    monkeypatch.setattr(DispatchRecords, "place", place)
     queue.submit(Spec("true"))
-    with queue.lease() as waker, pytest.raises(StateError, match="damaged"):
+    with queue.lease.hold() as waker, pytest.raises(StateError, match="damaged"):
         async with asyncio.timeout(20):
             await build_dispatcher(queue, waker, MemoryEngine(world), grid).run()
 
@@ -378,7 +381,7 @@ async def test_wait_reasons_are_stored(
         assert queue.job(JobId(one)).why == ""
         assert queue.job(JobId(large, 2)).why
     assert queue.job(JobId(large, 2)).why == "", "cleared when the dispatcher stops"
-    queue.set_wait_reasons({large: "left by a killed dispatcher"})
+    queue.dispatch.set_wait_reasons({large: "left by a killed dispatcher"})
     async with dispatching(queue, world, grid):  # clears the earlier dispatcher's reasons
         await async_until(lambda: queue.job(JobId(large, 1)).why.startswith("no node has 5 cpus"))
 
@@ -402,7 +405,7 @@ async def test_a_reservation_appears_in_the_wait_reason(
     monkeypatch.setattr(scheduler, "REASON_DELAY", 0.0)
     monkeypatch.setattr(scheduler, "REASON_MAX_AGE", 0.05)
     for name in NAMES[1:]:
-        queue.drain(name, "old")
+        queue.requests.drain(name, "old")
     small = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done", needs=Needs(cpus=1)))
     async with dispatching(queue, world, grid) as made:
         await async_until(lambda: state(queue, small) is JobState.RUNNING)
@@ -514,7 +517,7 @@ async def test_a_job_whose_outputs_can_never_be_written_here_can_be_cancelled(
     number = queue.submit(Spec("echo made > result", outputs=("result",), into="/results"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: grid.alarms)
-        queue.cancel([JobId(number)])
+        queue.requests.cancel([JobId(number)])
         await async_until(lambda: ended(queue))
     assert (state(queue, number), queue.job(JobId(number)).why) == ("cancelled", "/results: permission denied")
     [attempt] = queue.attempts(JobId(number))
@@ -547,8 +550,8 @@ async def test_a_dispatcher_that_starts_again_takes_over(
         await async_until(lambda: state(queue, runs) is JobState.RUNNING)
     (tmp_path / "go").touch()
     lost = queue.submit(Spec("echo hello"))
-    [submission] = queue.ready_jobs(time.time())
-    queue.place(
+    [submission] = queue.dispatch.ready_jobs(time.time())
+    queue.dispatch.place(
         [Placement(JobId(submission.number), "n2", SandboxLevel.PLAIN)], time.time()
     )  # committed, and never sent
     async with dispatching(queue, world, grid):
@@ -657,7 +660,7 @@ async def test_a_local_node_does_not_prove_that_the_network_works(queue: Queue, 
         cut(world, grid, "n2", "n3")
         await asyncio.sleep(1)
         assert queue.job(JobId(number)).attempt == 1
-        queue.cancel([JobId(number)])
+        queue.requests.cancel([JobId(number)])
         await async_until(lambda: state(queue, number) is JobState.CANCELLED)  # without waiting for the node
 
 
@@ -707,7 +710,7 @@ async def test_the_result_of_a_returning_node_is_accepted(
     grid.with_jobs(lost_after=0.5)
     command = f"until [ -e {tmp_path}/go ]; do sleep 0.02; done; echo $$ > result"
     for name in NAMES[1:]:
-        queue.drain(name)
+        queue.requests.drain(name)
     number = queue.submit(Spec(command, outputs=("result",), into=str(tmp_path / "into")))
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
@@ -715,7 +718,7 @@ async def test_the_result_of_a_returning_node_is_accepted(
         cut(world, grid, "n1")
         await async_until(lambda: state(queue, number) is JobState.QUEUED)
         if elsewhere:
-            queue.undrain("n2")
+            queue.requests.undrain("n2")
             await async_until(lambda: state(queue, number) is JobState.RUNNING)
         (tmp_path / "go").touch()
         world.machines["n2"].reachable = False  # n2's result does not arrive
@@ -759,15 +762,15 @@ async def test_a_newer_attempt_does_not_overwrite_a_reinstated_result(
         return names
 
     monkeypatch.setattr(MemoryEngine, "fetch", fetch)
-    queue.drain("n2")
-    queue.drain("n3")
+    queue.requests.drain("n2")
+    queue.requests.drain("n3")
     waits = f"until [ -e {tmp_path}/go ]; do sleep 0.02; done; echo good > result"
     command = f"if mkdir {tmp_path}/first; then {waits}; else echo bad > result; exit 1; fi"
     number = queue.submit(Spec(command, outputs=("result",), into=str(tmp_path / "into")))
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
         cut(world, grid, "n1")
-        queue.undrain("n2")
+        queue.requests.undrain("n2")
         await asyncio.wait_for(asked.wait(), 20)
         (tmp_path / "go").touch()
         await async_until(lambda: all(held.phase is Phase.ENDED for held in world.held))
@@ -807,7 +810,7 @@ async def test_one_attempt_is_published_whatever_nodes_and_dispatchers_do(
     async with asyncio.timeout(60):
         while not ended(queue):
             engine = MemoryEngine(world)
-            with queue.lease() as waker:
+            with queue.lease.hold() as waker:
                 task = asyncio.create_task(build_dispatcher(queue, waker, engine, grid).run())
                 for _ in range(rng.randint(1, 4)):
                     await asyncio.wait([task], timeout=rng.uniform(0.0, 0.4))
@@ -843,7 +846,7 @@ async def test_a_stalled_controller_loses_no_node(queue: Queue, world: World, gr
 
 async def test_a_drained_node_gets_nothing(queue: Queue, world: World, grid: FakeFleet) -> None:
     for name in NAMES[1:]:
-        queue.drain(name, "maintenance")
+        queue.requests.drain(name, "maintenance")
     number = queue.submit(Spec("true"), array=range(1, 10))
     async with dispatching(queue, world, grid):
         await async_until(lambda: ended(queue))
@@ -922,7 +925,7 @@ async def test_an_unsupported_operation_is_not_fatal(
     number = queue.submit(Spec(f"until [ -e {tmp_path}/go ]; do sleep 0.02; done"))
     async with dispatching(queue, world, grid):
         await async_until(lambda: state(queue, number) is JobState.RUNNING)
-        queue.hold([JobId(number)])
+        queue.requests.hold([JobId(number)])
         await asyncio.wait_for(asked.wait(), 20)
         (tmp_path / "go").touch()
         await async_until(lambda: state(queue, number) is JobState.SUCCEEDED)
@@ -1029,7 +1032,7 @@ async def test_each_job_succeeds_exactly_once_whatever_is_lost(
         async with asyncio.timeout(60):
             while not ended(queue):
                 engine = MemoryEngine(world)
-                with queue.lease() as waker:
+                with queue.lease.hold() as waker:
                     task = asyncio.create_task(build_dispatcher(queue, waker, engine, grid).run())
                     await asyncio.wait([task], timeout=rng.uniform(0.0, 0.4))
                     task.cancel()  # without any cleanup
@@ -1073,7 +1076,7 @@ async def test_only_nodes_where_a_job_may_go_are_contacted(queue, world, grid, m
 
     monkeypatch.setattr(MemoryEngine, "poll", record_poll)
     monkeypatch.setattr(MemoryEngine, "disconnect", disconnect, raising=False)
-    queue.drain("n3", "")
+    queue.requests.drain("n3", "")
     queue.submit(Spec("true"), held=True)
     too_large = queue.submit(Spec("true", needs=Needs(gpus=1)))
     queue.submit(Spec("true", where="n3"))
@@ -1083,4 +1086,4 @@ async def test_only_nodes_where_a_job_may_go_are_contacted(queue, world, grid, m
             number = queue.submit(Spec("true", where="n2"))
             await async_until(lambda: disconnected)
             assert (state(queue, number), polled, disconnected) == ("succeeded", {"n2"}, {"n2"})
-        assert made._explain(queue.ready_jobs(time.time()))[too_large].text.startswith("needs 1 GPU (2 nodes)")
+        assert made._explain(queue.dispatch.ready_jobs(time.time()))[too_large].text.startswith("needs 1 GPU (2 nodes)")

@@ -170,7 +170,7 @@ class Cluster:
                     await asyncio.sleep(0)
 
     def _place(self) -> None:
-        self._loop.plan(self.queue.ready_jobs(float("inf")))
+        self._loop.plan(self.queue.dispatch.ready_jobs(float("inf")))
         self._loop.place()
 
 
@@ -200,11 +200,11 @@ async def start_job(cluster: Cluster, mpi: bool = False) -> list[AttemptKey]:
 async def test_a_released_job_is_not_frozen_by_a_rank_that_has_ended(cluster: Cluster) -> None:
     keys = await start_job(cluster)
     cluster.engine.end(keys[1], 0)
-    cluster.queue.hold([cluster.id])
+    cluster.queue.requests.hold([cluster.id])
     await cluster.run(1, rounds=3)
     assert cluster.state is JobState.FROZEN
     await cluster.restart()
-    cluster.queue.release([cluster.id])
+    cluster.queue.requests.release([cluster.id])
     await cluster.run(1, rounds=5)
     assert cluster.state is JobState.RUNNING
 
@@ -271,9 +271,9 @@ class Walk:
                 is_harmful = cluster.state is JobState.STARTING
                 await cluster.restart()
             case "hold" | "release" as request:
-                getattr(cluster.queue, request)([cluster.id])
+                getattr(cluster.queue.requests, request)([cluster.id])
             case "cancel" | "interrupt" as request:
-                getattr(cluster.queue, request)([cluster.id])
+                getattr(cluster.queue.requests, request)([cluster.id])
                 self.is_cancelled = True
         if is_harmful or engine.silent:
             self.may_stop.add(cluster.queue.job(cluster.id).attempt)
@@ -313,7 +313,7 @@ async def test_a_random_walk_ends_with_a_true_result_and_empty_nodes(cluster: Cl
         await walk.run(walk.random.choice([0.5, 1, 1, 2, 4, 15]))
     for node in NAMES:
         cluster.disconnect(node, False)
-    cluster.queue.release([cluster.id])
+    cluster.queue.requests.release([cluster.id])
     await walk.run(4, rounds=30)
     if alive := engine.list_alive():
         assert cluster.state is JobState.RUNNING

@@ -111,15 +111,15 @@ def test_the_digest_of_a_function_covers_what_the_caller_will_read(tmp_path, fir
 def run_job(queue, results):
     id = JobId(queue.submit(VERIFIED))
     for count, word in enumerate(results.split(), 1):
-        assert [dict(submission.voters) for submission in queue.ready_jobs(1.0)] == [
+        assert [dict(submission.voters) for submission in queue.dispatch.ready_jobs(1.0)] == [
             {None: set(results[: 3 * (count - 1) : 3])} if count > 1 else {}
         ]
-        (request,) = queue.place([Placement(id, word[0], SandboxLevel.PLAIN)], 1.0, "ssh")
-        queue.apply_reports([AttemptReport(request.key, Phase.ENDED, word[0], 0, Cause.EXIT)], 1.0, "ssh")
+        (request,) = queue.dispatch.place([Placement(id, word[0], SandboxLevel.PLAIN)], 1.0, "ssh")
+        queue.dispatch.apply_reports([AttemptReport(request.key, Phase.ENDED, word[0], 0, Cause.EXIT)], 1.0, "ssh")
         verification = count_votes(
-            Verification(), queue.votes(request.key, "")[0], Vote(count, word[0], word[0], word[1]), True
+            Verification(), queue.results.votes(request.key, "")[0], Vote(count, word[0], word[0], word[1]), True
         )
-        queue.publish([(request.key, "", True, "")], 1.0, verifications={request.key: verification})
+        queue.dispatch.publish([(request.key, "", True, "")], 1.0, verifications={request.key: verification})
     assert queue.attempts(id)[-1].verdict is ResultVerdict.CONFIRMED
 
 
@@ -128,7 +128,9 @@ def test_reliability_is_earned_lost_and_regained():
 
         def state():
             restriction = queue.node_restrictions().get("a")
-            return queue.votes(AttemptKey(queue.id, JobId(1), 1), "a")[1], restriction and restriction.closed(1e12)
+            return queue.results.votes(AttemptKey(queue.id, JobId(1), 1), "a")[1], restriction and restriction.closed(
+                1e12
+            )
 
         for count in range(10):
             assert state() == (False, None), count
@@ -143,7 +145,7 @@ def test_reliability_is_earned_lost_and_regained():
         for _ in range(3):
             run_job(queue, "aY bX cX")
         run_job(queue, "aX bX")
-        queue.undrain("a", clear_quarantine=False)  # as after a reboot
+        queue.requests.undrain("a", clear_quarantine=False)  # as after a reboot
         assert state() == (False, "in quarantine: 3 wrong results, the last in job 114")
 
 
@@ -185,7 +187,7 @@ def test_earlier_versions_are_migrated_and_cannot_skip_verification(tmp_path, ve
         assert [(one.node, one.exit, one.verdict, one.limits, one.peers) for one in queue.attempts(JobId(1))] == [
             ("a", 0, None, None, ())
         ]
-        assert (queue.spec(1), queue.unaudited(10)) == (Spec("true"), [])
+        assert (queue.spec(1), queue.announcements.list_unaudited(10)) == (Spec("true"), [])
         number = queue.submit(VERIFIED)
         with pytest.raises(sqlite3.IntegrityError, match="restart this process"):
             earlier.execute(insert, (number,))

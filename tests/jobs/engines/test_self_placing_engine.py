@@ -102,7 +102,7 @@ async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queu
     number = queue.submit(Spec("echo $GRIDTUI_INDEX"), array=range(1, 21))
     stop = Stop()
     engine = Elsewhere(world, waiting)
-    with queue.lease() as waker:
+    with queue.lease.hold() as waker:
         made = build_dispatcher(queue, waker, engine, grid)
         task = asyncio.create_task(made.run(stop))
         await async_until(lambda: len(waiting) == 5)
@@ -114,13 +114,13 @@ async def test_the_engine_gets_a_few_jobs_at_a_time_and_reports_their_nodes(queu
         assert (len(waiting), engine.most) == (5, 5)
         assert queue.counts() == {JobState.QUEUED: 20}
         cancelled = next(iter(waiting)).id
-        queue.cancel([cancelled])
+        queue.requests.cancel([cancelled])
         await async_until(lambda: queue.job(cancelled).state is JobState.CANCELLED)
         assert len(waiting) == 4  # refilled only in large batches
         stop.ask()
         await task
     await engine.close()
-    with queue.lease() as waker:  # a new dispatcher takes over the waiting jobs
+    with queue.lease.hold() as waker:  # a new dispatcher takes over the waiting jobs
         stop = Stop()
         engine = Elsewhere(world, waiting)
         task = asyncio.create_task(build_dispatcher(queue, waker, engine, grid).run(stop))

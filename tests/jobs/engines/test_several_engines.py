@@ -121,10 +121,10 @@ async def test_a_dispatcher_with_other_settings_does_not_bypass_the_scheduler(si
 
 
 async def test_an_older_dispatcher_gets_no_job_with_an_engine(site, tmp_path):
-    with Queue.open() as queue, queue.lease():
+    with Queue.open() as queue, queue.lease.hold():
         id = await site.submit()
         with pytest.raises(sqlite3.IntegrityError, match="restart this process"):
-            queue.place([Placement(id, "n1", SandboxLevel.PLAIN)], 0)
+            queue.dispatch.place([Placement(id, "n1", SandboxLevel.PLAIN)], 0)
         holder = tmp_path / "state" / "gridtui" / "dispatcher.json"
         holder.write_text(holder.read_text().replace('"inventories"', '"other"'))
         with pytest.raises(UsageError, match="is an older gridtui"):

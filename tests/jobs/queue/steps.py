@@ -29,18 +29,18 @@ ALTER TABLE queue DROP last_unbound; ALTER TABLE queue RENAME former_adopter TO 
 
 
 def start(queue: Queue, *ids: JobId, node: str = "n1", now: float = NOW) -> list[StartRequest]:
-    requests = queue.place([Placement(id, node, SandboxLevel.BWRAP, (0, 2)) for id in ids], now)
-    queue.apply_reports(
+    requests = queue.dispatch.place([Placement(id, node, SandboxLevel.BWRAP, (0, 2)) for id in ids], now)
+    queue.dispatch.apply_reports(
         [AttemptReport(request.key, Phase.RUNNING, node, level=SandboxLevel.PLAIN) for request in requests], now
     )
     return requests
 
 
 def finish(queue: Queue, *requests: StartRequest, exit: int = 0, cause: Cause = Cause.EXIT, now: float = NOW) -> None:
-    taken = queue.apply_reports(
+    taken = queue.dispatch.apply_reports(
         [AttemptReport(one.key, Phase.ENDED, one.node, exit=exit, cause=cause) for one in requests], now
     )
-    queue.publish([(key, "/out", True, "") for key in taken.fetch], now)
+    queue.dispatch.publish([(key, "/out", True, "") for key in taken.fetch], now)
 
 
 def run(queue: Queue, *ids: JobId, node: str = "n1", exit: int = 0, now: float = NOW) -> None:
@@ -52,4 +52,4 @@ def states(queue: Queue, number: int) -> list[str]:
 
 
 def ready(queue: Queue, now: float = NOW) -> dict[int, list[int | None]]:
-    return {submission.number: list(submission.ready) for submission in queue.ready_jobs(now)}
+    return {submission.number: list(submission.ready) for submission in queue.dispatch.ready_jobs(now)}

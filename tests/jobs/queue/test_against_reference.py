@@ -148,17 +148,17 @@ class QueueComparison(RuleBasedStateMachine):
         share = rng.choice((0.3, 1.0))
         ids = [
             JobId(submission.number, index)
-            for submission in self.queue.ready_jobs(self.now)
+            for submission in self.queue.dispatch.ready_jobs(self.now)
             for index in submission.ready
         ]
         chosen = [id for id in ids if rng.random() < share]
         # Add outdated placements.
         chosen += [self.some_id(rng, whole=False) for _ in range(2)]
-        requests = self.queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in chosen], self.now)
+        requests = self.queue.dispatch.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in chosen], self.now)
         assert [request.key for request in requests] == self.reference.place(chosen, self.now)
         assert len({request.key.id for request in requests}) == len(requests)
         self.keys += [request.key for request in requests]
-        assert self.queue.start_requests([request.key for request in requests]) == requests
+        assert self.queue.dispatch.start_requests([request.key for request in requests]) == requests
 
     def take(self, rng: random.Random) -> None:
         reports = []
@@ -170,7 +170,7 @@ class QueueComparison(RuleBasedStateMachine):
             reports.append(
                 AttemptReport(key, phase, "n1", exit=status, cause=cause, elapsed=rng.choice([None, 0.5, 9.0]))
             )
-        taken = self.queue.apply_reports(reports, self.now)
+        taken = self.queue.dispatch.apply_reports(reports, self.now)
         expected = []
         for report in reports:
             if other := self.reference.come_back(report):
@@ -183,7 +183,7 @@ class QueueComparison(RuleBasedStateMachine):
         over = [key for key in self.keys if (job := self.reference.current(key)) and job.over]
         keys = [*over, *self.some_keys(rng)] if rng.random() < 0.5 else self.some_keys(rng)
         ok = rng.random() < 0.8
-        states = self.queue.publish([(key, "/out", ok, "") for key in keys], self.now)
+        states = self.queue.dispatch.publish([(key, "/out", ok, "") for key in keys], self.now)
         expected = {}
         for key in keys:
             if state := self.reference.published(key, ok, self.now):
@@ -192,17 +192,17 @@ class QueueComparison(RuleBasedStateMachine):
 
     def lose(self, rng: random.Random) -> None:
         keys = self.some_keys(rng)[:2]
-        lost = self.queue.mark_lost(keys, "rebooted", self.now)
+        lost = self.queue.dispatch.mark_lost(keys, "rebooted", self.now)
         assert lost == [key.id for key in keys if self.reference.lose(key, self.now)]
 
     def ask(self, what: str, rng: random.Random) -> None:
         id = self.some_id(rng)
         queue = self.one_of_both(rng)
         ways: dict[str, tuple[Callable[[], list[JobId]], Callable[[], set[JobId] | None]]] = {
-            "cancel": (lambda: queue.cancel([id], self.now), lambda: self.reference.cancel(id)),
-            "hold": (lambda: queue.hold([id]), lambda: self.reference.hold(id)),
-            "release": (lambda: queue.release([id]), lambda: self.reference.release(id)),
-            "retry": (lambda: queue.retry([id], self.now), lambda: self.reference.retry(id, self.now)),
+            "cancel": (lambda: queue.requests.cancel([id], self.now), lambda: self.reference.cancel(id)),
+            "hold": (lambda: queue.requests.hold([id]), lambda: self.reference.hold(id)),
+            "release": (lambda: queue.requests.release([id]), lambda: self.reference.release(id)),
+            "retry": (lambda: queue.requests.retry([id], self.now), lambda: self.reference.retry(id, self.now)),
         }
         real, model = ways[what]
         expected = model()
@@ -223,11 +223,11 @@ class QueueComparison(RuleBasedStateMachine):
         assert self.queue.id == self.reference.queue
 
     def prune(self, rng: random.Random) -> None:
-        assert set(self.one_of_both(rng).prune(self.now, days=-1)) == self.reference.prune()
+        assert set(self.one_of_both(rng).dispatch.prune(self.now, days=-1)) == self.reference.prune()
 
     # Not an invariant: the hard case is several changes by other connections between two reads.
     def look(self, rng: random.Random) -> None:
-        ready = self.queue.ready_jobs(self.now)
+        ready = self.queue.dispatch.ready_jobs(self.now)
         assert {
             JobId(submission.number, index) for submission in ready for index in submission.ready
         } == self.reference.ready(self.now)
@@ -237,7 +237,7 @@ class QueueComparison(RuleBasedStateMachine):
         )
         # The updated cache equals a fresh one.
         fresh = opened(self.folder)
-        anew = {submission.number: submission for submission in fresh.ready_jobs(self.now)}
+        anew = {submission.number: submission for submission in fresh.dispatch.ready_jobs(self.now)}
         fresh.close()
         assert {submission.number for submission in ready} == anew.keys()
         for submission in ready:
@@ -299,7 +299,9 @@ class QueueComparison(RuleBasedStateMachine):
             one = placed[key]
             assert (one.state, one.cancelled, one.held) == (job.state, job.request == "cancel", job.request == "hold")
             assert (one.attempt.ended is not None) == (job.over is not None)
-        assert set(self.queue.cancel_requests()) == {key for key, job in expected.items() if job.request == "cancel"}
+        assert set(self.queue.requests.list_cancels()) == {
+            key for key, job in expected.items() if job.request == "cancel"
+        }
         for id, job in self.reference.jobs().items():
             attempts = self.queue.attempts(id)
             assert [one.key.attempt for one in attempts] == list(job.placed), "no number is given twice"

@@ -26,9 +26,9 @@ def set_clock(monkeypatch, jump):
 
 @JUMPS
 def test_the_lease_stays_with_its_holder_and_a_stopped_one_is_noticed(queue, other, monkeypatch, jump):
-    with queue.lease():
+    with queue.lease.hold():
         set_clock(monkeypatch, jump)
-        with pytest.raises(LockedError), other.lease():
+        with pytest.raises(LockedError), other.lease.hold():
             pass
         assert "is stopped or hangs" in other.dispatcher_info().describe_stall()
 

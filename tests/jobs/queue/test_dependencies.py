@@ -59,15 +59,15 @@ def test_a_chain_is_cancelled_at_once_and_retried_from_its_start(queue: Queue) -
     for _ in range(3):
         numbers.append(queue.submit(TRUE, after=[After(JobId(numbers[-1]))]))
     last = queue.submit(TRUE, after=[After(JobId(numbers[-1]), AfterCondition.ANY)])
-    queue.cancel([JobId(numbers[0])])
+    queue.requests.cancel([JobId(numbers[0])])
     assert [states(queue, number) for number in numbers] == [["cancelled"]] * 4
     assert ready(queue) == {last: [None]}
     assert queue.job(JobId(numbers[3])).why == f"depends on {numbers[2]}, which was cancelled"
     with pytest.raises(
         UsageError, match=f"{numbers[2]} depends on {numbers[1]}, which was cancelled; retry the dependency first"
     ):
-        queue.retry([JobId(numbers[2])])
-    queue.retry([JobId(number) for number in reversed(numbers)])
+        queue.requests.retry([JobId(numbers[2])])
+    queue.requests.retry([JobId(number) for number in reversed(numbers)])
     assert ready(queue) == {numbers[0]: [None], last: [None]}
     for number in numbers:
         run(queue, JobId(number))

@@ -33,8 +33,8 @@ def state(tmp_path, monkeypatch):
     with Queue.open() as queue:
         start(queue, JobId(queue.submit(TRUE)))
         queue.submit(TRUE)
-        queue.drain("n1", "new disk")
-        queue.drain("n2", "reboot pending")
+        queue.requests.drain("n1", "new disk")
+        queue.requests.drain("n2", "reboot pending")
     with contextlib.closing(sqlite3.connect(tmp_path / "gridtui/queue.db")) as file:
         file.executescript(UNDO_FORMAT_9)
     return tmp_path / "gridtui"
@@ -67,9 +67,9 @@ async def test_jobs_belong_to_the_inventory_that_was_last_used(state, noted, loa
 def test_an_ended_job_of_another_host_list_is_not_retried(state):
     (state / "queue-hosts.json").write_text(json.dumps({"schema": 1, "list": "", "firsts": [[1, "a,"], [2, ""]]}))
     with Queue.open() as queue:
-        assert queue.retry([JobId(2)]) == []
+        assert queue.requests.retry([JobId(2)]) == []
         with pytest.raises(UsageError, match="has run it with another inventory"):
-            queue.retry([JobId(1)])
+            queue.requests.retry([JobId(1)])
 
 
 @pytest.mark.invariant
@@ -89,7 +89,7 @@ def test_an_older_process_goes_on_only_with_its_own_jobs(state):
 
 
 async def test_nothing_is_submitted_while_an_older_process_dispatches(state):
-    with Queue.open() as queue, queue.lease():
+    with Queue.open() as queue, queue.lease.hold():
         holder = json.loads((state / "dispatcher.json").read_text())
         del holder["inventories"]
         (state / "dispatcher.json").write_text(json.dumps(holder))

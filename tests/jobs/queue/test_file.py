@@ -44,16 +44,16 @@ def test_a_locked_file_times_out(queue: Queue, tmp_path: Path, monkeypatch: pyte
     with sqlite3.connect(tmp_path / "queue.db", isolation_level=None) as holder:
         holder.execute("BEGIN EXCLUSIVE")
         with pytest.raises(StateError, match="locked by another process"):
-            queue.cancel([JobId(1)])
+            queue.requests.cancel([JobId(1)])
         assert states(queue, 1) == ["queued"]
         holder.execute("ROLLBACK")
     holder.close()
-    assert queue.cancel([JobId(1)]) == [JobId(1)]
+    assert queue.requests.cancel([JobId(1)]) == [JobId(1)]
 
 
 def test_a_backlog_of_format_7_counts_as_an_explicit_handover(tmp_path):
     with Queue.open(tmp_path) as queue:
-        queue.hand_over([Placement(JobId(queue.submit(TRUE)), "a", SandboxLevel.PLAIN)], 2e9)
+        queue.dispatch.hand_over([Placement(JobId(queue.submit(TRUE)), "a", SandboxLevel.PLAIN)], 2e9)
         queue.submit(TRUE)
         jobs = queue.jobs()
     with contextlib.closing(sqlite3.connect(tmp_path / "queue.db")) as file:
@@ -72,7 +72,7 @@ def test_the_reasons_of_format_9_become_facts(tmp_path, is_still_open):
     """An earlier release has written them before the upgrade, or goes on writing them after it."""
     with Queue.open(tmp_path) as queue:
         ids = [JobId(queue.submit(TRUE)) for _ in range(3)]
-        requests = queue.hand_over([Placement(id, "a", SandboxLevel.PLAIN) for id in ids], 2e9)
+        requests = queue.dispatch.hand_over([Placement(id, "a", SandboxLevel.PLAIN) for id in ids], 2e9)
     with contextlib.closing(sqlite3.connect(tmp_path / "queue.db")) as file:
         if not is_still_open:
             file.executescript(UNDO_FORMAT_10)
@@ -82,5 +82,5 @@ def test_the_reasons_of_format_9_become_facts(tmp_path, is_still_open):
         """)
     with Queue.open(tmp_path) as queue:
         assert queue.handovers.list_abandoned([1, 2, 3]) == {requests[0].key: "a"}
-        assert [len(queue.list_with_survivors(id.number)) for id in ids] == [0, 1, 0]
+        assert [len(queue.results.list_with_survivors(id.number)) for id in ids] == [0, 1, 0]
         assert queue.handovers.list_unconfirmed(3) == {ids[2]}

@@ -102,9 +102,11 @@ def test_two_submit_and_cancel_while_a_third_dispatches(tmp_path: Path) -> None:
         while any(other.poll() is None for other in others) or queue.groups().keys() - {SubmissionStage.ENDED}:
             now += 1000.0
             ready = [
-                JobId(submission.number, index) for submission in queue.ready_jobs(now) for index in submission.ready
+                JobId(submission.number, index)
+                for submission in queue.dispatch.ready_jobs(now)
+                for index in submission.ready
             ]
-            for request in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
+            for request in queue.dispatch.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
                 assert request.key.id not in live, "on two nodes at once"
                 live[request.key.id] = request.key
             keys = list(live.values())
@@ -112,9 +114,9 @@ def test_two_submit_and_cancel_while_a_third_dispatches(tmp_path: Path) -> None:
             reports = [
                 AttemptReport(key, Phase.ENDED, "n1", exit=rng.choice((0, 0, 1)), cause=Cause.EXIT) for key in keys
             ]
-            taken = queue.apply_reports(reports, now)
+            taken = queue.dispatch.apply_reports(reports, now)
             assert set(taken.fetch) == set(keys) and not taken.remove
-            for key, state in queue.publish([(key, "", True, "") for key in taken.fetch], now).items():
+            for key, state in queue.dispatch.publish([(key, "", True, "") for key in taken.fetch], now).items():
                 del live[key.id]
                 successes[key.id] += state is JobState.SUCCEEDED
         whole(queue)
@@ -132,7 +134,7 @@ def submitting(folder: Path, seed: int) -> None:
         for _ in range(SUBMISSIONS):
             number = queue.submit(Spec("true", retries=50), array=range(SIZE), user=f"user{seed}")
             if rng.random() < 0.5:
-                queue.cancel([JobId(number, rng.randrange(SIZE))])
+                queue.requests.cancel([JobId(number, rng.randrange(SIZE))])
 
 
 @pytest.mark.parametrize("count", [1, 2_000, 30_000])
@@ -149,6 +151,6 @@ def test_a_killed_submission_is_atomic(tmp_path: Path, count: int) -> None:
     done = subprocess.run([sys.executable, "-c", code, str(tmp_path), str(count)], cwd=ROOT)
     assert done.returncode == -signal.SIGKILL
     with Queue.open(tmp_path) as queue:
-        assert queue.jobs() == [] and queue.ready_jobs(0.0) == []
+        assert queue.jobs() == [] and queue.dispatch.ready_jobs(0.0) == []
         whole(queue)
         assert queue.submit(Spec("true"), array=range(3)) == 1

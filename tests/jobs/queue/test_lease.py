@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[3]
 DISPATCH = (
     "import pathlib, sys\n"
     "from gridtui.jobs.queue import Queue\n"
-    "with Queue.open(pathlib.Path(sys.argv[1])) as queue, queue.lease():\n"
+    "with Queue.open(pathlib.Path(sys.argv[1])) as queue, queue.lease.hold():\n"
     "    print('held', flush=True)\n"
     "    sys.stdin.read()\n"
 )
@@ -62,7 +62,7 @@ def test_other_processes_see_the_lease_holder(queue: Queue, dispatcher: subproce
     assert time.time() - 60 < holder.since <= holder.beat + 1
     with (
         pytest.raises(LockedError, match=rf"another run holds the lock dispatcher \(process {dispatcher.pid}\)"),
-        queue.lease(),
+        queue.lease.hold(),
     ):
         pass
     assert queue.dispatcher_info() == holder, "the failed attempt changed nothing"
@@ -73,7 +73,7 @@ def test_a_dispatcher_that_is_killed_holds_nothing(queue: Queue, dispatcher: sub
     dispatcher.wait()
     assert (folder(queue) / "dispatcher.json").exists()
     assert queue.dispatcher_info() is None
-    with queue.lease() as waker:
+    with queue.lease.hold() as waker:
         assert queue.dispatcher_info().pid == os.getpid()  # type: ignore[union-attr]
         queue.wake()
         assert waker.drain() and not waker.drain()
@@ -81,7 +81,7 @@ def test_a_dispatcher_that_is_killed_holds_nothing(queue: Queue, dispatcher: sub
 
 
 def test_a_reused_pid_is_not_the_dispatcher(queue: Queue) -> None:
-    with queue.lease():
+    with queue.lease.hold():
         path = folder(queue) / "dispatcher.json"
         document = json.loads(path.read_text())
         path.write_text(json.dumps(document | {"born": document["born"] - 1}))
@@ -91,7 +91,7 @@ def test_a_reused_pid_is_not_the_dispatcher(queue: Queue) -> None:
         assert queue.dispatcher_info().host == "elsewhere"  # type: ignore[union-attr]
         os.utime(path, (1, 1))
         assert queue.dispatcher_info() is None
-        queue.update_heartbeat()
+        queue.lease.update_heartbeat()
         assert queue.dispatcher_info() is not None
         path.write_text("[]")
         assert queue.dispatcher_info() is None
@@ -101,25 +101,25 @@ def test_a_reused_pid_is_not_the_dispatcher(queue: Queue) -> None:
 
 async def test_requests_wake_the_dispatcher(queue: Queue) -> None:
     queue.wake()  # no dispatcher
-    with queue.lease() as waker:
+    with queue.lease.hold() as waker:
         assert not await waker.wait(0.01)
         number = queue.submit(Spec("true"))
         assert await waker.wait(10)
         assert not await waker.wait(0.01), "a wake-up is consumed once"
-        for change in (queue.hold, queue.release, queue.cancel, queue.retry):
+        for change in (queue.requests.hold, queue.requests.release, queue.requests.cancel, queue.requests.retry):
             assert change([JobId(number)]) and waker.drain()
-            assert not change([JobId(number)]) or change == queue.retry
+            assert not change([JobId(number)]) or change == queue.requests.retry
             assert not waker.drain(), "nothing changed, nothing to do"
-        queue.prioritise([JobId(number)], 5)
+        queue.requests.prioritise([JobId(number)], 5)
         assert waker.drain()
-        queue.drain("n1", "why")
+        queue.requests.drain("n1", "why")
         assert waker.drain()
-        queue.undrain("n1")
+        queue.requests.undrain("n1")
         assert waker.drain()
 
 
 async def test_wakeups_are_immediate_and_never_block(queue: Queue) -> None:
-    with queue.lease() as waker:
+    with queue.lease.hold() as waker:
         waiting = asyncio.create_task(waker.wait(60))
         await asyncio.sleep(0)
         with Queue.open(folder(queue)) as other:

@@ -20,14 +20,14 @@ from tests.jobs.queue.steps import NOW, TRUE, finish, run, start, states
 
 
 def test_a_node_that_is_drained(queue: Queue, other: Queue) -> None:
-    other.drain("n1", "new\x07fan")
-    other.drain("n1", "new fan")
+    other.requests.drain("n1", "new\x07fan")
+    other.requests.drain("n1", "new fan")
     standing = queue.node_restrictions()["n1"]
     assert standing.drained and standing.closed(NOW) == "drained: new fan"
     number = queue.submit(TRUE)
     run(queue, JobId(number))
     assert queue.node_restrictions()["n1"].drained, "a success does not undrain it"
-    other.undrain("n1")
+    other.requests.undrain("n1")
     assert queue.node_restrictions() == {}
 
 
@@ -72,9 +72,9 @@ def test_sandboxes_that_break_count_against_the_node_alone(queue: Queue) -> None
     number = queue.submit(TRUE)
     now = NOW
     for _ in range(3):
-        (request,) = queue.place([Placement(JobId(number), "n1", SandboxLevel.BWRAP)], now)
+        (request,) = queue.dispatch.place([Placement(JobId(number), "n1", SandboxLevel.BWRAP)], now)
         report = AttemptReport(request.key, Phase.ENDED, "n1", cause=Cause.BROKEN, why="no user namespaces")
-        assert queue.apply_reports([report], now).remove == [request.key]
+        assert queue.dispatch.apply_reports([report], now).remove == [request.key]
         assert queue.job(JobId(number)).why == "no user namespaces"
         now += 300
     assert queue.node_restrictions()["n1"].closed(now - 300) == "in quarantine: no user namespaces"

@@ -81,7 +81,13 @@ def test_dashboard_queries_do_not_grow_with_the_queue(queue: Queue) -> None:
         "running": lambda: queue.jobs(states=[JobState.RUNNING], limit=10),
         **{
             one.__name__: one
-            for one in (queue.placed, queue.cancel_requests, queue.hold_requests, queue.groups, queue.counts)
+            for one in (
+                queue.placed,
+                queue.requests.list_cancels,
+                queue.requests.list_holds,
+                queue.groups,
+                queue.counts,
+            )
         },
     }
 
@@ -114,16 +120,16 @@ def test_use_over_time(queue: Queue) -> None:
     short = queue.submit(TRUE)
     waits = queue.submit(TRUE)
     (first,) = start(queue, JobId(long), now=NOW)
-    queue.place([Placement(JobId(waits), "", SandboxLevel.PLAIN)], NOW)
+    queue.dispatch.place([Placement(JobId(waits), "", SandboxLevel.PLAIN)], NOW)
     (second,) = start(queue, JobId(short), now=NOW + 15)
     finish(queue, second, now=NOW + 20)
-    assert queue.usage(NOW - 10, NOW + 50, 10) == pytest.approx([0, 2, 2.5, 2, 2, 2])
+    assert queue.usage.reserved_cpus(NOW - 10, NOW + 50, 10) == pytest.approx([0, 2, 2.5, 2, 2, 2])
     finish(queue, first, now=NOW + 25)
-    assert queue.usage(NOW - 10, NOW + 50, 10) == pytest.approx([0, 2, 2.5, 1, 0, 0])
-    assert queue.usage(NOW + 5, NOW + 6, 1) == pytest.approx([2])
+    assert queue.usage.reserved_cpus(NOW - 10, NOW + 50, 10) == pytest.approx([0, 2, 2.5, 1, 0, 0])
+    assert queue.usage.reserved_cpus(NOW + 5, NOW + 6, 1) == pytest.approx([2])
     for step in (0, -1, 1e-9, 1e9):
         with pytest.raises(UsageError, match="invalid time range"):
-            queue.usage(NOW, NOW + 10, step)
+            queue.usage.reserved_cpus(NOW, NOW + 10, step)
 
 
 @pytest.mark.slow
@@ -134,16 +140,16 @@ def test_usage_is_the_sum_of_attempts(queue: Queue, seed: int) -> None:
     for _ in range(60):
         id = JobId(queue.submit(Spec("true", needs=Needs(cpus=rng.choice((0.0, 0.5, 1.0, 3.0))))))
         placed = NOW + rng.uniform(0, 100)
-        (request,) = queue.place([Placement(id, rng.choice(("", "n1")), SandboxLevel.PLAIN)], placed)
+        (request,) = queue.dispatch.place([Placement(id, rng.choice(("", "n1")), SandboxLevel.PLAIN)], placed)
         began = placed + rng.choice((0.0, 5.0))
         if rng.random() < 0.8:
-            queue.apply_reports([AttemptReport(request.key, Phase.RUNNING, "n1")], began)
+            queue.dispatch.apply_reports([AttemptReport(request.key, Phase.RUNNING, "n1")], began)
         if rng.random() < 0.8:
             ended = began + rng.choice((0.0, 0.1, 3.0, 10.0, 77.0))
             if rng.random() < 0.8:
                 finish(queue, request, now=ended)
             else:
-                queue.mark_lost([request.key], "", ended)
+                queue.dispatch.mark_lost([request.key], "", ended)
     attempts = [(one, job.cpus) for job in queue.jobs() for one in queue.attempts(job.id)]
     for _ in range(20):
         since = NOW + rng.uniform(-20, 150)
@@ -158,7 +164,9 @@ def test_usage_is_the_sum_of_attempts(queue: Queue, seed: int) -> None:
             for index in range(steps):
                 at = since + index * step
                 expected[index] += cpus * max(0.0, min(end, at + step) - max(begin, at)) / step
-        assert queue.usage(since, since + steps * step + step / 2, step) == pytest.approx(expected, abs=1e-6)
+        assert queue.usage.reserved_cpus(since, since + steps * step + step / 2, step) == pytest.approx(
+            expected, abs=1e-6
+        )
 
 
 def test_old_submissions_are_pruned(queue: Queue) -> None:
@@ -169,14 +177,14 @@ def test_old_submissions_are_pruned(queue: Queue) -> None:
     finish(queue, request)
     run(queue, JobId(late, 1), JobId(late, 2), now=NOW + 86400)
     run(queue, JobId(open_one, 1))
-    assert queue.prune(NOW + 86400 * 1.5, days=1) == [old]
-    assert queue.apply_reports([AttemptReport(request.key, Phase.ENDED, exit=0)], NOW).remove == [request.key]
+    assert queue.dispatch.prune(NOW + 86400 * 1.5, days=1) == [old]
+    assert queue.dispatch.apply_reports([AttemptReport(request.key, Phase.ENDED, exit=0)], NOW).remove == [request.key]
     assert queue.attempts(JobId(old)) == [] and queue.counts() == {JobState.SUCCEEDED: 3, JobState.QUEUED: 1}
-    assert queue.prune(NOW, days=9, most=2) == [] and queue.prune(NOW, days=9, most=1) == [late]
+    assert queue.dispatch.prune(NOW, days=9, most=2) == [] and queue.dispatch.prune(NOW, days=9, most=1) == [late]
     assert [one.number for one in queue.progress()] == [open_one]
     assert queue.submit(TRUE) == open_one + 1
-    queue.cancel([JobId(open_one), JobId(open_one + 1)], NOW)
-    assert len(queue.prune(NOW + 1e9)) == 2 and queue.groups() == {}
+    queue.requests.cancel([JobId(open_one), JobId(open_one + 1)], NOW)
+    assert len(queue.dispatch.prune(NOW + 1e9)) == 2 and queue.groups() == {}
     assert queue.submit(TRUE) == open_one + 2, "numbers are in keys: none is given twice"
 
 
@@ -185,37 +193,37 @@ def test_prune_limit(queue: Queue) -> None:
     for at, number in enumerate(numbers):
         run(queue, JobId(number), now=NOW + at)
     later = NOW + 1e9
-    assert [set(queue.prune(later, limit=2)) for _ in range(4)] == [{1, 2}, {3, 4}, {5}, set()]
+    assert [set(queue.dispatch.prune(later, limit=2)) for _ in range(4)] == [{1, 2}, {3, 4}, {5}, set()]
 
 
 def test_only_waiting_jobs_show_a_wait_reason(queue: Queue, other: Queue) -> None:
     first = queue.submit(TRUE)
     array = queue.submit(TRUE, array=(1, 2))
     after = queue.submit(TRUE, after=[After(JobId(array))])
-    other.ready_jobs(NOW)
-    queue.set_wait_reasons({first: "needs 1 cpus, 0\033 free", array: "down", after: "no"})
+    other.dispatch.ready_jobs(NOW)
+    queue.dispatch.set_wait_reasons({first: "needs 1 cpus, 0\033 free", array: "down", after: "no"})
     start(queue, JobId(array, 1))
     assert [job.why for job in other.jobs()] == ["needs 1 cpus, 0· free", "", "down", f"depends on {array}"]
     assert [one.why for one in other.progress()] == ["needs 1 cpus, 0· free", "down", f"depends on {array}"]
-    queue.hold([JobId(first)])
+    queue.requests.hold([JobId(first)])
     assert queue.job(JobId(first)).why == "" and queue.progress(numbers=[first])[0].why == ""
-    queue.release([JobId(first)])
-    queue.clear_wait_reasons()
+    queue.requests.release([JobId(first)])
+    queue.dispatch.clear_wait_reasons()
     assert {one.why for one in other.progress()} == {"", f"depends on {array}"}
     assert ready(queue) == {first: [None], array: [2]}, "the ready cache is unaffected"
 
 
 def test_start_progress_is_shown_until_the_job_runs(queue: Queue) -> None:
     ids = [JobId(queue.submit(Spec("true", retries=1))) for _ in range(2)]
-    first, second = queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ids], NOW)
-    queue.set_start_progress({first.key: "copies 3 GB\033", second.key: "copies 1 GB"})
+    first, second = queue.dispatch.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ids], NOW)
+    queue.dispatch.set_start_progress({first.key: "copies 3 GB\033", second.key: "copies 1 GB"})
     assert [job.why for job in queue.jobs()] == ["copies 3 GB·", "copies 1 GB"]
-    queue.apply_reports([AttemptReport(first.key, Phase.RUNNING, "n1")], NOW)
+    queue.dispatch.apply_reports([AttemptReport(first.key, Phase.RUNNING, "n1")], NOW)
     finish(queue, second, exit=1)
-    queue.set_start_progress({first.key: "late", second.key: "late"})
+    queue.dispatch.set_start_progress({first.key: "late", second.key: "late"})
     assert [job.why for job in queue.jobs()] == ["", "exit status 1"]
     (again,) = start(queue, ids[1], now=NOW + 1)
-    queue.set_start_progress({second.key: "of an earlier attempt"})
+    queue.dispatch.set_start_progress({second.key: "of an earlier attempt"})
     assert queue.job(again.key.id).why == ""
 
 
@@ -231,10 +239,10 @@ def test_job_usage(queue: Queue) -> None:
     for exit, cpu, now in ((1, 5.0, NOW), (0, 7.0, NOW + 100)):
         (request,) = start(queue, JobId(number, 1), now=now)
         end = AttemptReport(request.key, Phase.ENDED, "n1", exit=exit, cause=Cause.EXIT, cpu=cpu, memory=9)
-        queue.apply_reports([end], now + 1)
-        queue.publish([(request.key, "", True, "")], now + 1)
-    queue.place([Placement(JobId(number, 2), "n1", SandboxLevel.PLAIN)], NOW)
-    assert queue.job_usage([number]) == {
+        queue.dispatch.apply_reports([end], now + 1)
+        queue.dispatch.publish([(request.key, "", True, "")], now + 1)
+    queue.dispatch.place([Placement(JobId(number, 2), "n1", SandboxLevel.PLAIN)], NOW)
+    assert queue.usage.job_usage([number]) == {
         JobId(number, 1): JobUsage(7.0, 9, began=NOW),
         JobId(number, 2): JobUsage(),
     }

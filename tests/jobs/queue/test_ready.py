@@ -17,19 +17,19 @@ from tests.jobs.queue.steps import NOW, TRUE, ready, run, start
 
 def test_an_unchanged_queue_needs_no_query(queue: Queue, other: Queue) -> None:
     queue.submit(TRUE, array=range(1000))
-    queue.ready_jobs(NOW)
+    queue.dispatch.ready_jobs(NOW)
     asked: list[str] = []
     queue._database._connection.set_trace_callback(asked.append)
-    first = queue.ready_jobs(NOW)
+    first = queue.dispatch.ready_jobs(NOW)
     assert asked == ["PRAGMA data_version"]
     start(queue, JobId(1, 0), JobId(1, 999), JobId(1, 500))
     asked.clear()
-    second = queue.ready_jobs(NOW)
+    second = queue.dispatch.ready_jobs(NOW)
     assert asked == ["PRAGMA data_version"], "own changes are applied without a query"
     assert len(first[0].ready) == 1000 and first[0].running == 0, "returned objects do not change"
     assert len(second[0].ready) == 997 and second[0].running == 3
-    other.prioritise([JobId(1)], 5)
-    assert queue.ready_jobs(NOW)[0].priority == 5
+    other.requests.prioritise([JobId(1)], 5)
+    assert queue.dispatch.ready_jobs(NOW)[0].priority == 5
 
 
 @pytest.mark.slow
@@ -37,7 +37,7 @@ def test_a_hundred_thousand_elements_are_small_in_memory(queue: Queue) -> None:
     queue.submit(Spec("x" * 10_000), array=range(100_000))
     tracemalloc.start()
     try:
-        kept = queue.ready_jobs(NOW)
+        kept = queue.dispatch.ready_jobs(NOW)
         held, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -48,14 +48,14 @@ def test_a_hundred_thousand_elements_are_small_in_memory(queue: Queue) -> None:
 def test_alike_submissions_share_one_specification(queue: Queue) -> None:
     for _ in range(3):
         queue.submit(Spec("true", env={"A": "b"}))
-    assert len({id(submission.spec) for submission in queue.ready_jobs(NOW)}) == 1
+    assert len({id(submission.spec) for submission in queue.dispatch.ready_jobs(NOW)}) == 1
 
 
 def test_a_job_cancelled_during_its_retry_delay_is_not_ready(queue: Queue) -> None:
     number = queue.submit(Spec("false", retries=5), array=(1, 2, 3))
     run(queue, JobId(number, 2), exit=1)
     assert ready(queue) == {number: [1, 3]}
-    queue.cancel([JobId(number, 2)], NOW)
+    queue.requests.cancel([JobId(number, 2)], NOW)
     assert ready(queue) == ready(queue, NOW + 600) == {number: [1, 3]}
 
 

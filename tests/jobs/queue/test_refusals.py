@@ -17,11 +17,11 @@ def refuse(queue: Queue, id: JobId, times: int, node: str = "n1", exit: int | No
     """Refuse each start of a job, and return how many there were."""
     for count in range(times):
         now += HOUR
-        requests = queue.place([Placement(id, node, SandboxLevel.PLAIN)], now)
+        requests = queue.dispatch.place([Placement(id, node, SandboxLevel.PLAIN)], now)
         if not requests:
             return count
         report = AttemptReport(requests[0].key, Phase.ENDED, node, exit=exit, cause=Cause.REFUSED, why=QUOTA)
-        queue.apply_reports([report], now)
+        queue.dispatch.apply_reports([report], now)
     return times
 
 
@@ -30,7 +30,7 @@ def test_a_job_that_is_always_refused_fails_with_the_cause_and_can_be_retried(qu
     for _ in range(2):
         assert refuse(queue, id, 50) == 8
         assert (queue.job(id).state, queue.job(id).why) == (JobState.FAILED, f"cannot start after 8 tries: {QUOTA}")
-        queue.retry([id])
+        queue.requests.retry([id])
 
 
 @pytest.mark.parametrize(
@@ -54,5 +54,5 @@ def test_refusals_count_only_in_a_row(queue):
     id = JobId(queue.submit(TRUE))
     refuse(queue, id, 7)
     (request,) = start(queue, id, now=NOW + 10 * HOUR)
-    queue.mark_lost([request.key], "rebooted", NOW + 10 * HOUR)
+    queue.dispatch.mark_lost([request.key], "rebooted", NOW + 10 * HOUR)
     assert refuse(queue, id, 50, now=NOW + 10 * HOUR) == 8

@@ -59,9 +59,9 @@ def test_a_submission_round_trips(queue: Queue) -> None:
     one = queue.job(JobId(1, 3))
     assert (one.user, one.name, one.priority, one.cpus, one.labels) == ("eva", "na'me?", 7, 2.5, spec.labels)
     assert (one.state, one.submitted, one.attempt, one.node) == (JobState.QUEUED, NOW, 0, "")
-    (submission,) = queue.ready_jobs(NOW)
+    (submission,) = queue.dispatch.ready_jobs(NOW)
     assert submission == ReadyJobs(1, "eva", 7, spec, NOW, submission.ready)
-    (request,) = queue.place([Placement(JobId(1, 3), "n1", SandboxLevel.BWRAP, (1,))], NOW)
+    (request,) = queue.dispatch.place([Placement(JobId(1, 3), "n1", SandboxLevel.BWRAP, (1,))], NOW)
     assert request == StartRequest(
         AttemptKey(queue.id, JobId(1, 3), 1), spec, "\udcff\u2028", "n1", SandboxLevel.BWRAP, (1,)
     )

@@ -41,22 +41,24 @@ def main(folder: Path, seed: int, count: int) -> None:
             say("submitted", number, size)
         elif what < 0.15:
             if numbers := [one.number for one in queue.progress()]:
-                for id in queue.cancel([JobId(rng.choice(numbers), 0)], now):
+                for id in queue.requests.cancel([JobId(rng.choice(numbers), 0)], now):
                     if queue.job(id).state is JobState.CANCELLED:
                         say("cancelled", id)
         elif what < 0.5:
             ready = [
-                JobId(submission.number, index) for submission in queue.ready_jobs(now) for index in submission.ready
+                JobId(submission.number, index)
+                for submission in queue.dispatch.ready_jobs(now)
+                for index in submission.ready
             ][:10]
-            for request in queue.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
+            for request in queue.dispatch.place([Placement(id, "n1", SandboxLevel.PLAIN) for id in ready], now):
                 say("placed", request.key)
         else:
             keys = [one.attempt.key for one in queue.placed() if one.state in PLACED][:8]
             reports = [
                 AttemptReport(key, Phase.ENDED, "n1", exit=rng.choice((0, 0, 1)), cause=Cause.EXIT) for key in keys
             ]
-            taken = queue.apply_reports(reports, now)
-            for key, state in queue.publish([(key, "/x", True, "") for key in taken.fetch], now).items():
+            taken = queue.dispatch.apply_reports(reports, now)
+            for key, state in queue.dispatch.publish([(key, "/x", True, "") for key in taken.fetch], now).items():
                 say("published", key, state)
 
 

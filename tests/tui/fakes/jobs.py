@@ -125,38 +125,38 @@ class FakeJobs:
         return self.queue.node_restrictions()
 
     def usage(self, since: float, until: float, step: float) -> Sequence[float]:
-        return self.queue.usage(since, until, step)
+        return self.queue.usage.reserved_cpus(since, until, step)
 
     async def when_unlocked(self, change):
         return change()
 
     def cancel(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         self._changes()
-        return self.queue.cancel(ids, self._now())
+        return self.queue.requests.cancel(ids, self._now())
 
     def retry(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         self._changes()
-        return self.queue.retry(ids, self._now())
+        return self.queue.requests.retry(ids, self._now())
 
     def hold(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         self._changes()
-        return self.queue.hold(ids)
+        return self.queue.requests.hold(ids)
 
     def release(self, ids: Sequence[JobId]) -> Sequence[JobId]:
         self._changes()
-        return self.queue.release(ids)
+        return self.queue.requests.release(ids)
 
     def prioritise(self, ids: Sequence[JobId], priority: int) -> Sequence[JobId]:
         self._changes()
-        return self.queue.prioritise(ids, priority)
+        return self.queue.requests.prioritise(ids, priority)
 
     def drain(self, node: str, why: str = "") -> None:
         self._changes()
-        self.queue.drain(node, why)
+        self.queue.requests.drain(node, why)
 
     def undrain(self, node: str) -> None:
         self._changes()
-        self.queue.undrain(node)
+        self.queue.requests.undrain(node)
 
     async def forward_drain(self, names: Sequence[str], drained: bool, why: str = "") -> Mapping[str, str]:
         self.forwarded.append((names, drained))
@@ -231,8 +231,8 @@ class FakeJobs:
     ) -> Sequence[AttemptKey]:
         """Start jobs on a node, `ago` seconds before now."""
         then = self._now() - ago
-        keys = [order.key for order in self.queue.place([Placement(id, node, level) for id in ids], then)]
-        self.queue.apply_reports(
+        keys = [order.key for order in self.queue.dispatch.place([Placement(id, node, level) for id in ids], then)]
+        self.queue.dispatch.apply_reports(
             [AttemptReport(key, Phase.RUNNING, node, level=level, elapsed=0.0) for key in keys], then
         )
         return keys
@@ -248,7 +248,7 @@ class FakeJobs:
         took: float = 12.0,
     ) -> None:
         then = self._now() - ago
-        self.queue.apply_reports(
+        self.queue.dispatch.apply_reports(
             [
                 AttemptReport(
                     key, Phase.ENDED, node, exit, cause, why, SandboxLevel.SYSTEMD, took, 9.5, 310 << 20, 4000
@@ -257,7 +257,7 @@ class FakeJobs:
             ],
             then,
         )
-        self.queue.publish([(key, "/srv/frames" if not exit else "", True, "") for key in keys], then)
+        self.queue.dispatch.publish([(key, "/srv/frames" if not exit else "", True, "") for key in keys], then)
 
 
 def _directory(template: Path | None = None) -> Path:
@@ -360,4 +360,4 @@ def _fill(jobs: FakeJobs, now: float) -> None:
     queue.submit(Spec("wc -l", name="words", priority=-10), user="ben", each=["a.txt", "b c.txt"], now=now - 200)
     queue.submit(Spec("./flaky", name="flaky"), user="ben", now=now - 150)
     jobs.finish(jobs.run([JobId(7)], "db02", ago=140), "db02", 137, Cause.MEMORY, "out of memory", ago=100)
-    queue.drain("web06", "a new disk")
+    queue.requests.drain("web06", "a new disk")

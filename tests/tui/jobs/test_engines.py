@@ -32,9 +32,11 @@ def cluster_board(**settings: Any) -> tuple[FakeFleet, Dashboard]:
 def report_job(fleet: FakeFleet, engine: str, *steps: tuple[Phase, str, str]) -> None:
     queue = fleet.jobs.queue
     number = queue.submit(Spec("true", name="fit", engine_options={"qos": "long"}), now=fleet.now)
-    (order,) = queue.place([Placement(JobId(number), "", SandboxLevel.PLAIN)], fleet.now, engine)
+    (order,) = queue.dispatch.place([Placement(JobId(number), "", SandboxLevel.PLAIN)], fleet.now, engine)
     for phase, node, why in steps:
-        queue.apply_reports([AttemptReport(order.key, phase, node, why=why, engine_id="41_7")], fleet.now, engine)
+        queue.dispatch.apply_reports(
+            [AttemptReport(order.key, phase, node, why=why, engine_id="41_7")], fleet.now, engine
+        )
 
 
 async def shows(pilot: Pilot[int], app: Dashboard, *texts: str) -> None:

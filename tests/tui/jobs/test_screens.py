@@ -132,8 +132,8 @@ async def test_the_cursor_follows_its_job() -> None:
         assert lines.row.progress.name.startswith("[red]")
         assert lines.cursor == 4
         await pilot.press("home")
-        fleet.jobs.queue.cancel([JobId(2)], fleet.now)
-        fleet.jobs.queue.apply_reports([], fleet.now)
+        fleet.jobs.queue.requests.cancel([JobId(2)], fleet.now)
+        fleet.jobs.queue.dispatch.apply_reports([], fleet.now)
         app.context.queue.invalidate()
         app.on_data_changed()
         await pilot.pause()
@@ -523,7 +523,7 @@ async def test_a_waiting_job_shows_placement_and_updates_when_it_starts(monkeypa
         assert "● best" not in screen_text(app) and isinstance(app.focused, OutputLines)
         await agree(pilot, app, "c")
         await until(pilot, lambda: "1 job cancelled" in screen_text(app))
-        assert fleet.jobs.queue.cancel_requests()
+        assert fleet.jobs.queue.requests.list_cancels()
 
 
 @pytest.mark.quick
@@ -696,7 +696,7 @@ async def test_only_visible_rows_of_a_large_array_are_read() -> None:
     fleet = FakeFleet(3)
     queue = fleet.jobs.queue
     number = queue.submit(Spec("true", name="large"), user="ada", array=range(100_000), now=fleet.now)
-    queue.place([Placement(JobId(number, 500), "web01", Spec("x").sandbox.least)], fleet.now)
+    queue.dispatch.place([Placement(JobId(number, 500), "web01", Spec("x").sandbox.least)], fleet.now)
     for _ in range(300):
         queue.submit(Spec("true", name="single"), user="ada", now=fleet.now)
     app = make_dashboard(fleet)

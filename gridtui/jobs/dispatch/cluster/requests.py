@@ -26,7 +26,7 @@ class ClusterRequestStep(start.RequestStep):
             return
         # Waiting and running attempts go separately: a user may be permitted to hold, but not to suspend.
         groups: dict[tuple[str, bool, bool], list[TrackedAttempt]] = defaultdict(list)
-        for hold, keys in ((True, self._queue.hold_requests()), (False, self._queue.release_requests())):
+        for hold, keys in ((True, self._queue.requests.list_holds()), (False, self._queue.requests.list_releases())):
             for attempt in filter(None, map(self._tracker.get, keys)):
                 if attempt in self._busy or not attempt.started or attempt.ended:
                     continue

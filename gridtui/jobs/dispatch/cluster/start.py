@@ -124,7 +124,7 @@ class ClusterStartStep:
         now = time.time()
         if self._planned:
             self._poll_step.record_handover()
-        for request in self._queue.place(self._planned, now, self._engine.name):
+        for request in self._queue.dispatch.place(self._planned, now, self._engine.name):
             self._unsent[self._tracker.add(request, self._users[request.key.id.number], loop_time(), now)] = None
         arrays: dict[int, list[TrackedAttempt]] = defaultdict(list)
         for attempt in tuple(self._unsent):
@@ -138,7 +138,7 @@ class ClusterStartStep:
 
     def send(self, attempts: Sequence[TrackedAttempt]) -> None:
         """Send requests again under the same keys: a submission that timed out may still arrive."""
-        self._queue.set_start_progress(
+        self._queue.dispatch.set_start_progress(
             {
                 attempt.key: self._find_obstacle(attempt.request.spec.where) or attempt.start_error
                 for attempt in attempts

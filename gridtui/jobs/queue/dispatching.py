@@ -1,0 +1,179 @@
+"""The dispatcher's side of the queue. `transitions.py` and `reports.py` have the rules of each step."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from ...model import clean
+from ...model.engines import SSH_ENGINE
+from ..model import (
+    AttemptKey,
+    AttemptReport,
+    JobId,
+    JobState,
+    Placement,
+    ReadyJobs,
+    StartRequest,
+    UnfetchedFiles,
+)
+from . import submissions, transitions
+from .connection import SHORT_LOCK_TIMEOUT, QueueConnection
+from .engines import EngineRecords
+from .model import (
+    ReportActions,
+)
+from .reports import apply_reports
+from .transaction import QueueTransaction, element_of
+from .verification import VerificationResult
+
+if TYPE_CHECKING:
+    pass
+
+DAY = 86400.0
+
+
+class DispatchRecords:
+    """`Queue.dispatch`: records each step of a job, from its placement to its end.
+
+    Only the holder of the lease may call the methods that change something.
+    """
+
+    def __init__(self, connection: QueueConnection, engines: EngineRecords) -> None:
+        self._connection = connection
+        self._database = connection.database
+        self._scope = connection.scope
+        self._engines = engines
+
+    def ready_jobs(self, now: float) -> list[ReadyJobs]:
+        """Return the queued jobs without pending dependencies or retry delays, unordered. Cached after the first call."""
+        return self._connection.list_ready(now)
+
+    def count_foreign_licences(self) -> Counter[str]:
+        """Count the units of licences that the jobs of the other inventories hold."""
+        units = Counter[str]()
+        with self._database.read() as cursor:
+            for number, jobs in cursor.execute(
+                "SELECT number, starting + running + frozen + engine_queued + engine_held FROM submission"
+                " INDEXED BY submission_active WHERE (stage = 'running' OR engine_queued + engine_held > 0) AND inventory <> ?",
+                (self._scope.id,),
+            ).fetchall():
+                units.update(
+                    {name: jobs * count for name, count in self._connection.specs.get(cursor, number).licences.items()}
+                )
+        return units
+
+    def place(self, placements: Sequence[Placement], now: float, engine: str = "") -> list[StartRequest]:
+        """Commit attempts and return their start requests. Jobs that can no longer start are skipped."""
+        if not placements:
+            return []
+        with self._connection.transaction(now) as tx:
+            return transitions.place(tx, placements, partial(self._connection.specs.get, tx.cursor), engine)
+
+    def hand_over(self, placements: Sequence[Placement], now: float) -> list[StartRequest]:
+        """Like `place`, for the backlogs of nodes. The jobs stay queued."""
+        with self._connection.transaction(now) as tx:
+            requests = transitions.place(tx, placements, partial(self._connection.specs.get, tx.cursor), SSH_ENGINE)
+            transitions.move_to_backlog(tx, requests)
+            return requests
+
+    def reassign(self, key: AttemptKey, placement: Placement, *, is_recalled: bool) -> bool:
+        with self._connection.transaction() as tx:
+            return transitions.reassign(tx, key, placement, is_recalled)
+
+    def announce_move(self, key: AttemptKey, node: str) -> None:
+        with self._connection.transaction() as tx:
+            sql = "UPDATE attempt SET destination = ? WHERE number = ? AND element = ? AND attempt = ?"
+            tx.cursor.execute(sql, (node, key.id.number, element_of(key.id), key.attempt))
+            tx.touch(key.id.number)
+
+    def take_back(self, keys: Sequence[AttemptKey], now: float) -> bool:
+        """Undo `place` or `hand_over` for attempts that their nodes do not have; see `transitions.take_back`."""
+        if not keys:
+            return False
+        with self._connection.transaction(now) as tx:
+            return transitions.take_back(tx, keys)
+
+    def start_requests(self, keys: Sequence[AttemptKey]) -> list[StartRequest]:
+        """Rebuild the start requests of placed attempts, to send them again."""
+        with self._database.read() as cursor:
+            tx = QueueTransaction(cursor, self._scope, 0.0)
+            return transitions.load_requests(tx, keys, partial(self._connection.specs.get, cursor))
+
+    def apply_reports(self, reports: Sequence[AttemptReport], now: float, engine: str = "") -> ReportActions:
+        """Apply engine reports. An ended attempt stays `running` until `publish`; refused, evicted and lost ones are requeued."""
+        if not reports:
+            return ReportActions()
+        with self._connection.transaction(now) as tx:
+            return apply_reports(tx, reports, engine)
+
+    def publish(
+        self,
+        done: Sequence[tuple[AttemptKey, str, bool, str]],
+        now: float,
+        kept: Mapping[AttemptKey, UnfetchedFiles] | None = None,
+        final: Collection[AttemptKey] = (),
+        verifications: Mapping[AttemptKey, VerificationResult] | None = None,
+    ) -> dict[AttemptKey, JobState]:
+        """Complete ended attempts and return the new job states, omitting attempts that are no longer current.
+
+        `done` has (key, output directory, whether the fetch succeeded, error or note). `kept` has the files that remain on nodes, and
+        `final` the failures that a retry would not fix. `verifications` has the decisions on verified jobs.
+        """
+        if not done:
+            return {}
+        with self._connection.transaction(now) as tx:
+            return transitions.publish(
+                tx, done, kept, final, verifications or {}, partial(self._connection.specs.get, tx.cursor)
+            )
+
+    def mark_lost(
+        self, keys: Sequence[AttemptKey], reason: str, now: float, *, may_still_run: bool = False
+    ) -> list[JobId]:
+        """Requeue jobs whose node rebooted or was unreachable for too long, at most 20 times each.
+
+        If the attempts `may_still_run`, a later cancel goes to their nodes too.
+        """
+        with self._connection.transaction(now) as tx:
+            return transitions.mark_lost(tx, keys, reason, may_still_run)
+
+    def abandon(self, keys: Sequence[AttemptKey], reason: str, now: float) -> None:
+        """Cancel jobs without the confirmation of their engine."""
+        with self._connection.transaction(now) as tx:
+            transitions.abandon(tx, keys, reason)
+
+    def set_start_progress(self, texts: Mapping[AttemptKey, str]) -> None:
+        """Store progress messages as the reasons of starting jobs. Does not wait for a locked file."""
+        if texts:
+            with self._database.busy_timeout(SHORT_LOCK_TIMEOUT), self._database.write() as cursor:
+                cursor.executemany(
+                    "UPDATE job SET why = ? WHERE number = ? AND element = ? AND attempt = ? AND state = 'starting'",
+                    [
+                        (clean(text, 300), key.id.number, element_of(key.id), key.attempt)
+                        for key, text in texts.items()
+                        if key.queue == self._scope.id
+                    ],
+                )
+
+    def set_wait_reasons(self, reasons: Mapping[int, str]) -> None:
+        """Store why submissions are waiting. An empty reason clears the old one."""
+        if reasons:
+            with self._database.write() as cursor:
+                rows = [(clean(reason, 300), number) for number, reason in reasons.items()]
+                cursor.executemany("UPDATE submission SET waits = ? WHERE number = ?", rows)
+
+    def clear_wait_reasons(self) -> None:
+        waiting = f"waits <> '' AND {self._scope.condition}"
+        if self._database.value(f"SELECT 1 FROM submission WHERE {waiting} LIMIT 1"):
+            with self._database.write() as cursor:
+                cursor.execute(f"UPDATE submission SET waits = '' WHERE {waiting}")
+        self._engines.clear_outages()
+
+    def prune(self, now: float, *, days: float = 30.0, most: int = 100_000, limit: int | None = None) -> list[int]:
+        """Delete up to `limit` ended submissions: those older than `days`, and the oldest beyond `most` jobs.
+
+        Returns their numbers, so that the caller can delete their logs.
+        """
+        return submissions.prune(self._database, now - days * DAY, most, limit)

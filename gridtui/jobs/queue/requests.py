@@ -1,0 +1,117 @@
+"""What users ask for: cancel, retry, hold, release and drain. `control.py` has the rules for jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from ..model import (
+    AttemptKey,
+    JobId,
+)
+from . import control, handovers, nodes, queries
+from .connection import QueueConnection
+from .inventories import InventoryRecords
+from .lease import DispatcherLease, identify_process
+from .transaction import QueueTransaction
+
+if TYPE_CHECKING:
+    pass
+
+
+class UserRequests:
+    """`Queue.requests`: stores a user's request and wakes the dispatcher, which carries it out on the nodes.
+
+    An id without an index means the whole submission. Methods that take ids return the jobs that changed.
+    """
+
+    def __init__(
+        self,
+        connection: QueueConnection,
+        lease: DispatcherLease,
+        node_records: nodes.NodeRecords,
+        inventories: InventoryRecords,
+    ) -> None:
+        self._connection = connection
+        self._database = connection.database
+        self._scope = connection.scope
+        self._lease = lease
+        self._nodes = node_records
+        self._inventories = inventories
+
+    def cancel(self, ids: Sequence[JobId], now: float | None = None) -> list[JobId]:
+        """Cancel waiting jobs, and ask the dispatcher to terminate running ones."""
+        return self._change(lambda tx: control.cancel(tx, ids), now)
+
+    def interrupt(self, ids: Sequence[JobId]) -> list[JobId]:
+        """Like `cancel`, but running jobs get SIGINT first. A later `cancel` ends the wait."""
+        return self._change(lambda tx: control.cancel(tx, ids, "interrupt"), None)
+
+    def retry(self, ids: Sequence[JobId], now: float | None = None) -> list[JobId]:
+        """Requeue failed, lost or cancelled jobs with all retries, and end retry delays. Raises UsageError for a failed dependency."""
+        self._inventories.require_retry({id.number for id in ids})
+        return self._change(lambda tx: control.retry(tx, ids), now)
+
+    def hold(self, ids: Sequence[JobId]) -> list[JobId]:
+        """Hold queued jobs, and ask the dispatcher to freeze running ones."""
+        return self._change(lambda tx: control.hold(tx, ids))
+
+    def release(self, ids: Sequence[JobId]) -> list[JobId]:
+        return self._change(lambda tx: control.release(tx, ids))
+
+    def prioritise(self, ids: Sequence[JobId], priority: int) -> list[JobId]:
+        """Set the priority (-1000 to 1000) of whole submissions, even if an id names an element."""
+        return self._change(lambda tx: control.prioritise(tx, ids, priority))
+
+    def drain(self, node: str, why: str = "", *, is_temporary: bool = False) -> None:
+        """Stop placing jobs on a node. A temporary drain ends with this process."""
+        with self._connection.transaction() as tx:
+            nodes.drain(tx, node, why, identify_process() if is_temporary else "")
+        self._lease.wake_all()
+
+    def undrain(self, node: str, *, clear_quarantine: bool = True) -> None:
+        """Resume placing jobs on a node, and end its quarantine. Without `clear_quarantine`, its wrong results still count."""
+        own = self._scope.qualify(node)
+        with self._connection.transaction() as tx:
+            for stored in {own, *self._nodes.list_drains(node)}:
+                nodes.undrain(tx, stored)
+            if clear_quarantine:
+                tx.cursor.execute("DELETE FROM reliability WHERE node = ? AND wrong > 0", (own,))
+        self._lease.wake_all()
+
+    def hand_over(self, numbers: Sequence[int]) -> None:
+        """Hand submissions over explicitly."""
+        self._lease.require_backlogs()
+        with self._connection.transaction() as tx:
+            handovers.set_mode(tx, numbers, "explicit")
+        self._lease.wake_all()
+
+    def list_cancels(self) -> list[AttemptKey]:
+        with self._database.read() as cursor:
+            return queries.select_requests(cursor, self._scope, "cancel", "interrupt")
+
+    def list_interrupts(self) -> list[AttemptKey]:
+        with self._database.read() as cursor:
+            return queries.select_requests(cursor, self._scope, "interrupt")
+
+    def list_holds(self) -> list[AttemptKey]:
+        with self._database.read() as cursor:
+            return queries.select_requests(cursor, self._scope, "hold")
+
+    def list_releases(self) -> list[AttemptKey]:
+        with self._database.read() as cursor:
+            return queries.select_requests(cursor, self._scope, "release")
+
+    def end_abandoned_drains(self) -> None:
+        """Undrain the nodes whose temporary drain has lost its process. They count as open already, but not yet in their engines."""
+        if self._nodes.list_abandoned_drains():
+            with self._connection.transaction() as tx:
+                for stored in self._nodes.list_abandoned_drains():  # again, because a person may have drained one since
+                    nodes.undrain(tx, stored)
+
+    def _change(self, request: Callable[[QueueTransaction], list[JobId]], now: float | None = None) -> list[JobId]:
+        with self._connection.transaction(now) as tx:
+            changed = request(tx)
+        if changed:
+            self._lease.wake_all()
+        return changed
