@@ -12,7 +12,7 @@ from .._base.fanout import Stop
 from . import exits, output
 
 if TYPE_CHECKING:
-    from ..jobs.jobs import Jobs
+    from ..jobs.system.dispatching import Dispatching
 
 
 class InterruptHandler:
@@ -58,20 +58,20 @@ class InterruptHandler:
             output.note(f"stopping: {self._message}; press Ctrl-C again to exit immediately")
 
 
-def pause_dispatcher_on_suspend(jobs: Jobs) -> None:
+def pause_dispatcher_on_suspend(dispatching: Dispatching) -> None:
     """Handle Ctrl-Z. A suspended dispatcher would keep the queue's lease, so that no other command could start a job."""
     if signal.getsignal(signal.SIGTSTP) is signal.SIG_IGN:
         return
     loop = asyncio.get_running_loop()
 
     async def suspend() -> None:
-        async with jobs._pause_dispatcher():
+        async with dispatching.pause():
             loop.remove_signal_handler(signal.SIGTSTP)
             signal.raise_signal(signal.SIGTSTP)
             loop.add_signal_handler(signal.SIGTSTP, on_suspend)
 
     def on_suspend() -> None:
-        if jobs._resumed.is_set():  # the shell of a script is suspended at once, so `fg` may come first
+        if not dispatching.is_paused:  # the shell of a script is suspended at once, so `fg` may come first
             loop.add_signal_handler(signal.SIGCONT, loop.create_task(suspend()).cancel)
 
     loop.add_signal_handler(signal.SIGTSTP, on_suspend)

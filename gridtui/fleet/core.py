@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from ..jobs.functions import FunctionCalls
     from ..jobs.jobs import Jobs
     from ..jobs.spec import Submission
+    from ..jobs.system import JobSystem
     from ..jobs.view import JobView
     from ..monitor.mutes import FleetAlerts
     from ..monitor.prometheus.reader import PrometheusReader
@@ -207,6 +208,13 @@ class FleetCore:
 
         self._jobs = self._jobs or Jobs(self.job_view)
         return self._jobs
+
+    @property
+    def job_system(self) -> JobSystem:
+        """The objects behind `jobs`, for gridtui's own front ends."""
+        from ..jobs.jobs import get_system
+
+        return get_system(self.jobs)
 
     @property
     def calls(self) -> FunctionCalls:

@@ -487,7 +487,7 @@ class AsyncNodeGroup:
         """Only the command line tells the nodes, which would otherwise start jobs during maintenance, or none after it."""
         from ..jobs.jobs import queue_exists
 
-        if queue_exists() and self._fleet.jobs._is_handover_affected(names):
+        if queue_exists() and self._fleet.job_system.drains.is_handover_affected(names):
             hint = f"use `{command} '{self._fleet.fold(names)}'`, which moves them"
             raise UsageError("cannot change the maintenance while handed-over jobs wait", hint=hint)
 

@@ -87,7 +87,7 @@ class AsyncJob:
                 timer.cancel()
         if any(job.state not in ENDED for job in jobs):
             raise TimeoutError(f"job {self._describe()}")
-        repeats = self._fleet.jobs._describe_repeats(jobs)
+        repeats = self._fleet.job_system.waiter.describe_repeats(jobs)
         if repeats:
             logging.getLogger("gridtui").warning("%s", repeats)
         return Results({str(job.id): _describe_job(job, self._find_cause(job)) for job in jobs})
@@ -98,7 +98,7 @@ class AsyncJob:
             return None
         if job.state in _CAUSES_BY_STATE:
             return _CAUSES_BY_STATE[job.state]
-        for attempt in self._fleet.jobs._queue.attempts(job.id):
+        for attempt in self._fleet.job_system.queues.own.attempts(job.id):
             if attempt.key.attempt == job.attempt:
                 return _CAUSES_BY_ATTEMPT.get(attempt.cause, Cause.FAILED)
         return Cause.FAILED
@@ -120,8 +120,7 @@ class AsyncJob:
 
     def _warn_of_unstopped(self, results: Results) -> None:
         warn = logging.getLogger("gridtui").warning
-        jobs = self._fleet.jobs
-        queue = jobs._queues.get(jobs._queue.inventories.find_owner(self._id.number))
+        queue = self._fleet.job_system.queues.get_owner(self._id.number)
         with_survivors = {
             str(attempt.key.id): attempt for attempt in queue.results.list_with_survivors(self._id.number)
         }

@@ -87,11 +87,12 @@ class FleetUpkeep:
     async def drain(
         self, name: str, on_step: Callable[[str], None], stop: Stop, patience: float | None
     ) -> AsyncIterator[None]:
-        from ..jobs.jobs import queue_exists
+        from ..jobs.jobs import get_system, queue_exists
 
         async with contextlib.AsyncExitStack() as stack:
             if patience or queue_exists():
-                await stack.enter_async_context(self.get_jobs().drained([name], on_step, stop, _patience=patience))
+                drains = get_system(self.get_jobs()).drains
+                await stack.enter_async_context(drains.drained([name], on_step, stop, patience))
             yield
 
     async def run_playbook(self, plan: PlaybookPlan, names: Sequence[str], **options: Any) -> PlaybookResult:

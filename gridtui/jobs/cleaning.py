@@ -17,7 +17,7 @@ from ..ops.operation import Operation
 from ..ops.outcome import Outcome, Status, choose_status
 from ..ssh import quote
 from .dispatch.routing import find_candidates
-from .jobs import queue_exists
+from .jobs import get_system, queue_exists
 from .model import ENDED, JobState
 from .queue import Queue
 
@@ -57,7 +57,7 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
     if not queue_exists():
         return {}
     jobs = get_jobs()
-    queue = jobs._queue
+    queue = get_system(jobs).queues.own
     awaited: dict[str, int] = {}
     for submission in queue.active_submissions():
         number = submission.number
@@ -65,7 +65,7 @@ def find_awaited_nodes(get_jobs: Callable[[], Jobs]) -> dict[str, int]:
         if not is_waiting or queue.inventories.find_owner(number) != queue.id:
             continue
         with suppress(SelectionError):  # such a job never starts
-            awaited |= dict.fromkeys(find_candidates(jobs._fleet, queue.spec(number).where), number)
+            awaited |= dict.fromkeys(find_candidates(get_system(jobs).access.fleet, queue.spec(number).where), number)
     drained = {name for name, restriction in queue.node_restrictions().items() if restriction.drained}
     return {name: number for name, number in awaited.items() if name not in drained}
 
@@ -77,7 +77,7 @@ def _describe_queue(jobs: Jobs, unselected: Collection[str]) -> list[str]:
         active = [placed.attempt.key for placed in queue.placed()]
         has_unfinished = any(count for state, count in queue.counts().items() if state not in ENDED)
     spared = [key for key, node in unfetched.items() if node in unselected]
-    epoch = jobs._queue.controllers.read()[0]
+    epoch = get_system(jobs).queues.own.controllers.read()[0]
     key_lists = [" ".join(map(str, keys)) for keys in (active, unfetched, spared)]
     return [jobs.queue_id, str(epoch), *key_lists, "unfinished" if has_unfinished else ""]
 

@@ -286,9 +286,12 @@ class Dashboard(BaseApp):
         self.notify(f"theme {self.theme}", timeout=2)
 
     async def action_suspend(self) -> None:
-        async with (
-            contextlib.nullcontext() if self.context.dispatch_disabled else self.context.fleet.jobs._pause_dispatcher()
-        ):
+        if self.context.dispatch_disabled:
+            self.action_suspend_process()
+            return
+        from ..jobs.jobs import get_system
+
+        async with get_system(self.context.fleet.jobs).dispatching.pause():
             self.action_suspend_process()
 
     @property

@@ -9,6 +9,7 @@ import sqlite3
 import pytest
 
 from gridtui.errors import UsageError
+from gridtui.jobs.jobs import get_system
 from gridtui.jobs.model import JobId, JobState, Spec
 from gridtui.jobs.queue import Queue
 from tests.jobs.queue.steps import UNDO_FORMAT_9
@@ -45,7 +46,7 @@ async def test_each_fleet_gets_its_own_jobs(sites):
     for request in (lab.wait([running]), lab.fetch([running]), anext(lab.logs(running))):
         with pytest.raises(UsageError, match="needs the inventory with its n3"):
             await request
-    await lab._claim_earlier([running.number])
+    await get_system(lab).ownership.claim_earlier([running.number])
     assert lab.show(running).job.state is JobState.RUNNING
 
     home.cancel([running])
@@ -54,7 +55,7 @@ async def test_each_fleet_gets_its_own_jobs(sites):
 
     with pytest.raises(UsageError, match="did not record its inventory"):
         await home.wait([waiting])
-    await home._claim_earlier([waiting.number])
+    await get_system(home).ownership.claim_earlier([waiting.number])
     await lab.dispatch(until_done=True)
     await home.wait([waiting])
     assert sites.list_places(waiting.number) == ["n3.home"]

@@ -15,10 +15,11 @@ import pytest
 
 from gridtui._base.fanout import Stop
 from gridtui.errors import UsageError
-from gridtui.jobs import engines, jobs
+from gridtui.jobs import engines
 from gridtui.jobs.dispatch import dispatcher, poll
-from gridtui.jobs.jobs import Jobs
+from gridtui.jobs.jobs import Jobs, get_system
 from gridtui.jobs.model import After, JobId, JobState, Spec
+from gridtui.jobs.system.access import JobAccess
 from tests.jobs.engines.memory import MemoryEngine, World
 from tests.waiting import async_until
 
@@ -67,7 +68,7 @@ async def sites(tmp_path, monkeypatch) -> AsyncIterator[Sites]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(dispatcher, "TICK", 0.02)
     monkeypatch.setattr(poll, "POLL_RETRY", 0.05)
-    monkeypatch.setattr(jobs, "POLL_INTERVAL", 0.02)
+    monkeypatch.setattr(JobAccess, "POLL_INTERVAL", 0.02)
     monkeypatch.setattr("gridtui.jobs.inventories.INTERVAL", 0.02)
     sites = Sites(tmp_path)
     monkeypatch.setattr(engines, "create_engine", sites.create_engine)
@@ -322,5 +323,5 @@ def test_the_drain_of_a_reboot_ends_with_its_process(tmp_path, monkeypatch):
             finally:
                 process.kill()
         assert list(here.node_restrictions()) == ["n2"]
-        here._queue.requests.end_abandoned_drains()
-        assert here._queue.engines.drain_requests()[False, ""] == ["n1"]  # for its scheduler
+        get_system(here).queues.own.requests.end_abandoned_drains()
+        assert get_system(here).queues.own.engines.drain_requests()[False, ""] == ["n1"]  # for its scheduler

@@ -16,10 +16,11 @@ from gridtui.errors import LockedError, SelectionError, SshError, StateError, Us
 from gridtui.jobs import engines, jobs
 from gridtui.jobs.dispatch import dispatcher
 from gridtui.jobs.files.download import download
-from gridtui.jobs.jobs import Jobs
+from gridtui.jobs.jobs import Jobs, get_system
 from gridtui.jobs.model import AttemptReport, Cause, Input, JobId, JobState, Needs, Phase, Spec, StartRequest
 from gridtui.jobs.queue import transitions
 from gridtui.jobs.queue import waiting as waiter
+from gridtui.jobs.system.access import JobAccess
 from tests.jobs.engines.memory import MemoryEngine, World
 
 from .fake_fleet import FakeFleet
@@ -31,7 +32,7 @@ NAMES = ("n1", "n2", "n3")
 def _quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(dispatcher, "TICK", 0.02)
-    monkeypatch.setattr(jobs, "POLL_INTERVAL", 0.02)
+    monkeypatch.setattr(JobAccess, "POLL_INTERVAL", 0.02)
 
 
 @pytest.fixture
@@ -382,7 +383,7 @@ async def test_a_locked_queue_does_not_block_the_event_loop(fleet, world, tmp_pa
         other.execute("ATTACH ? AS queue", [str(tmp_path / "state/gridtui/queue.db")])
         other.execute("BEGIN IMMEDIATE")
         waits = []
-        queue._queue._database._connection.set_trace_callback(waits.append)
+        get_system(queue).queues.own._database._connection.set_trace_callback(waits.append)
         with pytest.raises(StateError, match="locked"):
             queue.hold(ids)
         assert "PRAGMA busy_timeout = 400" in waits

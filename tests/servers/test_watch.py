@@ -17,6 +17,7 @@ from gridtui import Fleet, sim
 from gridtui.events import MessageLogged
 from gridtui.jobs import JobId, JobState, Spec
 from gridtui.jobs.dispatch.dispatcher import Dispatcher
+from gridtui.jobs.jobs import get_system
 from gridtui.model import State
 from gridtui.servers import exporter
 from gridtui.servers.watch import checks, server
@@ -336,7 +337,7 @@ async def test_the_monitor_dispatches_and_exports_as_soon_as_it_can(site, monkey
         async with watch():
             with monkeypatch.context() as patch:
                 patch.setattr(Dispatcher, "_restore", lambda self: 1 / 0)
-                with jobs._queue.lease.hold():
+                with get_system(jobs).queues.own.lease.hold():
                     await expect("standing by to dispatch jobs", "address already in use")
                 await expect("cannot dispatch jobs: internal error", "ZeroDivisionError")
             port.close()

@@ -119,7 +119,9 @@ def command(
     if sync:
         _check_sync(fleet.jobs.engine_for(spec), spec, hint="use --engine ssh")
     if stdin:
-        spec = replace(spec, inputs=(*spec.inputs, projects.store_stdin(fleet.settings.jobs.keep, fleet.jobs._queue)))
+        spec = replace(
+            spec, inputs=(*spec.inputs, projects.store_stdin(fleet.settings.jobs.keep, fleet.job_system.queues.own))
+        )
     elif tty:
         spec = replace(with_terminal(spec), sandbox=replace(spec.sandbox, most=SandboxLevel.PLAIN))
     else:
@@ -131,8 +133,10 @@ def command(
     async def submit_and_follow() -> int:
         fleet.jobs.on_warning = output.warning
         await visits.collect_project(fleet, get_checkout(spec).root or with_absolute_paths(spec).project)
-        (number,) = await fleet.jobs._submit_all(await submit.install_requirements(fleet, submissions), detach=detach)
-        stored = fleet.jobs._queue.spec(number)
+        (number,) = await fleet.job_system.submitter.submit_all(
+            await submit.install_requirements(fleet, submissions), detach=detach
+        )
+        stored = fleet.job_system.queues.own.spec(number)
         projects.report_withheld(stored)
         projects.warn_of_git(stored)
         shows_warning_in_log = uses_workspace(stored) and not (detach or tty or submission.array or submission.each)
@@ -255,7 +259,7 @@ async def _follow(
         reported = {""}
         while sync:
             await asyncio.sleep(_SYNC_INTERVAL)
-            async with jobs._open_leftovers(jobs._queues.get_owner(ids[0].number)) as files:
+            async with fleet.job_system.files.open_leftovers(fleet.job_system.queues.get_owner(ids[0].number)) as files:
                 for result in await files.fetch_running(ids, sync, ""):
                     text = f"cannot sync: {output.format_error(result.error)}" if result.error else result.note
                     if text not in reported:
@@ -274,7 +278,7 @@ async def _follow(
             waiting.cancel()
         elif begins_gently and len(signals) == 1:
             note(f"interrupting job {ids[0]}; press Ctrl-C again to terminate it")
-            tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: jobs._interrupt(ids))))
+            tasks.append(asyncio.create_task(jobs.when_unlocked(lambda: fleet.job_system.submitter.interrupt(ids))))
         else:
             note(
                 f"cancelling job {ids[0]}; press Ctrl-C{' again' * (number == signal.SIGINT)} to leave without waiting"
@@ -287,7 +291,7 @@ async def _follow(
                 asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
     jobs.on_warning = note
-    pause_dispatcher_on_suspend(jobs)
+    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
     waiting = asyncio.create_task(jobs.wait(ids, board.on_progress))
     printing = asyncio.create_task(print_output())
     tasks: list[asyncio.Task[Any]] = [waiting, printing, asyncio.create_task(board.tick())]
@@ -305,7 +309,7 @@ async def _follow(
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # or the last flush would fail too
             return 128 + signals[0] if signals else _choose_status(ended)
         leftovers = jobs.leftovers(ids)
-        spec = jobs._queue.spec(ids[0].number)
+        spec = fleet.job_system.queues.own.spec(ids[0].number)
     except asyncio.CancelledError:
         return 128 + (signals[-1] if signals else signal.SIGTERM)
     except (SshError, EngineError) as error:

@@ -115,8 +115,8 @@ def _select_all(context: CliContext, queue: Queue) -> tuple[JobId, ...]:
     if not (ids and context.sources):
         return tuple(ids)
     owners = {id: queue.inventories.find_owner(id.number) for id in ids}
-    with contextlib.closing(context.fleet(warn=False, explain=False).jobs) as jobs:
-        covered = {owner for owner in set(owners.values()) if jobs._queues.covers(jobs._queues.get(owner))}
+    with contextlib.closing(context.fleet(warn=False, explain=False).job_system.queues) as queues:
+        covered = {owner for owner in set(owners.values()) if queues.covers(queues.get(owner))}
     foreign = [id for id in ids if owners[id] not in covered]
     if foreign:
         output.warning(f"leaving out {_format_ids(foreign)} of another inventory; fix: give the job ids, or omit -i")

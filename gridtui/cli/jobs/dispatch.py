@@ -51,7 +51,7 @@ def dispatch_command(
 async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
     interrupts = InterruptHandler("running jobs continue", hangup=True)
     stop = interrupts.stop
-    pause_dispatcher_on_suspend(fleet.jobs)
+    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
     task = asyncio.create_task(_run_dispatcher(fleet, stop, until_done, standby))
 
     def on_warning(text: str) -> None:
@@ -113,7 +113,7 @@ async def _warn_session_bound(fleet: FleetCore) -> None:
     """Warn once about each node whose jobs do not outlive this process."""
     reported: set[str] = set()
     while True:
-        for line in fleet.jobs._take_session_warnings(reported):
+        for line in fleet.job_system.dispatching.take_session_warnings(reported):
             output.progress("")
             output.warning(line)
         await asyncio.sleep(_INTERVAL)

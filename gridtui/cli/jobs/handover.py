@@ -38,7 +38,7 @@ async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
     try:
         async with open_visit(fleet, "handing the jobs over"):
             result = await fleet.jobs.hand_over()
-        warn_of_ranks(fleet, {placed.attempt.key.id.number for placed in fleet.jobs._queue.placed()})
+        warn_of_ranks(fleet, {placed.attempt.key.id.number for placed in fleet.job_system.queues.own.placed()})
     finally:
         await fleet.close()
     if as_json:

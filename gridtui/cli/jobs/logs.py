@@ -63,14 +63,14 @@ async def _print_interruptibly(
     task = asyncio.create_task(_print_logs(fleet, ids, attempt, follow, raw))
     jobs = fleet.jobs
     # Only a dispatcher learns that a node has started or ended the job.
-    queue = jobs._queues.get_owner(ids[0].number)
+    queue = fleet.job_system.queues.get_owner(ids[0].number)
     must_dispatch = follow and ids[0].number in queue.handovers.read() and not fleet.settings.guard.read_only
     tasks: list[asyncio.Task[object]] = [task]
     if must_dispatch:
         tasks.append(asyncio.create_task(jobs.wait(ids)))
     elif follow and not queue.dispatcher_info() and queue.count_waiting(ids[0].number):
         output.note(f"no dispatcher is running, so waiting jobs do not start; run gridtui job wait {ids[0]}")
-    pause_dispatcher_on_suspend(jobs)
+    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, task.cancel)

@@ -160,7 +160,7 @@ async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.
     jobs = fleet.jobs
     messages = list[str]()
     job = jobs.show(id).job
-    queue = jobs._require_reach(id.number, "shell", [job.node])
+    queue = fleet.job_system.ownership.require_reach(id.number, "shell", [job.node])
     (request,) = queue.dispatch.start_requests([AttemptKey(queue.id, id, job.attempt)])
     async with fleet.access.hold_connections() as pool:
         login, remote = await _prepare_session(fleet, pool, request, command, waiting is not None)

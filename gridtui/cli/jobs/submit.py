@@ -367,7 +367,7 @@ async def _submit(
     detach = no_dispatcher and not wait and visits.is_interactive()
     submissions = await install_requirements(fleet, submissions)
     async with _defer_interrupt():
-        numbers = await jobs._submit_all(submissions, detach=detach)
+        numbers = await fleet.job_system.submitter.submit_all(submissions, detach=detach)
         if as_json and not wait:
             rows = [
                 {"number": number, "name": submission.spec.name, "jobs": submission.count}
@@ -382,7 +382,7 @@ async def _submit(
     is_single = len(submissions) == 1 and not (submissions[0].array or submissions[0].each)
     for number, submission in zip(numbers, submissions, strict=True):
         if submission.spec.project or submission.spec.inputs:
-            spec = jobs._queue.spec(number)
+            spec = fleet.job_system.queues.own.spec(number)
             await asyncio.to_thread(_report_files, spec)
             if not (wait and is_single and uses_workspace(spec)):  # otherwise the log has the warning
                 await asyncio.to_thread(projects.warn_of_paths, spec, submission.each)

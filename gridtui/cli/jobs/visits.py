@@ -68,7 +68,7 @@ async def open_visit(fleet: FleetCore, activity: str, inventory: str = "") -> As
     output.progress(activity)
     try:
         async with fleet.access.hold_connections():
-            yield fleet.jobs._prepare_visit(inventory)
+            yield fleet.job_system.dispatching.prepare_visit(inventory)
     finally:
         output.progress("")
     unattended.print_deliveries()
@@ -104,7 +104,7 @@ def _refresh_inventory(context: CliContext, inventory: str) -> bool:
             silent = await visit.collect()
         if silent:
             output.warning(clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state"))
-        count = sum(placed.attempt.ended is not None for placed in fleet.jobs._queues.get(inventory).placed())
+        count = sum(placed.attempt.ended is not None for placed in fleet.job_system.queues.get(inventory).placed())
         if count:
             output.note(f"{_count_jobs(count)} shown as running ended already; gridtui job wait fetches the results")
 
@@ -119,7 +119,7 @@ def _refresh_inventory(context: CliContext, inventory: str) -> bool:
 
 async def collect_project(fleet: FleetCore, project: str) -> None:
     """Fetch the finished jobs of a project, so that the next snapshot has their files."""
-    queues = fleet.jobs._queues
+    queues = fleet.job_system.queues
     for queue in map(queues.get, queues.whole.inventories.list_active()):
         await _collect_project(fleet, queue, project)
 
@@ -129,7 +129,7 @@ async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None
     specs = {number: queue.spec(number) for number in {attempt.key.id.number for attempt in attempts}}
     numbers = {number for number, spec in specs.items() if project in (spec.project, get_checkout(spec).root)}
     if numbers:
-        if not fleet.jobs._queues.can_dispatch(queue):
+        if not fleet.job_system.queues.can_dispatch(queue):
             if not queue.dispatcher_info():
                 command = queue.inventories.get(queue.id).format_command(f"job wait {min(numbers)}")
                 output.warning(f"this run lacks the results of a job of another inventory; they arrive with {command}")
@@ -144,7 +144,7 @@ async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None
 def warn_of_ranks(fleet: FleetCore, numbers: Iterable[int]) -> None:
     if any(
         spec.nodes > 1 and not is_scheduler(fleet.jobs.engine_for(spec))
-        for spec in map(fleet.jobs._queue.spec, numbers)
+        for spec in map(fleet.job_system.queues.own.spec, numbers)
     ):
         output.warning(
             "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs; --wall limits that"
@@ -157,7 +157,7 @@ async def detach(
     """Hand submissions over, and say what runs without this machine. The caller has spoken of the `omitted` nodes."""
     result = None
     obstacle = "the handover was interrupted"
-    inventory = fleet.jobs._queue.inventories.find_owner(numbers[0])
+    inventory = fleet.job_system.queues.own.inventories.find_owner(numbers[0])
     try:
         warn_of_ranks(fleet, numbers)
         async with open_visit(fleet, "handing the jobs over", inventory) as visit:
@@ -169,7 +169,9 @@ async def detach(
     finally:
         output.note(
             _describe_handover(
-                fleet, numbers, result or fleet.jobs._prepare_visit(inventory).describe(numbers, obstacle)
+                fleet,
+                numbers,
+                result or fleet.job_system.dispatching.prepare_visit(inventory).describe(numbers, obstacle),
             )
         )
 
@@ -221,7 +223,7 @@ def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
     from ...jobs.dispatch.backlog import find_closed
 
     with contextlib.closing(fleet.jobs):
-        own = fleet.jobs._queue
+        own = fleet.job_system.queues.own
         backlogs = [placed.attempt for placed in jobs if placed.is_in_backlog]
         names = {name for attempt in backlogs for name in own.nodes.translate(attempt.key.queue, attempt.node)}
         closed = find_closed(fleet.job_view, own, names)
@@ -258,8 +260,8 @@ def deliver_change(
         records = queue.inventories
         owners = {records.find_owner(number) for number in {*(id.number for id in changed), *resumed}}
         if closed or opened:
-            with contextlib.closing(context.fleet(warn=False, explain=False).jobs) as jobs:
-                current = replace(jobs._queues.loaded, id=jobs.queue_id)
+            with contextlib.closing(context.fleet(warn=False, explain=False).job_system.queues) as queues:
+                current = replace(queues.loaded, id=queues.own.id)
             owners.update([current.id, *records.list_active()])
         inventories = [records.get(id) for id in sorted(owners or records.list_active())]
 
@@ -320,7 +322,7 @@ def _deliver_to_inventory(
 
     async def deliver(fleet: FleetCore) -> int:
         if is_mixed:
-            await fleet.jobs._require_claims(
+            await fleet.job_system.ownership.require_claims(
                 {attempt.key.id.number for attempt in attempts if is_among(attempt.key.id, ids)}, "wait"
             )
         async with open_visit(fleet, "telling the nodes", inventory.id) as visit:
@@ -330,7 +332,7 @@ def _deliver_to_inventory(
         reached = set(closed) - errors.keys()
         if ids and is_on_nodes and not errors:
             output.note("the nodes have received it")
-        elif busy := reached & {placed.attempt.node for placed in fleet.jobs._queues.get(inventory.id).placed()}:
+        elif busy := reached & {placed.attempt.node for placed in fleet.job_system.queues.get(inventory.id).placed()}:
             output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
         if numbers:
             await detach(fleet, sorted(numbers), starts=not closed, omitted={*errors, *closed})

@@ -61,7 +61,7 @@ async def wait_for_jobs(
     message = f"running jobs continue, and queued ones start only if handed over; resume with `{resume}`"
     interrupts = InterruptHandler(message, board.clear)
     stop = interrupts.stop
-    pause_dispatcher_on_suspend(fleet.jobs)
+    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
 
     printer = LivePrinter(sys.stderr)
 
@@ -91,7 +91,7 @@ async def wait_for_jobs(
 
     async def wait() -> Sequence[Job]:
         if claims and ids:
-            await fleet.jobs._claim_earlier({id.number for id in ids})
+            await fleet.job_system.ownership.claim_earlier({id.number for id in ids})
         return await fleet.jobs.wait(ids, on_progress, stop)
 
     fleet.jobs.on_warning = note
@@ -104,7 +104,7 @@ async def wait_for_jobs(
         if is_live and not stop.count:
             await reporting
         leftovers = fleet.jobs.leftovers([job.id for job in jobs])
-        repeats = fleet.jobs._describe_repeats(jobs)
+        repeats = fleet.job_system.waiter.describe_repeats(jobs)
         recent = () if ids else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
     except asyncio.CancelledError:
         if not stop.count:

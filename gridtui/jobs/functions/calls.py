@@ -27,6 +27,7 @@ from ...errors import GridtuiError, LockedError, UsageError
 from ...model import clean
 from ..dispatch.routing import SCHEDULERS
 from ..files.logs import JobLogStore
+from ..jobs import get_system
 from ..model import (
     ENDED,
     FUNCTION_OUTPUTS,
@@ -509,7 +510,7 @@ class FunctionCalls:
             outcomes = await asyncio.to_thread(_read_outcomes, self._jobs.queue_id, ended, submission)
             self._warn_of_files(ended, submission.spec)
             self._warn_of_delivery(ended, submission.spec)
-            repeats = self._jobs._describe_repeats(ended)
+            repeats = get_system(self._jobs).waiter.describe_repeats(ended)
             if repeats:
                 self._warn_sparingly("repeated calls", repeats)
             for job, (job_outcomes, differences) in zip(ended, outcomes, strict=True):

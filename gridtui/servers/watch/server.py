@@ -255,7 +255,7 @@ class WatchServer:
         try:
             while not (await asyncio.wait([dispatcher], timeout=STANDBY_INTERVAL))[0]:
                 report("dispatching jobs")
-                for text in self.fleet.jobs._take_session_warnings(warned):
+                for text in self.fleet.job_system.dispatching.take_session_warnings(warned):
                     self.log(text)
         finally:
             dispatcher.cancel()

@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 
 from gridtui.errors import SshError, UsageError
-from gridtui.jobs import engines, jobs
+from gridtui.jobs import engines
 from gridtui.jobs.dispatch import dispatcher
 from gridtui.jobs.dispatch import fetch as publisher
 from gridtui.jobs.jobs import Jobs
 from gridtui.jobs.model import Attempt, Input, JobId, Spec, UnfetchedFiles
 from gridtui.jobs.queue import Queue, transitions
+from gridtui.jobs.system.access import JobAccess
 from tests.jobs.engines.memory import MemoryEngine, World
 
 from ..fake_fleet import FakeFleet
@@ -27,7 +28,7 @@ from ..fake_fleet import FakeFleet
 async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(dispatcher, "TICK", 0.02)
-    monkeypatch.setattr(jobs, "POLL_INTERVAL", 0.02)
+    monkeypatch.setattr(JobAccess, "POLL_INTERVAL", 0.02)
     monkeypatch.setattr(transitions, "retry_delay", lambda tries: 0.0)
     world = World(tmp_path / "world", ["n1"])
     monkeypatch.setattr(engines, "create_engine", lambda *_: MemoryEngine(world))

@@ -11,6 +11,7 @@ import pytest
 from gridtui.errors import UsageError
 from gridtui.fleet import Fleet
 from gridtui.inventory import load
+from gridtui.jobs.jobs import get_system
 from gridtui.jobs.model import JobId
 from gridtui.jobs.queue import Queue
 from gridtui.settings import Settings
@@ -59,7 +60,7 @@ async def test_jobs_belong_to_the_inventory_that_was_last_used(state, noted, loa
         (state / "queue-hosts.json").write_text(json.dumps({"schema": 1, "files": paths, "sources": paths}))
     with contextlib.closing(Fleet(load([state.parent / loaded]), Settings()).jobs) as jobs:
         await jobs.submit(TRUE)
-        assert jobs._queues.can_dispatch(jobs._queues.get_owner(1)) is serves
+        assert get_system(jobs).queues.can_dispatch(get_system(jobs).queues.get_owner(1)) is serves
         assert list(jobs.node_restrictions()) == (["n1"] if serves else [])
         assert [job.state for job in jobs.list()] == ["running", "queued", "queued"]
 

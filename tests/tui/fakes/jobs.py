@@ -10,6 +10,7 @@ import shutil
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Unpack
 
 from gridtui._base.fanout import Stop
@@ -208,8 +209,7 @@ class FakeJobs:
             await self.more.wait()
             yield b"the last line\n"
 
-    def _pause_dispatcher(self):
-        return contextlib.nullcontext()
+    _system = SimpleNamespace(dispatching=SimpleNamespace(pause=contextlib.nullcontext))
 
     async def dispatch(self, stop: Stop | None = None) -> None:
         assert stop

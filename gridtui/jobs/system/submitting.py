@@ -1,0 +1,110 @@
+"""Put new jobs into the queue, and change the ones that are there.
+
+A job's secrets are never stored. They stay in the memory of the process that submits it, which sends them to the
+dispatcher, the process that starts jobs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable, Sequence
+
+from ...errors import UsageError
+from ...model.engines import may_use_runner
+from ..dispatch.validation import validate_submissions
+from ..model import JobId, is_among
+from ..secrets import read_secrets
+from ..spec.submission import Submission
+from .access import JobAccess
+
+
+class Submitter:
+    """Submits, holds and interrupts jobs, and provides their secrets."""
+
+    def __init__(self, access: JobAccess) -> None:
+        self._access = access
+
+    async def submit_all(self, submissions: Sequence[Submission], *, detach: bool = False) -> Sequence[int]:
+        """Submit all or nothing, and return the numbers. `detach` marks the jobs for a handover to the nodes."""
+        access = self._access
+        access.fleet.gate.admit()
+        valid = await validate_submissions(submissions, access.fleet, access.open_engines, access.on_warning)
+        secrets_by_position = {
+            position: read_secrets(submission.spec)
+            for position, submission in enumerate(valid)
+            if submission.spec.secrets or submission.spec.secret_files
+        }
+        from ..staging import snapshots
+
+        access.queue.controllers.require_current()
+        await self._remember_earlier_secret_files()
+        queue = await access.when_unlocked(access.queues.store_own)
+        async with access.open_replicas(queue) as replicas:
+            if access.queue.dispatcher_info():
+                replicas = None  # the dispatcher copies the queue within a second
+            if replicas:
+                await replicas.copy()  # this fails if another machine has adopted the queue
+            async with snapshots.attach_snapshots(valid) as ready:
+                numbers = await access.when_unlocked(lambda: queue.submit_all(ready, detach=detach))
+            secrets = {numbers[position]: values for position, values in secrets_by_position.items()}
+            access.secrets.values |= secrets
+            self.share_secrets(secrets)
+            if replicas:
+                await replicas.copy()
+        return numbers
+
+    async def _remember_earlier_secret_files(self) -> None:
+        """Note the files that jobs of earlier releases named with `--secret-file`, so that no snapshot takes them."""
+        from ..staging import secret_files, snapshots
+
+        if secret_files.is_stored():
+            return
+        paths = self._access.queues.whole.specs.list_earlier_secret_files()
+        if paths:
+            await asyncio.to_thread(snapshots.remember_secret_files, paths)
+
+    def share_secrets(self, numbers: Iterable[int]) -> None:
+        """Send the secrets of these submissions to all dispatchers, because any of them may stand in for ours."""
+        for number in numbers:
+            self._access.queue.wake(self._access.secrets.encode(number))
+
+    def recover_secrets(self, ids: Sequence[JobId]) -> Sequence[int]:
+        """Read the secrets of these jobs again, as far as this process can. Return the submissions that have some."""
+        queue = self._access.queue
+        known = self._access.secrets.values
+        numbers = [id.number for id in ids]
+        for number in queue.specs.list_with_secrets(numbers):
+            if number not in known:
+                with contextlib.suppress(UsageError):  # the job then says what it lacks
+                    known[number] = read_secrets(queue.spec(number))
+        return [number for number in numbers if number in known]
+
+    def interrupt(self, ids: Sequence[JobId]) -> Sequence[JobId]:
+        """Cancel jobs as Ctrl-C would, and return those that changed."""
+        with self._access.changing() as queue:
+            return queue.requests.interrupt(ids)
+
+    def hold(self, ids: Sequence[JobId]) -> Sequence[JobId]:
+        """Hold jobs, and return those that changed. Raises UsageError if one is in an engine that cannot hold jobs."""
+        self._access.fleet.gate.admit()
+        for engine, id in self._find_one_job_per_engine(ids).items():
+            if may_use_runner(engine):
+                continue
+            if not self._access.open_engines().get(engine).can_hold:  # opens no connection
+                raise UsageError(
+                    f"cannot hold job {id}: the engine {engine} does not support it",
+                    hint=f"`gridtui job cancel {id}` now, and `gridtui job retry {id}` later",
+                )
+        with self._access.changing() as queue:
+            return queue.requests.hold(ids)
+
+    def _find_one_job_per_engine(self, ids: Sequence[JobId]) -> dict[str, JobId]:
+        """Return the engines that have one of these jobs now, each with the first such job."""
+        wanted = set(ids)
+        first_jobs = {}
+        for placed in reversed(self._access.queues.whole.placed()):
+            job = placed.attempt.key.id
+            if is_among(job, wanted):
+                first_jobs[placed.attempt.engine] = job
+        return first_jobs
