@@ -176,7 +176,7 @@ def run(grid: Grid, queues: Sequence[Queue], seconds: int) -> list[Counter[str]]
             if second == queue.arrives:
                 queue.listen(grid, second)
             if second >= queue.arrives:
-                queue.dispatch.place(grid, second)
+                queue.place(grid, second)
         for queue in queues:
             if second >= queue.arrives:
                 queue.listen(grid, second)
