@@ -1,7 +1,11 @@
 """Open ICMP sockets, send echo requests, and match and time the replies.
 
-A reply must match a pending request in id, token, sequence and source address. The round trip is the kernel's arrival timestamp minus the
-wall clock just before sendto(2), so event loop delays do not affect it. If the wall clock is stepped, the monotonic clock is used.
+A reply must match a pending request in id, token, sequence and source address. The round-trip time (`rtt`) is the
+kernel's arrival timestamp minus the wall clock just before sendto(2), so event loop delays do not affect it. If the
+wall clock is stepped, the monotonic clock is used.
+
+An "echo" is one ping. Its sequence number has 32 bits, of which only the `low` 16 are in the ICMP header (see
+`packets`). A socket is either "unprivileged" (a datagram socket, `PingMethod.ICMP`) or "raw", which needs root.
 
 Sources: icmp(7), raw(7), socket(7), ip(7), and the kernel's Documentation/networking/filter.rst.
 """
@@ -20,12 +24,12 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from .._base import platform
 from ..errors import PingError
 from ..model import PingMethod
-from .packets import EchoCodec, PingTarget, describe_icmp_error
+from .packets import ECHO_REPLY, ERROR_TYPES, ICMP_HEADER_BYTES, EchoCodec, PingTarget, describe_icmp_error
 from .wheel import TimerWheel
 
 BUFFER: Final = 8 << 20
@@ -46,8 +50,35 @@ _ICMP6_FILTER: Final = 1  # <linux/icmpv6.h>
 IP_RECVERR: Final = 11  # <linux/in.h>
 IPV6_RECVERR: Final = 25  # <linux/in6.h>
 
-_DROPS: Final = 8
-"""Index of SK_MEMINFO_DROPS in SO_MEMINFO (<linux/sock_diag.h>)."""
+_RECVERR_OPTIONS: Final = ((socket.IPPROTO_IP, IP_RECVERR), (socket.IPPROTO_IPV6, IPV6_RECVERR))
+"""The level and type of the ancillary data that describes an error."""
+_EXTENDED_ERROR_BYTES: Final = 16
+"""The size of struct sock_extended_err (<linux/errqueue.h>), with which that data begins."""
+_REMOTE_ORIGINS: Final = (2, 3)
+"""SO_EE_ORIGIN_ICMP and SO_EE_ORIGIN_ICMP6: the error was sent by a router or by the host."""
+
+_DROPS_OFFSET: Final = 8 * 4
+"""Where SK_MEMINFO_DROPS is in the result of SO_MEMINFO: after eight numbers of four bytes (<linux/sock_diag.h>)."""
+
+_TIMESTAMP_FORMATS: Final = {_SO_TIMESTAMPNS_NEW: struct.Struct("@qq"), _SO_TIMESTAMPNS_OLD: struct.Struct("@ll")}
+"""The seconds and nanoseconds in each kind of timestamp."""
+
+# Operations of classic BPF, which has an accumulator A and an index register X (<linux/bpf_common.h>).
+_BPF_SET_X: Final = 0x01
+_BPF_SET_X_TO_IP_HEADER_LENGTH: Final = 0xB1
+_BPF_LOAD_BYTE: Final = 0x50  # A = the byte at X + operand
+_BPF_LOAD_TWO_BYTES: Final = 0x48
+_BPF_JUMP_IF_EQUAL: Final = 0x15  # compares A with the operand
+_BPF_RETURN: Final = 0x06  # the operand is how many bytes of the packet to keep
+
+
+class _BpfInstruction(NamedTuple):
+    """One instruction of a socket filter, in the order of struct sock_filter."""
+
+    operation: int
+    skip_if_true: int = 0
+    skip_if_false: int = 0
+    operand: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,19 +92,21 @@ class MethodChoice:
 
 def choose_method() -> MethodChoice:
     """Return the first permitted method: unprivileged ICMP, raw ICMP, TCP."""
-    if _permitted(PingMethod.ICMP):
+    if _is_permitted(PingMethod.ICMP):
         return MethodChoice(PingMethod.ICMP)
-    off = f"unprivileged ICMP sockets are not permitted for this group ({_group_range()})"
-    if _permitted(PingMethod.RAW):
-        return MethodChoice(PingMethod.RAW, f"{off}, so raw sockets are used; fix: {FIX}", FIX)
+
+    problem = f"unprivileged ICMP sockets are not permitted for this group ({_describe_group_range()})"
+    if _is_permitted(PingMethod.RAW):
+        return MethodChoice(PingMethod.RAW, f"{problem}, so raw sockets are used; fix: {FIX}", FIX)
     return MethodChoice(
         PingMethod.TCP,
-        f"{off} and raw sockets need root or CAP_NET_RAW, so TCP to the SSH port is timed instead; fix: {FIX}",
+        f"{problem} and raw sockets need root or CAP_NET_RAW, so TCP to the SSH port is timed instead; fix: {FIX}",
         FIX,
     )
 
 
-def _permitted(method: PingMethod) -> bool:
+def _is_permitted(method: PingMethod) -> bool:
+    """Whether we may open a socket of this kind, for IPv4 or for IPv6."""
     for family in (socket.AF_INET, socket.AF_INET6):
         with contextlib.suppress(PingError):
             open_socket(family, method, setup=False).close()
@@ -81,7 +114,8 @@ def _permitted(method: PingMethod) -> bool:
     return False
 
 
-def _group_range() -> str:
+def _describe_group_range() -> str:
+    """Say which groups may use unprivileged ICMP sockets, and which group we have."""
     try:
         low, high = Path("/proc/sys/net/ipv4/ping_group_range").read_text().split()
     except (OSError, ValueError):
@@ -90,19 +124,25 @@ def _group_range() -> str:
 
 
 def open_socket(family: int, method: PingMethod, setup: bool = True) -> Any:
-    """An icmplib socket (`.sock` is the real one), bound and non-blocking. Raises PingError when it is not permitted."""
+    """Open an ICMP socket, and return icmplib's wrapper, whose `.sock` is the real one.
+
+    With `setup`, it is bound and made non-blocking. Raises PingError if the socket is not permitted.
+    """
     from icmplib import ICMPv4Socket, ICMPv6Socket  # takes 5 ms to import
     from icmplib.exceptions import ICMPSocketError, SocketPermissionError
 
-    kind = ICMPv4Socket if family == socket.AF_INET else ICMPv6Socket
-    name = f"{'IPv4' if family == socket.AF_INET else 'IPv6'} {'raw' if method is PingMethod.RAW else 'unprivileged'}"
+    is_raw = method is PingMethod.RAW
+    socket_class = ICMPv4Socket if family == socket.AF_INET else ICMPv6Socket
+    version = "IPv4" if family == socket.AF_INET else "IPv6"
+    name = f"{version} raw" if is_raw else f"{version} unprivileged"
     try:
-        owner = kind(privileged=method is PingMethod.RAW)
+        owner = socket_class(privileged=is_raw)
     except SocketPermissionError:
-        hint = "run as root, or grant CAP_NET_RAW" if method is PingMethod.RAW else f"fix: {FIX}"
+        hint = "run as root, or grant CAP_NET_RAW" if is_raw else f"fix: {FIX}"
         raise PingError(f"{name} ICMP sockets are not permitted here", hint=hint) from None
     except ICMPSocketError as error:
         raise PingError(f"cannot open an {name} ICMP socket: {error}") from None
+
     if setup:
         try:
             _set_up(owner.sock, family, method)
@@ -113,40 +153,50 @@ def open_socket(family: int, method: PingMethod, setup: bool = True) -> Any:
 
 
 def _set_up(sock: socket.socket, family: int, method: PingMethod) -> None:
+    """Make a socket non-blocking, enlarge its buffer, and bind it if it is unprivileged. Raises OSError."""
     sock.setblocking(False)
-    if not platform.LINUX:  # the numbers below mean other options there
-        with contextlib.suppress(OSError):
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
-        if method is PingMethod.ICMP and sys.platform != "darwin":
-            sock.bind(("", 0))
+    if platform.LINUX:
+        _set_up_on_linux(sock, family, method)
         return
+
+    # Linux's numbers would mean other options here.
+    with contextlib.suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
+    if method is PingMethod.ICMP and sys.platform != "darwin":
+        sock.bind(("", 0))
+
+
+def _set_up_on_linux(sock: socket.socket, family: int, method: PingMethod) -> None:
+    """Enlarge a socket's buffer, and ask for arrival times. An unprivileged socket also gets errors and an id."""
     try:
-        sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)  # beyond net.core.rmem_max, for CAP_NET_ADMIN
+        # With CAP_NET_ADMIN, this option may exceed net.core.rmem_max.
+        sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)
     except OSError:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER)
-    for timestamp_option in (_SO_TIMESTAMPNS_NEW, _SO_TIMESTAMPNS_OLD):
+
+    for timestamp_option in (_SO_TIMESTAMPNS_NEW, _SO_TIMESTAMPNS_OLD):  # use the first one that the kernel knows
         with contextlib.suppress(OSError):
             sock.setsockopt(socket.SOL_SOCKET, timestamp_option, 1)
             break
+
     if method is PingMethod.ICMP:
-        # A datagram socket reports unreachable hosts only through its error queue.
+        # A datagram socket reports unreachable hosts only through its error queue, which RECVERR turns on.
+        # Binding to port 0 lets the kernel pick a free port, which it uses as the id of our echoes.
         if family == socket.AF_INET:
             sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
+            sock.bind(("0.0.0.0", 0))  # noqa: S104 - it only receives the replies to our echoes
         else:
             sock.setsockopt(socket.IPPROTO_IPV6, IPV6_RECVERR, 1)
-        sock.bind(("0.0.0.0" if family == socket.AF_INET else "::", 0))  # noqa: S104 - the kernel picks the id: the port
+            sock.bind(("::", 0))
 
 
 def read_timestamp(ancillary: list[tuple[int, int, bytes]]) -> int | None:
     """Extract the kernel's arrival time (ns since the epoch) from recvmsg's ancillary data, if present."""
     for level, kind, data in ancillary:
-        if level == socket.SOL_SOCKET:
-            if kind == _SO_TIMESTAMPNS_NEW and len(data) >= 16:
-                seconds, nanoseconds = struct.unpack_from("@qq", data)
-                return int(seconds * 1_000_000_000 + nanoseconds)
-            if kind == _SO_TIMESTAMPNS_OLD and len(data) >= struct.calcsize("@ll"):
-                seconds, nanoseconds = struct.unpack_from("@ll", data)
-                return int(seconds * 1_000_000_000 + nanoseconds)
+        layout = _TIMESTAMP_FORMATS.get(kind)
+        if level == socket.SOL_SOCKET and layout and len(data) >= layout.size:
+            seconds, nanoseconds = layout.unpack_from(data)
+            return int(seconds * 1_000_000_000 + nanoseconds)
     return None
 
 
@@ -155,57 +205,71 @@ def count_dropped(sock: socket.socket) -> int:
     if not platform.LINUX:
         return 0
     try:
-        return int(struct.unpack_from("@I", sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 64), 4 * _DROPS)[0])
+        memory_info = sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 64)
+        (dropped,) = struct.unpack_from("@I", memory_info, _DROPS_OFFSET)
     except (OSError, struct.error):
         return 0
+    return int(dropped)
 
 
 def filter_raw(sock: socket.socket, family: int, ident: int) -> None:
-    """Filter out other programs' replies, which every raw socket receives. Only an optimisation, so errors are ignored."""
+    """Let the kernel drop the packets for other programs, which every raw socket would receive.
+
+    `ident` is the id of our echoes. This only saves CPU, so errors are ignored.
+    """
     with contextlib.suppress(OSError):
-        if family == socket.AF_INET:
-            # A set bit blocks a type. Allow echo reply, unreachable and time exceeded.
-            sock.setsockopt(_SOL_RAW, _ICMP_FILTER, struct.pack("@I", ~(1 << 0 | 1 << 3 | 1 << 11) & 0xFFFFFFFF))
-        else:
-            blocked = [0xFFFFFFFF] * 8
-            for kind in (1, 3, 129):
-                blocked[kind >> 5] &= ~(1 << (kind & 31))
-            sock.setsockopt(socket.IPPROTO_ICMPV6, _ICMP6_FILTER, struct.pack("@8I", *blocked))
+        _filter_types(sock, family)
     with contextlib.suppress(OSError):
-        _attach(sock, _program(family, ident))
+        _attach_filter(sock, _build_filter_program(family, ident))
 
 
-def _program(family: int, ident: int) -> list[tuple[int, int, int, int]]:
-    """A BPF program that accepts echo replies with our id, and all other types that passed the type filter."""
-    load_byte = 0x50
-    load_half = 0x48
-    index = 0xB1
-    jump_equal = 0x15
-    ret = 0x06
-    reply, start = (0, 1) if family == socket.AF_INET else (129, 0)
-    head = [(index, 0, 0, 0)] if start else [(0x01, 0, 0, 0)]  # X: the length of the IP header, or 0
+def _filter_types(sock: socket.socket, family: int) -> None:
+    """Block all ICMP types but echo replies, and the errors that rule out a reply."""
+    # The filter has one bit for each type, in words of 32 bits. A set bit blocks its type.
+    words = [0xFFFFFFFF] * 8
+    for icmp_type in (ECHO_REPLY[family], *ERROR_TYPES[family]):
+        index, bit = divmod(icmp_type, 32)
+        words[index] &= ~(1 << bit)
+
+    if family == socket.AF_INET:  # its filter has only the first word
+        sock.setsockopt(_SOL_RAW, _ICMP_FILTER, struct.pack("@I", words[0]))
+    else:
+        sock.setsockopt(socket.IPPROTO_ICMPV6, _ICMP6_FILTER, struct.pack("@8I", *words))
+
+
+def _build_filter_program(family: int, ident: int) -> list[_BpfInstruction]:
+    """Return a BPF program that drops the echo replies whose id is not `ident`, and keeps all other packets."""
+    # Let X point to the ICMP header. Only IPv4 sockets receive an IP header before it.
+    if family == socket.AF_INET:
+        find_header = _BpfInstruction(_BPF_SET_X_TO_IP_HEADER_LENGTH)
+    else:
+        find_header = _BpfInstruction(_BPF_SET_X, operand=0)
+
     return [
-        *head,
-        (load_byte, 0, 0, 0),  # [X + 0]: type
-        (jump_equal, 0, 2, reply),
-        (load_half, 0, 0, 4),  # [X + 4]: id
-        (jump_equal, 0, 1, ident),
-        (ret, 0, 0, 0x40000),
-        (ret, 0, 0, 0),
+        find_header,
+        _BpfInstruction(_BPF_LOAD_BYTE, operand=0),  # the type
+        _BpfInstruction(_BPF_JUMP_IF_EQUAL, operand=ECHO_REPLY[family], skip_if_false=2),  # keep other types
+        _BpfInstruction(_BPF_LOAD_TWO_BYTES, operand=4),  # the id
+        _BpfInstruction(_BPF_JUMP_IF_EQUAL, operand=ident, skip_if_false=1),  # drop other ids
+        _BpfInstruction(_BPF_RETURN, operand=0x40000),  # keep the whole packet
+        _BpfInstruction(_BPF_RETURN, operand=0),  # drop it
     ]
 
 
-def _attach(sock: socket.socket, program: list[tuple[int, int, int, int]]) -> None:
-    code = array.array("B", b"".join(struct.pack("@HBBI", *instruction) for instruction in program))
-    sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("@HP", len(program), code.buffer_info()[0]))
+def _attach_filter(sock: socket.socket, program: list[_BpfInstruction]) -> None:
+    """Install a BPF program. The kernel takes a struct sock_fprog: the number of instructions and their address."""
+    code = b"".join(struct.pack("@HBBI", *instruction) for instruction in program)
+    buffer = array.array("B", code)  # unlike bytes, an array tells its address
+    address, _ = buffer.buffer_info()
+    sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("@HP", len(program), address))
 
 
 SUSPENDED: Final = "the controller slept"
-"""The reason for an echo that was pending while the controller was suspended. It counts as neither answered nor lost."""
+"""The reason for an echo that was pending while this machine was suspended. It counts as neither answered nor lost."""
 
 UNANSWERED: Final = "no answer"
 
-_STEP: Final = 0.001
+_CLOCK_STEP: Final = 0.001
 """Seconds of drift between the wall and monotonic clocks that indicate a clock step."""
 
 _BURST: Final = 64
@@ -214,37 +278,77 @@ _BURST: Final = 64
 _QUEUE_FULL: Final = frozenset((errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM))
 """Errors that mean a full send queue. Any other error concerns the target."""
 
+_MAX_PENDING: Final = 0xFF00
+"""Each pending echo needs its own low half of the sequence, so there must be fewer than 2 ** 16."""
+
+_SEND_ATTEMPTS: Final = 3
+_MAX_REPLIES_PER_READ: Final = 4096
+_MAX_ERRORS_PER_READ: Final = 256
+_PACKET_BYTES: Final = 2048
+"""The buffer for one received packet."""
+
 
 class EchoCallback(Protocol):
-    """Receives an echo's round trip in seconds, or None and a reason."""
+    """Receives the result of one echo: the caller's key, and the round trip in seconds, or None and the reason."""
 
     def __call__(self, key: Any, rtt: float | None, why: str, /) -> None: ...
 
 
-PendingEcho = tuple[int, str, int, float, float, Any, EchoCallback]
-"""Sequence, host, wall clock at sending (ns), monotonic clock, timeout, key, callback."""
+@dataclass(slots=True)
+class PendingEcho:
+    """An echo request that was sent, and has no result yet."""
+
+    sequence: int
+    host: str
+    wall_clock_ns: int
+    """When it was sent, on the clock that the kernel's timestamps use."""
+    monotonic_clock: float
+    """The same moment on the monotonic clock."""
+    timeout: float
+    key: Any
+    deliver: EchoCallback
+
+
+class _DelayedEcho(NamedTuple):
+    """An echo request that could not be sent yet. Its fields are the arguments of `IcmpTransport._launch`."""
+
+    target: PingTarget
+    timeout: float
+    key: Any
+    deliver: EchoCallback
+    deadline: float
 
 
 class IcmpTransport:
-    """The socket for one address family. Each `launch` calls its callback exactly once, never synchronously."""
+    """Sends and receives the echoes for one address family, over one socket.
+
+    Each `launch` calls its callback exactly once, and never before it returns. `wheel` is the timer for timeouts.
+    """
 
     def __init__(self, family: int, method: PingMethod, loop: asyncio.AbstractEventLoop, wheel: TimerWheel) -> None:
         self._owner = open_socket(family, method)
         self._sock: socket.socket = self._owner.sock
-        # A datagram socket of macOS behaves like a raw one: it keeps our id, and delivers IP headers and errors (its icmp(4)).
+        # A datagram socket of macOS behaves like a raw one: it keeps our id, and delivers IP headers and errors.
+        # See icmp(4) there.
         self._raw = method is PingMethod.RAW or sys.platform == "darwin"
         self._loop = loop
         self._wheel = wheel
+
+        # For an unprivileged socket, the kernel uses the port as the id.
         ident = int.from_bytes(os.urandom(2)) if self._raw else self._sock.getsockname()[1]
-        self._codec = EchoCodec(family, self._raw, ident, os.urandom(8))
+        self._codec = EchoCodec(family, self._raw, ident, token=os.urandom(8))
         if self._raw and platform.LINUX:
             filter_raw(self._sock, family, ident)
+
         self._pending: dict[int, PendingEcho] = {}
-        """By the low half of the sequence."""
+        """The echoes that wait for their reply, by the low half of their sequence."""
         self._sequence = int.from_bytes(os.urandom(2), "big")
+        """The sequence number that was used last."""
         self._unread = 0
+        """How many requests were sent since the replies were last read."""
         self._draining = False
         self._reading = False
+        """Whether the event loop watches the socket."""
         self.queue_overflows = 0
         """How often the send queue was full; sweeps use it to slow down."""
 
@@ -272,82 +376,98 @@ class IcmpTransport:
         self._launch(target, timeout, key, deliver, self._loop.time() + timeout)
 
     def _launch(self, target: PingTarget, timeout: float, key: Any, deliver: EchoCallback, deadline: float) -> None:
+        """Send an echo request. If there is no room for it now, keep trying until the loop time `deadline`."""
         if self._unread >= _BURST:
             self.drain()
-        pending = self._pending
-        if len(pending) > 0xFF00:
-            self._retry((target, timeout, key, deliver, deadline), "too many echoes in flight")
+        if len(self._pending) > _MAX_PENDING:
+            self._retry(_DelayedEcho(target, timeout, key, deliver, deadline), "too many echoes in flight")
             return
-        sequence = self._sequence + 1
-        while sequence & 0xFFFF in pending:
-            sequence += 1
-        self._sequence = sequence = sequence & 0xFFFFFFFF
+
+        sequence = self._choose_sequence()
         packet = self._codec.request(sequence)
-        low = sequence & 0xFFFF
         error = 0
-        for _ in range(3):
-            sent = time.time_ns()
-            clock = time.monotonic()
+        for _ in range(_SEND_ATTEMPTS):
+            wall_clock_ns = time.time_ns()
+            monotonic_clock = time.monotonic()
             try:
                 self._sock.sendto(packet, target.sockaddr)
             except OSError as failure:
                 error = failure.errno or errno.EIO
-                # An unprivileged socket also reports errors of earlier echoes here. Handle those through the error queue, then retry.
-                if self._raw or error in _QUEUE_FULL or not self._read_errors():
-                    break
-            else:
-                echo = (sequence, target.host, sent, clock, timeout, key, deliver)
-                self._unread += 1
-                pending[low] = echo
-                self._wheel.add(clock + timeout, self._expire, low, echo)
-                return
+                if self._was_about_earlier_echo(error):
+                    continue
+                break
+
+            echo = PendingEcho(sequence, target.host, wall_clock_ns, monotonic_clock, timeout, key, deliver)
+            low = sequence & 0xFFFF
+            self._unread += 1
+            self._pending[low] = echo
+            self._wheel.add(monotonic_clock + timeout, self._expire, low, echo)
+            return
+
         if error in _QUEUE_FULL:
             self.queue_overflows += 1
-            self._retry((target, timeout, key, deliver, deadline), os.strerror(error))
+            self._retry(_DelayedEcho(target, timeout, key, deliver, deadline), os.strerror(error))
         else:
             self._loop.call_soon(run_callback, self._loop, deliver, key, None, _describe_send_error(error))
 
-    def _retry(self, waiting: tuple[PingTarget, float, Any, EchoCallback, float], why: str) -> None:
-        _, _, key, deliver, deadline = waiting
-        now = self._loop.time()
-        if now >= deadline:
-            self._loop.call_soon(run_callback, self._loop, deliver, key, None, why)
-        else:
-            self._wheel.add(now, self._relaunch, waiting, None)
+    def _choose_sequence(self) -> int:
+        """Return the next sequence number of 32 bits whose low half no pending echo has."""
+        sequence = self._sequence + 1
+        while (sequence & 0xFFFF) in self._pending:
+            sequence += 1
+        self._sequence = sequence & 0xFFFFFFFF
+        return self._sequence
 
-    def _relaunch(self, waiting: tuple[PingTarget, float, Any, EchoCallback, float], _: None) -> None:
-        self._launch(*waiting)
+    def _was_about_earlier_echo(self, error: int) -> bool:
+        """Whether an errno from sendto may belong to an earlier echo, so that sending again is worthwhile.
+
+        An unprivileged socket reports such errors there too. They are also in its error queue, which this processes.
+        """
+        if self._raw or error in _QUEUE_FULL:
+            return False
+        return self._read_errors()
+
+    def _retry(self, echo: _DelayedEcho, why: str) -> None:
+        """Try to send an echo again at the next tick. After its deadline, report it as lost for the reason `why`."""
+        now = self._loop.time()
+        if now >= echo.deadline:
+            self._loop.call_soon(run_callback, self._loop, echo.deliver, echo.key, None, why)
+        else:
+            self._wheel.add(now, self._relaunch, echo, None)
+
+    def _relaunch(self, echo: _DelayedEcho, _: None) -> None:
+        """Call `_launch` for the timer wheel, which always passes two arguments."""
+        self._launch(*echo)
 
     def _expire(self, low: int, echo: PendingEcho) -> None:
+        """Report an echo as lost when its time is up, unless it has finished before."""
         if self._pending.get(low) is echo:
             del self._pending[low]
-            run_callback(self._loop, echo[6], echo[5], None, UNANSWERED)
+            run_callback(self._loop, echo.deliver, echo.key, None, UNANSWERED)
 
     def abandon(self) -> None:
         """Finish all pending echoes with `SUSPENDED`."""
         pending = list(self._pending.values())
         self._pending.clear()
         for echo in pending:
-            run_callback(self._loop, echo[6], echo[5], None, SUSPENDED)
+            run_callback(self._loop, echo.deliver, echo.key, None, SUSPENDED)
 
     def drain(self) -> None:
-        """Read a bounded number of replies, so that a flood cannot block the loop."""
-        if self._draining:
+        """Read the replies that have arrived, and call their callbacks."""
+        if self._draining:  # a callback has launched another echo
             return
         self._draining = True
         try:
-            self._drain(4096)
+            self._read_replies()
         finally:
             self._draining = False
             self._unread = 0
 
-    def _drain(self, limit: int) -> None:
-        receive = self._sock.recvmsg
-        parse = self._codec.parse_reply
-        pending = self._pending
-        for _ in range(limit):
+    def _read_replies(self) -> None:
+        """Read and handle the waiting packets. Their number is limited, so that a flood cannot block the loop."""
+        for _ in range(_MAX_REPLIES_PER_READ):
             try:
-                data, ancillary, _, source = receive(2048, 128)
+                data, ancillary, _flags, address = self._sock.recvmsg(_PACKET_BYTES, 128)
             except BlockingIOError:
                 return
             except OSError as error:
@@ -356,47 +476,70 @@ class IcmpTransport:
                 if not self._raw:
                     self._read_errors()
                 continue
-            sequence = parse(data)
-            if sequence is None:
-                if self._raw and (icmp_error := self._codec.parse_error(data, source[0])):
-                    self._fail_echo(*icmp_error)
-                continue
-            low = sequence & 0xFFFF
-            echo = pending.get(low)
-            if echo is None or echo[0] != sequence or echo[1] != source[0]:
-                continue  # duplicate, late, or from the wrong host
-            rtt = _compute_rtt(echo[2], echo[3], read_timestamp(ancillary))
-            if rtt <= echo[4]:
-                del pending[low]
-                run_callback(self._loop, echo[6], echo[5], rtt, "")
+
+            source = address[0]
+            sequence = self._codec.parse_reply(data)
+            if sequence is not None:
+                self._handle_reply(sequence, source, ancillary)
+            elif self._raw:
+                failure = self._codec.parse_error(data, source)
+                if failure:
+                    self._fail_echo(*failure)
+
+    def _handle_reply(self, sequence: int, source: str, ancillary: list[tuple[int, int, bytes]]) -> None:
+        """Finish the echo that a reply from `source` answers. `ancillary` has the reply's arrival time."""
+        low = sequence & 0xFFFF
+        echo = self._pending.get(low)
+        if echo is None or echo.sequence != sequence or echo.host != source:
+            return  # duplicate, late, or from the wrong host
+
+        rtt = _compute_rtt(echo.wall_clock_ns, echo.monotonic_clock, read_timestamp(ancillary))
+        if rtt <= echo.timeout:  # else `_expire` reports it as lost
+            del self._pending[low]
+            run_callback(self._loop, echo.deliver, echo.key, rtt, "")
 
     def _read_errors(self) -> bool:
         """Process an unprivileged socket's error queue (ip(7), IP_RECVERR). Returns False if it was empty."""
+        if not platform.LINUX:
+            return False
+
         has_errors = False
-        for _ in range(256 if platform.LINUX else 0):
+        for _ in range(_MAX_ERRORS_PER_READ):
             try:
-                data, ancillary, _, name = self._sock.recvmsg(2048, 512, socket.MSG_ERRQUEUE)
+                request, ancillary, _flags, destination = self._sock.recvmsg(_PACKET_BYTES, 512, socket.MSG_ERRQUEUE)
             except OSError:
-                return has_errors
+                break
             has_errors = True
-            for level, kind, extended in ancillary:
-                ours = (socket.IPPROTO_IP, IP_RECVERR), (socket.IPPROTO_IPV6, IPV6_RECVERR)
-                if (level, kind) not in ours or len(extended) < 16:
-                    continue
-                number, origin, icmp_type, icmp_code = struct.unpack_from("@IBBB", extended)
-                if origin in (2, 3):  # SO_EE_ORIGIN_ICMP, _ICMP6: sent by a router or the host
-                    icmp_error = self._codec.parse_quoted(data, name[0], icmp_type, icmp_code, _offender(extended[16:]))
-                    if icmp_error:
-                        self._fail_echo(*icmp_error)
-                elif len(data) >= 8 and describe_icmp_error(self._codec.family, icmp_type, icmp_code) == "":
-                    self._fail_echo(int.from_bytes(data[6:8], "big"), name[0], _describe_send_error(number))
+            for level, kind, details in ancillary:
+                if (level, kind) in _RECVERR_OPTIONS and len(details) >= _EXTENDED_ERROR_BYTES:
+                    self._handle_queued_error(request, destination, details)
         return has_errors
 
+    def _handle_queued_error(self, request: bytes, destination: tuple[Any, ...], details: bytes) -> None:
+        """Fail the echo that an entry of the error queue is about.
+
+        `request` is the packet that we have sent to the socket address `destination`. `details` is a struct
+        sock_extended_err, followed by the address that has reported the error.
+        """
+        error_number, origin, icmp_type, icmp_code = struct.unpack_from("@IBBB", details)
+        if origin in _REMOTE_ORIGINS:
+            offender = _parse_offender(details[_EXTENDED_ERROR_BYTES:])
+            failure = self._codec.parse_quoted(request, destination[0], icmp_type, icmp_code, offender)
+            if failure:
+                self._fail_echo(*failure)
+            return
+
+        # The error comes from this machine.
+        if len(request) >= ICMP_HEADER_BYTES and not describe_icmp_error(self._codec.family, icmp_type, icmp_code):
+            low = int.from_bytes(request[6:8], "big")  # the last field of the header
+            self._fail_echo(low, destination[0], _describe_send_error(error_number))
+
     def _fail_echo(self, low: int, host: str, why: str) -> None:
+        """Report the pending echo with this low half of the sequence as lost, if it went to `host`."""
         echo = self._pending.get(low)
-        if echo is not None and echo[1] == host:
+        if echo is not None and echo.host == host:
             del self._pending[low]
-            run_callback(self._loop, echo[6], echo[5], None, why)
+            run_callback(self._loop, echo.deliver, echo.key, None, why)
 
 
 def run_callback(loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], *arguments: Any) -> None:
@@ -407,27 +550,41 @@ def run_callback(loop: asyncio.AbstractEventLoop, deliver: Callable[..., None], 
         loop.call_exception_handler({"message": f"callback {deliver!r} raised", "exception": error})
 
 
-def _compute_rtt(sent: int, clock: float, stamped: int | None) -> float:
-    """Return the round trip in seconds, bounded by the monotonic time since `clock`. `sent` and `stamped` are wall clock ns."""
-    now = time.time_ns()
-    elapsed = time.monotonic() - clock
-    if stamped is None or abs((now - sent) * 1e-9 - elapsed) > _STEP:
-        return elapsed  # no timestamp, or the wall clock was stepped
-    rtt = (stamped - sent) * 1e-9
-    return rtt if 0 < rtt <= elapsed + _STEP else elapsed
+def _compute_rtt(sent_ns: int, sent_monotonic: float, arrived_ns: int | None) -> float:
+    """Return an echo's round trip in seconds.
+
+    `sent_ns` and the kernel's `arrived_ns` are on the wall clock. If their difference cannot be trusted, this returns
+    the time since `sent_monotonic` instead, which includes our delay in reading the reply.
+    """
+    now_ns = time.time_ns()
+    elapsed = time.monotonic() - sent_monotonic
+    if arrived_ns is None:
+        return elapsed
+
+    elapsed_on_wall_clock = (now_ns - sent_ns) * 1e-9
+    if abs(elapsed_on_wall_clock - elapsed) > _CLOCK_STEP:
+        return elapsed  # the wall clock was stepped
+
+    rtt = (arrived_ns - sent_ns) * 1e-9
+    return rtt if 0 < rtt <= elapsed + _CLOCK_STEP else elapsed
 
 
 def _describe_send_error(number: int) -> str:
+    """Return the reason for an echo that this machine could not send, from its errno."""
     text = os.strerror(number)
     if number in (errno.EPERM, errno.EACCES):
         return f"{text}: blocked by a firewall or route on this machine"
     return text[0].lower() + text[1:] + ", reported by this machine"
 
 
-def _offender(sockaddr: bytes) -> str:
-    """Decode the sender of an ICMP error from the sockaddr after sock_extended_err (ip(7), SO_EE_OFFENDER)."""
-    if len(sockaddr) >= 8 and sockaddr[:2] == struct.pack("@H", socket.AF_INET):
-        return socket.inet_ntop(socket.AF_INET, sockaddr[4:8])
-    if len(sockaddr) >= 24 and sockaddr[:2] == struct.pack("@H", socket.AF_INET6):
-        return socket.inet_ntop(socket.AF_INET6, sockaddr[8:24])
+def _parse_offender(sockaddr: bytes) -> str:
+    """Return the IP address that has sent an ICMP error, or "" (ip(7), SO_EE_OFFENDER).
+
+    `sockaddr` is a struct sockaddr_in or sockaddr_in6. Both begin with two bytes for the address family.
+    """
+    family = int.from_bytes(sockaddr[:2], sys.byteorder)
+    if family == socket.AF_INET and len(sockaddr) >= 8:
+        return socket.inet_ntop(socket.AF_INET, sockaddr[4:8])  # after the family and the port
+    if family == socket.AF_INET6 and len(sockaddr) >= 24:
+        return socket.inet_ntop(socket.AF_INET6, sockaddr[8:24])  # after the family, the port and the flow label
     return ""

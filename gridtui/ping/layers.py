@@ -1,4 +1,8 @@
-"""Find the first failing layer before login: name resolution, ICMP, TCP or SSH banner. Server output is bounded and sanitised."""
+"""Find out at which "layer" a host fails before the login: name resolution, ICMP, TCP or the SSH banner.
+
+The "banner" is the identification line that an SSH server sends first. A server's output is untrusted, so it is limited
+and sanitised. A "half-open" handshake is one that we never complete, so sshd does not see it (see `handshake`).
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from .._base.lookup import NO_REPLY, TcpError, classify_errno, get_tcp_failure
 from ..errors import BannerError, ConnectError, NameServerError, ResolveError, SshError
 from ..model import Layer, PingMethod, TcpFailure, clean
 from .handshake import set_half_open
-from .packets import parse_target
+from .packets import PingTarget, parse_target
 from .pinger import Pinger
 
 LINE = 255
@@ -28,56 +32,75 @@ PREAMBLE = 16 << 10
 
 _LOOKUP_TIMEOUT = 10.0
 _RACE_TIMEOUT = 1.5
+"""Seconds to find out which of a host's addresses accepts a connection."""
+_MAX_NAME_LENGTH = 255
+_DISCARD_PORT = 9
+_CLOSED_HINT = "sshd may be throttling connections (MaxStartups, PerSourcePenalties), or another service listens there"
 
 
 async def resolve_address(host: str, timeout: float = _LOOKUP_TIMEOUT, port: int = 0) -> tuple[str, int]:
     """Return a host's IP address and its family. Also accepts addresses, even in brackets. Raises ResolveError.
 
-    Of several addresses, it is the first at which `port` accepts a connection, or else the one that `ssh` would try first.
+    Of several addresses, it is the first at which `port` accepts a connection, or else the one that `ssh` would try
+    first.
     """
-    bare = host[1:-1] if host.startswith("[") and host.endswith("]") else host
+    name = host
+    if host.startswith("[") and host.endswith("]"):
+        name = host[1:-1]
     try:
-        version = ipaddress.ip_address(bare).version
-        return bare, socket.AF_INET if version == 4 else socket.AF_INET6
+        is_ipv4 = ipaddress.ip_address(name).version == 4
+        return name, socket.AF_INET if is_ipv4 else socket.AF_INET6
     except ValueError:
-        pass
-    shown = clean(host, 255)
-    if not bare or len(bare) > 255 or "\0" in bare:
+        pass  # it is a name, and not an address
+
+    shown = clean(host, _MAX_NAME_LENGTH)
+    addresses = await _look_up(name, port, timeout, shown)
+    if port and len(addresses) > 1:
+        with contextlib.suppress(OSError):  # this includes TimeoutError
+            async with time_limit(_RACE_TIMEOUT):
+                sock, winner = await lookup.connect_first(addresses, set_half_open)
+            sock.close()
+            addresses = [winner]
+
+    for family, sockaddr in addresses:
+        if family in (socket.AF_INET, socket.AF_INET6):
+            return str(sockaddr[0]), family
+    raise ResolveError(f"{shown}: the name has no IP address")
+
+
+async def _look_up(name: str, port: int, timeout: float, shown: str) -> list[lookup.ResolvedAddress]:
+    """Return the family and socket address for each of a name's addresses. Raises ResolveError about `shown`."""
+    if not name or len(name) > _MAX_NAME_LENGTH or "\0" in name:
         raise ResolveError(f"invalid host name {shown!r}")
     try:
         async with time_limit(timeout):
-            addresses = await lookup.resolve_host(bare, port)
+            return await lookup.resolve_host(name, port)
     except TimeoutError:
         raise NameServerError(f"{shown}: no name server answered within {timeout:g} s") from None
     except socket.gaierror as error:
         if error.errno in (socket.EAI_NONAME, socket.EAI_NODATA):
             raise ResolveError(f"{shown}: no such host name", hint="check the name, or set ansible_host") from error
-        kind = NameServerError if error.errno == socket.EAI_AGAIN else ResolveError
-        raise kind(f"{shown}: {error.strerror}") from error
+        error_class = NameServerError if error.errno == socket.EAI_AGAIN else ResolveError
+        raise error_class(f"{shown}: {error.strerror}") from error
     except (OSError, UnicodeError) as error:
         raise ResolveError(f"invalid host name {shown!r}: {clean(str(error), 200)}") from error
-    if port and len(addresses) > 1:
-        with contextlib.suppress(OSError):
-            async with time_limit(_RACE_TIMEOUT):
-                sock, winner = await lookup.connect_first(addresses, set_half_open)
-            sock.close()
-            addresses = [winner]
-    for family, place in addresses:
-        if family in (socket.AF_INET, socket.AF_INET6):
-            return str(place[0]), family
-    raise ResolveError(f"{shown}: the name has no IP address")
 
 
 def find_source_address(address: str) -> str | None:
-    """Return the local address that routes to `address`, without sending anything: '' without a route, None for loopback."""
+    """Return the local address from which this machine reaches `address`, without sending anything.
+
+    Returns "" if there is no route, and None if the route is over loopback.
+    """
     destination = parse_target(address)
     with socket.socket(destination.family, socket.SOCK_DGRAM) as sock:
         try:
-            sock.connect((destination.host, 9, *destination.sockaddr[2:]))
+            sock.connect(destination.with_port(_DISCARD_PORT))  # for UDP, this only chooses a route
         except OSError:
             return ""
         source = str(sock.getsockname()[0])
-        return None if ipaddress.ip_address(source.partition("%")[0]).is_loopback else source
+
+    without_interface, _, _ = source.partition("%")
+    return None if ipaddress.ip_address(without_interface).is_loopback else source
 
 
 async def check_tcp(host: str, port: int, timeout: float) -> None:
@@ -90,13 +113,16 @@ async def check_tcp(host: str, port: int, timeout: float) -> None:
 
 
 async def read_banner(host: str, port: int, timeout: float) -> str:
-    """Return a server's sanitised identification line (`SSH-2.0-OpenSSH_9.2p1`) within `timeout`. Raises ConnectError, BannerError."""
+    """Connect to an SSH server, and return its sanitised identification line, such as `SSH-2.0-OpenSSH_9.2p1`.
+
+    `timeout` is for both steps together. Raises ConnectError or BannerError.
+    """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout
     where = f"{clean(host, 80)} port {port}"
     sock = await _connect(host, port, timeout)
     try:
-        async with time_limit(deadline - asyncio.get_running_loop().time()):
+        async with time_limit(deadline - loop.time()):
             return await _receive_banner(sock, where)
     except TimeoutError:
         raise BannerError(
@@ -108,48 +134,55 @@ async def read_banner(host: str, port: int, timeout: float) -> str:
 
 
 async def _receive_banner(sock: socket.socket, where: str) -> str:
-    loop = asyncio.get_running_loop()
+    """Read up to the line that begins with `SSH-`, and return it. Raises BannerError about the server `where`."""
     buffer = b""
-    skipped = 0
-    first = b""
+    skipped_bytes = 0
+    first_skipped_line = b""  # an error shows it, because it may tell which other service this is
     while True:
         line, newline, rest = buffer.partition(b"\n")
-        if newline and not line.startswith(b"SSH-"):
-            skipped += len(line) + 1
-            first = first or line.strip()
+        is_complete = bool(newline)
+        if line.startswith(b"SSH-") and (is_complete or len(line) >= LINE):
+            return _parse_banner(line, is_complete, where)
+
+        if is_complete:  # a server may send other lines first
+            skipped_bytes += len(line) + 1
+            first_skipped_line = first_skipped_line or line.strip()
             buffer = rest
-            if skipped > PREAMBLE:
-                raise BannerError(f"{where}: no SSH banner in the first {PREAMBLE} bytes; received {_quoted(first)}")
+            if skipped_bytes > PREAMBLE:
+                raise _no_banner_error(where, first_skipped_line)
             continue
-        if newline or (line.startswith(b"SSH-") and len(line) >= LINE):
-            return _identification(line, bool(newline), where)
-        if len(buffer) + skipped > PREAMBLE:
-            raise BannerError(
-                f"{where}: no SSH banner in the first {PREAMBLE} bytes; received {_quoted(first or line)}"
-            )
-        try:
-            data = await loop.sock_recv(sock, 4096)
-        except OSError as error:
-            raise BannerError(f"{where}: {_describe_error(error)} before the SSH banner", hint=_CLOSED_HINT) from error
-        if not data:
-            received = first or line.strip()
-            what = f"sent {_quoted(received)} and closed" if received else "closed the connection"
-            raise BannerError(f"{where}: {what} before the SSH banner", hint=_CLOSED_HINT)
-        buffer += data
+
+        if skipped_bytes + len(buffer) > PREAMBLE:
+            raise _no_banner_error(where, first_skipped_line or line)
+        buffer += await _receive_more(sock, where, received=first_skipped_line or line.strip())
 
 
-_CLOSED_HINT = "sshd may be throttling connections (MaxStartups, PerSourcePenalties), or another service listens there"
+async def _receive_more(sock: socket.socket, where: str, received: bytes) -> bytes:
+    """Return the next bytes from a server. If it has closed the connection, raise BannerError that shows `received`."""
+    try:
+        data = await asyncio.get_running_loop().sock_recv(sock, 4096)
+    except OSError as error:
+        raise BannerError(f"{where}: {_describe_error(error)} before the SSH banner", hint=_CLOSED_HINT) from error
+    if not data:
+        event = f"sent {_quote(received)} and closed" if received else "closed the connection"
+        raise BannerError(f"{where}: {event} before the SSH banner", hint=_CLOSED_HINT)
+    return data
 
 
-def _identification(line: bytes, ended: bool, where: str) -> str:
-    if not ended or len(line) + 1 > LINE:
+def _no_banner_error(where: str, received: bytes) -> BannerError:
+    return BannerError(f"{where}: no SSH banner in the first {PREAMBLE} bytes; received {_quote(received)}")
+
+
+def _parse_banner(line: bytes, is_complete: bool, where: str) -> str:
+    """Check an identification line, and return it sanitised. `is_complete` says that its newline has arrived."""
+    if not is_complete or len(line) + len(b"\n") > LINE:
         raise BannerError(f"{where}: the SSH banner is longer than {LINE} bytes")
     if not line.startswith((b"SSH-2.0-", b"SSH-1.99-")):  # 1.99 supports both versions (RFC 4253, 5.1)
-        raise BannerError(f"{where}: unsupported protocol {_quoted(line)}, not SSH 2.0")
+        raise BannerError(f"{where}: unsupported protocol {_quote(line)}, not SSH 2.0")
     return clean(line.rstrip(b"\r"), LINE)
 
 
-def _quoted(line: bytes) -> str:
+def _quote(line: bytes) -> str:
     return f"'{clean(line.rstrip(), 80)}'"
 
 
@@ -180,8 +213,8 @@ async def examine_banner(
 ) -> Diagnosis:
     """Find the first layer that fails up to the SSH banner. Each layer has `timeout` seconds.
 
-    `icmp` is whether the host answers pings; if unknown, `pinger` sends one. Many networks filter ICMP, so it counts as failed only if TCP
-    gets no reply either. A refused connection is a reply.
+    `icmp` is whether the host answers pings; if that is unknown, `pinger` sends one. Many networks filter ICMP, so it
+    counts as failed only if TCP gets no reply either. A refused connection is a reply.
     """
     echo = None
     if icmp is None and pinger is not None and pinger.method is not PingMethod.TCP:
@@ -203,7 +236,10 @@ async def examine_banner(
 
 
 async def examine_tcp(host: str, port: int, timeout: float, icmp: Callable[[], bool]) -> Diagnosis:
-    """Like `examine_banner`, but stops at TCP, unseen by sshd. `icmp` is called last, to get the latest ping result."""
+    """Like `examine_banner`, but stop at TCP, so that sshd notices nothing.
+
+    `icmp` returns whether the host answers pings. It is called last, to get the latest result.
+    """
     try:
         await check_tcp(host, port, timeout)
     except ConnectError as error:
@@ -212,7 +248,10 @@ async def examine_tcp(host: str, port: int, timeout: float, icmp: Callable[[], b
 
 
 def _classify_failure(error: ConnectError, icmp: bool | None, reason: str = "") -> Diagnosis:
-    """Attribute a failed connection to TCP if the host replied in any way, otherwise to ICMP."""
+    """Attribute a failed connection to TCP if the host has replied in any way, and otherwise to ICMP.
+
+    `icmp` is whether the host answers pings, and `reason` is why a ping was lost, if we know.
+    """
     if icmp or _is_refused(error):
         return Diagnosis(Layer.TCP, str(error), get_tcp_failure(error))
     if reason:
@@ -225,41 +264,50 @@ def _is_refused(error: ConnectError) -> bool:
 
 
 async def _connect(host: str, port: int, timeout: float, quietly: bool = False) -> socket.socket:
+    """Open a TCP connection to an IP address. With `quietly`, it stays half open. Raises ConnectError."""
     where = f"{clean(host, 80)} port {port}"
     try:
         destination = parse_target(host)
     except ValueError as error:
         raise ConnectError(f"{where}: {clean(str(error), 200)}") from error
-    loop = asyncio.get_running_loop()
+
     try:
         sock = platform.open_socket(destination.family)
     except OSError as error:
         raise ConnectError(f"{where}: {_describe_error(error)}, reported by this machine") from error
     if quietly:
         set_half_open(sock)
+
+    try:
+        await _connect_socket(sock, destination, port, timeout, where)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+async def _connect_socket(sock: socket.socket, destination: PingTarget, port: int, timeout: float, where: str) -> None:
+    """Connect a socket within `timeout` seconds, or raise a ConnectError that says why not."""
     try:
         async with time_limit(timeout):
-            await loop.sock_connect(sock, (destination.host, port, *destination.sockaddr[2:]))
-    except BaseException as error:
-        sock.close()
-        if isinstance(error, TimeoutError) and not getattr(error, "errno", None):
+            await asyncio.get_running_loop().sock_connect(sock, destination.with_port(port))
+    except ConnectionRefusedError as error:
+        raise TcpError(
+            f"{where}: connection refused",
+            hint="is sshd running there, on this port?",
+            failure=TcpFailure(is_refused=True, port=port),
+        ) from error
+    except OSError as error:
+        if isinstance(error, TimeoutError) and not error.errno:  # our own timeout; that of the kernel has an errno
+            seconds = round(timeout, 1) or timeout  # a very short timeout is not rounded to 0
             raise TcpError(
-                f"{where}: no answer within {round(timeout, 1) or timeout:g} s",
+                f"{where}: no answer within {seconds:g} s",
                 hint="the node is down, or a firewall drops the packets",
                 failure=NO_REPLY,
             ) from None
-        if isinstance(error, ConnectionRefusedError):
-            raise TcpError(
-                f"{where}: connection refused",
-                hint="is sshd running there, on this port?",
-                failure=TcpFailure(is_refused=True, port=port),
-            ) from error
-        if isinstance(error, OSError):
-            raise TcpError(f"{where}: {_describe_error(error)}", failure=classify_errno(error.errno, port)) from error
-        if isinstance(error, OverflowError):
-            raise ConnectError(f"{where}: ports are 0 to 65535") from error
-        raise
-    return sock
+        raise TcpError(f"{where}: {_describe_error(error)}", failure=classify_errno(error.errno, port)) from error
+    except OverflowError as error:
+        raise ConnectError(f"{where}: ports are 0 to 65535") from error
 
 
 def _describe_error(error: OSError) -> str:

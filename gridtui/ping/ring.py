@@ -1,16 +1,21 @@
-"""A ring buffer of recent round trips. Its running statistics use integer nanoseconds, so they never drift."""
+"""Keep the most recent results of pinging one host, with their statistics.
+
+An "echo" is one ping, and `rtt` is its round-trip time. The statistics are updated with each echo. They use integer
+nanoseconds, so rounding errors never add up.
+"""
 
 from __future__ import annotations
 
 from array import array
+from math import isnan
 
 from ..model import PingMethod, RoundTrips
 
-_NAN = float("nan")
+_LOST = float("nan")
 
 
 class RoundTripRing:
-    """The newest `size` echoes. `add` and `trips` cost about a microsecond each."""
+    """The results of the newest `size` echoes. `add` and `trips` cost about a microsecond each."""
 
     __slots__ = ("_answered", "_jitter", "_last", "_max", "_min", "_sum", "_trips", "_window", "count", "size")
 
@@ -25,12 +30,15 @@ class RoundTripRing:
         self._answered = array("q")
         """Only the answered echoes, in nanoseconds."""
         self._sum = 0
+        """The sum of `_answered`."""
         self._jitter = 0
         """Sum of the absolute differences of neighbours in `_answered`."""
         self._min: int | None = None
+        """The smallest of `_answered`, or None if it has to be computed again. The same holds for `_max`."""
         self._max: int | None = None
         self._last: float | None = None
         self._trips: RoundTrips | None = None
+        """The cached result of `trips`."""
 
     def __len__(self) -> int:
         return len(self._window)
@@ -41,44 +49,51 @@ class RoundTripRing:
         answered = self._answered
         if len(window) == self.size:
             oldest = window.pop(0)
-            if oldest == oldest:  # not NaN
-                self._forget()
+            if not isnan(oldest):
+                self._forget_oldest_answer()
+
         self._last = rtt
         self._trips = None
         self.count += 1
         if rtt is None:
-            window.append(_NAN)
+            window.append(_LOST)
             return
-        value = round(rtt * 1e9)
+
+        nanoseconds = round(rtt * 1e9)
         window.append(rtt)
         if answered:
-            self._jitter += abs(value - answered[-1])
-            if self._min is not None and value < self._min:
-                self._min = value
-            if self._max is not None and value > self._max:
-                self._max = value
+            self._jitter += abs(nanoseconds - answered[-1])
+            if self._min is not None and nanoseconds < self._min:
+                self._min = nanoseconds
+            if self._max is not None and nanoseconds > self._max:
+                self._max = nanoseconds
         else:
-            self._min = self._max = value
-        answered.append(value)
-        self._sum += value
+            self._min = nanoseconds
+            self._max = nanoseconds
+        answered.append(nanoseconds)
+        self._sum += nanoseconds
 
-    def _forget(self) -> None:
+    def _forget_oldest_answer(self) -> None:
+        """Remove the oldest answered echo from `_answered` and from the statistics."""
         answered = self._answered
-        value = answered.pop(0)
-        self._sum -= value
+        oldest = answered.pop(0)
+        self._sum -= oldest
         if answered:
-            self._jitter -= abs(value - answered[0])
+            self._jitter -= abs(oldest - answered[0])
         # Extremes are recomputed on demand.
-        if value == self._min:
+        if oldest == self._min:
             self._min = None
-        if value == self._max:
+        if oldest == self._max:
             self._max = None
 
     @property
     def loss(self) -> float | None:
-        """`RoundTrips.loss`, or None before the first echo."""
+        """The percentage of lost echoes, or None before the first echo."""
         sent = len(self._window)
-        return 100.0 * (sent - len(self._answered)) / sent if sent else None
+        if not sent:
+            return None
+        lost = sent - len(self._answered)
+        return 100.0 * lost / sent
 
     def trips(self, method: PingMethod) -> RoundTrips:
         """Return the statistics. Jitter compares consecutive answered echoes, and is None with fewer than two."""
@@ -87,27 +102,25 @@ class RoundTripRing:
         return self._trips
 
     def _compute_trips(self, method: PingMethod) -> RoundTrips:
-        answered = self._answered
-        count = len(answered)
-        if not count:
-            return RoundTrips(method, len(self._window), 0)
+        """Build the statistics, in seconds, from the running sums."""
+        sent = len(self._window)
+        received = len(self._answered)
+        if not received:
+            return RoundTrips(method, sent, 0)
+
         if self._min is None:
-            self._min = min(answered)
+            self._min = min(self._answered)
         if self._max is None:
-            self._max = max(answered)
-        return RoundTrips(
-            method,
-            len(self._window),
-            count,
-            self._last,
-            self._min * 1e-9,
-            self._sum * 1e-9 / count,
-            self._max * 1e-9,
-            self._jitter * 1e-9 / (count - 1) if count > 1 else None,
-        )
+            self._max = max(self._answered)
+
+        minimum = self._min * 1e-9
+        average = self._sum * 1e-9 / received
+        maximum = self._max * 1e-9
+        jitter = self._jitter * 1e-9 / (received - 1) if received > 1 else None
+        return RoundTrips(method, sent, received, self._last, minimum, average, maximum, jitter)
 
     def values(self) -> list[float]:
-        """Seconds, oldest first, NaN where lost."""
+        """Return the round trips in seconds, oldest first, with NaN for each loss."""
         return list(self._window)
 
     def newest(self, count: int) -> list[float]:

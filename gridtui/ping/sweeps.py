@@ -1,4 +1,8 @@
-"""Ping many hosts a fixed number of times, at a limited rate."""
+"""Ping many hosts a fixed number of times, at a limited rate. This is called a "sweep".
+
+An "echo" is one ping, and `rtt` is its round-trip time in seconds. The "pace" is the number of echoes per second. A
+`key` is the caller's name for a host.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,7 @@ TCP_PACE: Final = 1000.0
 
 _MIN_PACE: Final = 250.0
 _BURST: Final = 32
+"""The most echoes that are sent without a pause."""
 _BURST_INTERVAL: Final = 0.004
 """Seconds between bursts."""
 
@@ -55,19 +60,57 @@ async def sweep(
 ) -> dict[str, SweepResult]:
     """Send `count` echoes to each of `targets` (key to IP address or name), `interval` seconds apart.
 
-    `pace` limits the echoes per second and is halved when a buffer overflows. `ports` (default 22) are for TCP pings. The result includes
-    unreachable and unresolvable hosts. `on_echo(key, rtt)` is called per echo. Without a `pinger`, a temporary one is used.
+    `pace` limits the echoes per second and is halved when a buffer overflows. `ports` (default 22) are for TCP pings.
+    The result includes unreachable and unresolvable hosts. `on_echo(key, rtt)` is called per echo. Without a `pinger`,
+    a temporary one is used.
     """
     with nullcontext(pinger) if pinger else Pinger.open() as active:
-        work = _Sweep(active, count, timeout, ports or {}, on_echo)
-        await work.resolve(targets)
-        with active.read_promptly(work.end):
-            await work.send(interval, pace or (TCP_PACE if active.method is PingMethod.TCP else PACE))
-            await work.finished
-    return {key: work.result(key, host) for key, host in targets.items()}
+        run = _Sweep(active, count, timeout, ports or {}, on_echo)
+        await run.resolve(targets)
+        default_pace = TCP_PACE if active.method is PingMethod.TCP else PACE
+        with active.read_promptly(run.end):
+            await run.send(interval, pace or default_pace)
+            await run.finished
+    return {key: run.result(key, host) for key, host in targets.items()}
+
+
+class _RateLimiter:
+    """Spaces out the echoes of a sweep to `pace` per second, which is halved when a socket's buffer overflows."""
+
+    def __init__(self, pinger: Pinger, pace: float) -> None:
+        self._pinger = pinger
+        self._pace = pace
+        self._loop = asyncio.get_running_loop()
+        self._seen_overflows = pinger.overflows
+        self._credit = 0.0
+        """How many echoes may be sent now."""
+        self._credited_at = 0.0
+        """The loop time up to which the credit is calculated."""
+
+    def begin_round(self) -> None:
+        """Allow one echo at once. The pause between two rounds earns no credit."""
+        self._credit = 1.0
+        self._credited_at = self._loop.time()
+
+    async def wait_for_turn(self) -> None:
+        """Wait until one more echo may be sent."""
+        while self._credit < 1.0:
+            await asyncio.sleep(_BURST_INTERVAL)
+            now = self._loop.time()
+            earned = (now - self._credited_at) * self._pace
+            # Do not catch up after a stall: the replies would overflow the receive buffer.
+            self._credit = min(_BURST, self._credit + earned)
+            self._credited_at = now
+
+            if self._pinger.overflows > self._seen_overflows:
+                self._seen_overflows = self._pinger.overflows
+                self._pace = max(_MIN_PACE, self._pace / 2)
+        self._credit -= 1.0
 
 
 class _Sweep:
+    """The state of one call of `sweep`, which describes the arguments."""
+
     def __init__(
         self,
         pinger: Pinger,
@@ -83,12 +126,15 @@ class _Sweep:
         self._on_echo = on_echo
         self._targets: dict[str, PingTarget] = {}
         self._rings: dict[str, RoundTripRing] = {}
+        """The results so far for each host."""
         self._reasons: dict[str, str] = {}
+        """Why each host's latest echo was lost."""
         self._unfinished = 0
         """The number of unfinished echoes."""
         self.finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def resolve(self, targets: Mapping[str, str]) -> None:
+        """Find the IP address of each target. The sweep ends at once if there is nothing to send."""
         names: dict[str, str] = {}
         for key, host in targets.items():
             self._rings[key] = RoundTripRing(self._count)
@@ -96,17 +142,22 @@ class _Sweep:
                 self._targets[key] = parse_target(host)
             except ValueError:
                 names[key] = host
+
         if names:
             # Resolve concurrently, so that timeouts do not add up.
             await asyncio.gather(*(self._resolve(key, name) for key, name in names.items()))
+            # Restore the caller's order.
             self._targets = {key: self._targets[key] for key in targets if key in self._targets}
+
         self._unfinished = self._count * len(self._targets)
         if not self._unfinished:
             self.end()
 
     async def _resolve(self, key: str, name: str) -> None:
+        """Look up one host name. If that fails, all its echoes count as lost."""
         try:
-            self._targets[key] = parse_target((await resolve_address(name))[0])
+            address, _family = await resolve_address(name)
+            self._targets[key] = parse_target(address)
         except (ResolveError, ValueError) as error:
             self._reasons[key] = str(error)
             for _ in range(self._count):
@@ -115,41 +166,35 @@ class _Sweep:
                     self._on_echo(key, None)
 
     async def send(self, interval: float, pace: float) -> None:
+        """Send all echoes, in rounds that begin `interval` seconds apart. Each round has one echo for each host."""
         loop = asyncio.get_running_loop()
         start = loop.time()
-        overflows = self._pinger.overflows
-        for turn in range(self._count):
-            await asyncio.sleep(start + turn * interval - loop.time())
-            credit = 1.0
-            before = loop.time()
+        limiter = _RateLimiter(self._pinger, pace)
+        for round_number in range(self._count):
+            await asyncio.sleep(start + round_number * interval - loop.time())
+            limiter.begin_round()
             for key, destination in self._targets.items():
-                while credit < 1.0:
-                    await asyncio.sleep(_BURST_INTERVAL)
-                    now = loop.time()
-                    # Do not catch up after a stall: the replies would overflow the receive buffer.
-                    credit = min(_BURST, credit + (now - before) * pace)
-                    before = now
-                    if self._pinger.overflows > overflows:
-                        overflows = self._pinger.overflows
-                        pace = max(_MIN_PACE, pace / 2)
+                await limiter.wait_for_turn()
                 if self.finished.done():
                     return
-                credit -= 1.0
                 self._launch(key, destination)
 
     def _launch(self, key: str, destination: PingTarget) -> None:
         self._pinger.launch(destination, self._timeout, self._ports.get(key, 22), key, self._on_result)
 
     def _on_result(self, key: Any, rtt: float | None, why: str) -> None:
+        """Record the result of one echo. An echo that was pending while this machine was suspended is sent again."""
         if self.finished.done():
             return
         if why is SUSPENDED:
             self._launch(key, self._targets[key])
             return
+
         self._rings[key].add(rtt)
         # Routers rate-limit ICMP errors (RFC 1812, 4.3.2.8): a later timeout must not replace one.
         if rtt is None and (why is not UNANSWERED or key not in self._reasons):
             self._reasons[key] = why
+
         self._unfinished -= 1
         if not self._unfinished:
             self.end()
@@ -162,13 +207,14 @@ class _Sweep:
             self.finished.set_result(None)
 
     def result(self, key: str, host: str) -> SweepResult:
+        """Return the result for one target. `host` is its name or address as the caller gave it."""
         ring = self._rings[key]
         destination = self._targets.get(key)
-        unsent = "" if len(ring) else CLOSED
+        default_reason = "" if len(ring) else CLOSED  # only closing the pinger leaves a host without any result
         return SweepResult(
             key,
             str(destination.sockaddr[0]) if destination else host,
             ring.trips(self._pinger.method),
             tuple(ring.values()),
-            self._reasons.get(key, unsent),
+            self._reasons.get(key, default_reason),
         )

@@ -1,7 +1,8 @@
-"""A timer wheel with 20 ms slots that also detects when the controller was suspended.
+"""A cheap timer for many callbacks, which also notices when this machine was suspended.
 
-An asyncio timer costs about 10 µs to set and cancel; an entry here costs far less. Entries are never cancelled, so each callback checks
-whether it still applies.
+It is a "timer wheel": time is divided into slots of 20 ms, and one asyncio timer, the "tick", runs all callbacks of a
+slot. An asyncio timer costs about 10 µs to set and cancel; an entry here costs far less. Entries are never cancelled,
+so each callback checks whether it still applies.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from typing import Any, Final
 from .._base import platform
 
 TICK: Final = 0.02
-"""Seconds per slot. Callbacks run up to one slot late, never early. At 1,000 echoes per second, 10 ms slots cost a third more CPU."""
+"""Seconds per slot. Callbacks run up to one slot late, never early.
+
+At 1,000 echoes per second, slots of 10 ms would cost a third more CPU.
+"""
 
 SUSPEND_GAP: Final = 1.0
 """A gap of this many seconds counts as a suspension: system sleep, SIGSTOP or a blocked loop."""
@@ -24,7 +28,17 @@ SUSPEND_GAP: Final = 1.0
 class TimerWheel:
     """Runs scheduled callbacks. Each tick first calls `before()` and, after a suspension, `on_suspend(seconds)`."""
 
-    __slots__ = ("_before", "_handle", "_heap", "_loop", "_on_suspend", "_slots", "_suspended", "_ticking", "_wake")
+    __slots__ = (
+        "_before",
+        "_handle",
+        "_heap",
+        "_loop",
+        "_on_suspend",
+        "_slept_before",
+        "_slots",
+        "_ticking",
+        "_wake_at",
+    )
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, before: Callable[[], None], on_suspend: Callable[[float], None]
@@ -33,24 +47,29 @@ class TimerWheel:
         self._before = before
         self._on_suspend = on_suspend
         self._slots: dict[int, list[tuple[Callable[..., None], Any, Any]]] = {}
+        """The callbacks and their two arguments, by the number of their slot. Slot n is due at `n * TICK`."""
         self._heap: list[int] = []
-        """The numbers of the slots."""
+        """The numbers of the slots, as a heap, so the earliest comes first."""
         self._handle: asyncio.TimerHandle | None = None
-        self._wake = 0.0
-        self._suspended = 0.0
+        self._wake_at = 0.0
+        """The loop time of the next tick."""
+        self._slept_before = 0.0
+        """How long the machine had been suspended in total when that tick was scheduled."""
         self._ticking = False
 
     def add(self, when: float, function: Callable[..., None], first: Any, second: Any) -> None:
         """Call `function(first, second)` at the loop's time `when`, or up to a tick later."""
         slot = int(when / TICK) + 1
         entries = self._slots.get(slot)
-        if entries is None:
-            self._slots[slot] = [(function, first, second)]
-            heapq.heappush(self._heap, slot)
-            if not self._ticking and (self._handle is None or slot * TICK < self._wake):
-                self._schedule()
-        else:
+        if entries is not None:
             entries.append((function, first, second))
+            return
+
+        self._slots[slot] = [(function, first, second)]
+        heapq.heappush(self._heap, slot)
+        is_earliest = self._handle is None or slot * TICK < self._wake_at
+        if is_earliest and not self._ticking:  # a running tick schedules the next one when it ends
+            self._schedule()
 
     def now(self) -> float:
         return self._loop.time()
@@ -63,32 +82,43 @@ class TimerWheel:
         self._heap.clear()
 
     def _schedule(self) -> None:
+        """Set the asyncio timer to the earliest slot."""
         if self._handle is not None:
             self._handle.cancel()
-        self._wake = self._heap[0] * TICK
-        # The loop's clock stands still while the machine is suspended.
-        self._suspended = platform.read_boot_clock() - time.monotonic()
-        self._handle = self._loop.call_at(self._wake, self._tick)
+        self._wake_at = self._heap[0] * TICK
+        self._slept_before = _measure_total_sleep()
+        self._handle = self._loop.call_at(self._wake_at, self._tick)
 
     def _tick(self) -> None:
+        """Report a suspension if there was one, run the callbacks that are due, and schedule the next tick."""
         self._handle = None
         self._ticking = True
         try:
             self._before()
-            late = max(0.0, self._loop.time() - self._wake)
-            gap = late + platform.read_boot_clock() - time.monotonic() - self._suspended
+
+            lateness = max(0.0, self._loop.time() - self._wake_at)
+            slept = _measure_total_sleep() - self._slept_before
+            gap = lateness + slept
             if gap > SUSPEND_GAP:
                 self._on_suspend(gap)
-            current = int(self._loop.time() / TICK)
-            heap = self._heap
-            slots = self._slots
-            while heap and heap[0] <= current:
-                for function, first, second in slots.pop(heapq.heappop(heap)):
-                    try:
-                        function(first, second)
-                    except Exception as error:  # the other callbacks of this slot must still run
-                        self._loop.call_exception_handler({"message": f"{function!r} raised", "exception": error})
+
+            current_slot = int(self._loop.time() / TICK)
+            while self._heap and self._heap[0] <= current_slot:
+                self._run_slot(heapq.heappop(self._heap))
         finally:
             self._ticking = False
             if self._heap and self._handle is None:
                 self._schedule()
+
+    def _run_slot(self, slot: int) -> None:
+        """Remove a slot, and run its callbacks."""
+        for function, first, second in self._slots.pop(slot):
+            try:
+                function(first, second)
+            except Exception as error:  # the other callbacks of this slot must still run
+                self._loop.call_exception_handler({"message": f"{function!r} raised", "exception": error})
+
+
+def _measure_total_sleep() -> float:
+    """Return the seconds for which this machine has been suspended. The monotonic clock stands still meanwhile."""
+    return platform.read_boot_clock() - time.monotonic()

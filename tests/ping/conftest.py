@@ -13,7 +13,7 @@ import pytest
 from tests.monitor.faults.namespace import Namespace
 
 TRIES = 10
-"""Attempts for a half-open handshake: Linux delays the last ACK by only 40 ms, and a busy machine may stall for longer."""
+"""Attempts for a half-open handshake: Linux delays the last ACK by only 40 ms, and a busy machine may stall longer."""
 
 
 @contextlib.asynccontextmanager

@@ -442,7 +442,7 @@ async def test_the_filter_keeps_other_programs_replies_away(raw: None, family: i
         assert await pinger.echo(host, 1) is not None
         for _ in range(20):
             assert await other.echo(host, 1) is not None
-        port = pinger._ports[family]
+        port = pinger._icmp_transports[family]
         assert not isinstance(port, PingError)
         port.set_eager_read(False)
         assert await other.echo(host, 1) is not None
@@ -454,7 +454,7 @@ def test_a_full_queue_is_tried_again(namespace: Namespace, monkeypatch: pytest.M
     async def work(namespace: Namespace) -> None:
         with Pinger.open(PingMethod.RAW) as pinger:
             assert await pinger.echo("127.0.0.1", 2) is not None
-            port = pinger._ports[socket.AF_INET]
+            port = pinger._icmp_transports[socket.AF_INET]
             assert not isinstance(port, PingError)
             real = port._sock
             refused = [errno.ENOBUFS, errno.EAGAIN]
