@@ -1,4 +1,8 @@
-"""Turn a node's effective ssh_config into a `Route`: the parameters that `login` needs."""
+"""Turn a node's effective ssh_config into a `Route`: the parameters that `login` needs.
+
+A "hop" is one jump host of ProxyJump. A "token" is a placeholder such as `%h` in a value (ssh_config(5), TOKENS). A
+"service" is gridtui when it runs from cron or systemd, where it has no SSH agent.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +12,9 @@ import hashlib
 import os
 import re
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from pathlib import Path
 
 from ..errors import ResolveError
@@ -25,7 +29,14 @@ AES_GCM = "aes128-gcm@openssh.com"
 DEFAULT_KEYS = ("id_rsa", "id_ecdsa", "id_ecdsa_sk", "id_ed25519", "id_ed25519_sk", "id_dsa")
 """Tried when no IdentityFile is named, in ssh's order: a server ends a login after a few keys (MaxAuthTries)."""
 _FAMILIES = {"inet": socket.AF_INET, "inet6": socket.AF_INET6}
-_TOKEN = re.compile(r"%(.?)|\$\{([^}]*)\}", re.DOTALL)
+_TOKEN = re.compile(r"%(?P<token>.?)|\$\{(?P<variable>[^}]*)\}", re.DOTALL)
+"""A token such as `%h`, or a variable such as `${HOME}`."""
+_ALGORITHM_KEYWORDS = ("ciphers", "kexalgorithms", "macs", "hostkeyalgorithms", "pubkeyacceptedalgorithms")
+_INHERITED_BY_HOPS = ("config", "userknownhostsfile", "globalknownhostsfile", "stricthostkeychecking", "identityagent")
+"""The inventory's SSH options for a node that also apply to its jump hosts. `config` is -F, which ssh passes on too."""
+_KEEPALIVE_COUNT = 3
+"""How many keepalives may stay unanswered, unless ssh_config says otherwise."""
+_MAX_PORT = 65535
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +67,7 @@ class Route:
     """The port to look up in known_hosts. As in ssh, it is 22 with HostKeyAlias."""
     known_hosts: tuple[Path, ...] = ()
     pins: Path | None = None
-    """Where `accept-new` writes: the first user file; None when there is none (`UserKnownHostsFile none`)."""
+    """The file to which new host keys are added: the user's first known_hosts. None with `UserKnownHostsFile none`."""
     accept_new: bool = False
     always_strict: bool = False
     """Whether ssh_config forbids `accept-new`."""
@@ -69,7 +80,7 @@ class Route:
     """The agent's socket, or None."""
     connect_timeout: float = 5.0
     keepalive: float = 2.0
-    keepalive_count: int = 3
+    keepalive_count: int = _KEEPALIVE_COUNT
     family: int = socket.AF_UNSPEC
     bind_address: str = ""
     bind_interface: str = ""
@@ -90,9 +101,11 @@ class Route:
 
     @property
     def where(self) -> str:
-        """For messages: `user@host` or `user@host:port`."""
-        end = self.endpoint
-        return f"{end.user}@{end.host}" + (f":{end.port}" if end.port != PORT else "")
+        """The name of this login in messages: `user@host` or `user@host:port`."""
+        endpoint = self.endpoint
+        if endpoint.port == PORT:
+            return f"{endpoint.user}@{endpoint.host}"
+        return f"{endpoint.user}@{endpoint.host}:{endpoint.port}"
 
 
 class RouteCache:
@@ -106,6 +119,7 @@ class RouteCache:
         self._running: dict[str, asyncio.Future[Options]] = {}
         """Running `ssh -G` calls, shared by the nodes that need the same result."""
         self._stale = True
+        """Whether the next query must check the files of ssh_config for changes."""
 
     def forget(self, name: str) -> None:
         """Discard a cached route, so that ssh_config is read again."""
@@ -125,29 +139,40 @@ class RouteCache:
         route = self.known(node)
         if route:
             return route
+
         query = self._build_query(node)
         config = ssh_config.find_cached(query)
         if config is None and not query.host_config.host_specific:
-            shared = query.shared_key
-            running = self._running.get(shared)
-            if not running:
-                running = self._running[shared] = asyncio.get_running_loop().run_in_executor(
-                    None, ssh_config.run_query, query
-                )
-                running.add_done_callback(lambda _: self._running.pop(shared))
-            await asyncio.wait([running])
-            error = running.exception()
-            if isinstance(error, ResolveError):
-                raise ResolveError(error.message, hint=error.hint, evidence=error.evidence)
+            await self._run_shared_query(query)
             config = ssh_config.find_cached(query)
-        return self._add(node, config or await ssh_config.run_query_async(query))
+        if not config:
+            config = await ssh_config.run_query_async(query)
+        return self._add(node, config)
+
+    async def _run_shared_query(self, query: ssh_config.ConfigQuery) -> None:
+        """Fill the cache with one `ssh -G` for all nodes that have the same configuration. Raises ResolveError."""
+        key = query.shared_key
+        running = self._running.get(key)
+        if not running:
+            running = asyncio.get_running_loop().run_in_executor(None, ssh_config.run_query, query)
+            self._running[key] = running
+            running.add_done_callback(lambda _: self._running.pop(key))
+
+        await asyncio.wait([running])
+        error = running.exception()
+        if isinstance(error, ResolveError):  # each node gets its own copy
+            raise ResolveError(error.message, hint=error.hint, evidence=error.evidence)
 
     def known(self, node: Node) -> Route | None:
         """Return the cached route, if any. Raises ResolveError if the node has an inventory error."""
         if node.problem:
             raise ResolveError(node.problem)
-        known = self._routes.get(node.name)
-        return known[1] if known and (known[0] is node or known[0] == node) else None
+        cached = self._routes.get(node.name)
+        if not cached:
+            return None
+        cached_node, route = cached
+        is_unchanged = cached_node is node or cached_node == node
+        return route if is_unchanged else None
 
     def _build_query(self, node: Node) -> ssh_config.ConfigQuery:
         fresh = self._stale
@@ -155,196 +180,295 @@ class RouteCache:
         return ssh_config.build_query(node, self._settings, fresh=fresh)
 
     def _add(self, node: Node, config: Options) -> Route:
+        """Build the node's route from its effective ssh_config, and cache it."""
         route = _build_route(node, self._settings, config)
         if self._sends_environment:
-            names = (name for pattern in config.get("sendenv", ()) for name in fnmatch.filter(os.environ, pattern))
-            route = replace(route, environment={name: os.environ[name] for name in names} | dict(route.environment))
+            environment = {}
+            for pattern in config.get("sendenv", ()):
+                for name in fnmatch.filter(os.environ, pattern):
+                    environment[name] = os.environ[name]
+            environment.update(route.environment)  # SetEnv overrides SendEnv
+            route = replace(route, environment=environment)
         self._routes[node.name] = (node, route)
         return route
 
 
 def resolve(node: Node, settings: SshSettings) -> Endpoint:
     """Return a node's endpoint, `localhost` for a local one. Blocks while `ssh -G` runs. Raises ResolveError."""
-    return Endpoint("localhost", 0, local_user()) if node.local else RouteCache(settings).route(node).endpoint
+    if node.local:
+        return Endpoint("localhost", 0, local_user())
+    return RouteCache(settings).route(node).endpoint
 
 
 def build_jump_node(spec: str, before: tuple[str, ...], after: Node) -> Node:
-    """Build a node for one ProxyJump hop; `before` are the preceding hops. Raises ResolveError.
+    """Build a node for one ProxyJump hop, which `spec` names as `[user@]host[:port]`. Raises ResolveError.
 
-    A hop has its own ssh_config, but inherits the host key options that the inventory sets for the destination.
+    `before` are the preceding hops, and `after` is the destination. A hop has its own ssh_config, but inherits the host
+    key options that the inventory sets for the destination.
     """
-    user, _, place = spec.removeprefix("ssh://").rpartition("@")
-    host = place
-    port = ""
-    if place.startswith("["):
-        host, _, port = place[1:].partition("]")
-        port = port.removeprefix(":")
-    elif place.count(":") == 1:
-        host, _, port = place.partition(":")
-    if not host or host.startswith("-") or (port and not (port.isascii() and port.isdigit() and 0 < int(port) < 65536)):
-        raise ResolveError(f"ProxyJump {clean(spec)!r} is not [user@]host[:port]")
-    # ssh also passes -F on to the hop.
-    keep = ("config", "userknownhostsfile", "globalknownhostsfile", "stricthostkeychecking", "identityagent")
-    options = {key: value for key, value in after.ssh_options.items() if key in keep}
+    user, host, port = _parse_hop(spec)
+    options = {key: value for key, value in after.ssh_options.items() if key in _INHERITED_BY_HOPS}
     if before:
         options["proxyjump"] = ",".join(before)
-    hidden = "ssh_options" in after.encrypted
+
+    is_encrypted = "ssh_options" in after.encrypted
     return Node(
-        name="jump host" if hidden else f"jump host {spec}",
+        name="jump host" if is_encrypted else f"jump host {spec}",
         address=host,
-        port=int(port) if port else None,
-        user=user or None,
+        port=port,
+        user=user,
         ssh_options=options,
-        encrypted=frozenset(["address", "port", "user", "ssh_options"]) if hidden else frozenset(),
+        encrypted=frozenset(["address", "port", "user", "ssh_options"]) if is_encrypted else frozenset(),
     )
+
+
+def _parse_hop(spec: str) -> tuple[str | None, str, int | None]:
+    """Return the user, host and port of `[ssh://][user@]host[:port]`. Raises ResolveError."""
+    user, _, address = spec.removeprefix("ssh://").rpartition("@")
+    host = address
+    port = ""
+    if address.startswith("["):  # such as `[::1]:22`
+        host, _, port = address[1:].partition("]")
+        port = port.removeprefix(":")
+    elif address.count(":") == 1:  # with more colons, it is an IPv6 address
+        host, _, port = address.partition(":")
+
+    if not host or host.startswith("-") or (port and not _is_port(port)):
+        raise ResolveError(f"ProxyJump {clean(spec)!r} is not [user@]host[:port]")
+    return user or None, host, int(port) if port else None
+
+
+def _is_port(text: str) -> bool:
+    return text.isascii() and text.isdigit() and 0 < int(text) <= _MAX_PORT
 
 
 def list_service_keys(options: Options) -> list[Path]:
-    """Return the keys to add in a service that has a dedicated one. Naming it turns the default keys off, so they are named too."""
-    if not os.environ.get(SERVICE_VARIABLE) or not os.path.exists(key := get_service_key()):
+    """Return the key files to add if gridtui runs as a service that has its own key, or else an empty list.
+
+    Naming any key turns ssh's default keys off. So those are returned too, unless ssh_config already names a key.
+    """
+    if not os.environ.get(SERVICE_VARIABLE):
         return []
-    defaults = () if "identityfile" in options else tuple(f"~/.ssh/{name}" for name in DEFAULT_KEYS)
-    return [*filter(os.path.exists, _split_paths(None, defaults)), key]
+    service_key = get_service_key()
+    if not os.path.exists(service_key):
+        return []
+    if "identityfile" in options:
+        return [service_key]
+
+    default_names = tuple(f"~/.ssh/{name}" for name in DEFAULT_KEYS)
+    default_keys = [path for path in _split_paths(None, default_names) if os.path.exists(path)]
+    return [*default_keys, service_key]
 
 
 def _build_route(node: Node, settings: SshSettings, options: Options) -> Route:
-    def one(keyword: str, default: str = "") -> str:
-        value = options.get(keyword, (default,))[0]
-        return default if value.lower() == "none" else value
+    """Combine the settings and a node's options from `ssh -G` into its route. Raises ResolveError."""
+    get = partial(_get_value, options)
+    host = get("hostname", node.address)
+    port = int(get("port", str(PORT)))
+    user = get("user") or local_user()
+    host_key_alias = get("hostkeyalias").lower()
+    proxy_jump = get("proxyjump")
+    proxy_command = get("proxycommand")
+    endpoint = Endpoint(host, port, user, jump=bool(proxy_jump or proxy_command))
+    tokens = _build_tokens(node, endpoint, host_key_alias, proxy_jump)
 
-    host = one("hostname", node.address)
-    port = int(one("port", str(PORT)))
-    user = one("user") or local_user()
-    alias = one("hostkeyalias").lower()
-    jumps = one("proxyjump")
-    command = one("proxycommand")
-    tokens = {
-        "n": node.address,
-        "h": host,
-        "p": str(port),
-        "r": user,
-        "k": alias or node.address,
-        "j": jumps,
-        **_local_tokens(),
-    }
-    tokens["C"] = hashlib.sha1("".join(tokens[name] for name in "lhpr").encode()).hexdigest()  # noqa: S324 - OpenSSH's
+    user_known_hosts = _list_user_known_hosts(settings, options)
+    always_strict = get("stricthostkeychecking").lower() in ("yes", "true")
+    identities = _list_identities(options, tokens)
+    keepalive, keepalive_count = _choose_keepalive(settings, options)
+    rekey_bytes, rekey_seconds = get("rekeylimit", "0 0").split()[:2]
 
-    def paths(keyword: str) -> list[Path]:
-        return [_path(value, tokens) for value in options.get(keyword, ()) if value.lower() != "none"]
-
-    notes = []
-    checking = one("stricthostkeychecking").lower()
-    if checking in ("no", "off", "false"):
-        notes.append("StrictHostKeyChecking no in ssh_config is ignored: host keys are always checked")
-    if one("revokedhostkeys"):
-        notes.append("RevokedHostKeys in ssh_config is ignored: use @revoked lines in known_hosts")
-    if one("knownhostscommand"):
-        notes.append("KnownHostsCommand in ssh_config is ignored: add the keys to known_hosts")
-    user_files = _split_paths(options.get("userknownhostsfile"), USER_KNOWN_HOSTS)
-    if settings.known_hosts:
-        user_files = (Path(settings.known_hosts).expanduser(),)
-    timeout = int(one("connecttimeout", "0"))
-    alive = int(one("serveraliveinterval", "0"))
-    rekey = one("rekeylimit", "0 0").split()
-    identities = (*paths("identityfile"), *list_service_keys(options))
     return Route(
         name=node.name,
-        endpoint=Endpoint(host, port, user, jump=bool(jumps or command)),
-        jump=tuple(_expand(part.strip(), tokens) for part in jumps.split(",") if part.strip()),
-        proxy_command="" if jumps else _expand(command, tokens),
-        known_as=alias or host,
-        known_port=PORT if alias else port,
-        known_hosts=user_files + _split_paths(options.get("globalknownhostsfile"), _GLOBAL_KNOWN_HOSTS),
-        pins=user_files[0] if user_files else None,
-        accept_new=settings.host_keys == "accept-new" and checking not in ("yes", "true"),
-        always_strict=checking in ("yes", "true"),
-        hash_names=one("hashknownhosts") == "yes",
-        identities=identities if identities or "identityfile" in options else None,
-        certificates=tuple(paths("certificatefile")),
-        identities_only=one("identitiesonly") == "yes",
-        agent=_agent(options.get("identityagent", ("SSH_AUTH_SOCK",))[0], tokens),
-        connect_timeout=float(timeout) or settings.connect_timeout,
-        # Use the shorter interval: a long one meant for a firewall's idle timer must not delay failure detection.
-        keepalive=min(settings.keepalive, float(alive)) if alive else settings.keepalive,
-        keepalive_count=int(one("serveralivecountmax", "3")) or 3 if alive else 3,
-        family=_FAMILIES.get(one("addressfamily"), socket.AF_UNSPEC),
-        bind_address=one("bindaddress"),
-        bind_interface=one("bindinterface"),
-        algorithms={
-            name: tuple(options[name][0].split(","))
-            for name in ("ciphers", "kexalgorithms", "macs", "hostkeyalgorithms", "pubkeyacceptedalgorithms")
-            if name in options
-        },
-        compression=one("compression") == "yes",
-        environment=dict(text.split("=", 1) for text in options.get("setenv", ())),
-        rekey=(int(rekey[0]), int(rekey[1])),
-        notes=tuple(notes),
-        other_methods=_list_other_methods(one),
-        batch_mode=one("batchmode") == "yes",
+        endpoint=endpoint,
+        jump=_split_hops(proxy_jump, tokens),
+        proxy_command="" if proxy_jump else _expand(proxy_command, tokens),
+        known_as=host_key_alias or host,
+        known_port=PORT if host_key_alias else port,
+        known_hosts=user_known_hosts + _split_paths(options.get("globalknownhostsfile"), _GLOBAL_KNOWN_HOSTS),
+        pins=user_known_hosts[0] if user_known_hosts else None,
+        accept_new=settings.host_keys == "accept-new" and not always_strict,
+        always_strict=always_strict,
+        hash_names=get("hashknownhosts") == "yes",
+        identities=identities,
+        certificates=_list_paths(options, "certificatefile", tokens),
+        identities_only=get("identitiesonly") == "yes",
+        agent=_find_agent(options, tokens),
+        connect_timeout=float(get("connecttimeout", "0")) or settings.connect_timeout,
+        keepalive=keepalive,
+        keepalive_count=keepalive_count,
+        family=_FAMILIES.get(get("addressfamily"), socket.AF_UNSPEC),
+        bind_address=get("bindaddress"),
+        bind_interface=get("bindinterface"),
+        algorithms={name: tuple(options[name][0].split(",")) for name in _ALGORITHM_KEYWORDS if name in options},
+        compression=get("compression") == "yes",
+        environment=dict(assignment.split("=", 1) for assignment in options.get("setenv", ())),
+        rekey=(int(rekey_bytes), int(rekey_seconds)),
+        notes=_list_ignored_options(options),
+        other_methods=_list_other_methods(options),
+        batch_mode=get("batchmode") == "yes",
     )
 
 
-def _list_other_methods(get: Callable[[str], str]) -> frozenset[str]:
-    asks = get("batchmode") != "yes"
-    allowed = {
-        "keyboard-interactive": asks and get("kbdinteractiveauthentication") != "no",
-        "password": asks and get("passwordauthentication") != "no",
-        "gssapi-with-mic": get("gssapiauthentication") == "yes",
+def _get_value(options: Options, keyword: str, default: str = "") -> str:
+    """Return the first value of an option, or `default` if the option is not set or is `none`."""
+    value = options.get(keyword, (default,))[0]
+    return default if value.lower() == "none" else value
+
+
+def _build_tokens(node: Node, endpoint: Endpoint, host_key_alias: str, proxy_jump: str) -> dict[str, str]:
+    """Return the value of each token for this login, by its letter."""
+    tokens = {
+        "n": node.address,
+        "h": endpoint.host,
+        "p": str(endpoint.port),
+        "r": endpoint.user,
+        "k": host_key_alias or node.address,
+        "j": proxy_jump,
+        **_get_local_tokens(),
     }
+    connection = tokens["l"] + tokens["h"] + tokens["p"] + tokens["r"]
+    tokens["C"] = hashlib.sha1(connection.encode()).hexdigest()  # noqa: S324 - as OpenSSH defines it
+    return tokens
+
+
+def _split_hops(proxy_jump: str, tokens: Mapping[str, str]) -> tuple[str, ...]:
+    hops = (hop.strip() for hop in proxy_jump.split(","))
+    return tuple(_expand(hop, tokens) for hop in hops if hop)
+
+
+def _list_user_known_hosts(settings: SshSettings, options: Options) -> tuple[Path, ...]:
+    """Return the user's known_hosts files. The one in gridtui's settings replaces those in ssh_config."""
+    files = _split_paths(options.get("userknownhostsfile"), USER_KNOWN_HOSTS)
+    if settings.known_hosts:
+        files = (Path(settings.known_hosts).expanduser(),)
+    return files
+
+
+def _list_identities(options: Options, tokens: Mapping[str, str]) -> tuple[Path, ...] | None:
+    """Return the key files to try, or None for the default ones. With `IdentityFile none`, the tuple is empty."""
+    identities = (*_list_paths(options, "identityfile", tokens), *list_service_keys(options))
+    if identities or "identityfile" in options:
+        return identities
+    return None
+
+
+def _list_paths(options: Options, keyword: str, tokens: Mapping[str, str]) -> tuple[Path, ...]:
+    """Return the expanded paths of an option that may be repeated, such as IdentityFile."""
+    return tuple(_expand_path(value, tokens) for value in options.get(keyword, ()) if value.lower() != "none")
+
+
+def _choose_keepalive(settings: SshSettings, options: Options) -> tuple[float, int]:
+    """Return the seconds between keepalives, and how many of them may stay unanswered."""
+    configured_interval = int(_get_value(options, "serveraliveinterval", "0"))
+    if not configured_interval:
+        return settings.keepalive, _KEEPALIVE_COUNT
+
+    # Use the shorter interval: a long one meant for a firewall's idle timer must not delay failure detection.
+    interval = min(settings.keepalive, float(configured_interval))
+    count = int(_get_value(options, "serveralivecountmax", "0"))
+    return interval, count or _KEEPALIVE_COUNT
+
+
+def _list_ignored_options(options: Options) -> tuple[str, ...]:
+    """Return a warning for each option about host keys that gridtui does not follow."""
+    notes = []
+    if _get_value(options, "stricthostkeychecking").lower() in ("no", "off", "false"):
+        notes.append("StrictHostKeyChecking no in ssh_config is ignored: host keys are always checked")
+    if _get_value(options, "revokedhostkeys"):
+        notes.append("RevokedHostKeys in ssh_config is ignored: use @revoked lines in known_hosts")
+    if _get_value(options, "knownhostscommand"):
+        notes.append("KnownHostsCommand in ssh_config is ignored: add the keys to known_hosts")
+    return tuple(notes)
+
+
+def _list_other_methods(options: Options) -> frozenset[str]:
+    """Return the ways to log in that ssh_config allows, and that only the system's ssh has."""
+    get = partial(_get_value, options)
+    may_ask = get("batchmode") != "yes"
+
+    methods = set()
+    if may_ask and get("kbdinteractiveauthentication") != "no":
+        methods.add("keyboard-interactive")
+    if may_ask and get("passwordauthentication") != "no":
+        methods.add("password")
+    if get("gssapiauthentication") == "yes":
+        methods.add("gssapi-with-mic")
+
     preferred = get("preferredauthentications")
-    names = [name for name in allowed if allowed[name] and (not preferred or name in preferred.split(","))]
-    return frozenset([*names, *["pkcs11"] * bool(get("pkcs11provider"))])
+    if preferred:
+        methods &= set(preferred.split(","))
+
+    if get("pkcs11provider"):
+        methods.add("pkcs11")
+    return frozenset(methods)
 
 
 @cache
-def _local_tokens() -> dict[str, str]:
+def _get_local_tokens() -> dict[str, str]:
     """Tokens about this machine and its user."""
     name = socket.gethostname()
     return {"l": name, "L": name.split(".")[0], "u": local_user(), "i": str(os.getuid()), "d": home()}
 
 
 def _expand(text: str, tokens: Mapping[str, str], *, variables: bool = False) -> str:
-    """Expand the TOKENS of ssh_config(5), and optionally `${NAME}`. Raises ResolveError."""
+    """Replace the tokens in a value, and with `variables` also `${NAME}`. Raises ResolveError for an unknown one."""
 
-    def fill(match: re.Match[str]) -> str:
-        if match[1] is None:
-            if not variables:
-                return match[0]
-            value = os.environ.get(match[2])
-            if value is None:
-                raise ResolveError(f"ssh_config: `{clean(text, 200)}`: the variable {clean(match[2], 80)} is not set")
-            return value
-        value = "%" if match[1] == "%" else tokens.get(match[1])
+    def expand_token(token: str) -> str:
+        if token == "%":  # noqa: S105 - not a password
+            return "%"
+        if token not in tokens:
+            shown = clean(f"%{token}")
+            raise ResolveError(f"ssh_config: `{clean(text, 200)}`: unknown token {shown}")
+        return tokens[token]
+
+    def expand_variable(name: str) -> str:
+        value = os.environ.get(name)
         if value is None:
-            raise ResolveError(f"ssh_config: `{clean(text, 200)}`: unknown token {clean(match[0])}")
+            raise ResolveError(f"ssh_config: `{clean(text, 200)}`: the variable {clean(name, 80)} is not set")
         return value
 
-    return _TOKEN.sub(fill, text)
+    def expand_match(match: re.Match[str]) -> str:
+        if match["token"] is not None:
+            return expand_token(match["token"])
+        return expand_variable(match["variable"]) if variables else match[0]
+
+    return _TOKEN.sub(expand_match, text)
 
 
-def _path(text: str, tokens: Mapping[str, str]) -> Path:
+def _expand_path(text: str, tokens: Mapping[str, str]) -> Path:
+    """Expand `~`, tokens and variables in a path. Raises ResolveError."""
     return Path(_expand(os.path.expanduser(text), tokens, variables=True))
 
 
-def _split_paths(value: tuple[str, ...] | None, default: tuple[str, ...]) -> tuple[Path, ...]:
-    """Split a list of paths from `ssh -G`, which does not quote spaces inside a path."""
-    return _expand_paths(
-        os.path.expanduser("~"), default if value is None else tuple(re.split(r" +(?=[/~])", value[0]))
-    )
+def _split_paths(values: tuple[str, ...] | None, default: tuple[str, ...]) -> tuple[Path, ...]:
+    """Return the paths that `ssh -G` has printed on one line, or `default` if the option is not set."""
+    names = default
+    if values is not None:
+        # ssh does not quote spaces inside a path, so split only where the next path seems to begin.
+        names = tuple(re.split(r" +(?=[/~])", values[0]))
+    return _expand_paths(os.path.expanduser("~"), names)
 
 
 @lru_cache(1000)
 def _expand_paths(home: str, names: tuple[str, ...]) -> tuple[Path, ...]:
-    """Cached, because thousands of nodes share the same paths."""
+    """Expand `~` in each name, and drop `none`.
+
+    It is cached, because thousands of nodes share the same paths. `home` only serves as a part of the cache key.
+    """
     return tuple(Path(name).expanduser() for name in names if name.lower() != "none")
 
 
-def _agent(text: str, tokens: Mapping[str, str]) -> str | None:
-    """IdentityAgent: a socket, `SSH_AUTH_SOCK`, `$VARIABLE`, or none."""
+def _find_agent(options: Options, tokens: Mapping[str, str]) -> str | None:
+    """Return the socket of the SSH agent to use, or None.
+
+    IdentityAgent is a path, `SSH_AUTH_SOCK`, `$VARIABLE` or `none`.
+    """
+    text = options.get("identityagent", ("SSH_AUTH_SOCK",))[0]
     if text.lower() == "none":
         return None
     if text == "SSH_AUTH_SOCK":
         return os.environ.get(text) or None
     if text.startswith("$") and not text.startswith("${"):
         return os.environ.get(text[1:]) or None
-    return str(_path(text, tokens))
+    return str(_expand_path(text, tokens))

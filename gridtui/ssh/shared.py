@@ -1,6 +1,8 @@
-"""Find the OpenSSH masters that all gridtui processes of a user share, for logins that only the system's `ssh` can make.
+"""Find the OpenSSH masters that all gridtui processes of a user share, for logins that need the system's `ssh`.
 
-Each has a socket that is named after its login. `interactive` opens them. The socket of a master that the user opened is linked there.
+A "master" is an ssh process that has logged in, and lets other ssh processes use its connection through a socket. All
+sockets are in one private folder, and each is named after its login. The module `interactive` opens the masters. If the
+user has opened one, the folder gets a link to its socket.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from . import config as ssh_config
 from .errors import LoginDenied
 from .route import Route, RouteCache, build_jump_node
 
-_NAME = 12
+_NAME_LENGTH = 12
 """Characters in a socket's name."""
 
 
@@ -36,18 +38,23 @@ class InteractiveLoginDenied(InteractiveLoginError, LoginDenied):
 
 
 def _get_folder() -> Path:
-    """Not in XDG_RUNTIME_DIR, which cron lacks."""
+    """Return the folder of the sockets: in the state directory, or in /tmp if their paths would be too long there.
+
+    It is not in XDG_RUNTIME_DIR, because cron does not set that.
+    """
     folder = state_folder() / "ssh"
-    if len(os.fsencode(folder)) + 1 + _NAME <= platform.MAX_CONTROL_PATH:
+    socket_path_length = len(os.fsencode(folder)) + len("/") + _NAME_LENGTH
+    if socket_path_length <= platform.MAX_CONTROL_PATH:
         return folder
     return Path(f"/tmp/gridtui-ssh-{os.geteuid()}-{_digest(folder)}")  # noqa: S108 - `_is_private` guards it
 
 
 def _digest(content: object) -> str:
-    return hashlib.sha256(os.fsencode(repr(content))).hexdigest()[:_NAME]
+    return hashlib.sha256(os.fsencode(repr(content))).hexdigest()[:_NAME_LENGTH]
 
 
 def _is_private(folder: Path) -> bool:
+    """Whether this is a real directory that belongs to us, and that no other user may use."""
     try:
         info = folder.lstat()
     except OSError:
@@ -56,7 +63,7 @@ def _is_private(folder: Path) -> bool:
 
 
 def _name_socket(route: Route) -> str:
-    """A home directory may be shared by several controllers."""
+    """Return the name of a login's socket. It depends on this machine's name, as several may share a home directory."""
     return _digest((socket.gethostname(), route.where, route.jump, route.proxy_command))
 
 
@@ -76,21 +83,22 @@ def prepare_socket(route: Route) -> Path:
 
 def connect(path: Path | str) -> socket.socket | None:
     """Connect to a master, which keeps it from expiring. Return None if none listens."""
-    end = socket.socket(socket.AF_UNIX)
-    end.setblocking(False)
+    sock = socket.socket(socket.AF_UNIX)
+    sock.setblocking(False)
     try:
-        end.connect(os.fspath(path))
+        sock.connect(os.fspath(path))
     except OSError:
-        end.close()
+        sock.close()
         return None
-    return end
+    return sock
 
 
 def is_listening(path: Path | str) -> bool:
-    end = connect(path)
-    if end:
-        end.close()
-    return end is not None
+    """Whether a master accepts connections at this socket."""
+    sock = connect(path)
+    if sock:
+        sock.close()
+    return sock is not None
 
 
 def claim(path: Path) -> bool:
@@ -104,46 +112,77 @@ def claim(path: Path) -> bool:
 def find(route: Route) -> Path | None:
     """Return the socket of the login's master, if it runs."""
     folder = _get_folder()
-    return path if _is_private(folder) and is_listening(path := folder / _name_socket(route)) else None
+    if not _is_private(folder):
+        return None
+    path = folder / _name_socket(route)
+    return path if is_listening(path) else None
 
 
 def find_for(node: Node, settings: SshSettings) -> Path | None:
-    """Like `find`. Blocks while `ssh -G` runs. Raises ResolveError."""
-    return find(RouteCache(settings).route(node)) if not node.local and _is_private(_get_folder()) else None
+    """Return the socket of the node's master, if it runs. Blocks while `ssh -G` runs. Raises ResolveError."""
+    if node.local or not _is_private(_get_folder()):
+        return None
+    return find(RouteCache(settings).route(node))
 
 
 def list_for(nodes: Iterable[Node], settings: SshSettings) -> dict[Path, tuple[Node, bool]]:
-    """Map the sockets on the way to `nodes` to their login, and whether that is one of `nodes`. Blocks while `ssh -G` runs."""
+    """Find the running masters of `nodes` and of their jump hosts. Blocks while `ssh -G` runs.
+
+    For each socket, it returns the node or jump host, and whether that is one of `nodes`.
+    """
+    if not _is_private(_get_folder()):
+        return {}
+
     logins: dict[Path, tuple[Node, bool]] = {}
     routes = RouteCache(settings)
-    for node in nodes if _is_private(_get_folder()) else ():
-        with contextlib.suppress(ResolveError):
-            jump = () if node.local else routes.route(node).jump
-            for hop in (build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump)):
-                path = find(routes.route(hop))
-                if path:
-                    logins.setdefault(path, (hop, False))
-            if not node.local and (path := find(routes.route(node))):
-                logins[path] = node, True
+    for node in nodes:
+        if not node.local:
+            with contextlib.suppress(ResolveError):
+                _add_masters(node, routes, logins)
     return logins
 
 
+def _add_masters(node: Node, routes: RouteCache, logins: dict[Path, tuple[Node, bool]]) -> None:
+    """Add the masters of one node and of its jump hosts to the result of `list_for`. Raises ResolveError."""
+    hops = routes.route(node).jump
+    for index, spec in enumerate(hops):
+        jump_host = build_jump_node(spec, hops[:index], node)
+        path = find(routes.route(jump_host))
+        if path:
+            logins.setdefault(path, (jump_host, False))
+
+    path = find(routes.route(node))
+    if path:
+        logins[path] = (node, True)
+
+
 def adopt(node: Node, settings: SshSettings) -> Path | None:
-    """Share the master at the node's ControlPath, if one runs. Blocks while `ssh -G` runs. Raises SshError."""
-    theirs = ssh_config.query_control_path(node, settings)
-    if not theirs or not is_listening(theirs):
+    """Link a master that the user has opened at the node's ControlPath into our folder.
+
+    Returns the link, or None if no such master runs. Blocks while `ssh -G` runs. Raises SshError.
+    """
+    user_socket = ssh_config.query_control_path(node, settings)
+    if not user_socket or not is_listening(user_socket):
         return None
+
     path = prepare_socket(RouteCache(settings).route(node))
     if not is_listening(path):
+        # Create the link elsewhere and rename it, which replaces a dead socket in one step.
         with contextlib.suppress(OSError), tempfile.TemporaryDirectory(dir=path.parent) as folder:
-            Path(folder, "link").symlink_to(os.path.abspath(theirs))
-            Path(folder, "link").replace(path)
+            link = Path(folder, "link")
+            link.symlink_to(os.path.abspath(user_socket))
+            link.replace(path)
     return path if is_listening(path) else None
 
 
 def client_argv(path: Path, *options: str) -> list[str]:
-    """Return the arguments of an ssh that uses this master or fails. Without ProxyCommand it would try a login of its own."""
-    fixed = ["-F", os.devnull, "-S", str(path).replace("%", "%%"), "-o", "ProxyCommand=false", "-o", "LogLevel=ERROR"]
+    """Return the arguments of an ssh that uses this master or fails.
+
+    The last one, `master`, only fills the place of the host name. Without `ProxyCommand=false`, ssh would try a login
+    of its own if the master is gone.
+    """
+    escaped_path = str(path).replace("%", "%%")
+    fixed = ["-F", os.devnull, "-S", escaped_path, "-o", "ProxyCommand=false", "-o", "LogLevel=ERROR"]
     return ["ssh", *fixed, "-T", *options, "master"]
 
 

@@ -1,7 +1,10 @@
-"""Build command lines for the system's `ssh` that behave like the pool's connections, for rsync and interactive shells.
+"""Build command lines for the system's `ssh`, for rsync and interactive shells.
 
-Both use the same ssh_config, agent and known_hosts. The inventory and the settings override these on the command line, where the first
-value wins (ssh(1)).
+They behave like the connections of gridtui's own pool, which uses asyncssh: both use the same ssh_config, agent and
+known_hosts. The inventory and the settings override these on the command line, where the first value wins (ssh(1)).
+
+A "master" is an ssh process that has logged in, and lets other ssh processes use its connection through a socket
+(ControlMaster). `control` is the path of that socket. `config` is a node's effective ssh_config.
 """
 
 from __future__ import annotations
@@ -25,9 +28,13 @@ from .route import AES_GCM, DEFAULT_KEYS, USER_KNOWN_HOSTS, RouteCache, build_ju
 ALIVE = 5
 """Keepalive interval in seconds."""
 ALIVE_COUNT = 6
-"""30 s in total, longer than in the pool: keepalives queue behind the data, and a full buffer takes seconds to drain at 1 Mbit/s."""
+"""How many keepalives may stay unanswered.
 
-_QUIET = [("PermitLocalCommand", "no")]
+That makes 30 s, which is longer than in the pool: keepalives queue behind the data, and a full buffer takes seconds to
+drain at 1 Mbit/s.
+"""
+
+_NO_LOCAL_COMMAND = [("PermitLocalCommand", "no")]
 _COMMON = [
     ("ClearAllForwardings", "yes"),
     ("RemoteCommand", "none"),
@@ -42,8 +49,9 @@ _AT_TERMINAL = [("RequestTTY", "force"), *_COMMON]
 """Overrides for interactive use. As with `ssh NODE`, prompts and configured agent forwarding are allowed."""
 
 _LOCAL = 'shift; cd && exec /bin/sh -c "$*"'
-"""Replaces ssh for a local node: drops the host argument and starts in the home directory."""
+"""Replaces ssh for a local node: it drops the host argument, and runs the others as a command in the home directory."""
 _LOCAL_SHELL = 'cd; exec "${SHELL:-/bin/sh}"'
+"""Replaces an interactive login for a local node."""
 
 
 def base_argv(
@@ -55,17 +63,22 @@ def base_argv(
     """
     if node.local:
         return ["/bin/sh", "-c", _LOCAL, "sh"]
+
     control = control or shared.find_for(node, settings)
-    path = [("ControlPath", quote_path(control)), ("LogLevel", "ERROR")] if control else [("ControlPath", "none")]
-    return _batch_argv(node, settings, [("ControlMaster", "no"), *path, *_QUIET], config)
+    if control:
+        socket_options = [("ControlPath", quote_path(control)), ("LogLevel", "ERROR")]
+    else:
+        socket_options = [("ControlPath", "none")]
+    return _batch_argv(node, settings, [("ControlMaster", "no"), *socket_options, *_NO_LOCAL_COMMAND], config)
 
 
 def master_argv(
     node: Node, settings: SshSettings, control: Path, config: Options | None = None, agent: str = "", aes: bool = False
 ) -> list[str]:
-    """Return the argv for a master that logs in, listens on `control`, prints a line and keeps running. Raises ResolveError.
+    """Return the argv for a master that logs in, listens on `control`, prints a line and keeps running.
 
-    With `aes`, it prefers AES-GCM. That overrides ssh_config.
+    `agent` is the socket of an SSH agent to use instead of the configured one. With `aes`, the master prefers AES-GCM,
+    which overrides ssh_config. Raises ResolveError.
     """
     options = [
         *agent_options(agent),
@@ -77,7 +90,8 @@ def master_argv(
         ("LocalCommand", "echo ready"),
         ("LogLevel", "INFO"),
     ]
-    if aes:  # the whole list, because `^` needs OpenSSH 8.1
+    if aes:
+        # Name all ciphers, with AES-GCM first, because the short form `^NAME` needs OpenSSH 8.1.
         ciphers = sorted(list_default_ciphers(), key=lambda name: name != AES_GCM)
         options.append(("Ciphers", ",".join(ciphers)))
     return [*_batch_argv(node, settings, options, config), "-N", host(node)]
@@ -85,29 +99,48 @@ def master_argv(
 
 def shared_master_argv(node: Node, settings: SshSettings, control: Path, options: list[tuple[str, str]]) -> list[str]:
     """Return the argv that logs in and leaves a master in the background. Raises ResolveError."""
-    options = [*options, ("ControlMaster", "yes"), ("ControlPath", quote_path(control)), ("LogLevel", "INFO"), *_QUIET]
+    options = [
+        *options,
+        ("ControlMaster", "yes"),
+        ("ControlPath", quote_path(control)),
+        ("LogLevel", "INFO"),
+        *_NO_LOCAL_COMMAND,
+    ]
     return [*_batch_argv(node, settings, options, None), "-fN", host(node)]
 
 
 def manual_argv(node: Node, settings: SshSettings, control: Path) -> list[str]:
-    """Return a short command with which the user can open that master."""
-    return ["ssh", "-fNM", "-S", str(control).replace("%", "%%"), *_manual_options(node, settings), host(node)]
+    """Return a short command with which the user can open a master at `control` by hand."""
+    return ["ssh", "-fNM", "-S", _escape_tokens(str(control)), *_manual_options(node, settings), host(node)]
 
 
 def copy_id_argv(node: Node, settings: SshSettings, offered: Sequence[str]) -> list[str]:
-    """Return the command that installs the first of these keys that has a public file, or else those of the agent."""
-    files = (f"{name.removesuffix(' (agent)')}.pub" for name in offered)
-    key = next((["-i", file] for file in files if os.path.isfile(file)), [])
-    options = _manual_options(replace(node, user=None), settings)  # it has no -l
-    return ["ssh-copy-id", *key, *options, f"{node.user}@{host(node)}" if node.user else host(node)]
+    """Return the ssh-copy-id command that installs a key on the node.
+
+    `offered` are the names of the keys that were tried, such as `/home/me/.ssh/id_rsa (agent)`. The command installs
+    the first one that has a `.pub` file, or else the keys of the agent.
+    """
+    key_args = []
+    for name in offered:
+        public_file = name.removesuffix(" (agent)") + ".pub"
+        if os.path.isfile(public_file):
+            key_args = ["-i", public_file]
+            break
+
+    # ssh-copy-id has no -l, so the user goes into the destination.
+    options = _manual_options(replace(node, user=None), settings)
+    destination = f"{node.user}@{host(node)}" if node.user else host(node)
+    return ["ssh-copy-id", *key_args, *options, destination]
 
 
 def _manual_options(node: Node, settings: SshSettings) -> list[str]:
+    """Return the few arguments that a command needs which the user runs by hand."""
     known = ["-o", f"UserKnownHostsFile={quote_path(settings.known_hosts)}"] if settings.known_hosts else []
     return [*ssh_config.config_file_args(node, settings), *known, *ssh_config.inventory_args(node)]
 
 
 def agent_options(agent: str) -> list[tuple[str, str]]:
+    """Return the option that selects the SSH agent at this socket, or none if `agent` is empty."""
     return [("IdentityAgent", quote_path(agent))] if agent else []
 
 
@@ -122,7 +155,11 @@ def session_argv(node: Node, settings: SshSettings, command: str) -> list[str]:
         )
     if command and node.local:
         return command_argv(node, settings, command)
-    return [*shell_argv(node, settings), *([command] if command else [])]
+
+    argv = shell_argv(node, settings)
+    if command:
+        argv.append(command)
+    return argv
 
 
 def shell_argv(node: Node, settings: SshSettings) -> list[str]:
@@ -133,13 +170,14 @@ def shell_argv(node: Node, settings: SshSettings) -> list[str]:
     options = [
         ("ControlMaster", "no"),
         ("ControlPath", quote_path(control) if control else "none"),
-        *_QUIET,
+        *_NO_LOCAL_COMMAND,
         *_AT_TERMINAL,
     ]
     return [*_add_overrides(node, settings, ["ssh"], options), host(node)]
 
 
 def _batch_argv(node: Node, settings: SshSettings, options: list[tuple[str, str]], config: Options | None) -> list[str]:
+    """Return ssh and its options for use without prompts, a terminal (-T), or forwarding of the agent and X11."""
     return _add_overrides(node, settings, ["ssh", "-T", "-a", "-x"], [*options, *_FIXED], config)
 
 
@@ -151,46 +189,76 @@ def _add_overrides(
     config: Options | None = None,
     chain: tuple[str, ...] = (),
 ) -> list[str]:
-    """Append `options`, then the overrides from the inventory and the settings."""
+    """Append `options` to `argv`, then the overrides from the inventory and the settings. Returns `argv`.
+
+    `chain` names the jump hosts for which this is already being done, so that a loop is noticed.
+    """
     config = config or ssh_config.options(node, settings)
-    jump = _jump_options(node, settings, chain) if "proxyjump" in config else []
-    options = [*options, *jump, *_host_key_options(settings, config)]
-    argv += [
-        *ssh_config.config_file_args(node, settings),
-        *(part for name, value in options for part in ("-o", f"{name}={value}")),
-    ]
+    jump_options = _jump_options(node, settings, chain) if "proxyjump" in config else []
+
+    argv += ssh_config.config_file_args(node, settings)
+    argv += _format_options([*options, *jump_options, *_host_key_options(settings, config)])
     argv += ssh_config.inventory_args(node)
-    argv += [part for name, value in list_home_options(config) for part in ("-o", f"{name}={value}")]
-    argv += [part for path in list_service_keys(config) for part in ("-o", f"IdentityFile={quote_path(path)}")]
+    argv += _format_options(list_home_options(config))
+    for path in list_service_keys(config):
+        argv += ["-o", f"IdentityFile={quote_path(path)}"]
     if "connecttimeout" not in config:
         argv += ["-o", f"ConnectTimeout={math.ceil(settings.connect_timeout)}"]
     return argv
 
 
+def _format_options(options: list[tuple[str, str]]) -> list[str]:
+    """Turn each option into the arguments `-o NAME=VALUE`."""
+    argv = []
+    for name, value in options:
+        argv += ["-o", f"{name}={value}"]
+    return argv
+
+
+def _escape_tokens(text: str) -> str:
+    """Double each `%`, which ssh would take for the start of a token such as `%h`."""
+    return text.replace("%", "%%")
+
+
 def _jump_options(node: Node, settings: SshSettings, chain: tuple[str, ...]) -> list[tuple[str, str]]:
-    """Replace ProxyJump with a ProxyCommand if a jump host needs options, because ssh does not pass `-o` on to it."""
+    """Return a ProxyCommand that replaces the node's ProxyJump, or no option if ProxyJump will do.
+
+    ssh does not pass `-o` on to a jump host. So if that needs our options, we build its command ourselves. `chain`
+    names the jump hosts for which this is already being done.
+    """
     hops = RouteCache(settings).route(node).jump
-    if not hops:
+    if not hops or not _jump_hosts_need_options(node, settings):
         return []
-    has_own_trust = (
-        settings.known_hosts or settings.host_keys == "accept-new" or "userknownhostsfile" in node.ssh_options
-    )
-    if not (has_own_trust or list_service_keys({}) or ssh_config.has_other_home() or shared.list_for([node], settings)):
-        return []
-    via = build_jump_node(hops[-1], hops[:-1], node)
-    if via.name in chain:
-        raise ResolveError(f"{node.name}: ProxyJump forms a loop: {' → '.join([*chain, via.name])}")
-    control = shared.find_for(via, settings)
+
+    last_hop = build_jump_node(hops[-1], hops[:-1], node)
+    longer_chain = (*chain, last_hop.name)
+    if last_hop.name in chain:
+        loop = " → ".join(longer_chain)
+        raise ResolveError(f"{node.name}: ProxyJump forms a loop: {loop}")
+
+    control = shared.find_for(last_hop, settings)
     if control:
-        return [("ProxyCommand", shlex.join(shared.client_argv(control)).replace("%", "%%") + " -W '[%h]:%p'")]
-    words = shlex.join([*_add_overrides(via, settings, ["ssh"], [], chain=(*chain, via.name)), host(via)]).replace(
-        "%", "%%"
-    )
-    return [("ProxyCommand", f"{words} -W '[%h]:%p'")]
+        argv = shared.client_argv(control)
+    else:
+        argv = [*_add_overrides(last_hop, settings, ["ssh"], [], chain=longer_chain), host(last_hop)]
+    command = _escape_tokens(shlex.join(argv))
+    return [("ProxyCommand", f"{command} -W '[%h]:%p'")]
+
+
+def _jump_hosts_need_options(node: Node, settings: SshSettings) -> bool:
+    """Whether a plain ProxyJump would reach the node's jump hosts with other host keys, keys or masters than we use."""
+    if settings.known_hosts or settings.host_keys == "accept-new" or "userknownhostsfile" in node.ssh_options:
+        return True
+    if list_service_keys({}) or ssh_config.has_other_home():
+        return True
+    return bool(shared.list_for([node], settings))
 
 
 def list_home_options(config: Options) -> list[tuple[str, str]]:
-    """Name the files in HOME that the pool uses, where ssh would look in another home directory. They must come last."""
+    """Return options that name the keys and known_hosts in HOME, if ssh would look in another home directory.
+
+    ssh ignores HOME, but gridtui's own connections use it. These options must come last on the command line.
+    """
     if not ssh_config.has_other_home():
         return []
     named = config.get("identityfile") or [f"~/.ssh/{name}" for name in DEFAULT_KEYS]
@@ -219,13 +287,20 @@ def rsync_path(node: Node, path: str) -> str:
 
 
 def rsh(arguments: Sequence[str]) -> str:
-    """Quote an argument list for rsync's `-e` or RSYNC_RSH: single quotes are doubled, backslashes are literal (rsync(1), `--rsh`)."""
+    """Quote an argument list for rsync's `-e` or RSYNC_RSH.
+
+    There, a single quote is doubled, and a backslash has no special meaning (rsync(1), `--rsh`).
+    """
     return " ".join("'" + word.replace("'", "''") + "'" for word in arguments)
 
 
 def _host_key_options(settings: SshSettings, config: Options) -> list[tuple[str, str]]:
-    """Apply the pool's policy: never `no`, and `accept-new` only if the settings allow it and ssh_config is not stricter."""
-    accept = settings.host_keys == "accept-new" and config.get("stricthostkeychecking") not in (("yes",), ("true",))
+    """Return the options that make ssh check host keys as the pool does.
+
+    Checking is never off. New keys are accepted only if the settings allow it, and ssh_config is not stricter.
+    """
+    is_strict = config.get("stricthostkeychecking") in (("yes",), ("true",))
+    accept = settings.host_keys == "accept-new" and not is_strict
     options = [("StrictHostKeyChecking", "accept-new" if accept else "yes"), ("UpdateHostKeys", "no")]
     if settings.known_hosts:
         options.append(("UserKnownHostsFile", quote_path(Path(settings.known_hosts).expanduser())))

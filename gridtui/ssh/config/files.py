@@ -1,6 +1,9 @@
 """Find the ssh_config lines that may apply to a host, so that hosts with the same lines can share one `ssh -G` result.
 
 Only OpenSSH interprets the lines. When in doubt, hosts are treated as different.
+
+A "block" is a run of lines under one Host or Match line, or at the top of a file. A "token" is a placeholder such as
+`%h` in a value (ssh_config(5), TOKENS).
 """
 
 from __future__ import annotations
@@ -27,18 +30,26 @@ RECHECK_SECONDS = 1.0
 Line = tuple[str, str]
 """A lower-case keyword and its value."""
 Patterns = tuple[str, ...]
+"""The patterns of one Host line, such as `("web*", "!web3")`."""
+_Condition = Patterns | str
+"""When a block applies. We can test Host patterns ourselves. A string is a condition that only OpenSSH can test."""
+_Stamp = tuple[int, int, int]
+"""The modification time, size and inode of a file or directory."""
 
-_LINE = re.compile(r"([^\s=]+)(?:\s*=\s*|\s*)(.*)", re.DOTALL)
-_PLAIN = {
-    "hostname": re.compile(r"[A-Za-z0-9_.:-]*(?:%h)?[A-Za-z0-9_.:-]*"),
+_LINE = re.compile(r"(?P<keyword>[^\s=]+)(?:\s*=\s*|\s*)(?P<value>.*)", re.DOTALL)
+"""`Port 22` or `Port = 22`."""
+_LITERAL_VALUES = {
+    "hostname": re.compile(r"[A-Za-z0-9_.:-]*(?:%h)?[A-Za-z0-9_.:-]*"),  # such as `web1` or `%h.example.org`
     "user": re.compile(r"[A-Za-z0-9_.-]+"),
-    "port": re.compile(r"[1-9][0-9]{0,3}|[1-5][0-9]{4}"),
+    "port": re.compile(r"[1-9][0-9]{0,3}|[1-5][0-9]{4}"),  # 1 to 59999
 }
-"""Literal per-host values that need no interpretation."""
-_PER_HOST = re.compile(r"%[^%dhiLlu]|%h", re.ASCII)
-_EXPANDED = frozenset({"hostname", "userknownhostsfile", "globalknownhostsfile", "revokedhostkeys"})
+"""For the keywords that usually differ between hosts, the values that are simple enough to be read without OpenSSH."""
+_HOST_TOKEN = re.compile(r"%[^%dhiLlu]|%h", re.ASCII)
+"""A token whose value may depend on the host: any but `%%` and the local `%d`, `%i`, `%L`, `%l` and `%u`."""
+_EXPANDED_KEYWORDS = frozenset({"hostname", "userknownhostsfile", "globalknownhostsfile", "revokedhostkeys"})
 """Keywords whose tokens `ssh -G` expands."""
-_PROGRAM = re.compile(r"\b(exec|localnetwork)\b", re.IGNORECASE)
+_CHANGING_CRITERION = re.compile(r"\b(exec|localnetwork)\b", re.IGNORECASE)
+"""The criteria of a Match line that depend on a command or on the network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,8 +68,10 @@ class HostConfig:
 
 @dataclass(slots=True)
 class _ConfigBlock:
-    within: tuple[Patterns | str, ...]
-    """The Host patterns that must all match, including those around an Include. A string is a condition that needs OpenSSH."""
+    """Consecutive lines that apply under the same conditions."""
+
+    conditions: tuple[_Condition, ...]
+    """All must hold: that of the block's own Host or Match line, and those of the blocks around each Include."""
     lines: list[Line] = field(default_factory=list)
 
 
@@ -66,158 +79,208 @@ class ConfigFiles:
     """Configuration files and their Includes, split into blocks once for lookups by thousands of hosts."""
 
     def __init__(self, paths: Sequence[Path]) -> None:
-        self._stamps: dict[str, tuple[int, int, int] | None] = {}
+        self._stamps: dict[str, _Stamp | None] = {}
+        """The state of each file, and of each directory that an Include searches, when we read it."""
         self._blocks: list[_ConfigBlock] = []
-        self._named: dict[str, list[int]] = {}
-        self._general: list[int] = []
-        self._heads: list[Line] = []
-        """Host and Match lines."""
-        self._followed = True
-        self._count = 0
+        self._blocks_by_host: dict[str, list[int]] = {}
+        """For each host that a Host line names without wildcards, the indexes of those blocks."""
+        self._general_blocks: list[int] = []
+        """The indexes of all other blocks, which have to be tested for every host."""
+        self._headers: list[Line] = []
+        """All Host and Match lines."""
+        self._is_complete = True
+        """Whether we could follow every Include, and so have seen all lines that OpenSSH sees."""
+        self._files_read = 0
         for path in paths:
-            self._read(path, _base(path), (), 0)
+            self._read_file(path, _get_include_folder(path), conditions=(), depth=0)
 
     def is_unchanged(self) -> bool:
-        return all(_stamp(path) == stamp for path, stamp in self._stamps.items())
+        """Whether the files are still as they were when we read them."""
+        return all(_read_stamp(path) == stamp for path, stamp in self._stamps.items())
 
     def host_config(self, host: str, own: dict[str, str], given: Iterable[Line]) -> HostConfig:
-        """Collect a host's lines. `own` (`user` and `port`) and `given` take precedence over the files."""
+        """Collect the lines for a host, and decide whether other hosts can share its result.
+
+        `own` has the `user` and `port` from the inventory, and `given` has its other options. Both take precedence over
+        the files. Literal values of `hostname`, `user` and `port` move from the lines into `own`, so hosts that differ
+        only in those get equal lines.
+        """
+        all_lines = [*given, *self._list_lines(host)]
+        is_plain_name = _LITERAL_VALUES["hostname"].fullmatch(host)
+        host_specific = not self._is_complete or not is_plain_name
+        cacheable = self._is_complete
+
         lines: list[Line] = []
-        whole = [*given, *self._lines(host)]
-        host_specific = not (self._followed and _PLAIN["hostname"].fullmatch(host))
-        cacheable = self._followed
-        seen = set(own)
-        for keyword, value in whole:
+        seen_keywords = set(own)
+        for keyword, value in all_lines:
             if keyword == "match":
                 host_specific = True
-                cacheable = cacheable and not _PROGRAM.search(value)
+                cacheable = cacheable and not _CHANGING_CRITERION.search(value)
             elif keyword == "canonicalizehostname":
                 host_specific = True
                 cacheable = cacheable and value.lower() == "no"
-            elif keyword in _PLAIN and _PLAIN[keyword].fullmatch(value):
-                if keyword not in seen:
+            elif keyword in _LITERAL_VALUES and _LITERAL_VALUES[keyword].fullmatch(value):
+                if keyword not in seen_keywords:  # in ssh_config, the first value wins
                     own[keyword] = value
                 value = ""
-            elif keyword in _EXPANDED:
-                host_specific = host_specific or bool(_PER_HOST.search(value))
-                if "$" in value:  # the result depends on the environment
-                    value += f"\n{os.path.expandvars(value)}"
-            seen.add(keyword)
+            elif keyword in _EXPANDED_KEYWORDS:
+                host_specific = host_specific or bool(_HOST_TOKEN.search(value))
+                if "$" in value:  # the result depends on the environment, so that must become a part of the cache key
+                    value += "\n" + os.path.expandvars(value)
+            seen_keywords.add(keyword)
             lines.append((keyword, value))
-        if "hostname" not in seen:
+
+        if "hostname" not in seen_keywords:
             own["hostname"] = "%h"
-        if host_specific:  # any Match block may apply, so every value matters
-            lines += whole
+        if host_specific:  # any Match block may apply, so the values that were removed above matter too
+            lines += all_lines
         return HostConfig(tuple(lines), own, host_specific, cacheable)
 
     def hosts(self) -> Iterator[Patterns]:
-        """The patterns of every Host line, and of `host` and `originalhost` in Match lines."""
-        for keyword, value in self._heads:
+        """Yield the patterns of every Host line, and of `host` and `originalhost` in Match lines."""
+        for keyword, value in self._headers:
             try:
                 words = shlex.split(value, comments=True)
             except ValueError:
                 continue  # OpenSSH reports the error
+
             if keyword == "host":
                 yield tuple(words)
+                continue
             for criterion, names in itertools.pairwise(words):
-                if keyword == "match" and criterion.lower() in ("host", "originalhost"):
+                if criterion.lower() in ("host", "originalhost"):
                     yield tuple(names.split(","))
 
-    def _lines(self, host: str) -> Iterator[Line]:
-        named = self._named.get(host)
-        for at in sorted({*self._general, *named}) if named else self._general:
-            block = self._blocks[at]
-            if all(isinstance(head, str) or matches(head, host) for head in block.within):
-                conditions = [("match", head) for head in block.within if isinstance(head, str)]
-                yield from (*conditions, *block.lines)
-                if conditions:
-                    yield "match", "all"  # or the next block would look like a part of this one
+    def _list_lines(self, host: str) -> Iterator[Line]:
+        """Yield the lines of all blocks that may apply to a host, in the order of the files.
 
-    def _add(self, within: tuple[Patterns | str, ...]) -> _ConfigBlock:
-        literal = next(
-            (head for head in within if not isinstance(head, str) and not set("*?!") & set("".join(head))), None
-        )
-        for places in [self._named.setdefault(name, []) for name in set(literal)] if literal else [self._general]:
-            places.append(len(self._blocks))
-        self._blocks.append(_ConfigBlock(within))
-        return self._blocks[-1]
+        A condition that only OpenSSH can test is yielded as a `match` line before its block.
+        """
+        indexes = self._general_blocks
+        if host in self._blocks_by_host:
+            indexes = sorted({*indexes, *self._blocks_by_host[host]})
 
-    def _read(self, path: Path, folder: Path, around: tuple[Patterns | str, ...], depth: int) -> None:
-        self._count += 1
-        if depth > MAX_DEPTH or self._count > MAX_FILES:
-            self._count, self._followed = MAX_FILES, False  # OpenSSH rejects a loop, and otherwise reads all files
+        for index in indexes:
+            block = self._blocks[index]
+            if not all(isinstance(condition, str) or matches(condition, host) for condition in block.conditions):
+                continue
+            match_lines = [("match", condition) for condition in block.conditions if isinstance(condition, str)]
+            yield from match_lines
+            yield from block.lines
+            if match_lines:
+                yield "match", "all"  # or the next block would look like a part of this one
+
+    def _add_block(self, conditions: tuple[_Condition, ...]) -> _ConfigBlock:
+        """Begin a new, empty block, and enter it into the indexes."""
+        index = len(self._blocks)
+        hosts = _find_literal_hosts(conditions)
+        if hosts:
+            for host in set(hosts):
+                self._blocks_by_host.setdefault(host, []).append(index)
+        else:
+            self._general_blocks.append(index)
+
+        block = _ConfigBlock(conditions)
+        self._blocks.append(block)
+        return block
+
+    def _read_file(self, path: Path, folder: Path, conditions: tuple[_Condition, ...], depth: int) -> None:
+        """Add the blocks of one file, and of those that it includes.
+
+        Relative Includes start at `folder`. `conditions` are those of the block that has included this file, and
+        `depth` is the number of Includes that have led here.
+        """
+        self._files_read += 1
+        if depth > MAX_DEPTH or self._files_read > MAX_FILES:
+            # Read no further file, and leave it to OpenSSH: it rejects a loop, and otherwise reads all files.
+            self._files_read = MAX_FILES
+            self._is_complete = False
             return
-        self._stamps[str(path)] = _stamp(str(path))
+
+        self._stamps[str(path)] = _read_stamp(str(path))
         try:
             text = path.read_text("utf-8", "surrogateescape")
         except OSError:
             return  # OpenSSH decides whether this is an error
-        block = self._add(around)
-        for raw in text.split("\n"):
-            line = raw.strip()
-            if not line or line[0] == "#" or not (match := _LINE.fullmatch(line)):
-                continue
-            keyword = match[1].lower()
-            rest = match[2]
-            if keyword in ("host", "match"):
-                self._heads.append((keyword, rest))
-            if keyword == "host":
-                block = self._add((*around, _split_patterns(rest) or rest))
-            elif keyword == "match":
-                block = self._add((*around, ("*",) if rest.lower() == "all" else rest))
-            elif keyword == "include":
-                within = block.within
-                for pattern in _split_patterns(rest) or self._unfollowed():
-                    if set("%$") & set(pattern):
-                        self._unfollowed()
-                    for included in self._glob(pattern, folder):
-                        self._read(included, folder, within, depth + 1)
-                block = self._add(within)
-            else:
-                block.lines.append((keyword, rest))
 
-    def _unfollowed(self) -> Patterns:
-        self._followed = False
-        return ()
+        block = self._add_block(conditions)
+        for keyword, value in _parse_lines(text):
+            if keyword in ("host", "match"):
+                self._headers.append((keyword, value))
+                block = self._add_block((*conditions, _parse_condition(keyword, value)))
+            elif keyword == "include":
+                self._read_included(value, folder, block.conditions, depth + 1)
+                block = self._add_block(block.conditions)  # the following lines come after the included ones
+            else:
+                block.lines.append((keyword, value))
+
+    def _read_included(self, value: str, folder: Path, conditions: tuple[_Condition, ...], depth: int) -> None:
+        """Read the files that the value of an Include line names. The other arguments are as for `_read_file`."""
+        patterns = _split_patterns(value)
+        if not patterns:
+            self._is_complete = False
+            return
+
+        for pattern in patterns:
+            if "%" in pattern or "$" in pattern:  # we do not expand tokens and variables
+                self._is_complete = False
+            for path in self._glob(pattern, folder):
+                self._read_file(path, folder, conditions, depth)
 
     def _glob(self, pattern: str, folder: Path) -> list[Path]:
-        """Expand an Include pattern in glob(7) order, relative to `folder`."""
-        path = os.path.join(folder, re.sub(r"^~(?=/|$)", home(), pattern))
-        above = path
-        while glob.has_magic(above) or not os.path.isdir(above):
-            above = os.path.dirname(above)
-        self._stamps[above] = _stamp(above)
-        names = sorted(glob.glob(path))
-        self._stamps.update((place, _stamp(place)) for place in {os.path.dirname(name) for name in names})
+        """Expand an Include pattern in glob(7) order, relative to `folder`.
+
+        It also records the state of the directories, so that `is_unchanged` notices a new file.
+        """
+        with_home = re.sub(r"^~(?=/|$)", home(), pattern)  # only `~` and `~/…`, but not `~user`
+        full_pattern = os.path.join(folder, with_home)
+
+        existing_parent = full_pattern
+        while glob.has_magic(existing_parent) or not os.path.isdir(existing_parent):
+            existing_parent = os.path.dirname(existing_parent)
+        self._stamps[existing_parent] = _read_stamp(existing_parent)
+
+        names = sorted(glob.glob(full_pattern))
+        for directory in {os.path.dirname(name) for name in names}:
+            self._stamps[directory] = _read_stamp(directory)
         return [Path(name) for name in names if not os.path.isdir(name)]
 
 
-_known: dict[tuple[Path, ...], tuple[float, ConfigFiles]] = {}
+_cache: dict[tuple[Path, ...], tuple[float, ConfigFiles]] = {}
+"""For each list of paths, when they were last checked for changes, and their parsed content."""
 
 
 def read(paths: Sequence[Path], *, fresh: bool = False) -> ConfigFiles:
     """Return the parsed files, reloading them after a change. Checks at most once per second unless `fresh`."""
     key = tuple(paths)
     now = time.monotonic()
-    seen, files = _known.get(key, (0.0, None))
-    if files and now - seen < RECHECK_SECONDS and not fresh:
+    checked_at, files = _cache.get(key, (0.0, None))
+    if files and now - checked_at < RECHECK_SECONDS and not fresh:
         return files
-    if not (files and files.is_unchanged()):
+
+    if files is None or not files.is_unchanged():
         files = ConfigFiles(paths)
-    _known[key] = (now, files)
+    _cache[key] = (now, files)
     return files
 
 
 def matches(patterns: Patterns, host: str) -> bool:
     """Whether a Host line applies: any pattern matches and no `!` pattern does (ssh_config(5), PATTERNS)."""
-    if any(pattern[0] == "!" and _pattern(pattern[1:]).fullmatch(host) for pattern in patterns):
-        return False
-    return any(pattern[0] != "!" and _pattern(pattern).fullmatch(host) for pattern in patterns)
+    is_match = False
+    for pattern in patterns:
+        if pattern[0] == "!":
+            if _compile_pattern(pattern[1:]).fullmatch(host):
+                return False
+        elif not is_match:
+            is_match = bool(_compile_pattern(pattern).fullmatch(host))
+    return is_match
 
 
 @cache
-def _pattern(text: str) -> re.Pattern[str]:
-    return re.compile(re.escape(text).replace(r"\*", ".*").replace(r"\?", "."), re.DOTALL)
+def _compile_pattern(pattern: str) -> re.Pattern[str]:
+    """Turn a Host pattern, whose wildcards are `*` and `?`, into a regular expression."""
+    expression = re.escape(pattern).replace(r"\*", ".*").replace(r"\?", ".")
+    return re.compile(expression, re.DOTALL)
 
 
 def home() -> str:
@@ -228,25 +291,64 @@ def home() -> str:
         return os.path.expanduser("~")
 
 
-def _base(path: Path) -> Path:
-    """The base directory for relative Includes (ssh_config(5))."""
+def _get_include_folder(path: Path) -> Path:
+    """Return the directory at which the relative Includes of a top-level file start (ssh_config(5))."""
     return SYSTEM.parent if path == SYSTEM else Path(home(), ".ssh")
 
 
+def _parse_lines(text: str) -> Iterator[Line]:
+    """Yield the keyword and the value of each line, except for comments and empty lines."""
+    for raw_line in text.split("\n"):
+        line = raw_line.strip()
+        if not line or line[0] == "#":
+            continue
+        if match := _LINE.fullmatch(line):
+            yield match["keyword"].lower(), match["value"]
+
+
+def _parse_condition(keyword: str, value: str) -> _Condition:
+    """Return the condition of a Host or Match line: its patterns if we can test it, or else its text."""
+    if keyword == "host":
+        return _split_patterns(value) or value
+    if value.lower() == "all":
+        return ("*",)
+    return value
+
+
+def _find_literal_hosts(conditions: tuple[_Condition, ...]) -> Patterns:
+    """Return the first condition that only lists host names, without wildcards or `!`. Empty if there is none."""
+    for condition in conditions:
+        if isinstance(condition, str):
+            continue
+        characters = set("".join(condition))
+        if characters.isdisjoint("*?!"):
+            return condition
+    return ()
+
+
 def _split_patterns(text: str) -> Patterns | None:
-    """Split a value up to a comment. Returns None for quoting other than one double-quoted word."""
+    """Split the value of a Host or Include line into words, up to a comment.
+
+    Returns None if it has quotes or backslashes, which we leave to OpenSSH. Only a value that is one word in double
+    quotes is simple enough.
+    """
     if match := re.fullmatch(r'"([^"\\]+)"', text):
         return (match[1],)
-    if set("\"'\\") & set(text):
+    if '"' in text or "'" in text or "\\" in text:
         return None
-    words = text.split()
-    end = next((at for at, word in enumerate(words) if word[0] == "#"), len(words))
-    return tuple(words[:end])
+
+    words = []
+    for word in text.split():
+        if word.startswith("#"):
+            break
+        words.append(word)
+    return tuple(words)
 
 
-def _stamp(path: str) -> tuple[int, int, int] | None:
+def _read_stamp(path: str) -> _Stamp | None:
+    """Return a value that changes when the file does, or None if the file cannot be found."""
     try:
-        seen = os.stat(path)
+        info = os.stat(path)
     except OSError:
         return None
-    return seen.st_mtime_ns, seen.st_size, seen.st_ino
+    return info.st_mtime_ns, info.st_size, info.st_ino
