@@ -1,6 +1,11 @@
-"""Keep the keys that the user has unlocked, and lend them to the system's `ssh` through an agent (draft-ietf-sshm-ssh-agent).
+"""Keep the keys that the user has unlocked, and lend them to the system's `ssh` through a small SSH agent.
 
-One passphrase thus serves all pools, rsync and Ansible. The keys stay in this process for as long as the prompt function exists.
+One passphrase thus serves all connection pools, rsync and Ansible. The keys belong to the function that has asked for
+their passphrases, and stay in this process for as long as that function exists.
+
+The protocol is draft-ietf-sshm-ssh-agent. A message begins with one byte for its type. A "string" is a length of four
+bytes, followed by that many bytes. The "upstream" agent is the user's own, which gets the requests that ours cannot
+answer.
 """
 
 from __future__ import annotations
@@ -19,16 +24,28 @@ if TYPE_CHECKING:
     import asyncssh
 
 PassphrasePrompt = Callable[[str], Awaitable[str | None]]
+"""Shows a question to the user. Returns the answer, or None if the user gives none."""
 
-_FAILURE, _LIST, _LISTED, _SIGN, _SIGNED, _EXTENSION = (bytes([number]) for number in (5, 11, 12, 13, 14, 27))
-_RSA = {2: b"rsa-sha2-256", 4: b"rsa-sha2-512"}
-_MAX_MESSAGE = 256 << 10
+_Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+# The types of messages.
+_FAILURE = bytes([5])
+_REQUEST_IDENTITIES = bytes([11])
+_IDENTITIES_ANSWER = bytes([12])
+_SIGN_REQUEST = bytes([13])
+_SIGN_RESPONSE = bytes([14])
+_EXTENSION = bytes([27])
+
+_RSA_ALGORITHMS = {2: b"rsa-sha2-256", 4: b"rsa-sha2-512"}
+"""The signature algorithm that each flag of a sign request asks for."""
+_RSA_FLAGS = 2 | 4
+_MAX_MESSAGE_BYTES = 256 << 10
 
 _unlocked: weakref.WeakKeyDictionary[PassphrasePrompt, dict[bytes, asyncssh.SSHKey]] = weakref.WeakKeyDictionary()
 
 
 def get_unlocked(ask: PassphrasePrompt | None) -> dict[bytes, asyncssh.SSHKey]:
-    """The keys that this prompt has unlocked, by the content of their encrypted file."""
+    """Return the keys that this prompt has unlocked, by the content of their encrypted file. Callers add to it."""
     with contextlib.suppress(TypeError):  # not every callable has weak references
         if ask:
             return _unlocked.setdefault(ask, {})
@@ -37,15 +54,20 @@ def get_unlocked(ask: PassphrasePrompt | None) -> dict[bytes, asyncssh.SSHKey]:
 
 @contextlib.asynccontextmanager
 async def serve(ask: PassphrasePrompt | None, upstream: str | None) -> AsyncIterator[str]:
-    """Yield the socket of an agent with the unlocked keys and those of the agent at `upstream`; '' if none is unlocked."""
+    """Run an agent that has the unlocked keys, and those of the agent at the socket `upstream`.
+
+    Yields the path of its socket. If no key is unlocked, no agent runs, and it yields "".
+    """
     keys = get_unlocked(ask)
     if not keys:
         yield ""
         return
+
     clients: set[asyncio.Task[None]] = set()
 
     def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        clients.add(task := asyncio.create_task(_answer(reader, writer, keys, upstream)))
+        task = asyncio.create_task(_serve_client(reader, writer, keys, upstream))
+        clients.add(task)
         task.add_done_callback(clients.discard)
 
     with tempfile.TemporaryDirectory(prefix="gridtui-", dir=platform.get_short_temporary_directory()) as folder:
@@ -59,52 +81,96 @@ async def serve(ask: PassphrasePrompt | None, upstream: str | None) -> AsyncIter
             await asyncio.gather(*clients, return_exceptions=True)
 
 
-async def _answer(
+async def _serve_client(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     unlocked: dict[bytes, asyncssh.SSHKey],
-    upstream: str | None,
+    upstream_path: str | None,
 ) -> None:
+    """Answer the requests of one client, until it disconnects or sends an invalid message."""
     keys = {key.public_data: key for key in unlocked.values()}
     with contextlib.ExitStack() as stack, contextlib.suppress(OSError, EOFError, ValueError):
         stack.callback(writer.close)
-        other = None
-        with contextlib.suppress(OSError):
-            other = await asyncio.open_unix_connection(upstream) if upstream else None
-            if other:
-                stack.callback(other[1].close)
+
+        upstream = None
+        if upstream_path:
+            with contextlib.suppress(OSError):
+                upstream = await asyncio.open_unix_connection(upstream_path)
+                _, upstream_writer = upstream
+                stack.callback(upstream_writer.close)
+
         while True:
-            request = await _read(reader)
-            reply = _FAILURE
-            kind, (first, rest) = request[:1], _split(request[1:])
-            if kind == _EXTENSION and first == b"session-bind@openssh.com" and request[-1]:
-                keys = {}  # ForwardAgent was meant for the user's agent
-            if kind == _SIGN and (key := keys.get(first)):
-                data, flags = _split(rest)
-                algorithm = _RSA.get(int.from_bytes(flags) & 6) if key.algorithm == b"ssh-rsa" else None
-                reply = _SIGNED + _join(key.sign(data, algorithm or key.algorithm))
-            elif other:
-                other[1].write(_join(request))
-                reply = await _read(other[0])
-            if kind == _LIST:
-                count, listed = (int.from_bytes(reply[1:5]), reply[5:]) if reply[:1] == _LISTED else (0, b"")
-                own = b"".join(_join(blob) + _join(b"gridtui") for blob in keys)
-                reply = _LISTED + (count + len(keys)).to_bytes(4) + own + listed
-            writer.write(_join(reply))
+            request = await _read_message(reader)
+            if _announces_forwarding(request):
+                keys = {}  # With ForwardAgent, the user has meant to forward their own agent, and not these keys.
+            reply = await _answer(request, keys, upstream)
+            writer.write(_pack_string(reply))
             await writer.drain()
 
 
-async def _read(reader: asyncio.StreamReader) -> bytes:
+def _announces_forwarding(request: bytes) -> bool:
+    """Whether ssh says with this request that it forwards the connection to a server (OpenSSH's PROTOCOL.agent)."""
+    if request[:1] != _EXTENSION:
+        return False
+    extension, _ = _unpack_string(request[1:])
+    is_forwarding = bool(request[-1])
+    return extension == b"session-bind@openssh.com" and is_forwarding
+
+
+async def _answer(request: bytes, keys: dict[bytes, asyncssh.SSHKey], upstream: _Streams | None) -> bytes:
+    """Return the reply to one request. `keys` are our own, by their public key."""
+    kind = request[:1]
+    if kind == _SIGN_REQUEST:
+        public_key, arguments = _unpack_string(request[1:])
+        if public_key in keys:
+            return _sign(keys[public_key], arguments)
+
+    reply = _FAILURE
+    if upstream:
+        upstream_reader, upstream_writer = upstream
+        upstream_writer.write(_pack_string(request))
+        reply = await _read_message(upstream_reader)
+
+    if kind == _REQUEST_IDENTITIES:
+        return _list_identities(keys, reply)
+    return reply
+
+
+def _sign(key: asyncssh.SSHKey, arguments: bytes) -> bytes:
+    """Return the reply to a sign request. Its `arguments` are the data as a string, and then the flags."""
+    data, flags = _unpack_string(arguments)
+    algorithm = key.algorithm
+    if algorithm == b"ssh-rsa":
+        algorithm = _RSA_ALGORITHMS.get(int.from_bytes(flags) & _RSA_FLAGS, algorithm)
+    return _SIGN_RESPONSE + _pack_string(key.sign(data, algorithm))
+
+
+def _list_identities(keys: dict[bytes, asyncssh.SSHKey], upstream_reply: bytes) -> bytes:
+    """Return the reply that lists our keys, and then those of the upstream agent.
+
+    After the type, such a reply has the number of keys in four bytes, and then each key with a comment.
+    """
+    count = len(keys)
+    entries = b"".join(_pack_string(public_key) + _pack_string(b"gridtui") for public_key in keys)
+    if upstream_reply[:1] == _IDENTITIES_ANSWER:
+        count += int.from_bytes(upstream_reply[1:5])
+        entries += upstream_reply[5:]
+    return _IDENTITIES_ANSWER + count.to_bytes(4) + entries
+
+
+async def _read_message(reader: asyncio.StreamReader) -> bytes:
+    """Read one message, which is sent as a string. Raises EOFError, or ValueError if it is too long."""
     size = int.from_bytes(await reader.readexactly(4))
-    if size > _MAX_MESSAGE:
+    if size > _MAX_MESSAGE_BYTES:
         raise ValueError(size)
     return await reader.readexactly(size)
 
 
-def _join(data: bytes) -> bytes:
+def _pack_string(data: bytes) -> bytes:
     return len(data).to_bytes(4) + data
 
 
-def _split(data: bytes) -> tuple[bytes, bytes]:
+def _unpack_string(data: bytes) -> tuple[bytes, bytes]:
+    """Return the content of the string at the start of `data`, and the bytes after it."""
     end = 4 + int.from_bytes(data[:4])
     return data[4:end], data[end:]

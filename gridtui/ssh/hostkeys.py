@@ -1,13 +1,17 @@
-"""Verify host keys against known_hosts, and pin new ones on request.
+"""Verify host keys against known_hosts, and "pin" new ones on request, which means adding them to that file.
 
-Format: sshd(8), "SSH_KNOWN_HOSTS FILE FORMAT". Two rules are stricter than in ssh: a key of another type is never treated as new if the
-host has a known key, and an unknown key is never pinned if a certificate authority covers the host.
+The format is in sshd(8), "SSH_KNOWN_HOSTS FILE FORMAT". An "authority" is a key that signs host certificates, from a
+line with `@cert-authority`. Two rules are stricter than in ssh:
+
+- If a host has a known key, a key of another type is never treated as new.
+- If an authority covers a host, an unknown key is never pinned.
 """
 
 from __future__ import annotations
 
 import base64
 import binascii
+import errno
 import fcntl
 import fnmatch
 import hashlib
@@ -15,7 +19,8 @@ import hmac
 import os
 import re
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
@@ -38,21 +43,30 @@ from .errors import HostKeyMissing
 PORT = 22
 
 _OPENSSH_SUFFIX = "@openssh.com"
-_CERTIFICATE = f"-cert-v01{_OPENSSH_SUFFIX}"
+_CERTIFICATE_SUFFIX = f"-cert-v01{_OPENSSH_SUFFIX}"
+_SALT_BYTES = 20
 
 
 def _with_certificate(name: str) -> str:
-    """`ssh-ed25519-cert-v01@openssh.com` for `ssh-ed25519`."""
-    return name.removesuffix(_OPENSSH_SUFFIX) + _CERTIFICATE
+    """Return the certificate form of an algorithm: `ssh-ed25519-cert-v01@openssh.com` for `ssh-ed25519`."""
+    return name.removesuffix(_OPENSSH_SUFFIX) + _CERTIFICATE_SUFFIX
 
 
-def _plain(name: str) -> str:
-    """`ssh-ed25519` for `ssh-ed25519-cert-v01@openssh.com`; other names as they are."""
-    plain = name.removesuffix(_CERTIFICATE)
-    return plain + _OPENSSH_SUFFIX if plain != name and plain.startswith("sk-") else plain
+def _without_certificate(name: str) -> str:
+    """Return the plain form of an algorithm: `ssh-ed25519` for `ssh-ed25519-cert-v01@openssh.com`."""
+    if not _is_certificate(name):
+        return name
+    plain = name.removesuffix(_CERTIFICATE_SUFFIX)
+    if plain.startswith("sk-"):  # the plain names of hardware keys have this suffix too
+        return plain + _OPENSSH_SUFFIX
+    return plain
 
 
-_KINDS = (
+def _is_certificate(algorithm: str) -> bool:
+    return algorithm.endswith(_CERTIFICATE_SUFFIX)
+
+
+_PLAIN_ALGORITHMS = (
     "ssh-ed25519",
     "ecdsa-sha2-nistp256",
     "ecdsa-sha2-nistp384",
@@ -62,7 +76,7 @@ _KINDS = (
     "rsa-sha2-512",
     "rsa-sha2-256",
 )
-DEFAULT = (*map(_with_certificate, _KINDS), *_KINDS)
+DEFAULT = (*map(_with_certificate, _PLAIN_ALGORITHMS), *_PLAIN_ALGORITHMS)
 """The default HostKeyAlgorithms of ssh, in its order, so that a server presents the same key to both programs."""
 
 Marker = Literal["", "cert-authority", "revoked"]
@@ -74,21 +88,22 @@ class KnownHostEntry:
 
     marker: Marker
     names: str
+    """Host names or patterns, separated by commas, or one hashed name."""
     text: str
-    """Key type, base64 key, comment: decoded only when a host needs it."""
+    """The key type, the key in base64, and a comment. It is decoded only when a host needs it."""
     file: Path
     line: int
     _key: asyncssh.SSHKey | None = None
-    _bad: bool = False
+    _is_invalid: bool = False
 
     @property
     def key(self) -> asyncssh.SSHKey | None:
         """The key, or None if it is invalid; ssh skips such lines too."""
-        if self._key is None and not self._bad:
+        if self._key is None and not self._is_invalid:
             try:
                 self._key = asyncssh.import_public_key(self.text)
             except (asyncssh.KeyImportError, ValueError):
-                self._bad = True
+                self._is_invalid = True
         return self._key
 
     @property
@@ -98,6 +113,8 @@ class KnownHostEntry:
 
 @dataclass(slots=True)
 class _HashedEntry:
+    """A line whose host name is hidden, as HashKnownHosts writes it."""
+
     salt: bytes
     digest: bytes
     entry: KnownHostEntry
@@ -109,94 +126,127 @@ class KnownHosts:
 
     file: Path
     exact: dict[str, list[KnownHostEntry]] = field(default_factory=dict)
+    """The lines that simply list hosts, by each host."""
     patterns: list[KnownHostEntry] = field(default_factory=list)
+    """The lines with wildcards or `!`."""
     hashed: list[_HashedEntry] = field(default_factory=list)
-    asked: set[str] = field(default_factory=set)
+    """The hashed lines that have not matched any name so far."""
+    tested_names: set[str] = field(default_factory=set)
+    """The names that were already compared with the hashed lines."""
     lacks_newline: bool = False
+    """Whether the last line of the file has no newline at its end."""
+
+    def add(self, entry: KnownHostEntry) -> None:
+        """Put a line into the index that suits its names. A line with an invalid hash is dropped."""
+        names = entry.names
+        if names.startswith("|"):
+            salt_and_digest = _parse_hashed_name(names)
+            if salt_and_digest:
+                self.hashed.append(_HashedEntry(*salt_and_digest, entry))
+        elif "*" in names or "?" in names or "!" in names:
+            self.patterns.append(entry)
+        else:
+            for name in set(names.split(",")):
+                self.exact.setdefault(name, []).append(entry)
 
     def find(self, name: str) -> list[KnownHostEntry]:
-        """Entries for `host` or `[host]:port`, in lower case."""
-        if self.hashed and name not in self.asked:
-            # A hashed line has only one name, so a match can move to the exact index.
-            self.asked.add(name)
-            data = name.encode("utf-8", "surrogateescape")
-            rest = []
-            for item in self.hashed:
-                if hmac.digest(item.salt, data, "sha1") == item.digest:
-                    self.exact.setdefault(name, []).append(item.entry)
-                else:
-                    rest.append(item)
-            self.hashed = rest
-        entries = [*self.exact.get(name, ()), *(entry for entry in self.patterns if _matches(entry.names, name))]
+        """Return the entries for a name in lower case, `host` or `[host]:port`, in the order of the file."""
+        if self.hashed and name not in self.tested_names:
+            self._index_hashed_lines(name)
+        by_pattern = [entry for entry in self.patterns if _matches(entry.names, name)]
+        entries = self.exact.get(name, []) + by_pattern
         return sorted(entries, key=lambda entry: entry.line)
+
+    def _index_hashed_lines(self, name: str) -> None:
+        """Move the hashed lines of this name to `exact`. A hashed line has only one name, so no other needs them."""
+        self.tested_names.add(name)
+        data = name.encode("utf-8", "surrogateescape")
+        unmatched = []
+        for hashed in self.hashed:
+            if hmac.digest(hashed.salt, data, "sha1") == hashed.digest:
+                self.exact.setdefault(name, []).append(hashed.entry)
+            else:
+                unmatched.append(hashed)
+        self.hashed = unmatched
 
 
 def parse(text: str, file: Path) -> KnownHosts:
     """Index the text of a known_hosts file, skipping invalid lines as ssh does."""
-    known = KnownHosts(file, lacks_newline=text[-1:] not in ("", "\n"))
-    for number, raw in enumerate(text.split("\n"), 1):
-        line = raw.strip()
-        if not line or line[0] == "#":
-            continue
-        marker: Marker = ""
-        if line[0] == "@":
-            word, _, line = line.replace("\t", " ", 1).partition(" ")
-            if word == "@cert-authority":
-                marker = "cert-authority"
-            elif word == "@revoked":
-                marker = "revoked"
-            else:
-                continue
-        names, _, key = line.strip().partition(" ")
-        if "\t" in names:
-            names, _, key = line.strip().partition("\t")
-        entry = KnownHostEntry(marker, names.lower() if names[:1] != "|" else names, key.strip(), file, number)
-        if names[:1] == "|":
-            parts = _hash_parts(names)
-            if parts:
-                known.hashed.append(_HashedEntry(*parts, entry))
-        elif any(char in names for char in "*?!"):
-            known.patterns.append(entry)
-        else:
-            for name in set(entry.names.split(",")):
-                known.exact.setdefault(name, []).append(entry)
+    known = KnownHosts(file, lacks_newline=bool(text) and not text.endswith("\n"))
+    for number, line in enumerate(text.split("\n"), 1):
+        entry = _parse_line(line.strip(), file, number)
+        if entry:
+            known.add(entry)
     return known
 
 
-def _hash_parts(names: str) -> tuple[bytes, bytes] | None:
-    parts = names.split("|")
-    if len(parts) != 4 or parts[1] != "1":
+def _parse_line(line: str, file: Path, number: int) -> KnownHostEntry | None:
+    """Parse `[@MARKER] NAMES KEY`. Returns None for an empty line, a comment, or an unknown marker."""
+    if not line or line[0] == "#":
+        return None
+
+    marker: Marker = ""
+    if line[0] == "@":
+        first_word, _, rest = line.replace("\t", " ", 1).partition(" ")
+        line = rest.strip()
+        if first_word == "@cert-authority":
+            marker = "cert-authority"
+        elif first_word == "@revoked":
+            marker = "revoked"
+        else:
+            return None
+
+    names, _, key = line.partition(" ")
+    if "\t" in names:
+        names, _, key = line.partition("\t")
+    if not names.startswith("|"):  # a hashed name is base64, whose case matters
+        names = names.lower()
+    return KnownHostEntry(marker, names, key.strip(), file, number)
+
+
+def _parse_hashed_name(name: str) -> tuple[bytes, bytes] | None:
+    """Return the salt and the digest of `|1|SALT|DIGEST`, or None if it is invalid."""
+    parts = name.split("|")
+    if len(parts) != 4:
+        return None
+    _, version, salt, digest = parts
+    if version != "1":
         return None
     try:
-        return base64.b64decode(parts[2], validate=True), base64.b64decode(parts[3], validate=True)
+        return base64.b64decode(salt, validate=True), base64.b64decode(digest, validate=True)
     except (binascii.Error, ValueError):
         return None
 
 
-def _matches(names: str, name: str) -> bool:
-    """A comma-separated pattern list: any match, unless a `!` pattern matches (ssh_config(5), PATTERNS)."""
+def _matches(patterns: str, name: str) -> bool:
+    """Whether any of the comma-separated patterns matches, and no `!` pattern does (ssh_config(5), PATTERNS)."""
     is_match = False
-    for pattern in names.split(","):
-        negated = pattern[:1] == "!"
-        # only * and ? are special there: [ must not open a character class
-        if fnmatch.fnmatchcase(name, pattern[negated:].replace("[", "[[]")):
-            if negated:
+    for pattern in patterns.split(","):
+        # Only * and ? are special in these patterns, so [ must not open a character class.
+        wildcard = pattern.removeprefix("!").replace("[", "[[]")
+        if fnmatch.fnmatchcase(name, wildcard):
+            if pattern.startswith("!"):
                 return False
             is_match = True
     return is_match
 
 
 _cache: dict[Path, tuple[tuple[int, int, int], KnownHosts]] = {}
+"""For each file, its modification time, size and inode when it was read, and its index."""
 
 
 def read(file: Path) -> KnownHosts | None:
-    """Return the index of a file, cached until the file changes; None if it is missing. Raises HostKeyUnknown if it is unreadable."""
+    """Return the index of a file, which is cached until the file changes.
+
+    Returns None if the file is missing. Raises HostKeyUnknown if it cannot be read.
+    """
     try:
-        seen = file.stat()
-        stamp = (seen.st_mtime_ns, seen.st_size, seen.st_ino)
-        cached = _cache.get(file)
-        if cached and cached[0] == stamp:
-            return cached[1]
+        info = file.stat()
+        stamp = (info.st_mtime_ns, info.st_size, info.st_ino)
+        if file in _cache:
+            cached_stamp, known = _cache[file]
+            if cached_stamp == stamp:
+                return known
         known = parse(file.read_bytes().decode("utf-8", "surrogateescape"), file)
     except FileNotFoundError:
         return None
@@ -212,10 +262,12 @@ def known_hosts_name(host: str, port: int) -> str:
 
 
 def hash_name(name: str, salt: bytes | None = None) -> str:
-    """`name` as HashKnownHosts writes it."""
-    salt = salt or os.urandom(20)
+    """Return `name` as HashKnownHosts writes it: `|1|SALT|DIGEST`."""
+    salt = salt or os.urandom(_SALT_BYTES)
     digest = hmac.digest(salt, name.encode(), hashlib.sha1)
-    return f"|1|{base64.b64encode(salt).decode()}|{base64.b64encode(digest).decode()}"
+    salt_text = base64.b64encode(salt).decode()
+    digest_text = base64.b64encode(digest).decode()
+    return f"|1|{salt_text}|{digest_text}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +282,7 @@ class NewHostKey:
     hash_names: bool
 
     def trust(self) -> None:
-        """Blocks. Raises HostKeyError, also if the host has got another key meanwhile."""
+        """Add the key to known_hosts. Blocks. Raises HostKeyError, also if the host has got another key meanwhile."""
         try:
             pin(self.file, self.host, asyncssh.import_public_key(self.text), hash_names=self.hash_names)
         except OSError as error:
@@ -238,7 +290,11 @@ class NewHostKey:
 
 
 class HostKeyVerifier:
-    """Verifies the host key for one login."""
+    """Verifies the host key for one login, against the known_hosts `files`.
+
+    `pins` is the file for new keys, and `accept_new` adds them there without asking. `always_strict` says that
+    ssh_config forbids this, so errors do not suggest it. `hash_names` is HashKnownHosts.
+    """
 
     def __init__(
         self,
@@ -266,92 +322,104 @@ class HostKeyVerifier:
         self._certified: asyncssh.SSHKey | None = None
         """The key of a valid host certificate."""
         self._signer: asyncssh.SSHKey | None = None
+        """The key that has signed the presented host certificate."""
         self._certificate_error: HostKeyError | None = None
         """Why the presented host certificate is invalid."""
-        own = _find(files, self.name)
-        # As in ssh, an entry without a port applies only if the port has no entry, and a mismatch is not a changed key.
-        portless = _find(files, host.lower()) if port != PORT else []
-        self.revoked = [entry for entry in [*own, *portless] if entry.marker == "revoked"]
-        self._keys = [entry for entry in own if not entry.marker and entry.key]
-        self._portless = [entry for entry in portless if not entry.marker and entry.key] if not self._keys else []
-        self._authorities = [entry for entry in [*own, *portless] if entry.marker == "cert-authority" and entry.key]
+
+        own_entries = _find_entries(files, self.name)
+        portless_entries = _find_entries(files, host.lower()) if port != PORT else []
+        all_entries = own_entries + portless_entries
+        self.revoked = [entry for entry in all_entries if entry.marker == "revoked"]
+        self._authorities = _select_valid(all_entries, marker="cert-authority")
+        self._keys = _select_valid(own_entries, marker="")
+        """The known keys of this host and port."""
+        self._portless = [] if self._keys else _select_valid(portless_entries, marker="")
+        """The known keys of this host without a port.
+
+        As in ssh, they apply only if the port has no key of its own, and a mismatch is not a changed key.
+        """
 
     def algorithms(self, allowed: Sequence[str] | None = None) -> list[str]:
-        """Order the host key algorithms with those of known keys first, so that the server presents a known key.
+        """Return the host key algorithms to propose. Those of known keys come first, so the server presents one.
 
-        `allowed` is HostKeyAlgorithms from `ssh -G`. If None, SHA-1 is accepted as a last resort. Raises HostKeyError if none is supported.
+        `allowed` is HostKeyAlgorithms from `ssh -G`. If it is None, SHA-1 is accepted as a last resort. Raises
+        HostKeyError if none is supported.
         """
+        usable = self._select_usable(_list_default_algorithms() if allowed is None else allowed)
+
+        known: set[str] = set()
+        for entry in self._keys + self._portless:
+            known.update(_list_signature_algorithms(entry))
+
+        # As order_hostkeyalgs in OpenSSH's sshconnect2.c. Unlike ssh, we also reorder an explicit list, with which ssh
+        # may prompt for a host that it knows.
+        preferred = []
+        others = []
+        for name in usable:
+            may_be_certified = bool(self._authorities) and _is_certificate(name)
+            if may_be_certified or _without_certificate(name) in known:
+                preferred.append(name)
+            else:
+                others.append(name)
+        self.proposed = preferred + others
+        return self.proposed
+
+    def _select_usable(self, allowed: Sequence[str]) -> list[str]:
+        """Return the algorithms that asyncssh can use, without duplicates. Raises HostKeyError if none is left."""
         supported = {name.decode() for name in [*get_certificate_algs(), *get_public_key_algs()]}
-        if allowed is None:
-            others = [name.decode() for name in get_default_public_key_algs() if name != b"ssh-rsa"]
-            allowed = [*DEFAULT, *others, _with_certificate("ssh-rsa"), "ssh-rsa"]
         usable = [name for name in dict.fromkeys(allowed) if name in supported]
         if not patches.APPLY and not self._authorities:  # asyncssh would reject every certificate
-            usable = [name for name in usable if _plain(name) == name]
+            usable = [name for name in usable if not _is_certificate(name)]
         if not usable:
+            names = clean(", ".join(allowed), 200)
             raise HostKeyError(
-                f"{self.name}: HostKeyAlgorithms has no algorithm that gridtui supports: {clean(', '.join(allowed), 200)}",
+                f"{self.name}: HostKeyAlgorithms has no algorithm that gridtui supports: {names}",
                 hint="add ssh-ed25519 or rsa-sha2-512 to HostKeyAlgorithms in ssh_config",
             )
-        known = {name for entry in [*self._keys, *self._portless] for name in _signature_algorithms(entry)}
-        # sshconnect2.c, order_hostkeyalgs. ssh does not reorder an explicit list, and may then prompt for a known host.
-        first = [name for name in usable if _plain(name) in known or (self._authorities and _plain(name) != name)]
-        self.proposed = [*first, *(name for name in usable if name not in first)]
-        return self.proposed
+        return usable
 
     def list_certificate_keys(self) -> tuple[list[asyncssh.SSHKey], list[asyncssh.SSHKey]]:
         """Return the authorities and the revoked keys, for when asyncssh checks certificates itself."""
-        return [entry.key for entry in self._authorities if entry.key], [
-            entry.key for entry in self.revoked if entry.key
-        ]
+        authorities = [entry.key for entry in self._authorities if entry.key]
+        revoked = [entry.key for entry in self.revoked if entry.key]
+        return authorities, revoked
 
     def unwrap_certificate(self, sent: bytes) -> bytes:
-        """Check a host certificate and return its plain key. As in ssh, known_hosts may still accept the key of an invalid one."""
+        """If the server has sent a host certificate, check it and return its plain key. Else return what it has sent.
+
+        The outcome is kept for `verify_key`. As in ssh, known_hosts may still accept the key of an invalid certificate.
+        """
         try:
             cert = decode_ssh_certificate(sent)
         except asyncssh.KeyImportError:
             return sent
         if not isinstance(cert, SSHOpenSSHCertificate):
             return sent
-        self._signer, self._certificate_error = cert.signing_key, self._check_certificate(cert)
+
+        self._certificate_error = self._check_certificate(cert)
+        self._signer = cert.signing_key
         self._certified = None if self._certificate_error else cert.key
         return cert.key.public_data
 
     def verify_key(self, presented: asyncssh.SSHKey) -> bool:
         """Return whether a host key is trusted, pinning it if configured. On False, `error` has the reason."""
         fingerprint = presented.get_fingerprint()
-        self.error = self._is_revoked(presented)
+        self.error = self._check_revocation(presented)
         if self.error:
             return False
-        if presented == self._certified or any(entry.key == presented for entry in [*self._keys, *self._portless]):
+        if presented == self._certified:
             return True
+        if any(entry.key == presented for entry in self._keys + self._portless):
+            return True
+
         if self._keys:
             self.error = self._mismatch_error(presented, fingerprint)
         elif self._authorities:
-            self.error = self._certificate_error or HostKeyUnknown(
-                f"{self.name} presents a plain {_key_type(presented)} host key {fingerprint}, but a certificate is expected "
-                f"({self._authorities[0].place})",
-                fingerprint=fingerprint,
-                hint="sign its host key, or verify the key and add it to known_hosts",
-            )
+            self.error = self._certificate_error or self._uncertified_error(presented, fingerprint)
         elif self._accept_new and self._pins is not None:
             return self._pin(presented, fingerprint)
         else:
-            can_accept = self._pins is not None and not self._always_strict
-            accept = ", or set ssh.host_keys to accept-new" if can_accept else ""
-            self.error = HostKeyMissing(
-                f"the {_key_type(presented)} host key {fingerprint} of {self.name} is not in known_hosts",
-                fingerprint=fingerprint,
-                hint=self._add_hint(presented) + accept,
-            )
-            self.error.can_accept = can_accept
-            if self._portless:  # it may have been trusted by that entry until now
-                self.error.message += f", and differs from that of port 22 ({self._portless[0].place})"
-            elif self._pins and can_accept:
-                text = presented.export_public_key("openssh")
-                self.error.new_key = NewHostKey(
-                    self.name, _key_type(presented), fingerprint, text, self._pins, self._hash_names
-                )
+            self.error = self._missing_error(presented, fingerprint)
         return False
 
     def rejection_error(self, reason: str) -> HostKeyError:
@@ -359,23 +427,26 @@ class HostKeyVerifier:
         return self.error or HostKeyError(f"invalid host key for {self.name}: {clean(reason, 200)}")
 
     def _check_certificate(self, cert: SSHOpenSSHCertificate) -> HostKeyError | None:
-        """Validate a host certificate (sshconnect.c, check_host_key)."""
+        """Return why a host certificate is invalid, or None if it is valid (OpenSSH's sshconnect.c, check_host_key)."""
         fingerprint = cert.signing_key.get_fingerprint()
-        text = f"{self.name} presents a host certificate signed by {fingerprint}"
         if not any(entry.key == cert.signing_key for entry in self._authorities):
             places = ", ".join(entry.place for entry in self._authorities)
             return HostKeyChanged(
-                f"ALARM: {text}, which is not the known authority ({places})", fingerprint=fingerprint
+                f"ALARM: {self.name} presents a host certificate signed by {fingerprint}, "
+                f"which is not the known authority ({places})",
+                fingerprint=fingerprint,
             )
-        reason = ""
+
         # As in OpenSSH 9, a certificate without principals is for any host. asyncssh would reject it.
         cert.principals = cert.principals or [self._host]
+        reason = ""
         try:
             cert.validate(CERT_TYPE_HOST, None)
         except ValueError as error:
             reason = str(error)
         if self._host not in cert.principals:
-            reason = f"it is for {', '.join(cert.principals)}"
+            reason = "it is for " + ", ".join(cert.principals)
+
         if not reason:
             return None
         return HostKeyError(
@@ -384,76 +455,151 @@ class HostKeyVerifier:
             hint="sign its host key again; `ssh-keygen -L` shows a certificate",
         )
 
-    def _is_revoked(self, presented: asyncssh.SSHKey) -> HostKeyChanged | None:
+    def _check_revocation(self, presented: asyncssh.SSHKey) -> HostKeyChanged | None:
+        """Return an error if the key, or the key that has signed its certificate, is revoked."""
         for entry in self.revoked:
             if entry.key and entry.key in (presented, self._signer):
+                fingerprint = entry.key.get_fingerprint()
                 return HostKeyChanged(
-                    f"ALARM: {self.name} presents a host key that was REVOKED ({entry.place}) {entry.key.get_fingerprint()}",
-                    fingerprint=entry.key.get_fingerprint(),
+                    f"ALARM: {self.name} presents a host key that was REVOKED ({entry.place}) {fingerprint}",
+                    fingerprint=fingerprint,
                     hint="do not log in: an attacker may hold this key",
                 )
         return None
 
-    def _mismatch_error(self, presented: asyncssh.SSHKey, fingerprint: str) -> HostKeyError:
-        """The error for a key that differs from the known ones. Only a changed key makes the others suspect."""
-        same = [entry for entry in self._keys if entry.key and entry.key.algorithm == presented.algorithm]
-        entry = (same or self._keys)[0]
-        assert entry.key is not None
-        known = f"{_key_type(entry.key)} {entry.key.get_fingerprint()} ({entry.place}"
-        more = len(self._keys) - 1
-        known += f" and {more} more)" if more else ")"
-        if same:
-            return HostKeyChanged(
-                f"ALARM: the host key of {self.name} has CHANGED: received {_key_type(presented)} {fingerprint}, expected {known}",
-                fingerprint=fingerprint,
-                hint=f"find out why first: a reinstalled node, or a man-in-the-middle attack; to trust the key, {self._add_hint(presented, replace=True)}",
-            )
-        asked = {_plain(name) for name in self.proposed}
-        if asked and asked.isdisjoint(name for item in self._keys for name in _signature_algorithms(item)):
-            return HostKeyMissing(
-                f"the {_key_type(presented)} host key {fingerprint} of {self.name} is not in known_hosts; the known key is {known}, "
-                "which HostKeyAlgorithms excludes",
-                fingerprint=fingerprint,
-                hint=f"add {_signature_algorithms(entry)[0]} to HostKeyAlgorithms in ssh_config, or {self._add_hint(presented)}",
-            )
-        return HostKeyChanged(
-            f"ALARM: {self.name} presents an unknown {_key_type(presented)} host key {fingerprint}; expected {known}",
+    def _uncertified_error(self, presented: asyncssh.SSHKey, fingerprint: str) -> HostKeyUnknown:
+        """Return the error for a plain key from a host that an authority covers."""
+        return HostKeyUnknown(
+            f"{self.name} presents a plain {_key_type(presented)} host key {fingerprint}, "
+            f"but a certificate is expected ({self._authorities[0].place})",
             fingerprint=fingerprint,
-            hint=f"find out why first: a new key type, a reinstalled node, or a man-in-the-middle attack; to trust the key, {self._add_hint(presented)}",
+            hint="sign its host key, or verify the key and add it to known_hosts",
         )
 
-    def _add_hint(self, presented: asyncssh.SSHKey, replace: bool = False) -> str:
-        """How to verify a key and add it. Not with ssh-keyscan, which knows no jump hosts or aliases, and may get another key."""
+    def _missing_error(self, presented: asyncssh.SSHKey, fingerprint: str) -> HostKeyMissing:
+        """Return the error for a host that has no key in known_hosts. If the user may add the key, it is attached."""
+        key_type = _key_type(presented)
+        can_accept = self._pins is not None and not self._always_strict
+        hint = self._explain_adding(presented)
+        if can_accept:
+            hint += ", or set ssh.host_keys to accept-new"
+
+        error = HostKeyMissing(
+            f"the {key_type} host key {fingerprint} of {self.name} is not in known_hosts",
+            fingerprint=fingerprint,
+            hint=hint,
+        )
+        error.can_accept = can_accept
+        if self._portless:  # the host may have been trusted through that entry until now
+            error.message += f", and differs from that of port 22 ({self._portless[0].place})"
+        elif self._pins and can_accept:
+            text = presented.export_public_key("openssh")
+            error.new_key = NewHostKey(self.name, key_type, fingerprint, text, self._pins, self._hash_names)
+        return error
+
+    def _mismatch_error(self, presented: asyncssh.SSHKey, fingerprint: str) -> HostKeyError:
+        """Return the error for a key that differs from the host's known keys.
+
+        Only if a known key has the same type, and so has changed, does the hint remove the known keys.
+        """
+        received = _key_type(presented)
+        same_type = [entry for entry in self._keys if entry.key and entry.key.algorithm == presented.algorithm]
+        if same_type:
+            expected = self._describe_known_key(same_type[0])
+            how_to_trust = self._explain_adding(presented, replace=True)
+            return HostKeyChanged(
+                f"ALARM: the host key of {self.name} has CHANGED: "
+                f"received {received} {fingerprint}, expected {expected}",
+                fingerprint=fingerprint,
+                hint="find out why first: a reinstalled node, or a man-in-the-middle attack; "
+                f"to trust the key, {how_to_trust}",
+            )
+
+        expected = self._describe_known_key(self._keys[0])
+        how_to_trust = self._explain_adding(presented)
+        if self._are_known_keys_excluded():
+            algorithm = _list_signature_algorithms(self._keys[0])[0]
+            return HostKeyMissing(
+                f"the {received} host key {fingerprint} of {self.name} is not in known_hosts; "
+                f"the known key is {expected}, which HostKeyAlgorithms excludes",
+                fingerprint=fingerprint,
+                hint=f"add {algorithm} to HostKeyAlgorithms in ssh_config, or {how_to_trust}",
+            )
+        return HostKeyChanged(
+            f"ALARM: {self.name} presents an unknown {received} host key {fingerprint}; expected {expected}",
+            fingerprint=fingerprint,
+            hint="find out why first: a new key type, a reinstalled node, or a man-in-the-middle attack; "
+            f"to trust the key, {how_to_trust}",
+        )
+
+    def _describe_known_key(self, entry: KnownHostEntry) -> str:
+        """Describe one of the known keys, as in `ED25519 SHA256:… (known_hosts:3 and 2 more)`."""
+        assert entry.key is not None
+        other_keys = len(self._keys) - 1
+        place = f"{entry.place} and {other_keys} more" if other_keys else entry.place
+        return f"{_key_type(entry.key)} {entry.key.get_fingerprint()} ({place})"
+
+    def _are_known_keys_excluded(self) -> bool:
+        """Whether we have proposed no algorithm of any known key, so that the server could not present one."""
+        proposed = {_without_certificate(name) for name in self.proposed}
+        if not proposed:
+            return False
+        return all(proposed.isdisjoint(_list_signature_algorithms(entry)) for entry in self._keys)
+
+    def _explain_adding(self, presented: asyncssh.SSHKey, replace: bool = False) -> str:
+        """Return the hint that says how to verify a key and add it. With `replace`, it first removes the known keys.
+
+        The hint does not use ssh-keyscan, which knows no jump hosts or aliases, and may get another key.
+        """
         if self._pins is None:
             return "name a file for host keys with ssh.known_hosts in the settings: UserKnownHostsFile stores none"
+
         commands = self._list_removals() if replace else []
-        target = shlex.quote(str(self._pins))
-        known = read(self._pins)
+        commands += self._list_additions(presented, self._pins)
+        script = "; ".join(commands)
+
+        key_type = _key_type(presented).lower()
+        show_key = f"ssh-keygen -lf /etc/ssh/ssh_host_{key_type}_key.pub"
+        fingerprint = presented.get_fingerprint()
+        # For several nodes, `gridtui check` prints only one message, but every part of their hints that is between
+        # backticks. So the fingerprint is between backticks too.
+        return f"compare `{fingerprint}` with `{show_key}` on the node's console, then run `{script}`"
+
+    def _list_additions(self, presented: asyncssh.SSHKey, file: Path) -> list[str]:
+        """Return the shell commands that append a key to a known_hosts file."""
+        commands = []
+        quoted_file = shlex.quote(str(file))
+        known = read(file)
         if known is None:
-            commands.append(shlex.join(["mkdir", "-p", "-m", "700", str(self._pins.parent)]))
+            commands.append(shlex.join(["mkdir", "-p", "-m", "700", str(file.parent)]))
         elif known.lacks_newline:
-            commands.append(f"echo >> {target}")
-        # With a random salt, every check would report a new text.
-        salt = hashlib.sha256(presented.public_data).digest()[:20]
-        line = _format_line(hash_name(self.name, salt) if self._hash_names else self.name, presented)
-        commands.append(f"echo {shlex.quote(line)} >> {target}")
-        show = f"ssh-keygen -lf /etc/ssh/ssh_host_{_key_type(presented).lower()}_key.pub"
-        # For several nodes, `check` prints only one message, but all that their hints have between backticks.
-        return f"compare `{presented.get_fingerprint()}` with `{show}` on the node's console, then run `{'; '.join(commands)}`"
+            commands.append(f"echo >> {quoted_file}")
+
+        name = self.name
+        if self._hash_names:
+            # With a random salt, every check would report a new text.
+            salt = hashlib.sha256(presented.public_data).digest()[:_SALT_BYTES]
+            name = hash_name(name, salt)
+        quoted_line = shlex.quote(_format_line(name, presented))
+        commands.append(f"echo {quoted_line} >> {quoted_file}")
+        return commands
 
     def _list_removals(self) -> list[str]:
-        """The commands that remove the known keys, except from files where a pattern also covers other hosts."""
-        shared = {entry.file for entry in self._keys if re.search(r"[*?]", entry.names)}
-        # ssh-keygen replaces the file, so it would break a link.
-        files = dict.fromkeys(entry.file.resolve() for entry in self._keys if entry.file not in shared)
-        return [
-            shlex.join(
-                [*["sudo"] * (not os.access(file.parent, os.W_OK)), "ssh-keygen", "-f", str(file), "-R", self.name]
-            )
-            for file in files
-        ]
+        """Return the commands that remove the known keys, except from files where a pattern also covers other hosts."""
+        with_patterns = {entry.file for entry in self._keys if re.search(r"[*?]", entry.names)}
+        # Resolve links, because ssh-keygen replaces the file, which would break a link.
+        files = [entry.file.resolve() for entry in self._keys if entry.file not in with_patterns]
+
+        commands = []
+        for file in dict.fromkeys(files):
+            argv = ["ssh-keygen", "-f", str(file), "-R", self.name]
+            if not os.access(file.parent, os.W_OK):
+                argv.insert(0, "sudo")
+            commands.append(shlex.join(argv))
+        return commands
 
     def _pin(self, presented: asyncssh.SSHKey, fingerprint: str) -> bool:
+        """Add a new key to known_hosts, and return whether it is trusted now. On False, `error` has the reason."""
         assert self._pins is not None
         try:
             added = pin(self._pins, self.name, presented, hash_names=self._hash_names)
@@ -471,66 +617,101 @@ class HostKeyVerifier:
         return True
 
 
-def _find(files: Iterable[Path], name: str) -> list[KnownHostEntry]:
-    return [entry for file in files if (known := read(file)) for entry in known.find(name)]
+def _find_entries(files: Iterable[Path], name: str) -> list[KnownHostEntry]:
+    entries = []
+    for file in files:
+        known = read(file)
+        if known:
+            entries += known.find(name)
+    return entries
+
+
+def _select_valid(entries: list[KnownHostEntry], marker: Marker) -> list[KnownHostEntry]:
+    """Return the entries that have this marker and a key that can be decoded."""
+    return [entry for entry in entries if entry.marker == marker and entry.key]
+
+
+def _list_default_algorithms() -> list[str]:
+    """Return ssh's default host key algorithms, then the others of asyncssh, and last RSA with SHA-1."""
+    others = [name.decode() for name in get_default_public_key_algs() if name != b"ssh-rsa"]
+    return [*DEFAULT, *others, _with_certificate("ssh-rsa"), "ssh-rsa"]
 
 
 def _key_type(key: asyncssh.SSHKey) -> str:
-    """The key type as ssh prints it: `ED25519`, `RSA`, `ECDSA`, `DSA`."""
-    name = re.sub(r"^(sk-)?(ssh-)?", r"\1", clean(key.algorithm, 60))
-    return re.split("[-@]", name)[0].upper().replace("DSS", "DSA")
+    """Return the key type as ssh prints it: `ED25519`, `RSA`, `ECDSA`, `DSA`."""
+    algorithm = clean(key.algorithm, 60)  # such as `ssh-ed25519` or `ecdsa-sha2-nistp256`
+    without_ssh = re.sub(r"^(sk-)?(ssh-)?", r"\1", algorithm)
+    first_word = re.split("[-@]", without_ssh)[0]
+    return first_word.upper().replace("DSS", "DSA")
 
 
 def _format_line(name: str, key: asyncssh.SSHKey) -> str:
-    return " ".join([name, *key.export_public_key("openssh").decode().split()[:2]])
+    """Return the line for known_hosts, without the key's comment and without a newline."""
+    algorithm, base64_key, *_comment = key.export_public_key("openssh").decode().split()
+    return f"{name} {algorithm} {base64_key}"
 
 
-def _signature_algorithms(entry: KnownHostEntry) -> list[str]:
+def _list_signature_algorithms(entry: KnownHostEntry) -> list[str]:
     return [name.decode() for name in entry.key.sig_algorithms] if entry.key else []
 
 
 def pin(file: Path, name: str, key: asyncssh.SSHKey, *, hash_names: bool = False) -> bool:
-    """Append the key of a new host. Returns False if another process has already added it.
+    """Append the key of a new host to a known_hosts file. Returns False if another process has already added it.
 
-    A single write(2) with O_APPEND under flock(2) is safe against concurrent gridtui and ssh processes. Raises HostKeyChanged if a
-    different key was pinned meanwhile, and OSError on write errors.
+    A single write(2) with O_APPEND under flock(2) is safe against concurrent gridtui and ssh processes. Raises
+    HostKeyChanged if a different key was pinned meanwhile, and OSError on write errors.
     """
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with _open_locked(file) as handle:
+        with open(os.dup(handle), "rb") as stream:
+            stream.seek(0)
+            content = stream.read()
+
+        known = parse(content.decode("utf-8", "surrogateescape"), file)
+        entries = [entry for entry in known.find(name) if not entry.marker]
+        if any(entry.key == key for entry in entries):
+            return False
+        if any(entry.key for entry in entries):
+            raise HostKeyChanged(
+                f"ALARM: another host key of {name} was pinned meanwhile ({entries[0].place})",
+                fingerprint=key.get_fingerprint(),
+            )
+
+        line = _format_line(hash_name(name) if hash_names else name, key) + "\n"
+        if known.lacks_newline:
+            line = "\n" + line
+        _append(handle, line.encode(), old_size=len(content))
+        return True
+
+
+@contextmanager
+def _open_locked(file: Path) -> Iterator[int]:
+    """Open or create a file for reading and appending, wait for its lock, and yield its descriptor."""
     while True:
         handle = os.open(file, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(handle, fcntl.LOCK_EX)
-            mine = os.fstat(handle)
-            try:
-                there = file.stat()
-            except FileNotFoundError:
-                continue
-            if (there.st_ino, there.st_dev) != (mine.st_ino, mine.st_dev):
-                continue  # ssh-keygen -R renamed a new file over it while we waited
-            with open(os.dup(handle), "rb") as stream:
-                stream.seek(0)
-                data = stream.read()
-            known = [
-                entry for entry in parse(data.decode("utf-8", "surrogateescape"), file).find(name) if not entry.marker
-            ]
-            if any(entry.key == key for entry in known):
-                return False
-            if any(entry.key for entry in known):
-                raise HostKeyChanged(
-                    f"ALARM: another host key of {name} was pinned meanwhile ({known[0].place})",
-                    fingerprint=key.get_fingerprint(),
-                )
-            line = _format_line(hash_name(name) if hash_names else name, key) + "\n"
-            if data and not data.endswith(b"\n"):
-                line = "\n" + line
-            payload = line.encode()
-            wrote = os.write(handle, payload)
-            if wrote != len(payload):
-                # The disk is full. Remove the partial line, unless another process has appended after it.
-                if os.fstat(handle).st_size == len(data) + wrote:
-                    os.ftruncate(handle, len(data))
-                raise OSError(28, "no space left")
-            os.fsync(handle)
-            return True
+            # While we waited, `ssh-keygen -R` may have renamed a new file over it. Then open that one.
+            if _is_same_file(handle, file):
+                yield handle
+                return
         finally:
             os.close(handle)
+
+
+def _is_same_file(handle: int, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(handle), path.stat())
+    except FileNotFoundError:
+        return False
+
+
+def _append(handle: int, data: bytes, old_size: int) -> None:
+    """Append all of `data` with one write to a file of `old_size` bytes, and flush it. Raises OSError."""
+    written = os.write(handle, data)
+    if written != len(data):
+        # The disk is full. Remove the partial line, unless another process has appended after it.
+        if os.fstat(handle).st_size == old_size + written:
+            os.ftruncate(handle, old_size)
+        raise OSError(errno.ENOSPC, "no space left")
+    os.fsync(handle)

@@ -1,4 +1,9 @@
-"""Perform one public-key login with asyncssh, with a timeout per stage. `pool` handles sharing and retries."""
+"""Perform one public-key login with asyncssh. The module `pool` handles sharing and retries.
+
+A login has three stages: the TCP connection, the server's "banner" (its SSH version line), and the authentication. A
+`Route` has the parameters from ssh_config, and a `KeyOffer` the keys to try. `throttle` limits how many connection
+attempts and logins run at once; each holds a "slot". A "service" is gridtui when it runs from cron or systemd.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ from asyncssh.kex import get_kex_algs
 from asyncssh.mac import get_mac_algs
 
 from .._base.cancellation import time_limit
-from ..errors import LoginError, ResolveError, SshError
+from ..errors import Evidence, LoginError, ResolveError, SshError
 from ..model import clean
 from ..settings import SERVICE_VARIABLE
 from . import failures, patches, refusals
@@ -31,7 +36,7 @@ from .throttle import LoginThrottle
 from .transport import Dialer, ProxyProcess
 
 CIPHERS = f"^{AES_GCM}"
-"""Preferred because it needs less CPU per packet than asyncssh's default, ChaCha20."""
+"""The preferred cipher (`^` puts it first). It needs less CPU per packet than asyncssh's default, ChaCha20."""
 
 KEX = "^" + ",".join(
     name
@@ -40,7 +45,8 @@ KEX = "^" + ",".join(
 )
 """Preferred key exchanges. The first resists quantum computers; it needs OpenSSH 9.9, and a recent `cryptography`."""
 
-_BANNER = 4096
+_MAX_MESSAGE_LENGTH = 4096
+"""How many characters of the server's messages during the authentication are kept."""
 
 BANNER_WAIT = 1.0
 """Seconds to wait for the server's banner before sending ours: port multiplexers wait for the client."""
@@ -50,22 +56,58 @@ MIN_TIMEOUT = 2.0
 MAX_LOOP_LAG = 0.1
 """If the event loop lags by more seconds than this, the timeout is extended once by the lag."""
 
+_FIXED_OPTIONS: dict[str, Any] = {
+    "config": None,
+    "proxy_command": None,
+    "canonicalize_hostname": False,
+    "utf8_decode_errors": "replace",
+    # `LoginClient` supplies the keys one by one; otherwise CASignatureAlgorithms would decide how they sign.
+    "client_keys": None,
+    "signature_algs": "default",
+    "client_certs": [],
+    "agent_path": None,
+    "agent_identities": None,
+    "pkcs11_provider": None,
+    "x509_trusted_certs": None,
+    "x509_trusted_cert_paths": [],
+    "host_based_auth": False,
+    "kbdint_auth": True,
+    "password_auth": True,
+    "gss_host": None,
+    "gss_kex": False,
+    "gss_auth": False,
+    # Only the first is used. Listing the others reveals whether the server accepts them.
+    "preferred_auth": "publickey,keyboard-interactive,password,gssapi-with-mic",
+    "client_host_keysign": False,
+    "agent_forwarding": False,
+    "x11_forwarding": False,
+    "request_pty": False,
+    "send_env": None,
+    "command": None,
+    # `_LoginTimer` replaces these.
+    "connect_timeout": None,
+    "login_timeout": 0,
+}
+"""The asyncssh options that are the same for every login."""
+
 
 class KeysInsufficient(LoginDenied):
     """A denied login that the system's ssh may be able to make."""
 
     offered: Sequence[str] = ()
-    """The names of the keys."""
+    """The names of the keys that we have offered."""
     has_fix = False
     """Whether the hint has a command that makes a key usable."""
     has_service_hint = False
     """Whether the hint is for a service, which nobody can log in by hand."""
     key_accepted = False
+    """Whether the server has accepted a key, and wants a second factor."""
     has_token = False
+    """Whether we have skipped a hardware key, which the system's ssh may be able to use."""
 
 
 class LoginClient(asyncssh.SSHClient):
-    """The asyncssh callbacks and state of one connection."""
+    """The asyncssh callbacks and state of one connection. `algorithms` is PubkeyAcceptedAlgorithms, if it is set."""
 
     def __init__(self, trust: HostKeyVerifier, offer: KeyOffer, algorithms: Sequence[str] | None) -> None:
         self.trust = trust
@@ -75,14 +117,17 @@ class LoginClient(asyncssh.SSHClient):
         self.connection: asyncssh.SSHClientConnection | None = None
         self._session: AgentBinding | None = None
         self._agent: asyncssh.SSHAgentClient | None = None
+        """A connection to the agent that is bound to this login, for keys that are restricted to certain hosts."""
         self._allowed_keys: set[bytes] = set()
         """The keys that the agent has for this host."""
         self.methods: list[str] = []
         """The authentication methods that the server lists after rejecting all keys."""
         self.last_pair: asyncssh.SSHKeyPair | None = None
+        """The key that was offered last."""
         self.banner = ""
+        """All text that the server has sent during the authentication."""
         self.verdict = ""
-        """Banner text received after a key was offered, which is specific to this login."""
+        """The part of that text that came after a key was offered, and so is about this login."""
         self.began = 0.0
         """Loop time at which the current timeout started."""
         self.ended: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
@@ -92,7 +137,9 @@ class LoginClient(asyncssh.SSHClient):
     def stage(self) -> LoginStage:
         if self.connection is None:
             return LoginStage.CONNECT
-        return LoginStage.LOGIN if self.connection.get_extra_info("server_version") else LoginStage.BANNER
+        if not self.connection.get_extra_info("server_version"):
+            return LoginStage.BANNER
+        return LoginStage.LOGIN
 
     def connection_made(self, conn: asyncssh.SSHClientConnection) -> None:
         self.connection = conn
@@ -100,6 +147,7 @@ class LoginClient(asyncssh.SSHClient):
         patches.intercept_host_key(conn, self.trust.unwrap_certificate, self._on_host_signature)
 
     def _on_host_signature(self, host_key: bytes, identifier: bytes, signature: bytes) -> None:
+        """Keep the data of the first key exchange, with which we can prove to an agent where this login goes."""
         self._session = self._session or AgentBinding(host_key, identifier, signature)
 
     def auth_completed(self) -> None:
@@ -116,21 +164,26 @@ class LoginClient(asyncssh.SSHClient):
         return self.trust.verify_key(key)
 
     def auth_banner_received(self, msg: str, lang: str) -> None:
-        self.banner = (self.banner + msg)[:_BANNER]
-        begun = self.connection and list(self.connection.get_server_auth_methods()) != ["none"]
-        if begun:  # logins start with the method `none`, which gets the general banner
-            self.verdict = (self.verdict + msg)[:_BANNER]
+        self.banner = (self.banner + msg)[:_MAX_MESSAGE_LENGTH]
+        # Each login starts with the method `none`, which gets the server's general message.
+        has_offered_key = self.connection and list(self.connection.get_server_auth_methods()) != ["none"]
+        if has_offered_key:
+            self.verdict = (self.verdict + msg)[:_MAX_MESSAGE_LENGTH]
 
     async def public_key_auth_requested(self) -> asyncssh.SSHKeyPair | None:
         """Return the next key to offer. After the last one, record the server's other authentication methods."""
         if self.connection is None:
             return None
-        theirs = patches.list_signature_algorithms(self.connection)
+
+        server_algorithms = patches.list_signature_algorithms(self.connection)
         version = str(self.connection.get_extra_info("server_version"))
-        for pair in self._pairs:
-            if negotiate_signature(pair, self._algorithms, theirs, version) and await self._may_use(pair):
+        for pair in self._pairs:  # an iterator, so each call goes on after the previous key
+            can_sign = negotiate_signature(pair, self._algorithms, server_algorithms, version)
+            if can_sign and await self._may_use(pair):
                 self.last_pair = pair
                 return pair
+
+        # No key has worked. So it is worth asking for the passphrases of the files whose key we could not offer.
         self._offer.locked += self._offer.unread
         self.methods = list(self.connection.get_server_auth_methods())
         return None
@@ -143,7 +196,10 @@ class LoginClient(asyncssh.SSHClient):
     password_auth_requested = kbdint_auth_requested
 
     async def _may_use(self, pair: asyncssh.SSHKeyPair) -> bool:
-        """Whether the agent lets us use this key for this host."""
+        """Whether the agent lets us use this key for this host. Only a key from `ssh-add -h` can be refused.
+
+        Such a key is also made to sign through an agent connection that is bound to this login.
+        """
         if pair.key_public_data not in self._offer.limited:
             return True
         if self._agent is None and self._session:
@@ -180,9 +236,11 @@ async def login(
     until: float = math.inf,
     last: bool = False,
 ) -> LoginResult:
-    """Log in, holding a login slot from the server's first reply. Raises the SshError of the failing layer.
+    """Log in. If the server accepts an encrypted key, ask for its passphrase and try again.
 
-    `tunnel` is the jump host's connection, `until` a deadline in loop time. `last` gives this login the lowest priority.
+    `gate` limits concurrent logins; this one holds a slot from the server's first reply. `tunnel` is the jump host's
+    connection, and `until` is a deadline in loop time. `last` gives this login the lowest priority. Raises the SshError
+    of the step that has failed.
     """
     while True:
         # Outside the login timeout, because typing a passphrase can take longer.
@@ -214,6 +272,7 @@ async def _login(
     until: float,
     last: bool,
 ) -> LoginResult:
+    """Make one attempt with the keys in `offer`. The other arguments are those of `login`. Raises SshError."""
     trust = HostKeyVerifier(
         route.known_as,
         route.known_port,
@@ -224,21 +283,24 @@ async def _login(
         hash_names=route.hash_names,
     )
     client = LoginClient(trust, offer, route.algorithms.get("pubkeyacceptedalgorithms"))
+
     proxy: ProxyProcess | None = None
     begun = time.monotonic()
     try:
         if route.proxy_command and tunnel is None:
             proxy = await ProxyProcess.start(route.proxy_command)
         connection = await _connect(client, route, login_timeout, gate, tunnel, proxy, until, last)
-    except BaseException as error:
+    except Exception as error:
         detail = clean(client.banner)
         if proxy:
-            if isinstance(error, Exception):
-                detail = proxy.last_error() or detail
+            detail = proxy.last_error() or detail
             await proxy.close()
-        if not isinstance(error, Exception):
-            raise
         raise _build_error(error, client, route, offer, login_timeout, detail) from error
+    except BaseException:
+        if proxy:
+            await proxy.close()
+        raise
+
     patches.release_login_data(connection)
     return LoginResult(connection, client, time.monotonic() - begun, proxy)
 
@@ -253,47 +315,78 @@ async def _connect(
     until: float,
     last: bool,
 ) -> asyncssh.SSHClientConnection:
-    """Connect with a timeout per stage, unlike asyncssh. Waiting for a slot does not count. Raises TimeoutError."""
-    loop = asyncio.get_running_loop()
-    async with AsyncExitStack() as held, time_limit(None) as limit:
-        attempt = await held.enter_async_context(gate.connect_slot(last))
-        timer: asyncio.TimerHandle
-        extended = False
+    """Connect and authenticate, with a timeout per stage. The time spent waiting for a slot does not count.
 
-        def end(seconds: float) -> float:
-            after = client.began + seconds
-            return min(after, until) if until - client.began >= MIN_TIMEOUT else after
+    Raises TimeoutError, OSError, and the errors of asyncssh.
+    """
+    async with AsyncExitStack() as slots, time_limit(None) as limit:
+        connect_slot = await slots.enter_async_context(gate.connect_slot(last))
+        timer = _LoginTimer(client, limit, route.connect_timeout, login_timeout, until)
+        timer.start()
 
-        def start() -> asyncio.TimerHandle:
-            client.began = loop.time()
-            return loop.call_at(end(min(route.connect_timeout, login_timeout)), on_timeout)
-
-        def on_timeout() -> None:
-            nonlocal timer, extended
-            late = loop.time() - timer.when()
-            if late > MAX_LOOP_LAG and not extended:  # the server's reply may be waiting to be read
-                extended, timer = True, loop.call_later(late, on_timeout)
-            else:
-                limit.reschedule(end(login_timeout) if client.stage is LoginStage.LOGIN else 0)
-
-        timer = start()
-
-        async def begin() -> None:
-            nonlocal timer
-            timer.cancel()
-            attempt.release()
-            await held.enter_async_context(gate.login_slot())
-            timer = start()
+        async def on_server_reply() -> None:
+            """Exchange the slot for connecting for one for logging in, and start the timeouts anew."""
+            timer.stop()
+            connect_slot.release()
+            await slots.enter_async_context(gate.login_slot())
+            timer.start()
 
         endpoint = route.endpoint
-        transport = Dialer(route, tunnel, proxy, min(BANNER_WAIT, route.connect_timeout / 4), begin)
+        banner_wait = min(BANNER_WAIT, route.connect_timeout / 4)
+        dialer = Dialer(route, tunnel, proxy, banner_wait, on_server_reply)
         try:
-            await transport.open(endpoint.host, endpoint.port)
-            options: dict[str, Any] = {**_build_options(route, client), "tunnel": transport}
+            await dialer.open(endpoint.host, endpoint.port)
+            options = _build_options(route, client)
+            options["tunnel"] = dialer
             return await asyncssh.connect(endpoint.host, endpoint.port, options=_base_options(), **options)
         finally:
-            timer.cancel()
-            transport.close()
+            timer.stop()
+            dialer.close()
+
+
+class _LoginTimer:
+    """Ends a login that takes too long, by making `limit` expire. asyncssh has no timeout per stage.
+
+    From `start`, the server has `connect_timeout` seconds to send its banner. If it does, it has `login_timeout`
+    seconds in total. `until` is an overall deadline in loop time.
+    """
+
+    def __init__(
+        self, client: LoginClient, limit: asyncio.Timeout, connect_timeout: float, login_timeout: float, until: float
+    ) -> None:
+        self._client = client
+        self._limit = limit
+        self._connect_timeout = min(connect_timeout, login_timeout)
+        self._login_timeout = login_timeout
+        self._until = until
+        self._loop = asyncio.get_running_loop()
+        self._handle: asyncio.TimerHandle
+        self._was_extended = False
+
+    def start(self) -> None:
+        self._client.began = self._loop.time()
+        self._handle = self._loop.call_at(self._compute_deadline(self._connect_timeout), self._on_connect_timeout)
+
+    def stop(self) -> None:
+        self._handle.cancel()
+
+    def _compute_deadline(self, seconds: float) -> float:
+        """Return the loop time that is `seconds` after the start, or the overall deadline if that is earlier."""
+        began = self._client.began
+        if self._until - began < MIN_TIMEOUT:  # the overall deadline would not give the server a fair chance
+            return began + seconds
+        return min(began + seconds, self._until)
+
+    def _on_connect_timeout(self) -> None:
+        """End the login now, unless the server has sent its banner. In that case, the login timeout applies."""
+        lag = self._loop.time() - self._handle.when()
+        if lag > MAX_LOOP_LAG and not self._was_extended:  # the server's reply may be waiting to be read
+            self._was_extended = True
+            self._handle = self._loop.call_later(lag, self._on_connect_timeout)
+        elif self._client.stage is LoginStage.LOGIN:
+            self._limit.reschedule(self._compute_deadline(self._login_timeout))
+        else:
+            self._limit.reschedule(0)  # a time in the past
 
 
 @cache
@@ -303,128 +396,161 @@ def _base_options() -> asyncssh.SSHClientConnectionOptions:
 
 
 def _build_options(route: Route, client: LoginClient) -> dict[str, Any]:
-    """Build the asyncssh options for a route without reading any file."""
+    """Build the asyncssh options for a route, without reading any file. To asyncssh, `()` means its default."""
+    rekey_bytes, rekey_seconds = route.rekey
     return {
-        "config": None,
+        **_FIXED_OPTIONS,
         "username": route.endpoint.user,
         "client_factory": lambda: client,
-        "proxy_command": None,
-        "canonicalize_hostname": False,
-        "utf8_decode_errors": "replace",
         "kex_algs": _filter_algorithms(route, "kexalgorithms", get_kex_algs()) or KEX,
         "encryption_algs": _filter_algorithms(route, "ciphers", get_encryption_algs()) or CIPHERS,
         "mac_algs": _filter_algorithms(route, "macs", get_mac_algs()),
         "compression_algs": "zlib@openssh.com,zlib,none" if route.compression else (),
-        "rekey_bytes": route.rekey[0] or (),
-        "rekey_seconds": route.rekey[1] or (),
+        "rekey_bytes": rekey_bytes or (),
+        "rekey_seconds": rekey_seconds or (),
         "server_host_key_algs": client.trust.algorithms(route.algorithms.get("hostkeyalgorithms")),
-        # `HostKeyVerifier` checks the key, and gives better errors.
-        "known_hosts": ([], *(([], []) if patches.APPLY else client.trust.list_certificate_keys()), [], [], [], []),
+        "known_hosts": _build_known_hosts(client.trust),
         "host_key_alias": route.known_as,
-        # `LoginClient` supplies the keys one by one; otherwise CASignatureAlgorithms would decide how they sign.
-        "client_keys": None,
-        "signature_algs": "default",
-        "client_certs": [],
-        "agent_path": None,
-        "agent_identities": None,
-        "pkcs11_provider": None,
-        "x509_trusted_certs": None,
-        "x509_trusted_cert_paths": [],
-        "host_based_auth": False,
-        "kbdint_auth": True,
-        "password_auth": True,
-        "gss_host": None,
-        "gss_kex": False,
-        "gss_auth": False,
-        # Only the first is used. Listing the others reveals whether the server accepts them.
-        "preferred_auth": "publickey,keyboard-interactive,password,gssapi-with-mic",
-        "client_host_keysign": False,
-        "agent_forwarding": False,
-        "x11_forwarding": False,
-        "request_pty": False,
         "env": dict(route.environment),
-        "send_env": None,
-        "command": None,
-        "connect_timeout": None,
-        "login_timeout": 0,
         "keepalive_interval": route.keepalive,
         "keepalive_count_max": route.keepalive_count,
     }
 
 
+def _build_known_hosts(trust: HostKeyVerifier) -> tuple[list[asyncssh.SSHKey], ...]:
+    """Return asyncssh's `known_hosts` option: trusted keys, authorities, revoked keys, and four lists for X.509.
+
+    It trusts no key, so asyncssh asks `HostKeyVerifier`, which gives better errors. Only if asyncssh cannot be patched,
+    it must check host certificates itself.
+    """
+    authorities: list[asyncssh.SSHKey] = []
+    revoked: list[asyncssh.SSHKey] = []
+    if not patches.APPLY:
+        authorities, revoked = trust.list_certificate_keys()
+    return [], authorities, revoked, [], [], [], []
+
+
 def _filter_algorithms(route: Route, keyword: str, possible: list[bytes]) -> tuple[str, ...]:
-    """Return the configured algorithms that asyncssh supports; empty if the option is not set. Raises ResolveError."""
+    """Return the algorithms of an ssh_config option that are among the `possible` ones of asyncssh.
+
+    The result is empty if the option is not set. Raises ResolveError if it is set, but none is possible.
+    """
     named = route.algorithms.get(keyword, ())
     supported = tuple(name for name in named if name.encode() in possible)
     if named and not supported:
-        raise ResolveError(
-            f"{route.where}: none of the {keyword} that ssh_config allows is supported: {clean(','.join(named), 200)}"
-        )
+        names = clean(",".join(named), 200)
+        raise ResolveError(f"{route.where}: none of the {keyword} that ssh_config allows is supported: {names}")
     return supported
 
 
 def _build_error(
-    error: Exception,
-    client: LoginClient,
-    route: Route,
-    offer: KeyOffer,
-    timeout: float,
-    detail: str,
+    error: Exception, client: LoginClient, route: Route, offer: KeyOffer, login_timeout: float, detail: str
 ) -> SshError:
+    """Translate the exception that ended a login. `detail` has the messages of the server or of the ProxyCommand."""
     if isinstance(error, asyncssh.HostKeyNotVerifiable):
         return client.trust.rejection_error(error.reason)
-    theirs = patches.list_host_key_algorithms(client.connection)
-    if theirs and client.trust.proposed and not set(theirs) & set(client.trust.proposed):
-        # asyncssh continues in this case, and the server disconnects.
-        return LoginError(
-            f"{route.where}: no host key algorithm in common: the server offers {clean(', '.join(theirs), 200)}",
-            hint=f"allow it with `HostKeyAlgorithms +{clean(theirs[0], 60)}` in ssh_config",
-        )
+    algorithm_error = _check_host_key_algorithms(client, route)
+    if algorithm_error:
+        return algorithm_error
+
     stage = client.stage
-    allowed = timeout if stage is LoginStage.LOGIN else min(route.connect_timeout, timeout)
-    seconds = min(allowed, round(asyncio.get_running_loop().time() - client.began, 1))
-    port = None if route.endpoint.port == PORT else route.endpoint.port  # as in `where`
+    timeout = login_timeout if stage is LoginStage.LOGIN else min(route.connect_timeout, login_timeout)
+    elapsed = round(asyncio.get_running_loop().time() - client.began, 1)
     failure = failures.translate_login_error(
-        error, stage, route.where, route.name, seconds=seconds, detail=detail, verdict=client.verdict, port=port
+        error,
+        stage,
+        route.where,
+        route.name,
+        seconds=min(timeout, elapsed),
+        detail=detail,
+        verdict=client.verdict,
+        port=None if route.endpoint.port == PORT else route.endpoint.port,  # as in `route.where`
     )
-    if not isinstance(error, asyncssh.PermissionDenied):
-        if route.proxy_command and stage is LoginStage.BANNER and failures.is_abrupt_close(error):
-            failure.hint = "check ProxyCommand in ssh_config: it exited, or the server disconnected"
-        return failure
-    offered = offer.names
-    skipped = offer.skipped
-    text = f"permission denied for {route.where}: "
-    text += f"offered {', '.join(offered)}" if offered else "no key to offer"
+
+    if isinstance(error, asyncssh.PermissionDenied):
+        return _build_denial(client, route, offer, failure.evidence)
+    if route.proxy_command and stage is LoginStage.BANNER and failures.is_abrupt_close(error):
+        failure.hint = "check ProxyCommand in ssh_config: it exited, or the server disconnected"
+    return failure
+
+
+def _check_host_key_algorithms(client: LoginClient, route: Route) -> LoginError | None:
+    """Return an error if the server offers none of the host key algorithms that we have proposed.
+
+    asyncssh does not report this. It goes on, and the server disconnects.
+    """
+    offered = patches.list_host_key_algorithms(client.connection)
+    proposed = client.trust.proposed
+    if not offered or not proposed or set(offered) & set(proposed):
+        return None
+
+    names = clean(", ".join(offered), 200)
+    first_name = clean(offered[0], 60)
+    return LoginError(
+        f"{route.where}: no host key algorithm in common: the server offers {names}",
+        hint=f"allow it with `HostKeyAlgorithms +{first_name}` in ssh_config",
+    )
+
+
+def _build_denial(client: LoginClient, route: Route, offer: KeyOffer, evidence: Evidence) -> LoginDenied:
+    """Return the error for `permission denied`. It is a KeysInsufficient if the system's ssh may still get in."""
     is_service = bool(os.environ.get(SERVICE_VARIABLE))
     refusal = refusals.find(client.verdict)
-    if skipped and (refusal or not is_service):
-        text += f"; skipped {', '.join(skipped)}"
-    others = [clean(method, 40) for method in client.methods if method != "publickey"]
-    if not offered:
-        hint = "name your key with IdentityFile in ssh_config, load it with `ssh-add FILE`, or create one: `ssh-keygen -t ed25519`"
+    if refusal:  # the server has said why, such as an expired account
+        message = _describe_denial(route, offer, with_skipped=True)
+        return LoginDenied(clean(f"{message}: {refusal.text}", 600), hint=refusal.hint, evidence=evidence)
+
+    message = clean(_describe_denial(route, offer, with_skipped=not is_service), 600)
+    other_methods = [clean(method, 40) for method in client.methods if method != "publickey"]
+    hint = refusals.SERVICE_HINT if is_service else _suggest_fix(route, offer, other_methods)
+
+    server_takes_only_keys = bool(client.methods) and not other_methods
+    ssh_may_have_more_keys = offer.lacks_token_support or "pkcs11" in route.other_methods
+    if server_takes_only_keys and not ssh_may_have_more_keys:
+        return LoginDenied(message, hint=hint, evidence=evidence)
+
+    server_wants_key = "publickey" in client.methods
+    denial = KeysInsufficient(message, hint=hint, evidence=evidence)
+    denial.methods = client.methods
+    denial.offered = offer.names
+    denial.has_token = offer.lacks_token_support
+    denial.has_service_hint = is_service
+    denial.has_fix = bool(offer.fixes) and server_wants_key
+    denial.key_accepted = bool(client.last_pair) and not server_wants_key
+    return denial
+
+
+def _describe_denial(route: Route, offer: KeyOffer, with_skipped: bool) -> str:
+    """Return the message for a denied login, which names the keys that were offered, and optionally those skipped."""
+    message = f"permission denied for {route.where}: "
+    if offer.names:
+        message += "offered " + ", ".join(offer.names)
+    else:
+        message += "no key to offer"
+    if with_skipped and offer.skipped:
+        message += "; skipped " + ", ".join(offer.skipped)
+    return message
+
+
+def _suggest_fix(route: Route, offer: KeyOffer, other_methods: list[str]) -> str:
+    """Return the hint for a denied login. `other_methods` are those that the server accepts besides keys."""
+    if not offer.names:
+        hint = (
+            "name your key with IdentityFile in ssh_config, load it with `ssh-add FILE`, "
+            "or create one: `ssh-keygen -t ed25519`"
+        )
     elif route.key_hint:
         hint = route.key_hint
     else:
-        hint = f"put a public key into ~{clean(route.endpoint.user, 60)}/.ssh/{refusals.KEY_PLACE}"
+        user = clean(route.endpoint.user, 60)
+        hint = f"put a public key into ~{user}/.ssh/{refusals.KEY_PLACE}"
+
     if offer.fixes:
-        hint = f"run `{'; '.join(dict.fromkeys(offer.fixes))}`" + f", or {hint}" * bool(offered)
-    if others:
-        hint += f" (the server also accepts {', '.join(others)})"
-    if refusal:
-        text = f"{text}: {refusal.text}"
-        hint = refusal.hint
-    elif is_service:
-        hint = refusals.SERVICE_HINT
-    elif offered:
+        commands = "; ".join(dict.fromkeys(offer.fixes))
+        hint = f"run `{commands}`, or {hint}" if offer.names else f"run `{commands}`"
+    if other_methods:
+        methods = ", ".join(other_methods)
+        hint += f" (the server also accepts {methods})"
+    if offer.names:
         hint += f"; {refusals.LOG_HINT}"
-    has_token = offer.lacks_token_support
-    if refusal or not (others or has_token or not client.methods or "pkcs11" in route.other_methods):
-        return LoginDenied(clean(text, 600), hint=hint, evidence=failure.evidence)
-    denial = KeysInsufficient(clean(text, 600), hint=hint, evidence=failure.evidence)
-    denial.methods = client.methods
-    denial.offered = offered
-    denial.has_token = has_token
-    denial.has_service_hint = is_service
-    denial.has_fix = bool(offer.fixes) and "publickey" in client.methods
-    denial.key_accepted = bool(client.last_pair) and "publickey" not in client.methods
-    return denial
+    return hint

@@ -1,8 +1,11 @@
-"""What asyncssh has no public hook for. On a version that was not tested, nothing is patched, and logins work with these differences:
+"""Change or read the parts of asyncssh for which it has no public interface.
+
+On a version of asyncssh that was not tested, nothing is patched, and logins work with these differences:
 
 - They need more CPU.
 - A host certificate must be valid and name the host, also if known_hosts has its plain key.
-- Agent keys that are restricted to certain hosts (`ssh-add -h`) cannot be used, and the audit log is not signed through the agent.
+- Agent keys that are restricted to certain hosts (`ssh-add -h`) cannot be used, and the audit log is not signed through
+  the agent.
 - RSA keys sign with SHA-2 only.
 """
 
@@ -20,14 +23,20 @@ from asyncssh.public_key import get_signature_alg
 from .._base.libraries import is_tested
 
 APPLY = is_tested("asyncssh")
+"""Whether the installed version of asyncssh may be patched."""
 AEAD = frozenset({"aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "chacha20-poly1305@openssh.com"})
+"""The ciphers that both encrypt and authenticate."""
+
+_KEXINIT_HEADER_BYTES = 17
+"""The message number and the random cookie at the start of SSH_MSG_KEXINIT."""
 
 
 def disable_ignore_packets(connection: Any) -> None:
     """Stop sending SSH_MSG_IGNORE before every packet if the cipher is AEAD.
 
-    asyncssh sends them to protect the chained IVs of CBC ciphers (RFC 4251, 9.3.1). AEAD ciphers have none, and OpenSSH omits the packets.
-    With 1,000 nodes sampled every 2 s they cost 500 system calls per second, a sixth of the controller's work.
+    asyncssh sends them to protect the chained IVs of CBC ciphers (RFC 4251, 9.3.1). AEAD ciphers have none, and OpenSSH
+    omits the packets. With 1,000 nodes sampled every 2 s they cost 500 system calls per second, a sixth of the
+    controller's work.
     """
     if not APPLY or connection.get_extra_info("send_cipher") not in AEAD:
         return
@@ -41,22 +50,23 @@ def disable_ignore_packets(connection: Any) -> None:
 
 
 def defer_keepalive_timer(connection: Any) -> None:
-    """Store the time of each received packet instead of replacing a timer. Keepalives are sent at the same times as before.
+    """Stop asyncssh from replacing its keepalive timer for each received packet.
 
-    Call this before the login completes, which starts the timer.
+    A packet now only records the time. When the timer fires, it is set again if a packet has arrived meanwhile.
+    Keepalives are thus sent at the same times as before. Call this before the login completes, which starts the timer.
     """
     if not APPLY:
         return
     loop = asyncio.get_running_loop()
     send_keepalive = connection._keepalive_timer_callback
-    received = 0.0
+    last_packet_at = 0.0
 
     def on_packet() -> None:
-        nonlocal received
-        received = loop.time()
+        nonlocal last_packet_at
+        last_packet_at = loop.time()
 
     def on_timer() -> None:
-        due = received + connection._keepalive_interval
+        due = last_packet_at + connection._keepalive_interval
         if due > loop.time():
             connection._keepalive_timer = loop.call_at(due, on_timer)
         else:
@@ -69,7 +79,8 @@ def defer_keepalive_timer(connection: Any) -> None:
 def disable_packet_log(channel: Any) -> None:
     """Stop formatting a log message for every packet, unless asyncssh's debug log is on."""
     if APPLY and not asyncssh.logger.isEnabledFor(logging.DEBUG):
-        channel.log_sent_packet = channel.log_received_packet = _ignore
+        channel.log_sent_packet = _ignore
+        channel.log_received_packet = _ignore
 
 
 def _ignore(*_: object, **__: object) -> None:
@@ -85,44 +96,61 @@ def release_login_data(connection: Any) -> None:
 def intercept_host_key(
     connection: Any, unwrap: Callable[[bytes], bytes], on_signature: Callable[[bytes, bytes, bytes], None]
 ) -> None:
-    """Let `unwrap` check a host certificate and replace it by its key: asyncssh would reject an invalid one without checking that key.
+    """Add two callbacks to asyncssh's check of the server's host key.
+
+    `unwrap` gets the host key as the server sent it. If that is a certificate, it checks it and returns the plain key
+    inside. asyncssh alone would reject an invalid certificate, even if known_hosts has its plain key.
 
     `on_signature` gets the host key, the session identifier and its signature, which bind an agent to this login.
     """
     if not APPLY:
         return
-    check = connection.validate_server_host_key
+    original_validate = connection.validate_server_host_key
 
-    def validate(key_data: bytes, signature: bytes) -> Any:
-        plain = unwrap(key_data)
-        if plain != key_data:
+    def validate(sent_key: bytes, signature: bytes) -> Any:
+        plain_key = unwrap(sent_key)
+        was_certificate = plain_key != sent_key
+        if was_certificate:
             connection.set_server_host_key_alg(get_signature_alg(connection._server_host_key_alg))
-        key = check(plain, signature)
-        verify = key.verify
+        key = original_validate(plain_key, signature)
 
-        def remember(data: bytes, signature: bytes) -> Any:
-            on_signature(key_data, data, signature)
-            return verify(data, signature)
+        # The session identifier is the data that asyncssh verifies with this key next.
+        original_verify = key.verify
 
-        key.verify = remember
+        def report_and_verify(data: bytes, signature: bytes) -> Any:
+            on_signature(sent_key, data, signature)
+            return original_verify(data, signature)
+
+        key.verify = report_and_verify
         return key
 
     connection.validate_server_host_key = validate
 
 
 def list_signature_algorithms(connection: Any) -> set[str]:
-    """Return the server's `server-sig-algs` (RFC 8308), or else those that OpenSSH has had since 7.2."""
-    return (
-        {name.decode() for name in connection._server_sig_algs if name} if APPLY else {"rsa-sha2-256", "rsa-sha2-512"}
-    )
+    """Return the signature algorithms that the server accepts for user keys: its `server-sig-algs` (RFC 8308)."""
+    if not APPLY:
+        return {"rsa-sha2-256", "rsa-sha2-512"}  # OpenSSH has had these since 7.2
+    return {name.decode() for name in connection._server_sig_algs if name}
 
 
 def list_host_key_algorithms(connection: Any) -> list[str]:
-    """Return the server's, from the second list of SSH_MSG_KEXINIT (RFC 4253, 7.1). Empty if they are unknown."""
-    message = connection._server_kexinit[17:] if APPLY and connection else b""  # skip the message number and cookie
-    names = b""
-    for _ in range(2):
-        end = 4 + int.from_bytes(message[:4], "big")
-        names = message[4:end]
-        message = message[end:]
-    return names.decode("ascii", "replace").split(",") if names else []
+    """Return the host key algorithms that the server offers, or an empty list if they are unknown.
+
+    They are the second list in its SSH_MSG_KEXINIT, after the key exchanges (RFC 4253, 7.1).
+    """
+    if not APPLY or not connection:
+        return []
+
+    lists = connection._server_kexinit[_KEXINIT_HEADER_BYTES:]
+    _key_exchanges, rest = _split_first_list(lists)
+    names, _ = _split_first_list(rest)
+    if not names:
+        return []
+    return names.decode("ascii", "replace").split(",")
+
+
+def _split_first_list(data: bytes) -> tuple[bytes, bytes]:
+    """Return the first list of names in `data`, and the bytes after it. A list begins with four bytes for its size."""
+    end = 4 + int.from_bytes(data[:4], "big")
+    return data[4:end], data[end:]

@@ -1,6 +1,7 @@
-"""Open the transport for a login: a TCP socket, a ProxyCommand or a tunnel through a jump host.
+"""Open the stream that carries an SSH connection: a TCP socket, a ProxyCommand or a tunnel through a jump host.
 
-A login slot is acquired only after the server replies, so that dead servers do not delay the others.
+Only a limited number of logins may run at once, and each holds a "login slot" (see `throttle`). The slot is acquired
+only after the server replies, so that dead servers do not delay the others.
 """
 
 from __future__ import annotations
@@ -21,20 +22,22 @@ from .._base.cancellation import time_limit
 from ..model import clean
 from .route import Route
 
-_TAIL = 2048
+_STDERR_TAIL = 2048
+"""How many bytes from the end of a ProxyCommand's standard error are kept."""
 
 
 class ProxyProcess:
     """A running ProxyCommand, connected to `socket`.
 
-    asyncssh's implementation uses no shell and treats the command's errors as server data. This one follows ssh_config(5).
+    asyncssh's implementation uses no shell and treats the command's errors as server data. This one follows
+    ssh_config(5).
     """
 
-    def __init__(self, process: asyncio.subprocess.Process, end: socket.socket) -> None:
-        self.socket = end
+    def __init__(self, process: asyncio.subprocess.Process, sock: socket.socket) -> None:
+        self.socket = sock
         self._process = process
         self._stderr = bytearray()
-        self._reader = asyncio.create_task(self._read(), name="proxy-command-stderr")
+        self._reader = asyncio.create_task(self._read_stderr(), name="proxy-command-stderr")
 
     @classmethod
     async def start(cls, command: str) -> ProxyProcess:
@@ -42,8 +45,11 @@ class ProxyProcess:
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
         try:
+            shell = shutil.which(os.environ.get("SHELL", "")) or "/bin/sh"
             process = await asyncio.create_subprocess_exec(
-                *(shutil.which(os.environ.get("SHELL", "")) or "/bin/sh", "-c", f"exec {command}"),
+                shell,
+                "-c",
+                f"exec {command}",
                 stdin=theirs.fileno(),
                 stdout=theirs.fileno(),
                 stderr=asyncio.subprocess.PIPE,
@@ -57,9 +63,12 @@ class ProxyProcess:
         return cls(process, ours)
 
     def last_error(self) -> str:
-        """The last line of standard error, sanitised."""
-        lines = bytes(self._stderr).split(b"\n")
-        return next((text for line in reversed(lines) if (text := clean(line.strip(), 200))), "")
+        """Return the last line of standard error that has any text, sanitised, or ""."""
+        for line in reversed(bytes(self._stderr).split(b"\n")):
+            text = clean(line.strip(), 200)
+            if text:
+                return text
+        return ""
 
     async def wait_closed(self) -> None:
         """Wait until the command has ended, and its errors are read."""
@@ -79,15 +88,20 @@ class ProxyProcess:
         self._reader.cancel()
         await self.wait_closed()
 
-    async def _read(self) -> None:
+    async def _read_stderr(self) -> None:
         assert self._process.stderr is not None
-        while data := await self._process.stderr.read(_TAIL):
+        while data := await self._process.stderr.read(_STDERR_TAIL):
             self._stderr += data
-            del self._stderr[:-_TAIL]
+            del self._stderr[:-_STDERR_TAIL]
 
 
 class Dialer:
-    """Passed to asyncssh as its `tunnel`. `begin` acquires the login slot; a silent server gets our banner without one."""
+    """Opens the stream for one login. asyncssh gets this object as its `tunnel`, and calls `create_connection`.
+
+    The stream goes through the jump host's connection `tunnel`, or through `proxy`, or else directly over TCP. When the
+    server has replied, `begin` is awaited to acquire the login slot. If it is silent for `banner_wait` seconds, the
+    login goes on without a slot, because the server may be waiting for our banner.
+    """
 
     def __init__(
         self,
@@ -108,8 +122,12 @@ class Dialer:
         """Connect before the more expensive login setup, because most failures happen here. Raises OSError."""
         if self._tunnel:
             return  # a tunnel channel cannot be opened before its reader exists
-        self._socket = sock = self._proxy.socket if self._proxy else await _dial(host, port, self._route)
-        if await _wait_readable(sock, self._banner_wait):
+
+        if self._proxy:
+            self._socket = self._proxy.socket
+        else:
+            self._socket = await _dial(host, port, self._route)
+        if await _wait_readable(self._socket, self._banner_wait):
             await self._begin()
 
     def close(self) -> None:
@@ -119,7 +137,7 @@ class Dialer:
             self._socket.close()
 
     async def create_connection(self, factory: Callable[[], Any], host: str, port: int) -> tuple[Any, Any]:
-        """Called by asyncssh. Raises OSError, asyncssh.Error."""
+        """Connect asyncssh's protocol, which `factory` creates, to the stream. Raises OSError or asyncssh.Error."""
         if self._tunnel:
             channel, session = await self._tunnel.create_connection(factory, host, port)
             channel.pause_reading()
@@ -130,8 +148,9 @@ class Dialer:
                 raise
             channel.resume_reading()
             return channel, session
+
         sock = self._socket
-        self._socket = None
+        self._socket = None  # the connection closes it from now on
         return await asyncio.get_running_loop().create_connection(factory, sock=sock)
 
 
@@ -146,7 +165,9 @@ async def _dial(host: str, port: int, route: Route) -> socket.socket:
         if route.bind_address:
             sock.bind((route.bind_address, 0))
 
-    return (await lookup.connect_first(await lookup.resolve_host(host, port, route.family), prepare))[0]
+    addresses = await lookup.resolve_host(host, port, route.family)
+    sock, _ = await lookup.connect_first(addresses, prepare)
+    return sock
 
 
 async def _wait_readable(sock: socket.socket, banner_wait: float) -> bool:
