@@ -1,6 +1,7 @@
-"""Connections to nodes over SSH, and directly to this machine. Names are loaded lazily: asyncssh takes 0.4 s to import.
+"""Connect to nodes over SSH, or directly to this machine.
 
-Private, except for the names that docs/reference/python.md documents.
+The names are loaded lazily, because asyncssh takes 0.4 s to import. The package is private, except for the names that
+docs/reference/python.md documents.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""The connection and channel interfaces, and the code that their SSH and local implementations share."""
+"""The interfaces for running commands on a node, and the code that their implementations share.
+
+A `Connection` leads to one node. Each command on it has a `Channel`, whose output goes to a `Receiver`. There are three
+implementations, or "transports": `remote` uses asyncssh, `multiplexed` uses a running OpenSSH master process, and
+`local` runs the commands on this machine.
+
+The "preamble" is what the login shell prints before a command begins, such as a greeting from .bashrc.
+"""
 
 from __future__ import annotations
 
@@ -20,15 +27,18 @@ FLOOD = 64
 """A command is aborted when its output exceeds the limit by this factor, so that `yes` does not run forever."""
 
 STDERR_TAIL = 4096
-"""Bytes of a channel's standard error to store as evidence."""
+"""How many bytes from the end of a channel's standard error are kept, to be shown with an error."""
+
+_MIN_FLOOD_BASE = 1 << 16
+"""If the limit is below this many bytes, `FLOOD` multiplies this number instead."""
 
 
 @dataclass(frozen=True, slots=True)
 class Completed:
     """The result of a command.
 
-    `exit_status` follows the shell's `$?`: 128 + n after signal n. It is -1 if the node reported none. The output is untrusted: pass it
-    through `model.clean` before display.
+    `exit_status` follows the shell's `$?`: 128 + n after signal n. It is -1 if the node reported none. The output is
+    untrusted: pass it through `model.clean` before display.
     """
 
     exit_status: int
@@ -37,7 +47,10 @@ class Completed:
     truncated: bool = False
     """Whether output beyond the limit was discarded."""
     signal: str = ""
-    """The signal that ended it, without SIG (`TERM`), or '' if none was observed. A shared master passes on only the status."""
+    """The signal that ended the command, without SIG (`TERM`), or "" if none was observed.
+
+    A shared OpenSSH master passes on only the status, and never a signal.
+    """
 
 
 class Receiver(Protocol):
@@ -50,7 +63,10 @@ class Receiver(Protocol):
         """Handle a chunk of standard output: up to about 32 kB (64 kB locally), not aligned to lines."""
 
     def closed(self, error: SshError | None) -> None:
-        """Called once, last. `error` is None after an exit or `Channel.close`, and ShellError if the account cannot run commands."""
+        """Handle the end of the channel. It is called once, after all output.
+
+        `error` is None after an exit or `Channel.close`. It is a ShellError if the account cannot run commands.
+        """
 
 
 class Channel(Protocol):
@@ -88,7 +104,10 @@ class Channel(Protocol):
         """
 
     def pause(self) -> None:
-        """Stop reading. The command blocks once the window (2 MiB; locally the pipe) is full. One more chunk may arrive."""
+        """Stop reading the output. One more chunk may arrive.
+
+        The command blocks once SSH's window of 2 MiB is full, or the pipe of a local command.
+        """
 
     def resume(self) -> None:
         """Resume reading."""
@@ -121,24 +140,31 @@ class Connection(Protocol):
 
     @property
     def ssh(self) -> asyncssh.SSHClientConnection | None:
-        """For SFTP and forwarded sockets, which only asyncssh offers."""
+        """The asyncssh connection, or None for other transports. Only it offers SFTP and forwarded sockets."""
 
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
         """Run a shell command and collect up to `limit` bytes each of stdout and stderr.
 
-        Raises ConnectionLost, or ShellError if no channel is available, the account cannot run commands or `timeout` seconds pass.
+        Raises ConnectionLost, or ShellError if no channel is available, the account cannot run commands or `timeout`
+        seconds pass.
         """
 
     async def open(self, command: str, receiver: Receiver) -> Channel:
         """Start a shell command and stream its output to `receiver`. Raises ConnectionLost or ShellError."""
 
     def open_tunnel(self, host: str, port: int) -> AbstractAsyncContextManager[Tunnel]:
-        """Connect from the node to a port. Raises OSError with the reason, on entry or, if it is only known then, on exit."""
+        """Connect from the node to a TCP port, for the duration of an `async with` block.
+
+        Raises OSError with the reason on entry. If the failure is only known later, it raises on exit.
+        """
 
     async def reap_orphans(self, *signals: str) -> bool:
-        """End the commands whose channels were closed, sending `signals` in turn if necessary. Return whether they are confirmed gone."""
+        """End the "orphans": commands that still run although their channels were closed.
+
+        They get `signals`, one after the other, until they end. Returns whether they are confirmed to be gone.
+        """
 
     async def closed(self) -> SshError | None:
         """Wait until the connection ends. Returns the cause, or None after `close`."""
@@ -150,7 +176,10 @@ class Connection(Protocol):
 async def run_command(
     connection: Connection, where: str, node: str, command: str, input: bytes, timeout: float | None, limit: int
 ) -> Completed:
-    """Implement `Connection.run` with `Connection.open`."""
+    """Run a command and collect its output. This implements `Connection.run` with `Connection.open`.
+
+    For errors, `where` names the login (`user@host`), and `node` is the node's name.
+    """
     output = OutputCollector(limit)
     try:
         async with time_limit(timeout):
@@ -160,10 +189,12 @@ async def run_command(
             channel.write_eof()
             error = await output.ended
     except TimeoutError:
-        evidence = Evidence(node, clean(command, 500), None, clean(bytes(output.stderr[-STDERR_TAIL:])))
+        stderr_tail = clean(bytes(output.stderr[-STDERR_TAIL:]))
+        evidence = Evidence(node, clean(command, 500), exit_status=None, stderr=stderr_tail)
         raise ShellError(f"{where}: the command did not end within {timeout:g} s", evidence=evidence) from None
     finally:
         output.stop()
+
     if error:
         raise error
     status = -1 if channel.exit_status is None else channel.exit_status
@@ -171,7 +202,10 @@ async def run_command(
 
 
 class OutputCollector:
-    """A receiver that stores up to `limit` bytes per stream, discards the rest, and calls `stop` on a flood."""
+    """A receiver that stores up to `limit` bytes of each output, and discards the rest.
+
+    It calls `stop` if the command prints far more than that (see `FLOOD`).
+    """
 
     def __init__(self, limit: int) -> None:
         self.stdout = bytearray()
@@ -180,7 +214,7 @@ class OutputCollector:
         self.stop: Callable[[], None] = lambda: None
         self.ended: asyncio.Future[SshError | None] = asyncio.get_running_loop().create_future()
         self._limit = limit
-        self._left = FLOOD * max(limit, 1 << 16)
+        self._bytes_until_flood = FLOOD * max(limit, _MIN_FLOOD_BASE)
 
     def received(self, data: bytes) -> None:
         self._append(self.stdout, data)
@@ -193,27 +227,29 @@ class OutputCollector:
             self.ended.set_result(error)
 
     def _append(self, buffer: bytearray, data: bytes) -> None:
-        self._left -= len(data)
+        """Add as much of `data` to `buffer` as the limit allows."""
+        self._bytes_until_flood -= len(data)
         free = self._limit - len(buffer)
         if len(data) > free:
             self.truncated = True
             data = data[: max(0, free)]
-            if self._left < 0:
+            if self._bytes_until_flood < 0:
                 self.stop()
         buffer += data
 
 
 class BaseChannel:
-    """Output delivery and flow control for both transports."""
+    """The part of a `Channel` that all transports share: delivering output, and waiting until input can be written."""
 
     def __init__(self, receiver: Receiver) -> None:
         self.exit_status: int | None = None
         self.signal = ""
         self._receiver: Receiver | None = receiver
         self._stderr = bytearray()
-        self._filters = PreambleFilter(), PreambleFilter()
-        """For standard output and standard error."""
+        self._stdout_filter = PreambleFilter()
+        self._stderr_filter = PreambleFilter()
         self._closing = False
+        """Whether we have closed the channel from this side."""
         self._writable = asyncio.Event()
         self._writable.set()
 
@@ -223,7 +259,7 @@ class BaseChannel:
 
     @property
     def has_preamble(self) -> bool:
-        return self._filters[0].has_marker and bool(self._filters[0].before)
+        return self._stdout_filter.has_marker and bool(self._stdout_filter.before)
 
     async def drain(self) -> None:
         await self._writable.wait()
@@ -239,10 +275,14 @@ class BaseChannel:
         self._writable.set()
 
     def _deliver(self, data: bytes, is_error: bool) -> None:
+        """Pass output to the receiver. If that does not take standard error, its tail is kept for `stderr`."""
         if not is_error:
             if self._receiver:
                 self._receiver.received(data)
-        elif on_stderr := getattr(self._receiver, "received_stderr", None):
+            return
+
+        on_stderr = getattr(self._receiver, "received_stderr", None)
+        if on_stderr:
             on_stderr(data)
         else:
             self._stderr += data

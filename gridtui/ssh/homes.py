@@ -1,7 +1,11 @@
-"""`homes.json`: which logins have their home on a network file system, and which of them hang.
+"""Remember which logins have their home directory on a network file system, and which of them hang.
 
-While the file server is away, each login leaves a process in sshd that no timeout ends. Ten of them fill MaxStartups, and sshd begins to
-drop everybody's connections. So a login that has hung is repeated only when the server answers again, or after a growing pause.
+While the file server is away, each login leaves a process in sshd that no timeout ends. Ten of them fill MaxStartups,
+and sshd begins to drop everybody's connections. So a login that has hung is repeated only when the file server answers
+again, or after a growing pause.
+
+The records are in `homes.json` in the state directory. `where` names a login, as `user@host`. A file server is "silent"
+if it does not answer an NFS request from this machine.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, replace
+from typing import Any
 
 from .._base.cancellation import time_limit
 from .._base.store import spare
@@ -20,31 +25,55 @@ from ..errors import LockedError, LoginTimeout, StateError
 from ..model import clean
 
 NAME = "homes"
-FIRST_PAUSE, MAX_PAUSE = 300.0, 6 * 3600.0
-"""Seconds."""
+FIRST_PAUSE = 300.0
+"""Seconds of the first pause. Each further hang doubles it, up to `MAX_PAUSE`."""
+MAX_PAUSE = 6 * 3600.0
+_MAX_DOUBLINGS = 20
+"""More doublings would change nothing, and could overflow."""
 DOUBTFUL_HANGS = 5
-"""Logins that may hang without a pause while the server answers or cannot be asked. The node may only be overloaded."""
-ASK_AFTER = ASK_TIMEOUT = 3.0
-"""Seconds of a login after which the server is asked, and seconds for its answer."""
+"""If the file server answers or cannot be asked, pauses begin only with this hang: the node may just be overloaded."""
+ASK_AFTER = 3.0
+"""The file server is asked when a login has taken this many seconds."""
+ASK_TIMEOUT = 3.0
+"""Seconds to wait for its answer."""
 NFS_PORT = 2049
-_NULL_CALL = struct.pack(">11I", 0x80000000 | 40, 1, 0, 2, 100003, 4, 0, 0, 0, 0, 0)
-"""The procedure of NFS that does nothing (RFC 5531). A server without version 4 replies too."""
+_NULL_CALL = struct.pack(
+    ">11I",
+    0x80000000 | 40,  # the last fragment of the record, with 40 bytes
+    1,  # the id of the call
+    0,  # this is a call, not a reply
+    2,  # the version of RPC
+    100003,  # the program: NFS
+    4,  # its version
+    0,  # the procedure: NULL
+    *(0, 0, 0, 0),  # no credentials and no verifier
+)
+"""A call of the NFS procedure that does nothing (RFC 5531). A server without version 4 replies too."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Record:
+    """What we know about one login whose home directory is on the network."""
+
     source: str
+    """What is mounted there, such as `files:/home`."""
     address: str
+    """The IP address of the NFS server, if it is known."""
     hangs: int = 0
+    """How many logins in a row have hung."""
     time: float = 0.0
-    """Of the last hang."""
+    """When the last login hung, in seconds since the epoch."""
     is_silent: bool = False
-    """Whether the server did not answer then."""
+    """Whether the file server did not answer then."""
 
     @property
     def next_login(self) -> float:
-        count = self.hangs - (1 if self.is_silent else DOUBTFUL_HANGS)
-        return 0.0 if count < 0 else self.time + min(MAX_PAUSE, FIRST_PAUSE * 2.0 ** min(count, 20))
+        """When the pause ends, in seconds since the epoch; 0 if there is no pause."""
+        hangs_for_first_pause = 1 if self.is_silent else DOUBTFUL_HANGS
+        if self.hangs < hangs_for_first_pause:
+            return 0.0
+        doublings = min(self.hangs - hangs_for_first_pause, _MAX_DOUBLINGS)
+        return self.time + min(MAX_PAUSE, FIRST_PAUSE * 2.0**doublings)
 
     def describe(self) -> str:
         if self.is_silent:
@@ -53,38 +82,53 @@ class _Record:
 
 
 class NetworkHomes:
-    """What all processes of this user know. A login is named by `Route.where`. Without the file, logins are only tried more often."""
+    """The logins whose home is on the network, as all gridtui processes of this user know them.
+
+    If the file cannot be read or written, logins are only tried more often.
+    """
 
     def __init__(self) -> None:
         self._records: dict[str, _Record] = {}
+        """The content of the file."""
         self._changes: dict[str, _Record | None] = {}
+        """The records that are not saved yet. None removes a record."""
         self._stamp: object = None
+        """Identifies the version of the file that `_records` is from."""
         self._saving: asyncio.Task[None] | None = None
 
     def note(self, where: str, source: str, address: str) -> None:
         """Record where a home is. `source` is empty for a local one, and `address` is that of an NFS server."""
-        known = self._changes.get(where, self._records.get(where))
-        if (source, address) != ((known.source, known.address) if known else ("", "")):
+        record = self._get(where)
+        known = (record.source, record.address) if record else ("", "")
+        if (source, address) != known:
             self._change(where, _Record(source, address) if source else None)
 
     async def check_pause(self, where: str) -> None:
-        """Raise LoginTimeout if the login would hang again."""
+        """Raise LoginTimeout if the login has hung recently, and would hang again."""
         record = await self._find(where)
-        if record and record.time <= time.time() < record.next_login:
-            if record.is_silent and not await _is_silent(record.address):
-                return
-            until = time.strftime("%H:%M", time.localtime(record.next_login))
-            hint = f"next try at {until}{', or when it answers' * record.is_silent}"
-            raise LoginTimeout(f"{where}: logins hang: {record.describe()}", hint=hint)
+        if not record:
+            return
+        is_paused = record.time <= time.time() < record.next_login
+        if not is_paused:
+            return
+        if record.is_silent and not await _is_silent(record.address):
+            return  # the file server is back
+
+        until = time.strftime("%H:%M", time.localtime(record.next_login))
+        hint = f"next try at {until}"
+        if record.is_silent:
+            hint += ", or when it answers"
+        raise LoginTimeout(f"{where}: logins hang: {record.describe()}", hint=hint)
 
     @asynccontextmanager
     async def explain(self, where: str, may_ask: bool) -> AsyncIterator[bool]:
-        """Record the outcome of a login, and add the cause to a LoginTimeout. Yields whether the home is on the network.
+        """Record the outcome of the login in this block, and add the cause to its LoginTimeout.
 
-        The server is asked during the login, because no time may be left afterwards.
+        Yields whether the home is on the network. With `may_ask`, the file server is asked while a slow login is still
+        running, because no time may be left afterwards.
         """
 
-        async def ask(address: str) -> bool:
+        async def is_server_silent(address: str) -> bool:
             await asyncio.sleep(ASK_AFTER)
             return may_ask and await _is_silent(address)
 
@@ -92,72 +136,91 @@ class NetworkHomes:
         if not record:
             yield False
             return
-        asking = asyncio.create_task(ask(record.address))
+
+        asking = asyncio.create_task(is_server_silent(record.address))
         try:
             yield True
-            if record.hangs:
+            if record.hangs:  # the login has worked, so forget them
                 self._change(where, _Record(record.source, record.address))
         except LoginTimeout as error:
             is_silent = asking.done() and asking.result()
-            hangs = record.hangs + 1 if is_silent == record.is_silent else 1
-            self._change(where, record := replace(record, hangs=hangs, time=time.time(), is_silent=is_silent))
+            has_same_cause = is_silent == record.is_silent
+            hangs = record.hangs + 1 if has_same_cause else 1
+            record = replace(record, hangs=hangs, time=time.time(), is_silent=is_silent)
+            self._change(where, record)
             error.hint = record.describe()
             raise
         finally:
             asking.cancel()
 
     async def close(self) -> None:
+        """Wait until the changes are saved."""
         if self._saving:
             await asyncio.wait([self._saving])
 
     async def _find(self, where: str) -> _Record | None:
+        """Return a login's record, after reading what other processes have saved."""
         await asyncio.to_thread(self._read)
+        return self._get(where)
+
+    def _get(self, where: str) -> _Record | None:
         return self._changes.get(where, self._records.get(where))
 
     def _change(self, where: str, record: _Record | None) -> None:
+        """Replace a login's record, or remove it with None, and save that in the background."""
         self._changes[where] = record
         if not self._saving or self._saving.done():
             self._saving = asyncio.create_task(self._save())
 
     async def _save(self) -> None:
+        """Write the changes to the file, until no new ones have arrived meanwhile."""
         with suppress(StateError, LockedError):  # the changes stay in memory, and `spare.find_fault` reports it
-            while changes := dict(self._changes):
-                await asyncio.to_thread(self._write, changes)
-                self._changes = {where: new for where, new in self._changes.items() if changes.get(where, 0) != new}
+            while self._changes:
+                saved = dict(self._changes)
+                await asyncio.to_thread(self._write, saved)
+                for where, record in saved.items():
+                    if self._changes[where] == record:  # else it was changed again while we wrote
+                        del self._changes[where]
 
     def _read(self) -> None:
+        """Load the file if it has changed. If it is missing or damaged, the records stay as they are."""
         file = spare.VitalFile(NAME)
         with suppress(OSError, StateError, LookupError, TypeError, ValueError, AttributeError, OverflowError):
             stamp = file.read_stamp()
             if stamp != self._stamp:
-                self._records = {
-                    where: _Record(
-                        clean(item["source"], 200),
-                        str(item["address"]),
-                        int(item["hangs"]),
-                        float(item["time"]),
-                        item["is_silent"] is True,
-                    )
-                    for where, item in file.read()["logins"].items()
-                }
+                logins = file.read()["logins"]
+                self._records = {where: _parse_record(fields) for where, fields in logins.items()}
                 self._stamp = stamp
 
     def _write(self, changes: dict[str, _Record | None]) -> None:
+        """Apply the changes to the file, and keep what other processes have written."""
         with spare.lock(NAME, timeout=5):
             self._read()
-            self._records = {where: record for where, record in (self._records | changes).items() if record}
+            merged = self._records | changes
+            self._records = {where: record for where, record in merged.items() if record}
             logins = {where: asdict(record) for where, record in self._records.items()}
             spare.VitalFile(NAME).write({"schema": 1, "logins": logins})
 
 
+def _parse_record(fields: dict[str, Any]) -> _Record:
+    return _Record(
+        source=clean(fields["source"], 200),
+        address=str(fields["address"]),
+        hangs=int(fields["hangs"]),
+        time=float(fields["time"]),
+        is_silent=fields["is_silent"] is True,
+    )
+
+
 async def _is_silent(address: str) -> bool:
-    """Whether an NFS server gives the controller no answer; False if it cannot be asked."""
+    """Whether an NFS server gives this machine no answer. False if it cannot be asked."""
     try:
         parsed = ipaddress.ip_address(address)
     except ValueError:
         return False
     if parsed.is_loopback or parsed.is_link_local or parsed.is_multicast or parsed.is_unspecified:
-        return False  # a node has named it, and here it would mean something else
+        return False  # the address comes from a node, and would mean another machine here
+
     with suppress(OSError, EOFError):
         async with time_limit(ASK_TIMEOUT):
             reader, writer = await asyncio.open_connection(address, NFS_PORT)

@@ -1,4 +1,9 @@
-"""The local transport for `ansible_connection: local`. Each command runs as `/bin/sh -c` in its own process group, which ends with it."""
+"""Run commands on this machine, for nodes with `ansible_connection: local`.
+
+Each command runs as `/bin/sh -c` in its own process group, which ends with it. The methods of `Connection` and
+`Channel` are documented in the module `connection`. The module `multiplexed` extends these classes to run `ssh`
+processes.
+"""
 
 from __future__ import annotations
 
@@ -19,18 +24,22 @@ SHELL = "/bin/sh"
 GRACE = 1.0
 """Seconds between SIGTERM and SIGKILL for a command that is closed."""
 
+_STDIN = 0
+_STDOUT = 1
+
 
 class LocalConnection:
-    """A `Connection` to this machine."""
+    """A `Connection` to this machine, which is the node named `node`. At most `sessions` commands run at once."""
 
     ssh = None
 
     def __init__(self, node: str, sessions: int) -> None:
         self.login_seconds = 0.0
-        self._node = node
+        self.node = node
         self._slots = asyncio.Semaphore(sessions)
-        self._processes: set[LocalChannel] = set()
+        self._channels: set[LocalChannel] = set()
         self._end: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Resolved when the connection is closed."""
 
     @property
     def is_open(self) -> bool:
@@ -39,19 +48,23 @@ class LocalConnection:
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
-        done = await run_command(self, self._node, self._node, command, input, timeout, limit)
+        done = await run_command(self, self.node, self.node, command, input, timeout, limit)
         if not self.is_open:
-            raise self._closed_error()
+            raise self.closed_error()
         return done
 
     def open_tunnel(self, host: str, port: int) -> contextlib.AbstractAsyncContextManager[Tunnel]:
         raise OSError("the node is this machine")
 
     async def reap_orphans(self, *signals: str) -> bool:
-        """Closing a channel kills its process group, so this only waits."""
+        """Wait for the commands whose channels were closed, and return whether they have ended in time.
+
+        It sends no signals, because closing a channel already kills its process group.
+        """
+        abandoned = [channel for channel in self._channels if channel.is_abandoned]
         with contextlib.suppress(TimeoutError):
             async with time_limit(3 * GRACE):
-                for channel in [channel for channel in self._processes if channel._closing or not channel._receiver]:
+                for channel in abandoned:
                     await channel.gone.wait()
                 return True
         return False
@@ -63,89 +76,102 @@ class LocalConnection:
     async def close(self) -> None:
         if not self._end.done():
             self._end.set_result(None)
-        for channel in tuple(self._processes):
+        for channel in tuple(self._channels):
             channel.close()
-        for channel in tuple(self._processes):
+        for channel in tuple(self._channels):
             await channel.gone.wait()
 
     async def open(self, command: str, receiver: Receiver) -> LocalChannel:
+        """Start a command as soon as fewer than `sessions` are running. Raises ConnectionLost or ShellError."""
         if not command:
-            raise ShellError(f"{self._node}: no command")
+            raise ShellError(f"{self.node}: no command")
         await self._slots.acquire()
+        if not self.is_open:
+            self._slots.release()
+            raise self.closed_error()
+
+        channel = self._create_channel(receiver)
+        self._channels.add(channel)
         try:
-            if not self.is_open:
-                raise self._closed_error()
-            loop = asyncio.get_running_loop()
-            channel = self._create_channel(receiver)
-            self._processes.add(channel)
-            env = None if os.environ.get("SHELL") else {**os.environ, "SHELL": SHELL}  # sshd always sets it
-            starting = asyncio.ensure_future(
-                loop.subprocess_exec(lambda: channel, *self._build_argv(command), env=env, start_new_session=True)
-            )
-            try:
-                await asyncio.shield(starting)
-            except asyncio.CancelledError:
-                channel.detach()
-                starting.add_done_callback(lambda _: channel.close())
-                raise
+            await self._start_process(channel, command)
         except (OSError, ValueError) as error:
             channel.gone.set()
-            self._ended(channel)
+            self.release(channel)
+            program = self._build_argv("")[0]
             raise ShellError(
-                f"{self._node}: cannot start {self._build_argv('')[0]}: {clean(str(error), 200)}",
-                evidence=Evidence(self._node, clean(command, 500)),
+                f"{self.node}: cannot start {program}: {clean(str(error), 200)}",
+                evidence=Evidence(self.node, clean(command, 500)),
             ) from None
-        except SshError:
-            self._slots.release()
-            raise
+
         if self._end.done():
-            channel.close()  # closed while the shell was being started
+            channel.close()  # the connection was closed while the shell was being started
         return channel
 
+    async def _start_process(self, channel: LocalChannel, command: str) -> None:
+        """Start the process for a channel. If the caller is cancelled, the process still starts, and is then ended."""
+        env = None if os.environ.get("SHELL") else {**os.environ, "SHELL": SHELL}  # sshd always sets it
+        argv = self._build_argv(command)
+        loop = asyncio.get_running_loop()
+        starting = asyncio.ensure_future(loop.subprocess_exec(lambda: channel, *argv, env=env, start_new_session=True))
+        try:
+            await asyncio.shield(starting)
+        except asyncio.CancelledError:
+            channel.detach()
+            starting.add_done_callback(lambda _: channel.close())
+            raise
+
     def _create_channel(self, receiver: Receiver) -> LocalChannel:
-        return LocalChannel(receiver, self._ended)
+        return LocalChannel(receiver, self.release)
 
     def _build_argv(self, command: str) -> list[str]:
         return [SHELL, "-c", command]
 
-    def _ended(self, channel: LocalChannel) -> None:
-        self._processes.discard(channel)
+    def release(self, channel: LocalChannel) -> None:
+        """Forget a channel that has ended, so that another command may start."""
+        self._channels.discard(channel)
         self._slots.release()
 
-    def _closed_error(self) -> ConnectionLost:
-        return ConnectionLost(f"{self._node}: the local transport is closed")
+    def closed_error(self) -> ConnectionLost:
+        return ConnectionLost(f"{self.node}: the local transport is closed")
 
 
 class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
-    """A `Channel` for one local process group."""
+    """A `Channel` for one local process group. `on_end` is called when it has ended and its pipes are closed."""
 
-    def __init__(self, receiver: Receiver, on_result: Callable[[LocalChannel], None]) -> None:
+    def __init__(self, receiver: Receiver, on_end: Callable[[LocalChannel], None]) -> None:
         super().__init__(receiver)
-        self._ended = on_result
+        self._on_end = on_end
         self._transport: asyncio.SubprocessTransport | None = None
-        self._killer: asyncio.TimerHandle | None = None
+        self._kill_timer: asyncio.TimerHandle | None = None
         self.gone = asyncio.Event()
+        """Set when the process has ended and its pipes are closed."""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether nobody waits for this command any more: the channel was closed, or its caller was cancelled."""
+        return self._closing or not self._receiver
 
     def write(self, data: bytes) -> None:
-        if data and (pipe := self._stdin()):
+        pipe = self._get_stdin()
+        if pipe and data:
             pipe.write(data)
 
     def write_eof(self) -> None:
-        pipe = self._stdin()
+        pipe = self._get_stdin()
         if pipe:
             pipe.close()  # flushes the buffer first
 
     def kill(self, signal: str) -> None:
         if self._transport and not self.gone.is_set():
-            self._kill(signals.Signals[f"SIG{signal}"])
+            self._signal_group(signals.Signals[f"SIG{signal}"])
 
     def pause(self) -> None:
-        pipe = self._stdout()
+        pipe = self._get_stdout()
         if pipe:
             pipe.pause_reading()
 
     def resume(self) -> None:
-        pipe = self._stdout()
+        pipe = self._get_stdout()
         if pipe and not pipe.is_closing():
             pipe.resume_reading()
 
@@ -159,9 +185,10 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
     abort = close
 
     def _terminate(self) -> None:
+        """Send SIGTERM now, and SIGKILL after `GRACE`. Read on meanwhile, so that the command is not blocked."""
         self.write_eof()
-        self._kill(signals.SIGTERM)
-        self._killer = asyncio.get_running_loop().call_later(GRACE, self._kill, signals.SIGKILL)
+        self._signal_group(signals.SIGTERM)
+        self._kill_timer = asyncio.get_running_loop().call_later(GRACE, self._signal_group, signals.SIGKILL)
         self.resume()
 
     # asyncio's callbacks
@@ -172,52 +199,64 @@ class LocalChannel(BaseChannel, asyncio.SubprocessProtocol):
             self._terminate()
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
-        self._deliver(data, is_error=fd != 1)
+        self._deliver(data, is_error=fd != _STDOUT)
 
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
-        if fd == 0:
+        if fd == _STDIN:
             self._writable.set()  # the command closed its input
 
     def process_exited(self) -> None:
         assert self._transport is not None
         code = self._transport.get_returncode()
         assert code is not None
-        if code < 0:
+        if code < 0:  # killed by a signal
+            signal_number = -code
             with contextlib.suppress(ValueError):
-                self.signal = signals.Signals(-code).name.removeprefix("SIG")
-            code = 128 - code
-        self.exit_status = code
+                self.signal = signals.Signals(signal_number).name.removeprefix("SIG")
+            self.exit_status = 128 + signal_number
+        else:
+            self.exit_status = code
+
         if self._closing:
             # Its children could keep the pipes open forever, so kill them without waiting.
-            self._kill(signals.SIGKILL)
+            self._signal_group(signals.SIGKILL)
             self._transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._killer:
-            self._killer.cancel()
+        """Clean up after the process has exited and all its pipes are closed."""
+        if self._kill_timer:
+            self._kill_timer.cancel()
         if self._transport:
             self._transport.close()
         receiver = self._receiver
         self._receiver = None
         self.gone.set()
         self._writable.set()
-        self._ended(self)
+        self._on_end(self)
         self._finish(receiver)
 
     def _finish(self, receiver: Receiver | None) -> None:
+        """Tell the receiver that the command has ended."""
         if receiver:
             receiver.closed(None)
 
-    def _kill(self, number: signals.Signals) -> None:
+    def _signal_group(self, number: signals.Signals) -> None:
         """Signal the process group. Its id stays valid while children of an exited leader are alive."""
         assert self._transport is not None
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self._transport.get_pid(), number)
 
-    def _stdin(self) -> asyncio.WriteTransport | None:
-        pipe = self._transport.get_pipe_transport(0) if self._transport else None
-        return cast(asyncio.WriteTransport, pipe) if pipe and not pipe.is_closing() else None
+    def _get_stdin(self) -> asyncio.WriteTransport | None:
+        """Return the pipe to the command's input, or None if it is not open."""
+        if not self._transport:
+            return None
+        pipe = self._transport.get_pipe_transport(_STDIN)
+        if not pipe or pipe.is_closing():
+            return None
+        return cast(asyncio.WriteTransport, pipe)
 
-    def _stdout(self) -> asyncio.ReadTransport | None:
-        pipe = self._transport.get_pipe_transport(1) if self._transport else None
-        return cast(asyncio.ReadTransport, pipe) if pipe else None
+    def _get_stdout(self) -> asyncio.ReadTransport | None:
+        """Return the pipe from the command's output, or None if the command has not started yet."""
+        if not self._transport:
+            return None
+        return cast("asyncio.ReadTransport | None", self._transport.get_pipe_transport(_STDOUT))

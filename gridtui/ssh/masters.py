@@ -1,6 +1,11 @@
-"""Run one OpenSSH ControlMaster per node, for programs such as rsync that need the system's ssh.
+"""Run one OpenSSH master per node, for programs such as rsync that need the system's ssh.
 
-Masters are child processes, not daemons, so they end with gridtui even if it is killed. `system` builds their command lines.
+A "master" is an ssh process that has logged in, and lets other ssh processes use its connection through a socket
+(ControlMaster). Ours are child processes, not daemons, so they end with gridtui even if it is killed. The module
+`system` builds their command lines.
+
+A login that needs a person, for a password or a second factor, uses a "shared" master instead. That runs in the
+background, and serves all gridtui processes of the user (see `shared`).
 """
 
 from __future__ import annotations
@@ -43,11 +48,12 @@ if TYPE_CHECKING:
     from .pool import Pool
 
 _MAX_PATH = platform.MAX_CONTROL_PATH - 7
-"""Maximum bytes in the socket directory's path."""
+"""Maximum bytes in the socket directory's path. The rest is for a slash and the number that names a socket."""
 _TRIES = 5
 """Attempts for a server that drops connections before its banner (MaxStartups)."""
 _LOST = re.compile(
-    r"Timeout, server |Connection |client_loop: |Read from remote host |Received disconnect |Disconnected |Write failed|ssh_|packet_|Corrupted |Bad packet",
+    r"Timeout, server |Connection |client_loop: |Read from remote host |Received disconnect "
+    r"|Disconnected |Write failed|ssh_|packet_|Corrupted |Bad packet",
     re.I,
 )
 """ssh's messages for a lost connection."""
@@ -68,6 +74,7 @@ class MasterConnection:
     argv: list[str]
     """ssh's argument list up to the host."""
     log: deque[str] = field(default_factory=lambda: deque(maxlen=_LOG_LINES))
+    """The last lines of the master's standard error."""
     process: children.ChildProcess | None = None
     """None for a local node or a shared master."""
     shared: Path | None = None
@@ -84,13 +91,15 @@ class MasterConnection:
         return system.host(self.node)
 
     def lost(self) -> SshError | None:
-        """Return the error if the master has exited."""
+        """Return the error if the master has exited, or None while it runs."""
         if self.shared and not shared.is_listening(self.shared):
             return ConnectionLost(f"{self.node.name}: connection lost: the ssh master has ended")
         if self.process is None or self.process.returncode is None:
             return None
+
         # Match ssh's own messages: the log may also contain the login banner.
-        reason = next((line for line in reversed(self.log) if _LOST.match(line)), "closed by the node")
+        messages = [line for line in self.log if _LOST.match(line)]
+        reason = messages[-1] if messages else "closed by the node"
         return ConnectionLost(
             f"{self.node.name}: connection lost: {reason}", evidence=build_evidence(self.node, self.log)
         )
@@ -117,9 +126,11 @@ class MasterConnection:
         if self.node.local or self.lost():
             return None
         try:
+            # This command only prints a marker. If that arrives, the account works.
             status, stdout, stderr = await self.run(preamble.add_marker(""), timeout=_CHECK_TIMEOUT)
         except OSError:
             return None
+
         if preamble.MARK.encode() in stdout or self.lost():
             return None
         if status == _FAILED and not refusals.find(stderr):
@@ -128,10 +139,14 @@ class MasterConnection:
 
 
 class ControlMasters:
-    """Masters by node. Use it within one event loop, as a context manager or with `close`. `ask` is as for `Pool`.
+    """Starts one master for each node when it is needed, and ends them all.
 
-    With `aes`, masters prefer AES-GCM unless the user has chosen ciphers. With AES instructions at both ends, it needs a third of the CPU of
-    ssh's default. Without them it is slower, so the caller must ask each node, and call `avoid_aes`.
+    Use it within one event loop, as a context manager or with `close`. `ask` prompts for a passphrase, password or
+    code, and returns None to skip the question.
+
+    With `aes`, masters prefer AES-GCM unless the user has chosen ciphers. With AES instructions at both ends, it needs
+    a third of the CPU of ssh's default. Without them it is slower, so the caller must ask each node, and call
+    `avoid_aes`.
     """
 
     def __init__(self, settings: SshSettings, ask: PassphrasePrompt | None = None, *, aes: bool = False) -> None:
@@ -139,14 +154,17 @@ class ControlMasters:
         self._ask = ask
         self._aes = aes and platform.has_aes()
         self._without_aes: set[object] = set()
+        """The `login_key` of each node for which `avoid_aes` was called."""
         self._pool: Pool | None = None
         """For logins that need a person."""
-        self._gate = LoginThrottle(settings.logins, settings.logins_per_host)
+        self._throttle = LoginThrottle(settings.logins, settings.logins_per_host)
         self._folder: Path | None = None
-        self._links: dict[object, asyncio.Task[MasterConnection]] = {}
-        self._readers: set[asyncio.Task[None]] = set()
+        """The directory of the sockets, which is created for the first master."""
+        self._logins: dict[object, asyncio.Task[MasterConnection]] = {}
+        """The running or finished login for each `login_key`."""
+        self._log_readers: set[asyncio.Task[None]] = set()
         self._processes: set[children.ChildProcess] = set()
-        self._count = 0
+        self._socket_count = 0
 
     async def __aenter__(self) -> Self:
         return self
@@ -156,44 +174,52 @@ class ControlMasters:
 
     async def open(self, node: Node) -> MasterConnection:
         """Return the node's live master connection, logging in if necessary. Raises SshError."""
-        task = self._links.get(login_key(node))
+        task = self._logins.get(login_key(node))
         if task is None or (task.done() and not self.find(node)):
             task = asyncio.create_task(self._login(node), name=f"master {node.name}")
-            self._links[login_key(node)] = task
+            self._logins[login_key(node)] = task
         return await asyncio.shield(task)
 
     def find(self, node: Node) -> MasterConnection | None:
         """Return the node's live master connection, without logging in."""
-        task = self._links.get(login_key(node))
-        if task and task.done() and not (task.cancelled() or task.exception() or task.result().lost()):
-            return task.result()
-        return None
+        task = self._logins.get(login_key(node))
+        link = _get_result(task) if task else None
+        if link is None or link.lost():
+            return None
+        return link
 
     def avoid_aes(self, link: MasterConnection) -> None:
-        """Let the next `open` log in with ssh's own cipher. The old master stays until `close`: another name of the node may be using it."""
-        if link.prefers_aes and (key := login_key(link.node)) not in self._without_aes:
+        """Let the next `open` for this node log in with ssh's own cipher.
+
+        The old master stays until `close`, because another name of the node may be using it.
+        """
+        key = login_key(link.node)
+        if link.prefers_aes and key not in self._without_aes:
             self._without_aes.add(key)
-            self._links.pop(key, None)
+            self._logins.pop(key, None)
 
     async def drop(self, node: Node) -> None:
         """Terminate the node's master and its sessions, if any. The next `open` logs in again."""
-        task = self._links.pop(login_key(node), None)
+        task = self._logins.pop(login_key(node), None)
         if task is None:
             return
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
-        if not task.cancelled() and not task.exception() and (process := task.result().process):
-            await self._drop(process)
+
+        link = _get_result(task)
+        if link and link.process:
+            await self._terminate(link.process)
 
     async def close(self) -> None:
         """Terminate all masters and remove their sockets. Idempotent."""
-        tasks = list(self._links.values())
-        self._links = {}
+        tasks = list(self._logins.values())
+        self._logins = {}
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await asyncio.gather(*(children.terminate(process) for process in tuple(self._processes)))
-        await asyncio.gather(*self._readers, return_exceptions=True)
+        await asyncio.gather(*self._log_readers, return_exceptions=True)
+
         pool = self._pool
         if pool:
             self._pool = None
@@ -203,30 +229,41 @@ class ControlMasters:
             self._folder = None
 
     async def _login(self, node: Node) -> MasterConnection:
+        """Use the node's shared master, or start one of our own. If that is denied, get help from the user."""
         if node.local:
             return MasterConnection(node, system.base_argv(node, self._settings))
+
         query = ssh_config.build_query(node, self._settings)
         config = ssh_config.find_cached(query) or await ssh_config.run_query_async(query)
         link = await self._use_shared(node)
         if link:
             return link
-        if "proxyjump" in config:  # ssh would answer its questions with nothing, once for each node
+
+        if "proxyjump" in config:  # ssh would give empty answers to a jump host's questions, once for each node
             await self._get_pool().open_jump_masters(node)
         try:
             return await self._login_unattended(node, config)
+        except HostKeyError:
+            await self._get_pool().connect(node)  # raises a better error, with the key and the command that adds it
+            raise
         except LoginError as error:
-            if isinstance(error, HostKeyError):
-                await self._get_pool().connect(node)  # its error has the key and the command that adds it
+            if error.retry or not await self._resolve_denial(node, error):
                 raise
-            if error.retry:
-                raise
-            if not await asyncio.to_thread(shared.adopt, node, self._settings):
-                methods = error.methods if isinstance(error, LoginDenied) else ()
-                wants_typed_answer = any(method in TYPED_METHODS for method in methods)
-                if not self._ask and not wants_typed_answer:
-                    raise
-                await self._get_pool().connect(node)  # opens a master, unlocks a key, or says what to do
         return await self._use_shared(node) or await self._login_unattended(node, config)
+
+    async def _resolve_denial(self, node: Node, error: LoginError) -> bool:
+        """Find another way in after a login was denied. Returns whether to try again. Raises SshError."""
+        users_master = await asyncio.to_thread(shared.adopt, node, self._settings)
+        if users_master:
+            return True
+
+        methods = error.methods if isinstance(error, LoginDenied) else ()
+        wants_typed_answer = any(method in TYPED_METHODS for method in methods)
+        if not self._ask and not wants_typed_answer:
+            return False
+        # This opens a shared master, or unlocks a key, or raises an error that says what to do.
+        await self._get_pool().connect(node)
+        return True
 
     def _get_pool(self) -> Pool:
         from .pool import Pool  # loads asyncssh
@@ -235,75 +272,104 @@ class ControlMasters:
         return self._pool
 
     async def _use_shared(self, node: Node) -> MasterConnection | None:
+        """Return a connection through the node's shared master, or None if none runs."""
         control = await asyncio.to_thread(shared.find_for, node, self._settings)
         if not control:
             return None
-        # Without the master, ssh must not try a login that cannot succeed.
-        return MasterConnection(node, shared.client_argv(control)[:-1], shared=control)
+        # With these arguments, ssh fails if the master is gone, instead of trying a login that cannot succeed.
+        *argv, _host = shared.client_argv(control)
+        return MasterConnection(node, argv, shared=control)
 
     async def _login_unattended(self, node: Node, config: Options) -> MasterConnection:
+        """Start a master of our own without asking the user anything. Try again if an overloaded sshd drops it."""
         if self._folder is None:
             self._folder = _make_socket_directory()
-        address = (node.address, node.port or 22)
-        for attempt in range(_TRIES):
+        address = (node.address, node.port or ssh_config.PORT)
+
+        for attempt in range(1, _TRIES + 1):
             try:
                 async with (
-                    self._gate.for_address(address).acquire(),
-                    self._gate.login_slot(),
-                    agent.serve(self._ask, os.environ.get("SSH_AUTH_SOCK")) as unlocked,
+                    self._throttle.for_address(address).acquire(),
+                    self._throttle.login_slot(),
+                    agent.serve(self._ask, os.environ.get("SSH_AUTH_SOCK")) as agent_socket,
                 ):
-                    return await self._start_master(node, self._folder, config, unlocked)
+                    return await self._start_master(node, self._folder, config, agent_socket)
             except BannerError:
-                if attempt == _TRIES - 1:
+                if attempt == _TRIES:
                     raise
-            await asyncio.sleep((attempt + 1) * random.uniform(0.1, 0.4))  # noqa: S311 - spreading load, not a secret
+            await asyncio.sleep(attempt * random.uniform(0.1, 0.4))  # noqa: S311 - spreading load, not a secret
         raise AssertionError(node.name)
 
-    async def _start_master(self, node: Node, folder: Path, config: Options, unlocked: str) -> MasterConnection:
-        self._count += 1
-        control = folder / str(self._count)
-        # In a thread, because jump hosts need further `ssh -G` calls.
-        link = MasterConnection(node, await asyncio.to_thread(system.base_argv, node, self._settings, control, config))
-        aes = link.prefers_aes = self._aes and "ciphers" not in config and login_key(node) not in self._without_aes
-        words = await asyncio.to_thread(system.master_argv, node, self._settings, control, config, unlocked, aes)
+    async def _start_master(self, node: Node, folder: Path, config: Options, agent_socket: str) -> MasterConnection:
+        """Start a master with its socket in `folder`, and wait until it has logged in. Raises SshError.
+
+        `agent_socket` is that of our agent with the keys that the user has unlocked, or "".
+        """
+        self._socket_count += 1
+        control = folder / str(self._socket_count)
+
+        # The arguments are built in a thread, because jump hosts need further `ssh -G` calls.
+        client_argv = await asyncio.to_thread(system.base_argv, node, self._settings, control, config)
+        prefers_aes = self._aes and "ciphers" not in config and login_key(node) not in self._without_aes
+        master_argv = await asyncio.to_thread(
+            system.master_argv, node, self._settings, control, config, agent_socket, prefers_aes
+        )
         try:
-            link.process = process = await children.start(words)
+            process = await children.start(master_argv)
         except OSError as error:
             raise ConnectError(
                 f"{node.name}: cannot run ssh: {error.strerror}", hint="install the package openssh-client"
             ) from None
         self._processes.add(process)
-        reader = asyncio.create_task(_read_log(process, link.log), name=f"stderr {node.name}")
-        self._readers.add(reader)
-        reader.add_done_callback(self._readers.discard)
+
+        link = MasterConnection(node, client_argv, process=process, prefers_aes=prefers_aes)
+        await self._wait_for_login(link, process)
+        return link
+
+    async def _wait_for_login(self, link: MasterConnection, process: children.ChildProcess) -> None:
+        """Wait for the line that a new master prints after its login. Else end the master, and raise SshError."""
+        node = link.node
+        log_reader = asyncio.create_task(_read_log(process, link.log), name=f"stderr {node.name}")
+        self._log_readers.add(log_reader)
+        log_reader.add_done_callback(self._log_readers.discard)
+
+        timeout = self._settings.connect_timeout + self._settings.login_timeout
         assert process.stdout
         try:
-            async with time_limit(self._settings.connect_timeout + self._settings.login_timeout):
-                ready = await process.stdout.readline()
-                if ready:
-                    return link
+            async with time_limit(timeout):
+                if await process.stdout.readline():
+                    return
+                # ssh has given up. Its messages say why.
                 await process.wait()
-                await reader
+                await log_reader
         except TimeoutError:
-            await self._drop(process)
+            await self._terminate(process)
             raise LoginTimeout(
-                f"{node.name}: login timed out after {self._settings.connect_timeout + self._settings.login_timeout:g} s",
+                f"{node.name}: login timed out after {timeout:g} s",
                 hint="the node is overloaded, or its PAM, DNS or directory service hangs",
                 evidence=build_evidence(node, link.log),
             ) from None
         except BaseException:
-            await self._drop(process)
+            await self._terminate(process)
             raise
-        await self._drop(process)
+
+        await self._terminate(process)
         raise translate_ssh_error(node, link.log)
 
-    async def _drop(self, process: children.ChildProcess) -> None:
+    async def _terminate(self, process: children.ChildProcess) -> None:
         await children.terminate(process)
         self._processes.discard(process)
 
 
+def _get_result(login: asyncio.Task[MasterConnection]) -> MasterConnection | None:
+    """Return the connection of a login that has succeeded; None if it still runs, has failed or was cancelled."""
+    if not login.done() or login.cancelled() or login.exception():
+        return None
+    return login.result()
+
+
 async def _read_head(stream: asyncio.StreamReader | None, limit: int) -> bytes:
-    """The beginning of an output; the rest is read and dropped, so that neither end blocks."""
+    """Return the first `limit` bytes of an output. The rest is read and dropped, so that neither end blocks."""
     assert stream
     head = bytearray()
     while data := await stream.read(1 << 16):
@@ -312,39 +378,52 @@ async def _read_head(stream: asyncio.StreamReader | None, limit: int) -> bytes:
 
 
 async def _read_log(process: children.ChildProcess, log: deque[str]) -> None:
+    """Append each line of a process's standard error to `log`, sanitised, until the process has ended."""
     assert process.stderr
-    rest = b""
+    unfinished_line = b""
     while data := await process.stderr.read(1 << 14):
-        *lines, rest = (rest + data).split(b"\n")
-        rest = rest[-4096:]
-        log += [text for line in lines if (text := clean(line.strip(b"\r"), 400).strip())]
-    if rest:
-        log.append(clean(rest, 400))
+        *lines, unfinished_line = (unfinished_line + data).split(b"\n")
+        unfinished_line = unfinished_line[-4096:]  # a line that never ends must not fill the memory
+        for line in lines:
+            text = clean(line.strip(b"\r"), 400).strip()
+            if text:
+                log.append(text)
+
+    if unfinished_line:
+        log.append(clean(unfinished_line, 400))
     await process.wait()
 
 
 def _make_socket_directory() -> Path:
-    """Create a private socket directory in the first usable of XDG_RUNTIME_DIR, the state directory, TMPDIR and /tmp."""
+    """Create a private directory for the sockets.
+
+    It is in the first usable one of XDG_RUNTIME_DIR, the state directory, TMPDIR and /tmp.
+    """
     for base in (os.environ.get("XDG_RUNTIME_DIR", ""), str(state_folder())):
-        if not _fits(base):
+        if not _is_short_enough(base):
             continue
         with contextlib.suppress(OSError):
             Path(base).mkdir(mode=0o700, parents=True, exist_ok=True)
             info = os.stat(base)
-            if info.st_uid == os.geteuid() and not info.st_mode & 0o022:
+            is_writable_by_others = info.st_mode & 0o022
+            if info.st_uid == os.geteuid() and not is_writable_by_others:
                 _remove_stale(Path(base))
                 return Path(tempfile.mkdtemp(prefix=f"ssh-gridtui-{os.getpid()}-", dir=base))
-    return Path(tempfile.mkdtemp(prefix="gridtui-", dir=None if _fits(tempfile.gettempdir()) else "/tmp"))  # noqa: S108 - private, with a random name
+
+    base = tempfile.gettempdir()
+    if not _is_short_enough(base):
+        base = "/tmp"  # noqa: S108 - our directory in it is private, with a random name
+    return Path(tempfile.mkdtemp(prefix="gridtui-", dir=base))
 
 
-def _fits(base: str) -> bool:
-    """Whether socket paths below `base` are short enough."""
+def _is_short_enough(base: str) -> bool:
+    """Whether `base` is an absolute path, and the paths of our sockets below it would be short enough."""
     return base.startswith("/") and len(os.fsencode(base)) + len("/ssh-gridtui-1234567-abcdefgh") <= _MAX_PATH
 
 
 def _remove_stale(base: Path) -> None:
     """Remove the socket directories of killed gridtui processes."""
     for path in base.glob("ssh-gridtui-*-*"):
-        pid = path.name.split("-")[2]
+        pid = path.name.split("-")[2]  # the name is ssh-gridtui-PID-RANDOM
         if pid.isdigit() and not platform.is_running(int(pid)):
             shutil.rmtree(path, ignore_errors=True)

@@ -1,7 +1,14 @@
-"""The transport over a shared OpenSSH master (see `shared`). Each command is an `ssh` process.
+"""Run commands through a shared OpenSSH "master": an ssh process that has logged in, and lends out its connection.
 
-ssh can neither send a signal nor report one. A small shell on the node therefore stays above the command: it prints the command's process
-id, and turns a signal into the status 128 + n, where ssh would give 255. No shell can tell that from `exit 128 + n`, so no signal is named.
+Each command is a local `ssh` process, so these classes extend those for local commands. The module `shared` finds the
+masters, and the module `connection` documents the methods of `Connection` and `Channel`.
+
+ssh can neither send a signal nor report one. So a small shell on the node, supervise.sh, stays above the command. It
+prints the command's process id, and turns a signal into the status 128 + n, where ssh would give 255. No shell can tell
+that from `exit 128 + n`, so no signal is named.
+
+Each command prints a "marker" line when it begins. What the login shell prints before that is held back by a filter for
+each output (see `preamble`).
 """
 
 from __future__ import annotations
@@ -14,6 +21,7 @@ import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+from .._base.scripts import read_stripped_script
 from ..errors import ConnectionLost, ShellError, SshError
 from . import children, preamble, refusals, shared
 from .connection import Receiver, Tunnel
@@ -21,18 +29,17 @@ from .local import LocalChannel, LocalConnection
 from .quote import portable, quote
 from .transport import ProxyProcess
 
-_PID = "gridtui-process"
-# As under sshd, the command leads a session. The outer shell would report a signal on its standard error.
-_WRAPPER = (
-    'exec 3>&2 2>/dev/null; (exec 2>&3 3>&-; exec $(command -v setsid) /bin/sh -c "echo '
-    + _PID
-    + ' \\$\\$; exec \\"\\${SHELL:-/bin/sh}\\" -c \\"\\$1\\"" sh "$1"); exit'
-)
+_SUPERVISOR = Path(__file__).with_name("supervise.sh")
+_PID_LINE = re.compile(rb"gridtui-process (?P<pid>[1-9]\d{0,8})\n")
+"""The line in which that script prints the command's process id."""
 _REFUSED = b"Session open refused by peer"
 _FAILED = 255
+"""ssh's exit status for its own errors."""
+_STDOUT = 1
 SESSION_WAIT = 10.0
 """Seconds to wait for a session. The master's other users count towards MaxSessions too."""
 _RETRY = 0.25
+"""Seconds between attempts to get a session."""
 CLOSE_WAIT = 3.0
 """Seconds for which a closed command is watched after SIGTERM."""
 _LOSS_DELAY = 0.2
@@ -40,25 +47,32 @@ _LOSS_DELAY = 0.2
 
 
 class MultiplexedConnection(LocalConnection):
-    """A `Connection` over a master. Closing it leaves the master running. Raises ConnectionLost."""
+    """A `Connection` over the master at the socket `path`. Closing it leaves the master running.
+
+    `where` names the login in messages, as `user@host`. The constructor raises ConnectionLost if the master has ended.
+    """
 
     def __init__(self, path: Path, where: str, node: str, sessions: int, login_seconds: float) -> None:
         super().__init__(node, sessions)
         self.login_seconds = login_seconds
         self.where = where
         self._path = path
-        self._signals: set[asyncio.Task[None]] = set()
+        self._signal_tasks: set[asyncio.Task[None]] = set()
         self._lost = False
-        end = shared.connect(path)
-        if not end:
+
+        # This connection keeps the master from expiring, and tells us when it ends.
+        sock = shared.connect(path)
+        if not sock:
             raise self._lost_error()
-        self._socket: socket.socket = end
-        asyncio.get_running_loop().add_reader(end, self._on_readable)
+        self._socket: socket.socket = sock
+        asyncio.get_running_loop().add_reader(sock, self._on_readable)
 
     def build_tunnel_command(self, host: str, port: int) -> str:
+        """Return a ProxyCommand that connects from this node to a port."""
         return shared.build_tunnel_command(self._path, host, port)
 
     async def open(self, command: str, receiver: Receiver) -> MultiplexedChannel:
+        """Start a command. While sshd refuses another session, try again for up to `SESSION_WAIT` seconds."""
         until = asyncio.get_running_loop().time() + SESSION_WAIT
         while True:
             channel = await super().open(command, receiver)
@@ -70,6 +84,7 @@ class MultiplexedConnection(LocalConnection):
                 channel.detach()
                 channel.close()
                 raise
+
             if asyncio.get_running_loop().time() > until:
                 raise ShellError(
                     f"{self.where}: sshd allows no more sessions", hint="raise MaxSessions in its sshd_config"
@@ -96,41 +111,51 @@ class MultiplexedConnection(LocalConnection):
         return self._lost_error() if self._lost else None
 
     async def close(self) -> None:
+        """Close all channels. Signals that are still on their way get a second to reach the node."""
         self._disconnect()
-        if self._signals:
-            await asyncio.wait(self._signals, timeout=1.0)
+        if self._signal_tasks:
+            await asyncio.wait(self._signal_tasks, timeout=1.0)
         await super().close()
-        for task in self._signals:
+        for task in self._signal_tasks:
             task.cancel()
-        await asyncio.gather(*self._signals, return_exceptions=True)
+        await asyncio.gather(*self._signal_tasks, return_exceptions=True)
 
     def send_signal(self, pid: int, name: str) -> None:
-        task = asyncio.create_task(self._send_signal(pid, name), name=f"signal {self._node}")
-        self._signals.add(task)
-        task.add_done_callback(self._signals.discard)
+        """Send a signal, such as `TERM`, to a command on the node. This happens in the background."""
+        task = asyncio.create_task(self._send_signal(pid, name), name=f"signal {self.node}")
+        self._signal_tasks.add(task)
+        task.add_done_callback(self._signal_tasks.discard)
 
     async def _send_signal(self, pid: int, name: str) -> None:
+        """Run `kill` on the node. That needs a session too, so try again while ssh itself fails."""
+        # Signal the process group. Without setsid on the node there is none, so then signal the process.
         command = portable(f"kill -s {quote(name)} -- -{pid} || kill -s {quote(name)} {pid}")
+        attempts = int(CLOSE_WAIT / _RETRY)
         with contextlib.suppress(OSError):
-            for _ in range(int(CLOSE_WAIT / _RETRY)):
-                process = await children.start(
-                    [*shared.client_argv(self._path), command], output=asyncio.subprocess.DEVNULL
-                )
-                try:
-                    if await process.wait() != _FAILED or not self.is_open:
-                        return
-                finally:
-                    if process.returncode is None:
-                        await children.terminate(process, grace=0.5)
+            for _ in range(attempts):
+                status = await self._run_silently(command)
+                if status != _FAILED or not self.is_open:
+                    return
                 await asyncio.sleep(_RETRY)
+
+    async def _run_silently(self, command: str) -> int:
+        """Run a command on the node without a channel, and return the exit status of ssh. Raises OSError."""
+        process = await children.start([*shared.client_argv(self._path), command], output=asyncio.subprocess.DEVNULL)
+        try:
+            return await process.wait()
+        finally:
+            if process.returncode is None:
+                await children.terminate(process, grace=0.5)
 
     def _create_channel(self, receiver: Receiver) -> LocalChannel:
         return MultiplexedChannel(self, receiver)
 
     def _build_argv(self, command: str) -> list[str]:
-        return [*shared.client_argv(self._path), f"exec {portable(_WRAPPER, preamble.add_marker(command))}"]
+        supervised = portable(read_stripped_script(_SUPERVISOR), preamble.add_marker(command))
+        return [*shared.client_argv(self._path), f"exec {supervised}"]
 
     def _on_readable(self) -> None:
+        """Notice the end of the master, which closes its socket then."""
         with contextlib.suppress(OSError):
             if self._socket.recv(4096):  # the master's greeting
                 return
@@ -146,7 +171,7 @@ class MultiplexedConnection(LocalConnection):
     def _lost_error(self) -> ConnectionLost:
         return ConnectionLost(f"{self.where}: connection lost: the ssh master has ended")
 
-    def _closed_error(self) -> ConnectionLost:
+    def closed_error(self) -> ConnectionLost:
         return self._lost_error() if self._lost else ConnectionLost(f"{self.where}: the connection is closed")
 
 
@@ -154,71 +179,106 @@ class MultiplexedChannel(LocalChannel):
     """A `Channel` for one `ssh` process."""
 
     def __init__(self, connection: MultiplexedConnection, receiver: Receiver) -> None:
-        super().__init__(receiver, connection._ended)
+        super().__init__(receiver, connection.release)
         self._connection = connection
         self._pid = 0
+        """The command's process id on the node, or 0 while it is unknown."""
         self.accepted: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        """False if sshd refused the session. The receiver then hears nothing."""
+        """Resolves to whether sshd has accepted the session. If not, the receiver is never called."""
 
     def kill(self, signal: str) -> None:
         if self._pid and self.exit_status is None:
             self._connection.send_signal(self._pid, signal)
 
     def _terminate(self) -> None:
+        """Send SIGTERM to the command on the node, and kill the local ssh if the command does not end soon."""
         self.write_eof()
         self.resume()
         if self._connection.is_open:
             self.kill("TERM")
         wait = CLOSE_WAIT if self._connection.is_open else 0
-        self._killer = asyncio.get_running_loop().call_later(wait, self._kill, signals.SIGKILL)
+        self._kill_timer = asyncio.get_running_loop().call_later(wait, self._signal_group, signals.SIGKILL)
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
-        stream = self._filters[fd != 1]
-        data = stream.feed(data)
-        if fd == 1 and not self.accepted.done():
-            if match := re.search(rf"{_PID} ([1-9]\d{{0,8}})\n".encode(), stream.before):
-                self._pid, stream.before = int(match[1]), stream.before.replace(match[0], b"")
-                if self._closing:
-                    self.kill("TERM")
-            if match or data:
-                self.accepted.set_result(True)
+        is_error = fd != _STDOUT
+        if is_error:
+            data = self._stderr_filter.feed(data)
+        else:
+            data = self._stdout_filter.feed(data)
+            if not self.accepted.done():
+                has_pid = self._take_pid()
+                if has_pid or data:
+                    self.accepted.set_result(True)
+
         if data and not self._closing:
-            self._deliver(data, is_error=fd != 1)
+            self._deliver(data, is_error)
+
+    def _take_pid(self) -> bool:
+        """Take the line with the process id out of the text before the marker. Returns False if it has not arrived."""
+        before = self._stdout_filter.before
+        match = _PID_LINE.search(before)
+        if not match:
+            return False
+
+        self._pid = int(match["pid"])
+        self._stdout_filter.before = before.replace(match[0], b"")
+        if self._closing:  # the channel was closed before we knew which process to signal
+            self.kill("TERM")
+        return True
 
     def process_exited(self) -> None:
         super().process_exited()
-        if self.signal:  # of the local ssh
+        if self.signal:  # it has killed the local ssh, so we do not know how the command has ended
             self.exit_status = -1
             self.signal = ""
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.exit_status == _FAILED and self._connection.is_open and not self._closing:
+            # The master may have ended. Give the connection time to notice, so that `_finish` reports the loss.
             asyncio.get_running_loop().call_later(_LOSS_DELAY, super().connection_lost, exc)
         else:
             super().connection_lost(exc)
 
     def _finish(self, receiver: Receiver | None) -> None:
-        connection = self._connection
-        begun = self._filters[0].has_marker
-        held = [stream.end() for stream in self._filters]
-        stdout, stderr = (stream.before for stream in self._filters)
-        is_refused = not self._pid and self.exit_status == _FAILED and _REFUSED in stderr
+        """Tell the receiver how the command has ended, unless sshd has refused the session."""
+        self._stdout_filter.end()
+        held_stderr = self._stderr_filter.end()
+        early_stdout = self._stdout_filter.before
+        early_stderr = self._stderr_filter.before
+
+        is_refused = not self._pid and self.exit_status == _FAILED and _REFUSED in early_stderr
         if not self.accepted.done():
             self.accepted.set_result(not is_refused)
         if receiver is None or is_refused:
             return
-        may_be_killed = self._pid and (self.exit_status or 0) > 128  # while the login shell was starting
-        error: SshError | None = None
         if self._closing:
-            pass
-        elif self.exit_status == _FAILED and not connection.is_open:
-            error = connection._closed_error()
+            receiver.closed(None)
+            return
+
+        connection = self._connection
+        error: SshError | None = None
+        if self.exit_status == _FAILED and not connection.is_open:
+            error = connection.closed_error()
             self.exit_status = -1
-        elif begun or may_be_killed or (self.exit_status and refusals.find_syntax_error(stderr)):
-            if held[1]:
-                self._receiver = receiver
-                self._deliver(stderr, is_error=True)
-                self._receiver = None
-        else:  # an expired password, `nologin`, a forced command
-            error = refusals.session_error(stdout, stderr, connection._node, connection.where, self.exit_status)
+        elif self._was_replaced():
+            error = refusals.session_error(
+                early_stdout, early_stderr, connection.node, connection.where, self.exit_status
+            )
+        elif held_stderr:
+            # `_deliver` needs the receiver, which `connection_lost` has already removed.
+            self._receiver = receiver
+            self._deliver(early_stderr, is_error=True)
+            self._receiver = None
         receiver.closed(error)
+
+    def _was_replaced(self) -> bool:
+        """Whether the server has run something else than our command, or nothing.
+
+        This happens with an expired password, `nologin` as the shell, or a forced command.
+        """
+        if self._stdout_filter.has_marker:
+            return False
+        if self._pid and (self.exit_status or 0) > 128:  # killed by a signal while the login shell was starting
+            return False
+        has_syntax_error = self.exit_status and refusals.find_syntax_error(self._stderr_filter.before)
+        return not has_syntax_error

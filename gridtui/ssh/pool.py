@@ -1,7 +1,11 @@
 """Share one connection per node and user, throttle logins, and back off after failures.
 
-The pool never reconnects by itself: callers call `connect` again. A rejected login is retried only after `forget`, because retry
-loops would trigger fail2ban and sshd's PerSourcePenalties.
+The pool never reconnects by itself: callers call `connect` again. A rejected login is retried only after `forget`,
+because retry loops would trigger fail2ban and sshd's PerSourcePenalties.
+
+A node's `Route` has its login parameters from ssh_config. Each jump host, or "hop", is treated as a node of its own. A
+`chain` lists the nodes whose logins are waiting for a jump host, so that a loop is noticed. A "master" is an OpenSSH
+process in the background that shares its connection; we use one for logins that need a person (see `interactive`).
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ from .homes import NetworkHomes
 from .interactive import InteractiveLogins
 from .keys import Keyring, PassphrasePrompt
 from .local import LocalConnection
-from .login import MIN_TIMEOUT, login
+from .login import MIN_TIMEOUT, LoginResult, login
 from .multiplexed import MultiplexedConnection
 from .registry import LoginRegistry
 from .remote import RemoteConnection
@@ -70,11 +74,15 @@ class _PoolEntry:
     backoff: Backoff
     connection: Connection | None = None
     attempt: asyncio.Task[Connection] | None = None
+    """The running login, which all callers share."""
     waiting: int = 0
+    """How many callers wait for that attempt."""
     is_interactive: bool = False
     """Whether the attempt has gone on to the system's ssh."""
     watch: asyncio.Task[None] | None = None
+    """Waits for the end of the connection, and updates the back-off."""
     retirement: asyncio.Task[None] | None = None
+    """After `Pool.retire`, closes the connection when it is idle."""
     is_requested: bool = False
     """Whether a person has asked for the next attempt."""
 
@@ -82,9 +90,12 @@ class _PoolEntry:
 class Pool:
     """Connections to nodes. Use it within one event loop, as an async context manager or with `close`.
 
-    `ask` prompts for a passphrase, password or code (None skips). `note(node, text)` reports changed or pinned host keys and ignored options. `until`
-    is a deadline for logins in loop time. The nodes in `last`, such as those that hung before, log in after all others. With `fresh`, a
-    connection proves that a login works now: no master of a node is reused.
+    - `ask` prompts for a passphrase, password or code. It returns None to skip the question.
+    - `note(node, text)` reports changed or newly trusted host keys, and ignored options.
+    - `until` is a deadline for logins, in loop time.
+    - The nodes in `last`, such as those that hung before, log in after all others.
+    - `sends_environment` applies SendEnv from ssh_config.
+    - With `fresh`, a connection proves that a login works now: no master of a node is reused.
     """
 
     def __init__(
@@ -126,7 +137,10 @@ class Pool:
     async def locate(self, node: Node) -> Endpoint:
         """Resolve the node's endpoint through ssh_config. Raises ResolveError."""
         try:
-            return resolve(node, self._settings) if node.local else (await self._routes.find(node)).endpoint
+            if node.local:
+                return resolve(node, self._settings)
+            route = await self._routes.find(node)
+            return route.endpoint
         except SshError as error:
             raise failures.mask_encrypted(error, node) from None
 
@@ -135,17 +149,20 @@ class Pool:
         if node.ping_only:
             raise ResolveError(f"cannot log in to {node.name}: gridtui_ping_only is set")
         try:
-            return await self._connect(node, ())
+            return await self._connect(node, chain=())
         except SshError as error:
             failures.mask_encrypted(error, node)
             raise
 
     async def open_jump_masters(self, node: Node) -> None:
         """Open the masters that other programs need to pass the node's jump hosts. Raises InteractiveLoginError."""
+        if node.local:
+            return
         try:
-            if not node.local and (route := await self._routes.find(node)).jump:
-                self.wake(build_jump_node(route.jump[-1], route.jump[:-1], node))
-                await self._jump(node, route, (node,))
+            route = await self._routes.find(node)
+            if route.jump:
+                self.wake(_build_last_hop(node, route))
+                await self._connect_to_jump_host(node, route, chain=(node,))
         except shared.InteractiveLoginError:
             raise
         except SshError:
@@ -176,23 +193,34 @@ class Pool:
             await entry.connection.close()
 
     def note_home(self, node: Node, source: str, address: str) -> None:
-        """Remember the network file system of a login's home, so that a hanging login can be explained; see `homes`."""
-        if not node.local and (route := self._routes.known(node)):
+        """Remember the network file system of a login's home, so that a hanging login can be explained (see `homes`).
+
+        `source` is what is mounted there, or "" for a local home. `address` is that of the NFS server.
+        """
+        if node.local:
+            return
+        route = self._routes.known(node)
+        if route:
             self._homes.note(route.where, source, address)
 
     def waits_for_user(self, node: Node) -> bool:
         """Whether a question is open that holds up the login to this node or to one of its jump hosts."""
-        if not (self._interactive.open_questions or self.keys.is_asking):
+        if self.keys.is_asking:  # any login may need that passphrase
+            return True
+        if not self._interactive.open_questions:
             return False
         entries = [self._entries.get(login_key(hop)) for hop in self._list_hops(node)]
-        return self.keys.is_asking or any(entry and entry.is_interactive for entry in entries)
+        return any(entry and entry.is_interactive for entry in entries)
 
     def _list_hops(self, node: Node) -> list[Node]:
-        with contextlib.suppress(SshError):
+        """Return the node, and its jump hosts if its route is known and valid."""
+        try:
             route = self._routes.known(node)
-            jump = route.jump if route else ()
-            return [node, *(build_jump_node(spec, jump[:at], node) for at, spec in enumerate(jump))]
-        return [node]
+            specs = route.jump if route else ()
+            jump_hosts = [build_jump_node(spec, specs[:index], node) for index, spec in enumerate(specs)]
+        except SshError:
+            return [node]
+        return [node, *jump_hosts]
 
     def retire(self, nodes: Iterable[Node]) -> None:
         """Close the connections of these logins once their commands have ended, unless they are requested again."""
@@ -207,44 +235,59 @@ class Pool:
         self._closed = True
         entries = list(self._entries.values())
         self._entries = {}
-        tasks = [task for entry in entries for task in (entry.attempt, entry.watch, entry.retirement) if task]
+
+        tasks: list[asyncio.Task[object]] = []
+        for entry in entries:
+            tasks += [task for task in (entry.attempt, entry.watch, entry.retirement) if task]
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
-        nodes = [entry.connection for entry in entries if entry.connection and not _is_jump(entry.node)]
-        jumps = [entry.connection for entry in reversed(entries) if entry.connection and _is_jump(entry.node)]
-        await asyncio.gather(*(connection.close() for connection in nodes))
-        for connection in jumps:
+
+        to_nodes = []
+        to_jump_hosts = []
+        for entry in entries:
+            if not entry.connection:
+                continue
+            if _is_jump_host(entry.node):
+                to_jump_hosts.append(entry.connection)
+            else:
+                to_nodes.append(entry.connection)
+        await asyncio.gather(*(connection.close() for connection in to_nodes))
+        for connection in reversed(to_jump_hosts):
             await connection.close()
         await self.keys.close()
         await self._homes.close()
 
     async def _connect(self, node: Node, chain: tuple[Node, ...]) -> Connection:
-        """`chain`: the nodes whose login waits for this jump host."""
+        """Return the open connection to a node or jump host, or wait for a login that all callers share."""
         while not self._closed:
-            entry = self._entry(node)
+            entry = self._get_entry(node)
             if entry.connection and entry.connection.is_open:
                 return entry.connection
-            if not node.problem and (route := self._routes.known(node)) and not self._fresh and shared.find(route):
-                self.logins.forget(login_key(node))  # somebody has opened a master since
+
+            if self._has_master(node):  # somebody may have opened it since the login was rejected
+                self.logins.forget(login_key(node))
             self.logins.check(login_key(node))
+
             if entry.attempt is None:
                 entry.attempt = asyncio.create_task(self._attempt(entry, chain), name=f"login {node.name}")
                 entry.attempt.add_done_callback(partial(_forget_attempt, entry))
             attempt = entry.attempt
-            entry.waiting += 1
-            try:
-                await asyncio.wait([attempt])
-            finally:
-                entry.waiting -= 1
-                if not entry.waiting and attempt.cancel():  # the last waiter was cancelled
-                    await asyncio.wait([attempt])
-            if not attempt.cancelled():  # else an earlier caller had given it up
+            await _wait_for_attempt(entry, attempt)
+            if not attempt.cancelled():  # else an earlier caller had given it up, and we start another
                 return attempt.result()
         raise ConnectError(f"{node.name}: {_CLOSED}")
 
-    def _entry(self, node: Node) -> _PoolEntry:
+    def _has_master(self, node: Node) -> bool:
+        """Whether a master runs that we may use for this node. False if its route is not known yet."""
+        if node.problem or self._fresh:
+            return False
+        route = self._routes.known(node)
+        return route is not None and shared.find(route) is not None
+
+    def _get_entry(self, node: Node) -> _PoolEntry:
+        """Return the state for a node that is wanted now. This creates it, or cancels its retirement, if necessary."""
         entry = self._entries.get(login_key(node))
         if entry is None:
             entry = _PoolEntry(node, Backoff(self._settings.backoff, self._settings.backoff_max))
@@ -258,24 +301,18 @@ class Pool:
         return entry
 
     async def _attempt(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> Connection:
+        """Wait for the back-off, connect once, and record the outcome in `entry`. Raises SshError."""
         await entry.backoff.wait()
         node = entry.node
         try:
-            if node.local and sys.platform != "linux":
-                raise ShellError(f"{node.name}: only Linux machines can be nodes, and this one is not")
-            connection = (
-                LocalConnection(node.name, self._settings.sessions) if node.local else await self._open(entry, chain)
-            )
-        except SshError as error:
-            if isinstance(error.__cause__, shared.InteractiveLoginError):
-                pass  # its jump host keeps the rejection, until that has a master
-            elif isinstance(error, LoginError) and not error.retry:
-                self.logins.reject(login_key(node), error)
+            if node.local:
+                connection: Connection = self._open_local(node)
             else:
-                entry.backoff.failed()
-            if isinstance(error, HostKeyChanged):
-                self.logins.notify(node.name, str(error))
+                connection = await self._open(entry, chain)
+        except SshError as error:
+            self._record_failure(entry, node, error)
             raise
+
         if entry.connection:
             await entry.connection.close()  # clean up the old connection's proxy process and tasks
         entry.connection = connection
@@ -284,35 +321,68 @@ class Pool:
         entry.watch = asyncio.create_task(self._watch(entry, connection), name=f"watch {entry.node.name}")
         return connection
 
+    def _record_failure(self, entry: _PoolEntry, node: Node, error: SshError) -> None:
+        """Remember a rejected login, or extend the back-off after another failure."""
+        if isinstance(error.__cause__, shared.InteractiveLoginError):
+            pass  # a jump host needs a person; the rejection is stored for that host, until it has a master
+        elif isinstance(error, LoginError) and not error.retry:
+            self.logins.reject(login_key(node), error)
+        else:
+            entry.backoff.failed()
+
+        if isinstance(error, HostKeyChanged):
+            self.logins.notify(node.name, str(error))
+
+    def _open_local(self, node: Node) -> LocalConnection:
+        if sys.platform != "linux":
+            raise ShellError(f"{node.name}: only Linux machines can be nodes, and this one is not")
+        return LocalConnection(node.name, self._settings.sessions)
+
     async def _open(self, entry: _PoolEntry, chain: tuple[Node, ...]) -> Connection:
-        """Choose the transport: a shared master if there is one, else asyncssh, and the system's ssh if that is denied."""
+        """Connect through a master if one runs, or else with asyncssh. If that is denied, try the system's ssh."""
         node = entry.node
         began = time.monotonic()
         route = await self._routes.find(node)
-        proves = self._fresh and not _is_jump(node)
-        if proves or not (path := shared.find(route)):
-            if route.jump:  # its denial is not this node's
-                await self._jump(node, route, (*chain, node))
+
+        needs_new_login = self._fresh and not _is_jump_host(node)
+        master = None if needs_new_login else shared.find(route)
+        if not master:
+            if route.jump:  # outside the `try`, because a denial by the jump host is not one by this node
+                await self._connect_to_jump_host(node, route, (*chain, node))
+
+            # Logins that have hung on a network home are paused, unless a person has asked for this one.
             is_requested = entry.is_requested
             entry.is_requested = False
             if not is_requested:
                 await self._homes.check_pause(route.where)
+
             try:
-                async with self._homes.explain(route.where, not route.jump) as is_remote_home:
-                    connection = await self._login(entry, chain)
-                    if is_remote_home:
-                        await self._try_shell(connection, route)
-                    return connection
+                return await self._login_and_check_home(entry, route, chain)
             except LoginError as error:
                 if error.retry or isinstance(error, HostKeyError | shared.InteractiveLoginError):
                     raise
                 entry.is_interactive = True
-                path = await self._interactive.open(node, route, error, self.keys.ask, proves)
-        return MultiplexedConnection(path, route.where, node.name, self._settings.sessions, time.monotonic() - began)
+                master = await self._interactive.open(node, route, error, self.keys.ask, needs_new_login)
+
+        login_seconds = time.monotonic() - began
+        return MultiplexedConnection(master, route.where, node.name, self._settings.sessions, login_seconds)
+
+    async def _login_and_check_home(self, entry: _PoolEntry, route: Route, chain: tuple[Node, ...]) -> RemoteConnection:
+        """Log in with asyncssh. If the home directory is on the network, also test that a shell starts."""
+        # Behind a jump host, we may have no way to reach the file server.
+        async with self._homes.explain(route.where, may_ask=not route.jump) as is_network_home:
+            connection = await self._login(entry, chain)
+            if is_network_home:
+                await self._try_shell(connection, route)
+            return connection
 
     async def _try_shell(self, connection: RemoteConnection, route: Route) -> None:
-        """sshd may accept the key, and hang only when it enters the home. Raises LoginTimeout."""
-        seconds = min(self._settings.login_timeout, max(MIN_TIMEOUT, self._until - asyncio.get_running_loop().time()))
+        """Run a trivial command. If it hangs, close the connection and raise LoginTimeout.
+
+        sshd may accept the key, and hang only when it enters the home directory.
+        """
+        until_deadline = self._until - asyncio.get_running_loop().time()
+        seconds = min(self._settings.login_timeout, max(MIN_TIMEOUT, until_deadline))
         try:
             with contextlib.suppress(SshError):  # the first real command reports it
                 async with time_limit(seconds):
@@ -324,76 +394,88 @@ class Pool:
             raise
 
     async def _login(self, entry: _PoolEntry, chain: tuple[Node, ...], extra: int = MAX_EXTRA) -> RemoteConnection:
+        """Log in with asyncssh, through the node's jump hosts if it has any. Raises SshError.
+
+        If the server allows too few sessions, the connection may later open up to `extra` further ones.
+        """
         node = entry.node
         route = await self._routes.find(node)
         for text in route.notes:
             self.logins.notify(node.name, text, once=True)
-        tunnel = await self._jump(node, route, (*chain, node)) if route.jump else None
-        address = (route.endpoint.host, route.endpoint.port)
-        if isinstance(tunnel, MultiplexedConnection):
-            route = replace(route, proxy_command=tunnel.build_tunnel_command(*address))
+
+        jump_host = None
+        if route.jump:
+            jump_host = await self._connect_to_jump_host(node, route, (*chain, node))
+        if isinstance(jump_host, MultiplexedConnection):  # asyncssh cannot use a master directly
+            proxy_command = jump_host.build_tunnel_command(route.endpoint.host, route.endpoint.port)
+            route = replace(route, proxy_command=proxy_command)
         if _is_provisioned_login(node):
             route = replace(route, key_hint=refusals.suggest_provisioning(node.name))
-        dropped = 0
-        while True:
-            try:
-                async with self.logins.admit(login_key(node), address):
-                    try:
-                        result = await login(
-                            route,
-                            self.keys,
-                            self._settings.login_timeout,
-                            self.logins.throttle,
-                            tunnel=tunnel.ssh if tunnel else None,
-                            until=self._until,
-                            last=node.name in self._last,
-                        )
-                        break
-                    except BannerError as error:
-                        dropped += 1
-                        crowded = failures.is_abrupt_close(error.__cause__) and await self.logins.record_drop(address)
-                        if not crowded or dropped >= MAX_DROPS:
-                            raise
-                await asyncio.sleep(dropped * random.uniform(0.02, 0.1))  # noqa: S311 - spreading load, not a secret
-            except SshError as error:
-                if tunnel and not tunnel.is_open:
-                    raise ConnectError(f"{route.where}: its jump host {route.jump[-1]} was lost") from error
-                if isinstance(tunnel, MultiplexedConnection) and isinstance(error, BannerError):
-                    raise ConnectError(  # a master does not tell its clients why
-                        f"{route.where}: the jump host cannot reach its sshd",
-                        hint="the node is off, or the jump host does not forward (AllowTcpForwarding)",
-                        evidence=error.evidence,
-                    ) from error
-                raise
-        more = partial(self._login, entry, chain, extra - 1) if extra else None
-        connection = RemoteConnection(result, route.where, node.name, self._settings.sessions, more)
+
+        try:
+            result = await self._login_despite_drops(node, route, jump_host)
+        except SshError as error:
+            if jump_host:
+                _blame_jump_host(error, jump_host, route)
+            raise
+
+        open_another = partial(self._login, entry, chain, extra - 1) if extra else None
+        connection = RemoteConnection(result, route.where, node.name, self._settings.sessions, open_another)
         if connection.pinned:
             self.logins.notify(
                 node.name, f"pinned the new host key {connection.pinned} of {route.where} in {route.pins}"
             )
         return connection
 
-    async def _jump(self, node: Node, route: Route, chain: tuple[Node, ...]) -> Connection:
-        """The connection to the last hop, shared by all nodes behind it. Raises SshError of its layer."""
-        via = build_jump_node(route.jump[-1], route.jump[:-1], node)
-        if _identity(via) in map(_identity, chain):
-            raise ResolveError(
-                f"{route.where}: ProxyJump forms a loop: {' → '.join(hop.name for hop in (*chain, via))}"
-            )
+    async def _login_despite_drops(self, node: Node, route: Route, jump_host: Connection | None) -> LoginResult:
+        """Log in within the limits for the address. Try again if sshd drops us because we log in too often at once."""
+        address = (route.endpoint.host, route.endpoint.port)
+        drops = 0
+        while True:
+            async with self.logins.admit(login_key(node), address):
+                try:
+                    return await login(
+                        route,
+                        self.keys,
+                        self._settings.login_timeout,
+                        self.logins.throttle,
+                        tunnel=jump_host.ssh if jump_host else None,
+                        until=self._until,
+                        last=node.name in self._last,
+                    )
+                except BannerError as error:
+                    drops += 1
+                    if not failures.is_abrupt_close(error.__cause__):
+                        raise
+                    is_crowded = await self.logins.record_drop(address)
+                    if not is_crowded or drops >= MAX_DROPS:
+                        raise
+            await asyncio.sleep(drops * random.uniform(0.02, 0.1))  # noqa: S311 - spreading load, not a secret
+
+    async def _connect_to_jump_host(self, node: Node, route: Route, chain: tuple[Node, ...]) -> Connection:
+        """Return the connection to the node's last jump host, which all nodes behind it share.
+
+        If that fails, this raises the same kind of SshError, because the node itself was never reached.
+        """
+        hop = _build_last_hop(node, route)
+        if any(_identify(hop) == _identify(waiting) for waiting in chain):
+            loop = " → ".join(member.name for member in (*chain, hop))
+            raise ResolveError(f"{route.where}: ProxyJump forms a loop: {loop}")
+
         try:
-            return await self._connect(via, chain)
+            return await self._connect(hop, chain)
         except SshError as error:
-            # Report the jump host's layer, because the node itself was never reached.
-            own = type(error)(f"{via.name}: {error.message}")
-            vars(own).update(vars(error), message=own.message)
-            if isinstance(own, TcpError):
-                own.failure = None  # it says nothing about the node's own sshd
-            if isinstance(own, HostKeyMissing) and not via.encrypted:
-                own.jump_host = route.jump[-1]
-            raise own from error
+            # Other nodes get the same error, so change a copy. It has all attributes, but names the jump host.
+            copy = type(error)(f"{hop.name}: {error.message}")
+            vars(copy).update(vars(error), message=copy.message)
+            if isinstance(copy, TcpError):
+                copy.failure = None  # it says nothing about the node's own sshd
+            if isinstance(copy, HostKeyMissing) and not hop.encrypted:
+                copy.jump_host = route.jump[-1]
+            raise copy from error
 
     async def _watch(self, entry: _PoolEntry, connection: Connection) -> None:
-        """Update the back-off from the connection's lifetime: one that drops at once is a failure."""
+        """Wait until a connection ends, and update the back-off. A connection that ends at once counts as a failure."""
         begun = time.monotonic()
         with contextlib.suppress(TimeoutError):
             async with time_limit(STABLE_AFTER):
@@ -401,12 +483,44 @@ class Pool:
         if connection.is_open:
             entry.backoff.succeeded()
             await connection.closed()
+
         if entry.connection is connection and not self._closed:
             if time.monotonic() - begun < STABLE_AFTER:
                 entry.backoff.failed()
             else:
                 entry.backoff.lost()
             await connection.close()
+
+
+def _build_last_hop(node: Node, route: Route) -> Node:
+    """Return the jump host that connects directly to the node."""
+    return build_jump_node(route.jump[-1], route.jump[:-1], node)
+
+
+def _blame_jump_host(error: SshError, jump_host: Connection, route: Route) -> None:
+    """Raise ConnectError if the jump host is the cause of a node's failed login. Otherwise do nothing."""
+    if not jump_host.is_open:
+        raise ConnectError(f"{route.where}: its jump host {route.jump[-1]} was lost") from error
+
+    # A master does not tell its clients why it cannot forward. They only see a connection that closes at once.
+    if isinstance(jump_host, MultiplexedConnection) and isinstance(error, BannerError):
+        raise ConnectError(
+            f"{route.where}: the jump host cannot reach its sshd",
+            hint="the node is off, or the jump host does not forward (AllowTcpForwarding)",
+            evidence=error.evidence,
+        ) from error
+
+
+async def _wait_for_attempt(entry: _PoolEntry, attempt: asyncio.Task[Connection]) -> None:
+    """Wait until a login has ended. If the last caller that waits for it is cancelled, the login is cancelled too."""
+    entry.waiting += 1
+    try:
+        await asyncio.wait([attempt])
+    finally:
+        entry.waiting -= 1
+        if not entry.waiting and not attempt.done():
+            attempt.cancel()
+            await asyncio.wait([attempt])
 
 
 def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[Connection]) -> None:
@@ -417,6 +531,7 @@ def _forget_attempt(entry: _PoolEntry, task: asyncio.Task[Connection]) -> None:
 
 
 async def _close_when_idle(entry: _PoolEntry) -> None:
+    """Close the entry's connection once it has run no command for `RETIRE_DELAY`. Only asyncssh's are closed."""
     while True:
         since = asyncio.get_running_loop().time()
         await asyncio.sleep(RETIRE_DELAY)
@@ -430,16 +545,21 @@ async def _close_when_idle(entry: _PoolEntry) -> None:
             return
 
 
-def _identity(node: Node) -> tuple[object, ...]:
-    """The name is not enough: all jump hosts from encrypted variables have the same one."""
+def _identify(node: Node) -> tuple[object, ...]:
+    """Return what tells a node from others. Its name is not enough: all encrypted jump hosts have the same one."""
     return node.name, node.address, node.port, node.user
 
 
 def _is_provisioned_login(node: Node) -> bool:
-    """Whether this is the job login that `gridtui provision` sets up. It has no password, so ssh-copy-id cannot reach it."""
+    """Whether we log in to the account for jobs that `gridtui provision` sets up.
+
+    That account has no password, so ssh-copy-id cannot install a key for it.
+    """
     grid_user = node.vars.get("base_user") or node.vars.get("gridtui_grid_user") or "grid"
-    return node.user == node.job_user == grid_user and node.vars.get("ansible_user") != node.user
+    is_job_account = node.user == node.job_user == grid_user
+    is_admin_account = node.user == node.vars.get("ansible_user")
+    return is_job_account and not is_admin_account
 
 
-def _is_jump(node: Node) -> bool:
+def _is_jump_host(node: Node) -> bool:
     return node.name.startswith("jump host")

@@ -1,81 +1,91 @@
-"""Remove text that a login shell prints before a command starts, such as `echo Welcome` in a .bashrc.
+"""Remove the "preamble": text that a login shell prints before a command starts, such as `echo Welcome` in a .bashrc.
 
-Each command first prints a marker line on both outputs, and everything up to it is dropped. This costs no round trip. rsync reads the
-connection directly, so on affected nodes a shell filter is placed in between.
+Each command first prints a marker line on both outputs, and everything up to it is dropped. This costs no round trip.
+rsync reads the connection directly, so for nodes with a preamble, a shell script filters the output of its ssh.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from pathlib import Path
+
+from .._base.scripts import read_stripped_script
 
 MARK = "gridtui-begins"
-"""Text from the login shell may precede the marker on the same line."""
+"""The marker. Text from the login shell may precede it on the same line."""
 BEGIN = f"echo {MARK}; [ /dev/fd/1 -ef /dev/fd/2 ] || echo {MARK} >&2"
 """Prints the marker on both outputs, or once if they are merged (`exec 2>&1` in a .bashrc)."""
 LIMIT = 1 << 16
-"""Stop waiting for the marker after this many bytes: a different command is running (ForceCommand)."""
+"""If this many bytes arrive without the marker, the server is running another command than ours (ForceCommand)."""
 
-_LINE = f"{MARK}\n".encode()
-_SCRIPT = re.compile(r"exec /bin/sh -c '(?=[^']*'(?: (?:[\w@%+=:,./-]+|'[^']*'))*\Z)")
-"""Matches only a script with arguments: a pipe or redirection would divert the marker too."""
+_MARKER_LINE = f"{MARK}\n".encode()
+_SCRIPT_START = re.compile(r"exec /bin/sh -c '(?=[^']*'(?: (?:[\w@%+=:,./-]+|'[^']*'))*\Z)")
+"""Matches the start of `exec /bin/sh -c 'SCRIPT' word 'quoted word'`, up to and including the first quote.
+
+Only arguments may follow the script, because a pipe or a redirection would divert the marker too.
+"""
 
 
 def add_marker(command: str) -> str:
-    """Make a login shell command print the marker first. A `/bin/sh` script prints it itself, which saves a process."""
-    if script := _SCRIPT.match(command):
-        return f"{script[0]}{BEGIN}; {command[script.end() :]}"
+    """Make a command for the login shell print the marker first."""
+    if match := _SCRIPT_START.match(command):
+        # The script can print the marker itself, which saves a process.
+        start = match[0]
+        rest = command[match.end() :]
+        return f"{start}{BEGIN}; {rest}"
+
     # Use a separate line, so that a syntax error in the command appears after the marker.
     return f"/bin/sh -c '{BEGIN}'\n{command}"
 
 
 def remove_marker(command: str) -> str:
-    """Remove the marker from a command, if present."""
-    return command.removeprefix(f"/bin/sh -c '{BEGIN}'\n").replace(f"/bin/sh -c '{BEGIN}; ", "/bin/sh -c '", 1)
+    """Undo either form of `add_marker`. A command without the marker stays as it is."""
+    command = command.removeprefix(f"/bin/sh -c '{BEGIN}'\n")
+    return command.replace(f"/bin/sh -c '{BEGIN}; ", "/bin/sh -c '", 1)
 
 
 class PreambleFilter:
-    """Filters one output stream of a marked command."""
+    """Removes the preamble and the marker from one output of a command that `add_marker` has prepared."""
 
-    __slots__ = ("_open", "before", "has_marker")
+    __slots__ = ("_is_passing", "before", "has_marker")
 
     def __init__(self) -> None:
         self.before = b""
         """The text before the marker, or the start of the output if there was no marker."""
         self.has_marker = False
-        self._open = False
+        self._is_passing = False
+        """Whether we have stopped looking for the marker, and pass on all output."""
 
     def feed(self, data: bytes) -> bytes:
         """Consume a chunk and return the part that belongs to the command."""
-        if self._open:
+        if self._is_passing:
             return data
+
         self.before += data
-        before, mark, after = self.before.partition(_LINE)
-        if mark:
+        before, marker, after = self.before.partition(_MARKER_LINE)
+        if marker:
             self.before = before
             self.has_marker = True
-            self._open = True
+            self._is_passing = True
             return after
-        return self.end() if len(self.before) > LIMIT else b""
+        if len(self.before) > LIMIT:
+            return self.end()
+        return b""
 
     def end(self) -> bytes:
         """Stop waiting for the marker and return the buffered output."""
-        if self._open:
+        if self._is_passing:
             return b""
-        self._open = True
+        self._is_passing = True
         return self.before
 
 
-FILTER_SCRIPT = (
-    "exec 3>&1; "
-    's=$({ { "$@" 3>&- 4>&-; echo $? >&4; } | '
-    f"while IFS= read -r l; do case $l in *{MARK}) exec cat ;; esac; done >&3 4>&-; }} 4>&1); "
-    'exit "${s:-255}"'
-)
-"""A script that runs "$@", forwards the output after the marker and preserves the exit status. `read` never reads past its line."""
+FILTER_SCRIPT = f"marker={MARK}\n" + read_stripped_script(Path(__file__).with_name("drop_preamble.sh"))
+"""A script that runs its arguments as a command, prints the output after the marker, and keeps the exit status."""
 
 BLOCKING = "--blocking-io"
-"""Required for rsync: `cat` fails when a non-blocking pipe is full."""
+"""The option that rsync needs with `FILTER_SCRIPT`, whose `cat` fails when a non-blocking pipe is full."""
 
 
 def wrap_with_filter(argv: Sequence[str]) -> list[str]:

@@ -6,6 +6,7 @@ import re
 import shlex
 
 _SPECIAL = re.compile(r"[^ -~]|['\\!]")
+"""A character that is not printable ASCII, or a single quote, a backslash or `!`."""
 
 
 def quote(*words: str) -> str:
@@ -16,15 +17,24 @@ def quote(*words: str) -> str:
 
 
 def portable(text: str, *arguments: str) -> str:
-    """Build a command that runs a POSIX sh script from any login shell: sh, bash, zsh, fish, csh, tcsh.
+    """Build a command that runs the POSIX sh script `text` from any login shell: sh, bash, zsh, fish, csh, tcsh.
 
-    Inside quotes, csh rejects newlines and expands `!`, and fish interprets backslashes. Such characters are sent as octal escapes for
-    printf(1). Words appended to the command become arguments after `arguments`. Raises ValueError like `quote`.
+    Inside quotes, csh rejects newlines and expands `!`, and fish interprets backslashes. Such characters are sent as
+    octal escapes, which printf(1) decodes on the node.
+
+    The script gets `arguments`, and then any words that the caller appends to the command. Raises ValueError like
+    `quote`.
     """
-    given = f'set -- {quote(*arguments)} "$@"\n' if arguments else ""
-    line = _SPECIAL.sub(_octal, f"shift\n{given}{text}")
-    return f"""/bin/sh -c 'eval "$(printf %b "$1")"' gridtui '{line}'"""
+    script = "shift\n"  # at first, $1 is the encoded script itself
+    if arguments:
+        script += f'set -- {quote(*arguments)} "$@"\n'
+    script += text
+
+    encoded = _SPECIAL.sub(_escape_as_octal, script)
+    return f"""/bin/sh -c 'eval "$(printf %b "$1")"' gridtui '{encoded}'"""
 
 
-def _octal(match: re.Match[str]) -> str:
-    return "".join(f"\\0{byte:03o}" for byte in match[0].encode("utf-8", "surrogateescape"))
+def _escape_as_octal(match: re.Match[str]) -> str:
+    """Write each byte of the matched character as an escape for `printf %b`."""
+    data = match[0].encode("utf-8", "surrogateescape")
+    return "".join(f"\\0{byte:03o}" for byte in data)

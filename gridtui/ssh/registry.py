@@ -1,4 +1,7 @@
-"""The state of logins that a pool shares with the pools of its worker processes."""
+"""The state of logins that a connection pool shares with the pools of its worker processes.
+
+A `key` identifies one login: it is the `model.login_key` of a node. An `address` is the host and port of an sshd.
+"""
 
 from __future__ import annotations
 
@@ -12,23 +15,33 @@ from .throttle import LoginThrottle
 
 
 class LoginRegistry:
-    """Running and rejected logins by `login_key`, the limits per address, and notices for the user."""
+    """Knows which logins are running or were rejected, limits the logins per address, and passes on notices.
+
+    `note(node, text)` shows a notice to the user.
+    """
 
     def __init__(self, throttle: LoginThrottle, note: Callable[[str, str], None] | None = None) -> None:
         self.throttle = throttle
         self._note = note
         self._reported: set[str] = set()
+        """The notices that must not be repeated."""
         self._rejected: dict[object, LoginError] = {}
         self._running: dict[object, asyncio.Future[SshError | None]] = {}
+        """For each running attempt, a future that gets its error, or None."""
 
     @asynccontextmanager
     async def admit(self, key: object, address: tuple[str, int]) -> AsyncIterator[None]:
-        """Hold a slot of the address. Waits for another attempt at the same login first, and raises its SshError if it fails."""
-        while other := self._running.get(key):
-            shared = await asyncio.shield(other)
-            if shared:
-                raise copy.copy(shared)
+        """Let one attempt at a login run inside this block, which holds one of the address's slots.
+
+        If another attempt at the same login is running, this waits for it first. If that fails, this raises a copy of
+        its SshError.
+        """
+        while key in self._running:
+            other_failure = await asyncio.shield(self._running[key])
+            if other_failure:
+                raise copy.copy(other_failure)
         self.check(key)
+
         self._running[key] = asyncio.get_running_loop().create_future()
         failure = None
         try:
@@ -41,6 +54,7 @@ class LoginRegistry:
             self._running.pop(key).set_result(failure)
 
     async def record_drop(self, address: tuple[str, int]) -> bool:
+        """Record that an sshd has dropped a connection without a message. Returns whether to try again."""
         return self.throttle.record_drop(address)
 
     def check(self, key: object) -> None:
@@ -50,12 +64,14 @@ class LoginRegistry:
             raise error.with_traceback(None)  # else each call would add to the same traceback
 
     def reject(self, key: object, error: LoginError) -> None:
+        """Remember that this login was rejected, so that `check` raises `error` until `forget`."""
         self._rejected[key] = error
 
     def forget(self, key: object) -> None:
         self._rejected.pop(key, None)
 
     def notify(self, node: str, text: str, once: bool = False) -> None:
+        """Show a notice about a node to the user. With `once`, the same text is never shown again, for any node."""
         if self._note and text not in self._reported:
             self._note(node, text)
         if once:

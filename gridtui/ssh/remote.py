@@ -1,6 +1,11 @@
-"""Run commands over an asyncssh connection, within the server's session limit.
+"""Run commands over an asyncssh connection, within the server's session limit (MaxSessions).
 
-Sessions use byte callbacks instead of readline, which saves a quarter of the CPU time at 200 streams.
+Each command needs one SSH session, or "channel", and holds one of the connection's "slots" for it. The module
+`connection` documents the methods of `Connection` and `Channel`. Sessions use byte callbacks instead of readline, which
+saves a quarter of the CPU time at 200 streams.
+
+Each command prints a "marker" line when it begins. What the login shell prints before that is held back by a filter for
+each output (see `preamble`).
 """
 
 from __future__ import annotations
@@ -11,10 +16,12 @@ import math
 import signal as signals
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import asyncssh
 
+from .._base.scripts import read_stripped_script
 from ..errors import ConnectionLost, Evidence, ShellError, SshError
 from ..model import clean
 from . import failures, preamble, refusals
@@ -23,7 +30,7 @@ from .login import LoginResult
 from .patches import disable_packet_log
 from .quote import portable
 
-_FULL = (
+_SESSION_LIMIT_CODES = (
     asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED,
     asyncssh.OPEN_CONNECT_FAILED,
     asyncssh.OPEN_RESOURCE_SHORTAGE,
@@ -33,7 +40,6 @@ _PROHIBITED = "forwarding is not allowed; check AllowTcpForwarding and PermitOpe
 
 LINGER = (0.05, 0.2, 0.5, 1.0)
 """Retry delays for a refused channel while no other is open: sshd counts a session until its process exits."""
-
 
 RETRY = 1.0
 """Seconds after which a waiting command retries a refused channel."""
@@ -49,39 +55,7 @@ EXTRA_LOGIN_RETRY = 60.0
 REAP_TIMEOUT = 8.0
 """Seconds allowed for `reap_orphans`."""
 
-# /proc/PID/fd shows both ends of a pipe as the same `pipe:[inode]`: proc(5).
-# The children are read before sshd's pipes, or a command that starts in between would look like an orphan.
-_REAP_SCRIPT = """
-exec 2>/dev/null
-up=$PPID
-[ -r /proc/$up/fd ] || exit 3
-orphans() {
-    set --
-    for child in $(cat /proc/$up/task/*/children); do
-        [ "$child" = $$ ] || set -- "$@" "$child" "$(readlink /proc/$child/fd/1)" "$(readlink /proc/$child/fd/2)"
-    done
-    held=" "
-    for end in /proc/$up/fd/*; do held="$held$(readlink "$end") "; done
-    while [ $# != 0 ]; do
-        child=$1 out=$2 err=$3
-        shift 3
-        case $out in pipe:*) ;; *) out=$err ;; esac
-        case $out in pipe:*) ;; *) continue ;; esac
-        case $held in *" $out "*) continue ;; esac
-        case $err in pipe:*) case $held in *" $err "*) continue ;; esac ;; esac
-        echo "$child"
-    done
-}
-for signal in "$@"; do
-    children=$(orphans)
-    [ "$children" ] || exit 0
-    for child in $children; do kill -s $signal -- "-$child"; done
-    tick=0
-    while [ $tick -lt 10 ] && [ "$(orphans)" ]; do tick=$((tick + 1)); sleep 0.1; done
-done
-[ "$(orphans)" ] && exit 4
-exit 0
-"""
+_REAP_SCRIPT = Path(__file__).with_name("reap_orphans.sh")
 
 ExtraLogin = Callable[[], Awaitable["RemoteConnection"]]
 
@@ -89,7 +63,8 @@ ExtraLogin = Callable[[], Awaitable["RemoteConnection"]]
 class RemoteConnection:
     """An authenticated connection to one node.
 
-    `more` opens an extra connection for channels beyond the server's MaxSessions. It is closed together with this one.
+    `where` names the login in messages, as `user@host`, and `node` is the node's name. At most `sessions` commands run
+    at once. If the server allows fewer, `more` opens an extra connection, which is closed together with this one.
     """
 
     def __init__(
@@ -99,24 +74,31 @@ class RemoteConnection:
         self._client = login.client
         self._proxy = login.proxy
         self.login_seconds = login.seconds
-        self._where = where
-        self._node = node
-        self._sessions = self._limit = sessions
+        self.where = where
+        self.node = node
+        self._configured_limit = sessions
+        self._limit = sessions
+        """How many channels may be open. It is lowered when the server refuses one."""
         self._starting = 0
+        """The number of channels that the server has not yet confirmed."""
         self._used = 0
+        """The number of slots that are taken."""
         self.lingering = 0
         """The number of abandoned channels whose commands are still running."""
         self.last_activity = 0.0
         """Loop time at which a command last started or ended."""
-        self._served = False
-        self._queue: deque[asyncio.Future[None]] = deque()
+        self._has_run_command = False
+        self._waiters: deque[asyncio.Future[None]] = deque()
+        """The commands that wait for a slot."""
         self.closing = False
         """Whether the connection was closed from this side."""
-        self._more = more
-        self._next_login = 0.0
-        self._refusal = ""
+        self._open_another = more
+        self._next_extra_login = 0.0
+        """Loop time before which no extra login is tried, because one has failed."""
+        self._extra_login_problem = ""
         self._other: RemoteConnection | None = None
-        self._adding = asyncio.Lock()
+        """The extra connection. It may have one of its own, so they form a chain."""
+        self._extra_login_lock = asyncio.Lock()
 
     @property
     def is_open(self) -> bool:
@@ -124,8 +106,12 @@ class RemoteConnection:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a command is running."""
-        return self.is_open and bool(self._used or (self._other and self._other.is_busy))
+        """Whether a command is running, here or on an extra connection."""
+        if not self.is_open:
+            return False
+        if self._used:
+            return True
+        return self._other is not None and self._other.is_busy
 
     @property
     def pinned(self) -> str:
@@ -135,7 +121,7 @@ class RemoteConnection:
     async def run(
         self, command: str, *, input: bytes = b"", timeout: float | None = None, limit: int = 1 << 20
     ) -> Completed:
-        done = await run_command(self, self._where, self._node, command, input, timeout, limit)
+        done = await run_command(self, self.where, self.node, command, input, timeout, limit)
         if done.exit_status == -1 and not self.is_open:
             raise self.lost()
         return done
@@ -155,21 +141,25 @@ class RemoteConnection:
             writer.channel.abort()
 
     async def reap_orphans(self, *signals: str) -> bool:
-        """sshd terminates nothing when a channel closes, and forwards no signals to root logins, but it closes its ends of the pipes.
+        """End the commands that still run although their channels were closed. Returns whether they are gone.
 
-        On Linux, the orphans are therefore the children of this connection's sshd whose output pipes sshd no longer holds. Their process
-        groups get `signals` in turn. Commands with an open channel and daemonised processes are not affected.
+        sshd ends no process when a channel closes, and forwards no signals to root logins. So a script finds these
+        commands on the node, and sends `signals` to their process groups, one after the other. Commands with an open
+        channel and daemonised processes are not affected.
         """
+        command = portable(read_stripped_script(_REAP_SCRIPT), *signals)
         try:
-            return (await self.run(f"exec {portable(_REAP_SCRIPT, *signals)}", timeout=REAP_TIMEOUT)).exit_status == 0
+            done = await self.run(f"exec {command}", timeout=REAP_TIMEOUT)
         except SshError:
             return False
+        return done.exit_status == 0
 
     async def closed(self) -> SshError | None:
         cause = await asyncio.shield(self._client.ended)
-        return None if self.closing else failures.translate_disconnect(cause, self._where, self._node)
+        return None if self.closing else failures.translate_disconnect(cause, self.where, self.node)
 
     async def close(self) -> None:
+        """Close this connection, its extra connections and its ProxyCommand, and wake the commands that wait."""
         if not self._client.ended.done():  # preserve the cause of an earlier disconnect
             self.closing = True
         if self._other:
@@ -181,62 +171,74 @@ class RemoteConnection:
             self.ssh.abort()
             await self.ssh.wait_closed()
         finally:
-            for waiter in self._queue:
+            for waiter in self._waiters:
                 if not waiter.done():
                     waiter.set_result(None)
             if self._proxy:
                 await self._proxy.close()
 
     def lost(self, cause: BaseException | None = None) -> ConnectionLost:
-        ended = self._client.ended
-        return failures.translate_disconnect(
-            cause or (ended.result() if ended.done() else None), self._where, self._node
-        )
+        """Return the error for a lost connection. By default, its cause is the one that asyncssh has reported."""
+        if not cause and self._client.ended.done():
+            cause = self._client.ended.result()
+        return failures.translate_disconnect(cause, self.where, self.node)
 
     async def open(self, command: str, receiver: Receiver) -> RemoteChannel:
+        """Start a command. If the server allows no more sessions, wait for one, or use an extra connection.
+
+        Raises ConnectionLost or ShellError.
+        """
         if not command:
-            raise ShellError(f"{self._where}: no command")  # asyncssh would start an interactive shell
-        pauses = iter(LINGER)
+            raise ShellError(f"{self.where}: no command")  # asyncssh would start an interactive shell
+
+        pauses = list(LINGER)
         begun = asyncio.get_running_loop().time()
         while True:
-            other = await self._acquire_slot()
-            if other:
-                return await other.open(command, receiver)
-            session = RemoteChannel(self, receiver)
-            creating = asyncio.ensure_future(self._create(session, command))
+            extra = await self._acquire_slot()
+            if extra:
+                return await extra.open(command, receiver)
+
             try:
-                await asyncio.shield(creating)
-            except asyncio.CancelledError:
-                session.detach()
-                creating.add_done_callback(session.abandoned)
-                raise
+                return await self._start_command(command, receiver)
             except asyncssh.ChannelOpenError as error:
-                session.detach()
-                session.free()
                 if not self.is_open:
                     raise self.lost() from None
-                if error.code not in _FULL:
-                    raise self._refused(error, command) from None
-                if self._used:
-                    self._limit = self._used  # the server's limit: wait for a channel to close
-                    held = asyncio.get_running_loop().time() - max(begun, self.last_activity)
-                    if held >= EXTRA_LOGIN_AFTER and not self._starting and (other := await self._open_extra()):
-                        return await other.open(command, receiver)
-                    continue
-                pause = next(pauses, None) if self._served else None
-                if pause is None:
-                    raise self._refused(error, command) from None
-                await asyncio.sleep(pause)
-                continue
+                # With no channel open, sshd may still count the session of a command that has just ended.
+                may_get_free = self._used or (self._has_run_command and pauses)
+                if error.code not in _SESSION_LIMIT_CODES or not may_get_free:
+                    raise self._refused_error(error, command) from None
             except (OSError, asyncssh.Error) as error:
-                session.detach()
-                session.free()
                 raise self.lost(error) from None
-            self._served = True
-            self.last_activity = asyncio.get_running_loop().time()
-            return session
 
-    async def _create(self, session: RemoteChannel, command: str) -> None:
+            if self._used:
+                self._limit = self._used  # this is the server's limit, so the next round waits for a channel to close
+                extra = await self._open_extra_if_stuck(begun)
+                if extra:
+                    return await extra.open(command, receiver)
+            else:
+                await asyncio.sleep(pauses.pop(0))
+
+    async def _start_command(self, command: str, receiver: Receiver) -> RemoteChannel:
+        """Open a channel in the slot that the caller has taken. On an error from asyncssh, the slot is released."""
+        channel = RemoteChannel(self, receiver)
+        creating = asyncio.ensure_future(self._create_session(channel, command))
+        try:
+            await asyncio.shield(creating)
+        except asyncio.CancelledError:
+            channel.detach()
+            creating.add_done_callback(channel.abandoned)
+            raise
+        except (OSError, asyncssh.Error):
+            channel.detach()
+            channel.free()
+            raise
+
+        self._has_run_command = True
+        self.last_activity = asyncio.get_running_loop().time()
+        return channel
+
+    async def _create_session(self, session: RemoteChannel, command: str) -> None:
+        """Ask the server for a session that runs the command. Raises OSError or asyncssh.Error."""
         # Non-UTF-8 bytes are stored as surrogates (PEP 383); asyncssh sends bytes unchanged.
         text: Any = preamble.add_marker(command).encode("utf-8", "surrogateescape")
         self._starting += 1
@@ -245,77 +247,110 @@ class RemoteConnection:
         except AttributeError:
             if self.is_open:
                 raise
-            # The connection ended just after the node accepted the command, and asyncssh has already released the session.
+            # The connection ended just after the node accepted the command, and asyncssh has already released the
+            # session.
             raise asyncssh.ChannelOpenError(asyncssh.OPEN_CONNECT_FAILED, "the connection ended") from None
         finally:
             self._starting -= 1
 
-    def _refused(self, error: asyncssh.ChannelOpenError, command: str) -> ShellError:
+    def _refused_error(self, error: asyncssh.ChannelOpenError, command: str) -> ShellError:
         return ShellError(
-            f"{self._where}: logged in, but cannot run commands: {clean(error.reason, 200)}",
+            f"{self.where}: logged in, but cannot run commands: {clean(error.reason, 200)}",
             hint="see MaxSessions, ForceCommand and the account's login shell on the node",
-            evidence=Evidence(self._node, clean(command, 500)),
+            evidence=Evidence(self.node, clean(command, 500)),
         )
 
     async def _acquire_slot(self) -> RemoteConnection | None:
-        """Wait in FIFO order for a free channel, or return the extra connection to use. Raises ConnectionLost or ShellError."""
+        """Wait for a free slot and take it, first come, first served. Raises ConnectionLost or ShellError.
+
+        Returns None if it has taken a slot. If the caller should use the extra connection instead, it returns that.
+        """
         begun = asyncio.get_running_loop().time()
         while self._used >= self._limit and self.is_open:
-            if self._other and self._other.is_open and self._limit < self._sessions:
+            is_limited_by_server = self._limit < self._configured_limit
+            if is_limited_by_server and self._other and self._other.is_open:
                 return self._other
-            waiter = asyncio.get_running_loop().create_future()
-            self._queue.append(waiter)
-            try:
-                done, _ = await asyncio.wait(
-                    {waiter, self._client.ended}, timeout=RETRY, return_when=asyncio.FIRST_COMPLETED
+
+            was_woken = await self._wait_for_release()
+            if was_woken:
+                continue
+
+            waited = asyncio.get_running_loop().time() - begun
+            if self.lingering >= self._used and waited >= ABANDONED_TIMEOUT:
+                raise ShellError(
+                    f"{self.where}: {self.lingering} abandoned commands are still running and hold every session",
+                    hint="terminate them on the node, or raise MaxSessions there",
                 )
-            except asyncio.CancelledError:
-                if waiter.done() and not waiter.cancelled():
-                    self._wake_next()  # pass on the slot we were granted
-                raise
-            finally:
-                with contextlib.suppress(ValueError):
-                    self._queue.remove(waiter)
-                waiter.cancel()
-            if not done:
-                waited = asyncio.get_running_loop().time() - begun
-                if self.lingering >= self._used and waited >= ABANDONED_TIMEOUT:
-                    raise ShellError(
-                        f"{self._where}: {self.lingering} abandoned commands are still running and hold every session",
-                        hint="terminate them on the node, or raise MaxSessions there",
-                    )
-                # The limit was inferred while channels were opening and closing, so it may be too low.
-                self._limit = min(self._sessions, self._limit + 1)
+            # The limit was inferred while channels were opening and closing, so it may be too low.
+            self._limit = min(self._configured_limit, self._limit + 1)
+
         if not self.is_open:
             raise self.lost()
         self._used += 1
         return None
 
+    async def _wait_for_release(self) -> bool:
+        """Wait until a slot is released for us or the connection ends. Returns False if `RETRY` seconds pass first."""
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
+        try:
+            done, _ = await asyncio.wait(
+                {waiter, self._client.ended}, timeout=RETRY, return_when=asyncio.FIRST_COMPLETED
+            )
+        except asyncio.CancelledError:
+            if waiter.done() and not waiter.cancelled():
+                self._wake_next()  # pass on the slot we were granted
+            raise
+        finally:
+            with contextlib.suppress(ValueError):
+                self._waiters.remove(waiter)
+            waiter.cancel()
+        return bool(done)
+
+    async def _open_extra_if_stuck(self, waiting_since: float) -> RemoteConnection | None:
+        """Like `_open_extra`, but return None while commands still start and end, as a slot will be free soon."""
+        quiet_seconds = asyncio.get_running_loop().time() - max(waiting_since, self.last_activity)
+        if quiet_seconds < EXTRA_LOGIN_AFTER or self._starting:
+            return None
+        return await self._open_extra()
+
     async def _open_extra(self) -> RemoteConnection | None:
-        """Return the extra connection, or None if no more are allowed. Raises ShellError if its login fails."""
-        async with self._adding:
-            if self._more is None or (self._other and self._other.is_open):
+        """Return the extra connection, and log in for it if necessary.
+
+        Returns None if no more connections are allowed. Raises ShellError if the login fails, or has failed recently.
+        """
+        async with self._extra_login_lock:
+            if self._open_another is None:
+                return None
+            if self._other and self._other.is_open:
                 return self._other
+
             now = asyncio.get_running_loop().time()
-            if now >= self._next_login:
-                ended = self._other
+            if now >= self._next_extra_login:
                 try:
-                    self._other = await self._more()
+                    extra = await self._open_another()
                 except SshError as error:
-                    self._next_login = now + EXTRA_LOGIN_RETRY if error.retry else math.inf
-                    self._refusal = error.message
+                    self._next_extra_login = now + EXTRA_LOGIN_RETRY if error.retry else math.inf
+                    self._extra_login_problem = error.message
                 else:
-                    if ended:  # keep the rest of the chain
-                        self._other._other = ended._other
-                        ended._other = None
-                        await ended.close()
-                    if not self.is_open:
-                        await self._other.close()
-                    return self._other
+                    await self._replace_extra(extra)
+                    return extra
+
             raise ShellError(
-                f"{self._where}: sshd allows no more sessions, and an extra login failed: {self._refusal}",
+                f"{self.where}: sshd allows no more sessions, and an extra login failed: {self._extra_login_problem}",
                 hint="raise MaxSessions in its sshd_config",
             )
+
+    async def _replace_extra(self, extra: RemoteConnection) -> None:
+        """Make a new connection our extra one. If an earlier one has ended, it takes that place in the chain."""
+        ended = self._other
+        self._other = extra
+        if ended:
+            extra._other = ended._other
+            ended._other = None
+            await ended.close()
+        if not self.is_open:  # we were closed during the login
+            await extra.close()
 
     def release(self) -> None:
         """Release the slot of a closed channel."""
@@ -323,8 +358,8 @@ class RemoteConnection:
         self._wake_next()
 
     def _wake_next(self) -> None:
-        while self._queue:
-            waiter = self._queue.popleft()
+        while self._waiters:
+            waiter = self._waiters.popleft()
             if not waiter.done():
                 waiter.set_result(None)
                 return
@@ -337,8 +372,9 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         self._connection = connection
         super().__init__(receiver)
         self._channel: asyncssh.SSHClientChannel[bytes] | None = None
-        self._holds = True
+        self._holds_slot = True
         self._lingers = False
+        """Whether this channel is counted in the connection's `lingering`."""
 
     def write(self, data: bytes) -> None:
         if self._channel and data:
@@ -378,9 +414,12 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
             self._channel.abort()
 
     def _terminate(self) -> None:
-        """Request SIGTERM (see `Channel.kill`). Closing alone leaves the command running, and sshd keeps counting its session."""
+        """Ask the server to send SIGTERM to the command, if it still runs.
+
+        Closing the channel alone would leave the command running, and sshd would keep counting its session.
+        """
         if self._channel and self.exit_status is None:
-            if self._holds and not self._lingers:
+            if self._holds_slot and not self._lingers:
                 self._lingers = True
                 self._connection.lingering += 1
             with contextlib.suppress(OSError):
@@ -395,8 +434,8 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
 
     def free(self) -> None:
         """Release the connection's slot. Idempotent."""
-        if self._holds:
-            self._holds = False
+        if self._holds_slot:
+            self._holds_slot = False
             if self._lingers:
                 self._connection.lingering -= 1
             self._connection.release()
@@ -411,7 +450,8 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
 
     def data_received(self, data: bytes, datatype: Any) -> None:
         is_error = datatype == asyncssh.EXTENDED_DATA_STDERR
-        data = self._filters[is_error].feed(data)
+        output_filter = self._stderr_filter if is_error else self._stdout_filter
+        data = output_filter.feed(data)
         if data:
             self._deliver(data, is_error)
 
@@ -427,35 +467,51 @@ class RemoteChannel(BaseChannel, asyncssh.SSHClientSession[bytes]):
         self.exit_status = 128 + number if isinstance(number, signals.Signals) else -1
 
     def connection_lost(self, exc: Exception | None) -> None:
-        connection = self._connection
+        """Handle the end of the channel: release its slot, and tell the receiver how the command has ended."""
         self._channel = None
         self._writable.set()
-        begun = self._filters[0].has_marker
-        held = [stream.end() for stream in self._filters]
-        stdout, stderr = (stream.before for stream in self._filters)
-        error: SshError | None = None
-        if self._closing or connection.closing:
-            pass
-        elif exc is not None or not connection.is_open:
-            error = connection.lost(exc)
-        elif (
-            begun
-            or self.exit_status is None
-            or self.signal
-            or (self.exit_status and refusals.find_syntax_error(stderr))
-        ):
-            pass
-        else:  # an expired password, `nologin`, a forced command: something else ran, or nothing
-            error = refusals.session_error(stdout, stderr, connection._node, connection._where, self.exit_status)
-            held = []
-        for is_error, data in enumerate(held):
-            if data:
-                self._deliver(data, bool(is_error))
+        error = self._finish_output(exc)
+
         receiver = self._receiver
         self._receiver = None
-        connection.last_activity = asyncio.get_running_loop().time()
+        self._connection.last_activity = asyncio.get_running_loop().time()
         self.free()
         if self.exit_status is None:
             self.exit_status = -1
         if receiver:
             receiver.closed(error)
+
+    def _finish_output(self, cause: Exception | None) -> SshError | None:
+        """Deliver the output that the filters still hold back. Returns the error for the receiver, if there is one."""
+        connection = self._connection
+        held_stdout = self._stdout_filter.end()
+        held_stderr = self._stderr_filter.end()
+
+        error = None
+        was_closed_by_us = self._closing or connection.closing
+        if not was_closed_by_us:
+            if cause is not None or not connection.is_open:
+                error = connection.lost(cause)
+            elif self._was_replaced():
+                # The output is not from our command, so it goes into the error instead.
+                stdout = self._stdout_filter.before
+                stderr = self._stderr_filter.before
+                return refusals.session_error(stdout, stderr, connection.node, connection.where, self.exit_status)
+
+        if held_stdout:
+            self._deliver(held_stdout, is_error=False)
+        if held_stderr:
+            self._deliver(held_stderr, is_error=True)
+        return error
+
+    def _was_replaced(self) -> bool:
+        """Whether the server has run something else than our command, or nothing.
+
+        This happens with an expired password, `nologin` as the shell, or a forced command.
+        """
+        if self._stdout_filter.has_marker:
+            return False
+        if self.exit_status is None or self.signal:  # it may have been killed while the login shell was starting
+            return False
+        has_syntax_error = self.exit_status and refusals.find_syntax_error(self._stderr_filter.before)
+        return not has_syntax_error

@@ -1,4 +1,8 @@
-"""Import asyncssh without starting the compiler and the linker, which Python asks for each optional C library that ldconfig does not list."""
+"""Import asyncssh faster.
+
+asyncssh looks for optional C libraries. For each one that ldconfig does not list, Python starts the compiler and the
+linker to search for it. This module prevents that.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +11,15 @@ import os
 
 
 def import_asyncssh() -> None:
-    """Saves a fifth of a short command where gcc is installed. Call it before any thread runs programs: PATH is empty meanwhile."""
+    """Import asyncssh with a PATH in which no program can be found.
+
+    Where gcc is installed, this saves a fifth of the time of a short command. Call it before any thread runs programs,
+    because that thread would see the same PATH.
+    """
     path = os.environ.get("PATH")
-    if path is None or os.environ.get("LD_LIBRARY_PATH"):  # only the linker searches there
+    if path is None or os.environ.get("LD_LIBRARY_PATH"):  # libraries in there are only found through the linker
         return
+
     os.environ["PATH"] = os.devnull
     try:
         importlib.import_module("asyncssh")

@@ -1,7 +1,9 @@
 """Limit concurrent logins and delay retries.
 
-Beyond MaxStartups (10:30:100), sshd drops connections at random before its banner. Logins are therefore also limited per address, and that
-limit shrinks when drops are observed.
+Beyond MaxStartups (10:30:100), sshd drops connections at random before its banner. Logins are therefore also limited
+per address, and that limit shrinks when drops are observed.
+
+A "slot" is the permission to run one connection attempt or one login. An "address" is the host and port of an sshd.
 """
 
 from __future__ import annotations
@@ -26,9 +28,13 @@ CONNECT_SLOT_SECONDS = 0.5
 WAITING_WEIGHT = 4
 """A server that is waiting for our login counts as this many attempts, because it disconnects after a long wait."""
 DRAWS = 4
-"""Waiters drawn at random for each free slot. The oldest of them wins, which keeps waits below the servers' timeouts."""
+"""Waiters drawn at random for each free slot. The oldest of them wins, which keeps waits below servers' timeouts."""
 EARLY_RETRIES = 100
 """Attempts per second, for all nodes together, that skip their delay only because the node answers pings."""
+_AVERAGED_LOGINS = 16
+"""The moving average of a login's duration follows about this many of the latest logins."""
+_MAX_DOUBLINGS = 30
+"""More doublings of a pause would change nothing, and could overflow."""
 
 
 class HeldSlot:
@@ -56,14 +62,17 @@ class HeldSlot:
 
 
 class SlotLimiter:
-    """A semaphore with an adjustable limit and randomised order: inventory neighbours fail together and must not fill all slots."""
+    """A semaphore whose limit can be changed, and which wakes its waiters in a partly random order.
+
+    The order is random because neighbours in the inventory often fail together, and must not fill all slots.
+    """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.taken = 0
         self._waiting: list[asyncio.Future[None]] = []
         self._last: list[asyncio.Future[None]] = []
-        """Low-priority waiters."""
+        """The waiters with low priority, who get a slot only when no other is waiting."""
 
     @property
     def waiting(self) -> int:
@@ -71,57 +80,68 @@ class SlotLimiter:
 
     @asynccontextmanager
     async def acquire(self, longest: float = math.inf, last: bool = False) -> AsyncIterator[HeldSlot]:
-        """Hold a slot. It is released after `longest` seconds unless `keep` is called."""
+        """Wait for a slot, and hold it inside this block.
+
+        It is released after `longest` seconds unless its `keep` is called. With `last`, all other waiters come first.
+        """
         while self.taken >= self.limit:
             waiter = asyncio.get_running_loop().create_future()
-            (self._last if last else self._waiting).append(waiter)
+            queue = self._last if last else self._waiting
+            queue.append(waiter)
             try:
                 await waiter
             except asyncio.CancelledError:
                 if waiter.done() and not waiter.cancelled():
-                    self._next()  # pass on the slot we were granted
+                    self._wake_next()  # pass on the slot we were granted
                 raise
+
         self.taken += 1
-        turn = HeldSlot(self._free)
+        slot = HeldSlot(self._free)
         if longest != math.inf:
-            turn.limit(longest)
+            slot.limit(longest)
         try:
-            yield turn
+            yield slot
         finally:
-            turn.release()
+            slot.release()
 
     def raise_limit(self, more: int) -> None:
-        """Raise the limit."""
+        """Add `more` slots, and wake as many waiters."""
         self.limit += more
         for _ in range(more):
-            self._next()
+            self._wake_next()
 
     def _free(self) -> None:
         self.taken -= 1
-        self._next()
+        self._wake_next()
 
-    def _next(self) -> None:
-        while self.taken < self.limit and (waiting := self._waiting or self._last):
-            waiter = waiting.pop(min(random.randrange(len(waiting)) for _ in range(DRAWS)))  # noqa: S311 - spreading load
-            if not waiter.done():
+    def _wake_next(self) -> None:
+        """Wake one waiter, if a slot is free."""
+        while self.taken < self.limit and self.waiting:
+            queue = self._waiting or self._last
+            oldest_drawn = min(random.randrange(len(queue)) for _ in range(DRAWS))  # noqa: S311 - spreading load
+            waiter = queue.pop(oldest_drawn)
+            if not waiter.done():  # else it was cancelled
                 waiter.set_result(None)
                 return
 
 
 class LoginThrottle:
-    """The global and per-address login limits."""
+    """Limits the logins that run at once: `total` for all nodes together, and `each` for one address."""
 
     def __init__(self, total: int, each: int) -> None:
-        self._all = SlotLimiter(total)
+        self._logins = SlotLimiter(total)
         self._attempts = SlotLimiter(MAX_CONNECTING)
-        self._each = each
+        self._limit_per_address = each
         self._addresses: dict[tuple[str, int], SlotLimiter] = {}
-        self._average = INITIAL_LOGIN_SECONDS
+        self._average_seconds = INITIAL_LOGIN_SECONDS
         self._last_retry = 0.0
 
     def for_address(self, address: tuple[str, int]) -> SlotLimiter:
-        """The slots for one address. Acquire these first, so that waiting for a busy gateway does not hold a global slot."""
-        return self._addresses.setdefault(address, SlotLimiter(self._each))
+        """Return the slots for one address.
+
+        Acquire one of these first, so that a login does not hold a global slot while it waits for a busy gateway.
+        """
+        return self._addresses.setdefault(address, SlotLimiter(self._limit_per_address))
 
     def connect_slot(self, last: bool = False) -> AbstractAsyncContextManager[HeldSlot]:
         """A slot for a connection attempt; release it when the server replies. `last` selects low priority."""
@@ -131,23 +151,28 @@ class LoginThrottle:
     async def login_slot(self) -> AsyncIterator[None]:
         """Hold a global login slot, at most for a few average login durations."""
         async with AsyncExitStack() as held:
+            # While a server waits for our login, fewer new connections may be started.
             self._attempts.limit -= WAITING_WEIGHT
             try:
-                await held.enter_async_context(self._all.acquire(SLOW_FACTOR * self._average))
+                await held.enter_async_context(self._logins.acquire(SLOW_FACTOR * self._average_seconds))
             finally:
                 self._attempts.raise_limit(WAITING_WEIGHT)
+
             began = time.monotonic()
             yield
-            self._average += (time.monotonic() - began - self._average) / 16  # moving average of successful logins
+            # Only a successful login gets here.
+            seconds = time.monotonic() - began
+            self._average_seconds += (seconds - self._average_seconds) / _AVERAGED_LOGINS
 
     @property
     def in_flight(self) -> int:
-        return self._all.taken
+        """The number of logins that hold a global slot."""
+        return self._logins.taken
 
     @property
     def waiting(self) -> int:
         """The number of logins waiting for a global slot."""
-        return self._all.waiting
+        return self._logins.waiting
 
     def reserve_retry(self) -> float:
         """Return the next free time for an early retry, on the monotonic clock."""
@@ -155,11 +180,16 @@ class LoginThrottle:
         return self._last_retry
 
     def record_drop(self, address: tuple[str, int]) -> bool:
-        """Handle a silently dropped connection: lower the address's limit if our logins were concurrent. Returns whether to retry."""
-        place = self.for_address(address)
-        if place.taken <= 1 and place.limit == self._each:
+        """Handle a connection that sshd has dropped without a message. Returns whether to try again.
+
+        If our own concurrent logins may be the cause, this lowers the address's limit, and returns True.
+        """
+        slots = self.for_address(address)
+        was_lowered_before = slots.limit != self._limit_per_address
+        if slots.taken <= 1 and not was_lowered_before:
             return False
-        place.limit = max(1, min(place.limit, place.taken) - 1)
+        running = min(slots.limit, slots.taken)
+        slots.limit = max(1, running - 1)
         return True
 
 
@@ -180,12 +210,12 @@ class Backoff:
 
     def failed(self) -> None:
         """Record a failed attempt or a short-lived connection."""
-        pause = min(self._longest, self._first * 2.0 ** min(self._failures, 30))
+        pause = min(self._longest, self._first * 2.0 ** min(self._failures, _MAX_DOUBLINGS))
         self._failures += 1
         self._hold(pause * random.uniform(0.5, 1.0))  # noqa: S311
 
     def lost(self) -> None:
-        """A healthy connection ended: whole racks come back at once, so spread the first attempts."""
+        """Record that a healthy connection has ended. The pause is random, because whole racks come back at once."""
         self._failures = 0
         self._hold(self._first * random.uniform(0.0, 1.0))  # noqa: S311
 
@@ -203,9 +233,10 @@ class Backoff:
         self._woken.set()
 
     async def wait(self) -> None:
-        while left := self.remaining:
+        """Wait until the pause is over, or `wake` is called."""
+        while self.remaining:
             try:
-                async with time_limit(left):
+                async with time_limit(self.remaining):
                     await self._woken.wait()
                 return
             except TimeoutError:
