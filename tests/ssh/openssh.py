@@ -1,7 +1,10 @@
-"""Real OpenSSH servers on loopback: `with Sshd(folder, options=["MaxSessions 2"]) as sshd`, then `sshd.node()` and `sshd.settings()`.
+"""Real OpenSSH servers on loopback.
 
-Each instance has its own port, host keys, authorized_keys and log; several may share a client key (`identity=`). It runs as the current
-user, without PAM. As root it creates /run/sshd, which sshd requires. `stop` terminates all its processes.
+Use `with Sshd(folder, options=["MaxSessions 2"]) as sshd`, then `sshd.node()` and `sshd.settings()`.
+
+Each instance has its own port, host keys, authorized_keys and log; several may share a client key (`identity=`). It
+runs as the current user, without PAM. As root it creates /run/sshd, which sshd requires. `stop` terminates all its
+processes.
 """
 
 from __future__ import annotations
@@ -149,7 +152,8 @@ class Sshd:
         """Terminate the listener and all sessions."""
         if self._process is None:
             return
-        # Freeze first, or a session could report its command's exit. Then kill the frozen processes: a new scan would miss orphans.
+        # Freeze first, or a session could report its command's exit.
+        # Then kill the frozen processes: a new scan would miss orphans.
         stopped: list[int] = []
         while fresh := [pid for pid in self.pids() if pid not in stopped]:
             for pid in fresh:

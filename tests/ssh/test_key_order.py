@@ -1,4 +1,4 @@
-"""The keys that a server sees from us and from ssh: the same ones, in the same order. Against a real sshd, agent and ssh."""
+"""A server sees the same keys from us as from ssh, in the same order. Tested with a real sshd, agent and ssh."""
 
 from __future__ import annotations
 

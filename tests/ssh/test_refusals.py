@@ -31,7 +31,10 @@ BOOTING = (
 )
 MAINTENANCE = "Rebooting for kernel update, back at 14:00\n"
 NO_PASSWORD = "WARNING: Your password has expired.\nPassword change required but no TTY available.\n"
-MOTD = "Linux node1 6.1.0 #1 SMP x86_64\n\nDebian GNU/Linux comes with ABSOLUTELY NO WARRANTY, to the extent\npermitted by applicable law.\n"
+MOTD = (
+    "Linux node1 6.1.0 #1 SMP x86_64\n\n"
+    "Debian GNU/Linux comes with ABSOLUTELY NO WARRANTY, to the extent\npermitted by applicable law.\n"
+)
 
 
 @pytest.mark.parametrize(

@@ -70,7 +70,7 @@ def config(home: Path) -> Path:
 
 
 def theirs(config: Path, host: str, home: Path, *options: str) -> dict[str, list[str]]:
-    """Run `ssh -G`. It takes the home directory from the password database, so `~` and Include need special handling."""
+    """Run `ssh -G`. It takes the home directory from the password database, so `~` and Include need care."""
     text = subprocess.run(
         ["ssh", "-G", "-F", str(config), *options, host], capture_output=True, text=True, check=True
     ).stdout
@@ -292,7 +292,8 @@ def test_a_file_that_changes_is_read_again(home: Path) -> None:
 def test_resolving_does_not_import_asyncssh(home: Path) -> None:
     (home / ".ssh" / "config").write_text("Host *\n HashKnownHosts yes\n")
     code = (
-        "import sys; from gridtui.model import Node; from gridtui.settings import Ssh; from gridtui.ssh import resolve, quote;"
+        "import sys; from gridtui.model import Node; from gridtui.settings import Ssh; "
+        "from gridtui.ssh import resolve, quote;"
         "assert resolve(Node('n', 'h'), Ssh()).host == 'h'; print('asyncssh' in sys.modules)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

@@ -29,16 +29,19 @@ PATTERNS = st.lists(
     max_size=3,
 ).map(" ".join)
 LINES = st.sampled_from(
-    """Port 1|Port=2|port = 3 # why|Port 60001|User u|User "v w"|User CORP\\alice|User %u|User x#y|HostName x|HostName y%h|HostName %h.%h.z
-    HostName UP|HostName "q" # no|HostName ::1|HostName a.example|ConnectTimeout 10s|ConnectTimeout 1m|ConnectTimeout none|ConnectTimeout 5 # five
-    ProxyCommand none|ProxyCommand nc %h %p # x|ProxyJump none|ProxyJump me@j:23,k|ProxyJump j%h|IdentityFile ~/.ssh/id_%h|IdentityFile "/a b/c"
-    IdentityFile none|IdentitiesOnly yes|UserKnownHostsFile /k/%h /l|UserKnownHostsFile /k/%n|UserKnownHostsFile none|UserKnownHostsFile "/a b"
-    HostKeyAlgorithms +ssh-rsa|HostKeyAlgorithms ssh-ed25519|Ciphers ^aes128-ctr|KexAlgorithms -ecdh*|HostKeyAlias al|HostKeyAlias %h
-    ServerAliveInterval 1h|RekeyLimit 1G 1h|AddressFamily inet6|Compression yes|StrictHostKeyChecking no|StrictHostKeyChecking accept-new
-    CertificateFile ~/c_%r|IdentityAgent ~/agent|IdentityAgent none|HashKnownHosts yes|ControlPath ~/cm-%C|SendEnv LANG LC_*|GlobalKnownHostsFile /g
-    CanonicalizeHostname no|BindAddress 127.0.0.1|Tunnel no|Include {folder}/one|Include "{folder}/one"|Include {folder}/d/*|Include {folder}/missing""".replace(
-        "\n", "|"
-    ).split("|")
+    """Port 1|Port=2|port = 3 # why|Port 60001|User u|User "v w"|User CORP\\alice|User %u|User x#y
+    HostName x|HostName y%h|HostName %h.%h.z|HostName UP|HostName "q" # no|HostName ::1
+    HostName a.example|ConnectTimeout 10s|ConnectTimeout 1m|ConnectTimeout none|ConnectTimeout 5 # five
+    ProxyCommand none|ProxyCommand nc %h %p # x|ProxyJump none|ProxyJump me@j:23,k|ProxyJump j%h
+    IdentityFile ~/.ssh/id_%h|IdentityFile "/a b/c"|IdentityFile none|IdentitiesOnly yes
+    UserKnownHostsFile /k/%h /l|UserKnownHostsFile /k/%n|UserKnownHostsFile none
+    UserKnownHostsFile "/a b"|HostKeyAlgorithms +ssh-rsa|HostKeyAlgorithms ssh-ed25519
+    Ciphers ^aes128-ctr|KexAlgorithms -ecdh*|HostKeyAlias al|HostKeyAlias %h|ServerAliveInterval 1h
+    RekeyLimit 1G 1h|AddressFamily inet6|Compression yes|StrictHostKeyChecking no
+    StrictHostKeyChecking accept-new|CertificateFile ~/c_%r|IdentityAgent ~/agent|IdentityAgent none
+    HashKnownHosts yes|ControlPath ~/cm-%C|SendEnv LANG LC_*|GlobalKnownHostsFile /g
+    CanonicalizeHostname no|BindAddress 127.0.0.1|Tunnel no|Include {folder}/one|Include "{folder}/one"
+    Include {folder}/d/*|Include {folder}/missing""".replace("\n", "|").split("|")
 ).map(str.strip)
 HEADS = st.one_of(
     PATTERNS.map("Host {}".format),

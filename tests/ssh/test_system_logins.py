@@ -1,4 +1,7 @@
-"""Logins through the system's ssh, and what it shares with the pool. tests/lab/test_second_factor.py has real second factors."""
+"""Logins through the system's ssh, and what it shares with the pool.
+
+tests/lab/test_second_factor.py has real second factors.
+"""
 
 import asyncio
 import contextlib
