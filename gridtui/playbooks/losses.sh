@@ -1,29 +1,44 @@
-# Prints what the shipped playbooks could take away from this node, in sections that begin with `== NAME`. Changes nothing.
-# Runs as root.
+# Prints what the shipped playbooks could take away from this node, in sections that begin with `== NAME`.
+# Changes nothing.
+#
+# This file only defines functions. losses.py appends calls of the `inspect_...` functions that it needs, and runs the
+# result as root. Before it calls inspect_edits, it adds adopted.sh of the role `record`, for list_overwritten_files.
 LC_ALL=C
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 export LC_ALL PATH
 
-section() { printf '\n== %s\n' "$1"; }
+# Prints the line with which a section of the output begins.
+begin_section() {
+    local name="$1"
+    printf '\n== %s\n' "$name"
+}
 
-# Prints the sudo rules of the playbook `users` in which people have added or changed a line.
+# ---- edited files
+
+# Prints the paths of those sudo rules of the playbook `users` in which people have added or changed a line.
 list_edited_user_rules() {
-    for rule in /etc/sudoers.d/gridtui-user-*; do
-        name=${rule##*/gridtui-user-}
-        case $name in
+    local path suffix account original_rule
+    for path in /etc/sudoers.d/gridtui-user-*; do
+        suffix=${path##*/gridtui-user-}
+        case $suffix in
             *.* | *'~') continue ;; # sudo ignores these files
         esac
-        ours="$(echo "$name" | tr + .) ALL=(ALL:ALL) NOPASSWD: ALL"
-        if grep -qsvxF -e '# Written by the playbook users.' -e "$ours" "$rule"; then
-            printf '%s\n' "$rule"
+        # That is why the file's name has a + for each dot in the account's name.
+        account=$(echo "$suffix" | tr + .)
+        original_rule="$account ALL=(ALL:ALL) NOPASSWD: ALL"
+        # Does the file have any line other than these two?
+        if grep -qsvxF -e '# Written by the playbook users.' -e "$original_rule" "$path"; then
+            printf '%s\n' "$path"
         fi
     done
 }
 
-# Needs adopted.sh of the role `record`.
-inspect_edits() { # playbooks
+# inspect_edits PLAYBOOK...
+# Prints a section for each playbook, with the edited files that its next run would overwrite.
+inspect_edits() {
+    local playbook
     for playbook; do
-        section "edits_$playbook"
+        begin_section "edits_$playbook"
         if [ "$playbook" = users ]; then
             list_edited_user_rules
         else
@@ -32,73 +47,205 @@ inspect_edits() { # playbooks
     done
 }
 
-inspect_firewall() {
-    # Not ss: a new node may lack it.
-    section sockets
-    for protocol in tcp tcp6 udp udp6; do
-        awk -v protocol="${protocol%6}" '$4 == (protocol == "tcp" ? "0A" : "07") { print protocol, $2, $10 }' "/proc/net/$protocol"
+# ---- firewall
+# A new node may lack ss, so these functions read the tables in /proc/net (proc(5)). There, column 2 is the local
+# address, column 4 the state, and column 10 the inode. The state 0A is a listening TCP socket, and 07 an unconnected
+# UDP socket.
+
+# Prints `PROTOCOL ADDRESS:PORT INODE` for each listening socket. The address and the port are hexadecimal.
+list_listening_sockets() {
+    local table
+    for table in tcp tcp6 udp udp6; do
+        # ${table%6} is the name without the 6: tcp or udp.
+        awk -v protocol="${table%6}" '
+            BEGIN { listening = (protocol == "tcp") ? "0A" : "07" }
+            $4 == listening { print protocol, $2, $10 }
+        ' "/proc/net/$table"
     done
-    section programs
+}
+
+# Prints `INODE PROGRAM` for each process that holds a listening socket.
+list_listening_programs() {
+    # find prints `/proc/PID/fd socket:[INODE]` for each open socket. awk reads the tables first, and then those lines.
     find /proc/[0-9]*/fd -lname 'socket:*' -printf '%h %l\n' | awk '
-        FILENAME != "-" { if ($4 == "0A" || $4 == "07") wanted["socket:[" $10 "]"]; next }
-        $2 in wanted { sub("fd$", "comm", $1); name = ""; getline name <$1; close($1); gsub(/[^0-9]/, "", $2); print $2, name }
+        FILENAME != "-" {
+            if ($4 == "0A" || $4 == "07") listening["socket:[" $10 "]"] = 1
+            next
+        }
+        $2 in listening {
+            name_file = $1
+            sub("fd$", "comm", name_file)
+            program = ""
+            getline program <name_file
+            close(name_file)
+
+            inode = $2
+            gsub(/[^0-9]/, "", inode)
+            print inode, program
+        }
     ' /proc/net/tcp* /proc/net/udp /proc/net/udp[6] -
-    section ephemeral
+}
+
+# Prints the sections about listening ports, for losses_firewall.py.
+inspect_firewall() {
+    begin_section sockets
+    list_listening_sockets
+    begin_section programs
+    list_listening_programs
+    begin_section ephemeral
     cat /proc/sys/net/ipv4/ip_local_port_range
-    section mesh_port
+    begin_section mesh_port
     sed -n 's/^ListenPort = //p' /etc/gridtui/mesh/peers
 }
 
-inspect_ssh() {
-    section sshd_error
-    sshd -t 2>&1 >/dev/null | grep -F /etc/ssh/ | grep -v -i -e deprecated -e 'unsupported option' | head -n 1
-    section sshd
-    settings=$(sshd -T) || settings=$(sshd -T -C user=root,host=localhost,addr=127.0.0.1)
-    # From OpenSSH 10.4, the keys have mixed case.
-    settings=$(printf '%s\n' "$settings" | awk '{ print tolower($1) substr($0, length($1) + 1) }')
-    echo "$settings"
-    section xauth
-    command -v xauth
-    section directory
-    sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis'
-    section accounts
-    # NAME, UID, SHELL, whether it has a password (yes, no or locked), its groups, and its keys as BITS-TYPE.
-    { cat /etc/passwd && timeout 10 stat -c %u /home/*/ | xargs -r timeout 10 getent passwd; } | sort -u | while IFS=: read -r name _ uid _ _ home shell; do
-        case $(getent shadow "$name" | cut -d: -f2) in
-            '!'*) password=locked ;;
-            '' | '*'*) password=no ;;
-            *) password=yes ;;
-        esac
-        keys=$(echo "$settings" | sed -n 's/^authorizedkeysfile //p' | tr ' ' '\n' | sed "s|%h|$home|g; s|%u|$name|g; s|%U|$uid|g" | while read -r file; do
-            case $file in /*) ;; *) file=$home/$file ;; esac
-            [ ! -f "$file" ] || timeout 5 ssh-keygen -lf "$file" | awk '{ printf "%s%s ", $1, $NF }'
-        done)
-        [ "$password" = yes ] || [ -n "$keys" ] || continue
-        [ "$(getent shadow "$name" | cut -d: -f8)" = 1 ] || echo "$name:$uid:$shell:$password:$(id -Gn "$name"):$keys"
+# ---- ssh
+
+# Prints sshd's current settings as `keyword value`, with the keyword in lower case.
+print_sshd_settings() {
+    local settings
+    # With Match blocks, some versions of sshd need an example of a connection.
+    if ! settings=$(sshd -T); then
+        settings=$(sshd -T -C user=root,host=localhost,addr=127.0.0.1)
+    fi
+    # From OpenSSH 10.4, the keywords have mixed case.
+    printf '%s\n' "$settings" | awk '{ print tolower($1) substr($0, length($1) + 1) }'
+}
+
+# Prints the lines of /etc/passwd, and such lines for the owners of the directories in /home. Those owners may come
+# from a directory service, whose accounts cannot be listed.
+list_passwd_entries() {
+    cat /etc/passwd || return
+    timeout 10 stat -c %u /home/*/ | xargs -r timeout 10 getent passwd
+}
+
+# Prints whether an account has a password: yes, no or locked.
+print_password_state() {
+    local account="$1"
+    local hash
+    hash=$(getent shadow "$account" | cut -d: -f2)
+    case $hash in
+        '!'*) echo locked ;;
+        '' | '*'*) echo no ;;
+        *) echo yes ;;
+    esac
+}
+
+# print_key_types ACCOUNT UID HOME SSHD_SETTINGS
+# Prints the size and type of each key that may log in to the account, on one line: `256(ED25519) 3072(RSA) `.
+print_key_types() {
+    local account="$1"
+    local uid="$2"
+    local home="$3"
+    local settings="$4"
+    local file
+
+    # AuthorizedKeysFile lists paths, in which %h, %u and %U stand for the home, the name and the uid.
+    echo "$settings" |
+        sed -n 's/^authorizedkeysfile //p' |
+        tr ' ' '\n' |
+        sed "s|%h|$home|g; s|%u|$account|g; s|%U|$uid|g" |
+        while read -r file; do
+            case $file in
+                /*) ;;
+                *) file=$home/$file ;;
+            esac
+            if [ -f "$file" ]; then
+                # ssh-keygen prints `BITS FINGERPRINT COMMENT (TYPE)`.
+                timeout 5 ssh-keygen -lf "$file" | awk '{ printf "%s%s ", $1, $NF }'
+            fi
+        done
+}
+
+# list_login_accounts SSHD_SETTINGS
+# Prints `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account that has a password or a key.
+list_login_accounts() {
+    local settings="$1"
+    local account uid home shell password keys expiry
+    list_passwd_entries | sort -u | while IFS=: read -r account _ uid _ _ home shell; do
+        password=$(print_password_state "$account")
+        keys=$(print_key_types "$account" "$uid" "$home" "$settings")
+        if [ "$password" != yes ] && [ -z "$keys" ]; then
+            continue
+        fi
+        # The playbook `users` locks an account by setting its expiry date to day 1.
+        expiry=$(getent shadow "$account" | cut -d: -f8)
+        if [ "$expiry" != 1 ]; then
+            echo "$account:$uid:$shell:$password:$(id -Gn "$account"):$keys"
+        fi
     done
 }
 
+# Prints the sections about sshd and about who can log in, for losses_ssh.py.
+inspect_ssh() {
+    local settings
+
+    # The first complaint of `sshd -t` about a file in /etc/ssh, except for harmless warnings.
+    begin_section sshd_error
+    sshd -t 2>&1 >/dev/null | grep -F /etc/ssh/ | grep -v -i -e deprecated -e 'unsupported option' | head -n 1
+
+    begin_section sshd
+    settings=$(print_sshd_settings)
+    echo "$settings"
+
+    begin_section xauth
+    command -v xauth
+
+    # The directory services on the line `passwd:`, without comments.
+    begin_section directory
+    sed -n 's/#.*//; s/^passwd://p' /etc/nsswitch.conf | grep -oE 'sss|ldap|winbind|nis'
+
+    begin_section accounts
+    list_login_accounts "$settings"
+}
+
+# ---- updates
+
+# Prints the sections about the node's own automatic updates. A section is empty if the answer is no.
 inspect_updates() {
-    section systemd
+    # Does systemd run?
+    begin_section systemd
     ls -d /run/systemd/system
-    section reboots
+
+    # Does apt or dnf reboot the node after updates?
+    begin_section reboots
     apt-config dump Unattended-Upgrade::Automatic-Reboot | grep -E '^[^ ]*Reboot "(true|1|yes)"'
     grep -E '^reboot *= *when' /etc/dnf/automatic.conf
-    section masked
+
+    # Which of their timers has someone masked?
+    begin_section masked
     systemctl list-unit-files --no-legend --state=masked 'apt-daily*.timer' 'dnf*-automatic.timer' | cut -d ' ' -f 1
 }
 
+# ---- users
+
+# Prints the uids that have a process which is not a zombie.
+list_busy_uids() {
+    grep -hE '^(State|Uid):' /proc/[0-9]*/status | awk '
+        $1 == "State:" { state = $2 }
+        $1 == "Uid:" && state != "Z" { print $2 }
+    ' | sort -u
+}
+
+# Prints the sections about the accounts that the playbook `users` manages, for losses_users.py.
 inspect_users() {
-    section people
+    begin_section people
     cat /var/lib/gridtui/users.json
-    section edited_rules
+
+    begin_section edited_rules
     list_edited_user_rules
-    section uids
+
+    # NAME:UID of each local account.
+    begin_section uids
     cut -d : -f 1,3 /etc/passwd
-    section busy_uids
-    grep -hE '^(State|Uid):' /proc/[0-9]*/status | awk '$1 == "State:" { state = $2 } $1 == "Uid:" && state != "Z" { print $2 }' | sort -u
-    section revoked
+
+    begin_section busy_uids
+    list_busy_uids
+
+    # The people whose keys the playbook has revoked.
+    begin_section revoked
     cut -d ' ' -f 2 /var/lib/gridtui/leavers-keys | sort -u
-    section locked
+
+    # The playbook locks an account by setting its expiry date, the eighth field, to day 1.
+    begin_section locked
     awk -F : '$8 == 1 { print $1 }' /etc/shadow
 }

@@ -1,4 +1,8 @@
-"""What an undo of shipped playbooks would take away from a node. undo_preview.sh is the node's part."""
+"""Finds what an undo of shipped playbooks would take away from a node. undo_preview.sh is the node's part.
+
+A "shipped" playbook is one that comes with gridtui. Its undo restores what was there before, but by now people may rely
+on what it has set up.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from .._base.scripts import read_script, read_stripped_script
 from ..model import clean
 from ..ssh import quote
 from .catalogue import shipped
@@ -29,7 +34,7 @@ _PROTECTIONS = {
 }
 """What a node loses with each playbook."""
 _FALSE = ("false", "no", "off", "0")
-"""As in Ansible."""
+"""The words that Ansible reads as false."""
 
 # The keywords of sshd_config(5) that decide who can log in, by the kind of change that may end a login.
 _ENABLED = (
@@ -41,7 +46,7 @@ _ENABLED = (
     "HostbasedAuthentication",
     "UsePAM",
 )
-"""From yes to no."""
+"""These end logins if they change from yes to no."""
 _OFFERED = (
     "AuthorizedKeysFile",
     "AuthorizedKeysCommand",
@@ -59,16 +64,17 @@ _OFFERED = (
     "MACs",
     "Port",
 )
-"""A value goes."""
+"""These end logins if one of their values disappears."""
 _ALLOWED = ("AllowUsers", "AllowGroups")
-"""A value goes, and others remain. Without any, everyone is allowed."""
+"""These end logins if a value disappears while others remain. Without any value, everyone is allowed."""
 _DEMANDED = ("AuthenticationMethods", "AuthorizedPrincipalsFile", "ForceCommand", "ChrootDirectory", "RevokedKeys")
-"""A new value applies."""
+"""These end logins if they get a new value, because it is a new condition."""
 _ORDERED = ("PermitRootLogin", "RequiredRSASize", "MaxAuthTries", "ListenAddress")
-"""Each has its own order of strictness."""
+"""Each of these has its own order of strictness."""
 _UNSET = {"none", "any"}
+"""What `sshd -T` prints for a keyword that is not set."""
 _ROOT_LOGINS = ("no", "forced-commands-only", "prohibit-password", "yes")
-"""From the strictest."""
+"""The values of PermitRootLogin, beginning with the strictest."""
 _ANY_ADDRESS = {"0.0.0.0", "[::]"}  # noqa: S104 - only compared
 
 _Settings = Mapping[str, list[str]]
@@ -96,22 +102,22 @@ class UndoPreview:
     """What an undo does beyond taking back gridtui's own changes."""
 
     applied: tuple[str, ...]
-    """Those of the playbooks that the node has."""
+    """The playbooks, among those to undo, that have been applied to the node."""
     removed_packages: tuple[str, ...]
     kept_packages: tuple[str, ...]
     edited: tuple[str, ...]
     """The configuration files that people have edited or added, and that go to a backup."""
     referring: tuple[str, ...]
-    """People's own files that name one which the undo removes."""
+    """People's own files that name a file which the undo removes."""
     unit_additions: tuple[str, ...]
     """People's drop-ins and links that only work through a unit which the undo removes."""
     kept_groups: tuple[str, ...]
     left_groups: tuple[str, ...]
-    """Those that lose the members whom a playbook has added, each as `NAME (MEMBERS)`."""
+    """The groups that lose the members whom a playbook has added, each as `NAME (MEMBERS)`."""
     removed_accounts: Mapping[str, str]
-    """Their homes, by name."""
+    """The home of each account that is removed, by the account's name."""
     keyless_accounts: tuple[str, ...]
-    """Those that stay, but lose the keys that `base` has added."""
+    """The accounts that stay, but lose the keys that `base` has added."""
     firewall_copies: tuple[str, ...]
     """People's own files that would load gridtui's firewall again."""
     login_changes: tuple[LoginChange, ...]
@@ -120,7 +126,7 @@ class UndoPreview:
 
     def list_losses(self) -> list[tuple[str, str]]:
         """Return what the node loses besides packages and accounts, each with the way to keep it, or with ""."""
-        texts = (
+        templates = (
             (self.edited, LOST_EDITS),
             (self.referring, "a file that is named in your own {}, which may then fail to load"),
             (self.unit_additions, "the service that your own {} extends, and with it all that you have added there"),
@@ -128,34 +134,44 @@ class UndoPreview:
             (self.keyless_accounts, "the keys that base has added to the account {}"),
             (self.firewall_copies, "the firewall only until the next load of your own {}, which has a copy of it"),
         )
-        losses = [(text.format(", ".join(names)), "") for names, text in texts if names]
-        return losses + [(change.describe(), change.describe_remedy()) for change in self.login_changes]
+        losses = []
+        for names, template in templates:
+            if names:
+                what = template.format(", ".join(names))
+                losses.append((what, ""))
+        losses += [(change.describe(), change.describe_remedy()) for change in self.login_changes]
+        return losses
 
 
 def list_protections(playbooks: Sequence[str]) -> list[str]:
+    """Describe the protections that a node loses if these playbooks are undone."""
     return [_PROTECTIONS[name] for name in playbooks if name in _PROTECTIONS]
 
 
 def removes_packages(variables: Mapping[str, Any]) -> bool:
+    """Whether an undo removes the packages that the playbooks have installed. By default it does."""
     return str(variables.get("gridtui_remove_packages")).lower() not in _FALSE
 
 
 def read_shared_functions() -> str:
     """Return the shell functions with which the role `record` finds what people have made their own."""
-    return (shipped() / "roles/record/files/adopted.sh").read_text("utf-8")
+    return read_script(shipped() / "roles/record/files/adopted.sh")
 
 
 def build_script(playbooks: Sequence[str], variables: Mapping[str, Any]) -> str:
     """Return the script for root whose output `parse_preview` reads."""
     arguments = quote("1" if removes_packages(variables) else "0", *playbooks)
-    return f"set -- {arguments}\n{read_shared_functions()}\n{Path(__file__).with_suffix('.sh').read_text('utf-8')}"
+    preview_script = read_stripped_script(Path(__file__).with_suffix(".sh"))
+    return "\n".join([f"set -- {arguments}", read_shared_functions(), preview_script])
 
 
 def parse_preview(output: str) -> UndoPreview:
+    """Parse the output of undo_preview.sh, in which each line is `KIND VALUE`."""
     reply: dict[str, list[str]] = defaultdict(list)
     for line in output.splitlines():
-        word, _, value = line.partition(" ")
-        reply[word].append(clean(value, 2000))
+        kind, _, value = line.partition(" ")
+        reply[kind].append(clean(value, 2000))
+
     return UndoPreview(
         applied=tuple(reply["applied"]),
         removed_packages=tuple(sorted(reply["removable"])),
@@ -174,6 +190,7 @@ def parse_preview(output: str) -> UndoPreview:
 
 
 def _parse_accounts(lines: Sequence[str]) -> dict[str, str]:
+    """Parse lines of the form `NAME:HOME`, and return the homes by name."""
     homes = {}
     for line in lines:
         name, _, home = line.partition(":")
@@ -182,49 +199,80 @@ def _parse_accounts(lines: Sequence[str]) -> dict[str, str]:
 
 
 def _parse_settings(lines: Sequence[str]) -> _Settings:
+    """Parse the lines that `sshd -T` has printed."""
     settings: dict[str, list[str]] = defaultdict(list)
     for line in lines:
         keyword, _, value = line.partition(" ")
-        settings[keyword.lower()] += value.replace("without-password", "prohibit-password").split()
+        value = value.replace("without-password", "prohibit-password")  # two names for the same value
+        settings[keyword.lower()] += value.split()
     return settings
 
 
 def _compare_logins(now: _Settings, after: _Settings) -> tuple[LoginChange, ...]:
+    """Return the differences between sshd's settings now and after the undo that could end someone's login."""
+    # sshd prints nothing for an invalid configuration. The undo refuses to leave one behind, and may repair one.
     if not now or not after:
-        return ()  # the undo refuses to leave an invalid configuration, and may repair one
-    keywords = (*_ORDERED, *_ENABLED, *_OFFERED, *_ALLOWED, *_DEMANDED)
+        return ()
+
     changes = []
-    for keyword in dict.fromkeys(keywords):
-        old = list(dict.fromkeys(now[keyword.lower()]))
-        new = list(dict.fromkeys(after[keyword.lower()]))
+    for keyword in _drop_duplicates([*_ORDERED, *_ENABLED, *_OFFERED, *_ALLOWED, *_DEMANDED]):
+        old = _drop_duplicates(now[keyword.lower()])
+        new = _drop_duplicates(after[keyword.lower()])
         if old != new and _is_stricter(keyword, old, new):
             changes.append(LoginChange(keyword, " ".join(old), " ".join(new)))
     return tuple(changes)
 
 
+def _drop_duplicates(words: Sequence[str]) -> list[str]:
+    return list(dict.fromkeys(words))
+
+
 def _is_stricter(keyword: str, old: Sequence[str], new: Sequence[str]) -> bool:
+    """Whether a setting of sshd could refuse a login that it accepted before. `old` and `new` are its values' words.
+
+    The two values must differ.
+    """
     if keyword in _ENABLED:
         return "yes" in old
     if keyword in _DEMANDED and not _UNSET.issuperset(new):
         return True
     if keyword in _OFFERED:
-        return bool(_split_lists(old) - _split_lists(new) - _UNSET)
+        withdrawn = _split_lists(old) - _split_lists(new) - _UNSET
+        return bool(withdrawn)
     if keyword in _ALLOWED:
-        return bool(new) and not all(_matches_any(name, new) for name in old)
+        if not new:
+            return False  # everyone is allowed
+        return not all(_matches_any(name, new) for name in old)
     if keyword == "PermitRootLogin":
-        strictest = next((value for value in _ROOT_LOGINS if value in (*old, *new)), None)
-        return strictest not in old
+        return _is_root_login_stricter(old, new)
     if keyword == "RequiredRSASize":
         return _parse_number(new) > _parse_number(old)
     if keyword == "MaxAuthTries":
         return _parse_number(new) < _parse_number(old)
     if keyword == "ListenAddress":
-        return _list_hosts(new).isdisjoint(_ANY_ADDRESS) and bool(_list_hosts(old) - _list_hosts(new))
+        new_hosts = _list_hosts(new)
+        if new_hosts & _ANY_ADDRESS:
+            return False
+        return not _list_hosts(old).issubset(new_hosts)
     return False
 
 
+def _is_root_login_stricter(old: Sequence[str], new: Sequence[str]) -> bool:
+    """Whether the new value of PermitRootLogin is the stricter one. If both are unknown, assume that it is."""
+    for value in _ROOT_LOGINS:
+        if value in old:
+            return False
+        if value in new:
+            return True
+    return True
+
+
 def _split_lists(words: Sequence[str]) -> set[str]:
-    return {entry for word in words for entry in word.split(",")}
+    """Return all entries of words that may be lists with commas, such as `aes128-ctr,aes256-ctr`."""
+    entries: set[str] = set()
+    for word in words:
+        entries.update(word.split(","))
+    return entries
 
 
 def _matches_any(name: str, patterns: Sequence[str]) -> bool:
@@ -232,9 +280,11 @@ def _matches_any(name: str, patterns: Sequence[str]) -> bool:
 
 
 def _parse_number(words: Sequence[str]) -> int:
+    """Return the number that a setting holds, or 0 if it holds none."""
     text = "".join(words)
     return int(text) if text.isdecimal() else 0
 
 
 def _list_hosts(addresses: Sequence[str]) -> set[str]:
+    """Return the hosts of addresses in the form `HOST:PORT`."""
     return {address.rpartition(":")[0] for address in addresses}

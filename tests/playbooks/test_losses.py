@@ -59,7 +59,10 @@ def test_locked_out_accounts(account, variables, sshd, expected):
 def test_sshd_keys_in_mixed_case(tmp_path):
     subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", tmp_path / "Key-root"], check=True)
     settings = "PasswordAuthentication no\nKbdInteractiveAuthentication no\nPermitRootLogin yes\nX11Forwarding no"
-    tools = f"sshd() {{ echo '{settings}\nAuthorizedKeysFile {tmp_path}/Key-%u.pub'; }}; cat() {{ echo root:x:0:0::/:/bin/sh; }}\n"
+    tools = (
+        f"sshd() {{ echo '{settings}\nAuthorizedKeysFile {tmp_path}/Key-%u.pub'; }}; "
+        f"cat() {{ echo root:x:0:0::/:/bin/sh; }}\n"
+    )
     output = subprocess.check_output(["sh", "-c", tools + build_script(["ssh"], {})])
     losses = find_losses(Node("a", "a"), ["ssh"], {"ssh_permit_root_login": "no"}, output, [])
     assert "locks out root" in [loss.what for loss in losses]

@@ -1,0 +1,247 @@
+"""Finds what the shipped playbook `ssh` would take away from a node: mainly the accounts that it locks out.
+
+`settings` are the role's variables without their prefix (see losses.py). `logins` are the accounts that have the
+controller's key. `facts` is what losses.sh has reported from the node, as text by section:
+
+    sshd_error   sshd's complaint about its configuration, if it has one
+    sshd         the output of `sshd -T`, with the keywords in lower case
+    accounts     `NAME:UID:SHELL:PASSWORD:GROUPS:KEYS` for each account that has a password or a key
+    directory    the directory services, such as LDAP, that provide further accounts
+    xauth        the path of xauth, if it is installed
+
+Each check yields pairs: what is lost, and how to keep it (or "").
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ..errors import UsageError
+
+NO_SHELLS = ("nologin", "false", "sync", "halt", "shutdown")
+"""The login shells of accounts that are not meant for people."""
+_ADMIN_GROUPS = ("root", "sudo", "wheel", "admin")
+_REQUIRED_KEYWORDS = (
+    "passwordauthentication",
+    "kbdinteractiveauthentication",
+    "permitrootlogin",
+    "x11forwarding",
+    "authorizedkeysfile",
+)
+"""What every release of sshd prints. Lists such as AllowUsers appear only if they are set."""
+_ACCESS_LISTS = ("allowusers", "allowgroups", "denyusers", "denygroups")
+_MIN_RSA_BITS = 2048
+"""The role makes sshd refuse shorter keys."""
+_KEY = re.compile(r"(\d+)\((\S+)\)")
+"""The size and the type of a key, such as `256(ED25519)`."""
+
+_Sshd = Mapping[str, list[str]]
+"""sshd's current settings: the words of each keyword's value. A keyword that is not set has none."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Account:
+    """An account that can log in over SSH now."""
+
+    name: str
+    is_root: bool
+    groups: list[str]
+    has_key: bool
+    """Whether it can log in with a key. If not, it has only a password."""
+    has_only_weak_keys: bool
+    has_locked_password: bool
+
+
+def explain_denial(sshd: Mapping[str, Sequence[str]], name: str, groups: Sequence[str]) -> str:
+    """Return which of sshd's Allow and Deny lists keeps an account out from everywhere, or "".
+
+    `sshd` has the words of each setting, by its keyword in lower case. An entry of a list is `NAME` or `NAME@HOST`.
+    """
+    for kind, names in (("Users", [name]), ("Groups", groups)):
+        allowed = sshd.get("allow" + kind.lower(), ())
+        denied = sshd.get("deny" + kind.lower(), ())
+
+        # Only an entry for all hosts denies from everywhere, but an entry for any host allows from somewhere.
+        denied_patterns = [entry.removesuffix("@*") for entry in denied]
+        allowed_patterns = [entry.partition("@")[0] for entry in allowed]
+        if _has_match(names, denied_patterns):
+            return f"in sshd's Deny{kind}"
+        if allowed and not _has_match(names, allowed_patterns):
+            entries = " ".join(allowed)
+            return f"not in sshd's Allow{kind} ({entries})"
+    return ""
+
+
+def _has_match(names: Sequence[str], patterns: Sequence[str]) -> bool:
+    """Whether any of the names matches any of the wildcard patterns."""
+    return any(fnmatch.filter(names, pattern) for pattern in patterns)
+
+
+def check_ssh(
+    settings: Mapping[str, Any], facts: Mapping[str, str], logins: Sequence[str]
+) -> Iterator[tuple[str, str]]:
+    """Yield all losses that the role causes. Raises UsageError if it would refuse the node."""
+    if facts["sshd_error"]:
+        raise UsageError(f"sshd's configuration is already invalid: {facts['sshd_error']}")
+    sshd = _parse_sshd_settings(facts["sshd"])
+    if not sshd:
+        yield "cannot tell what is lost: `sshd -T` printed nothing", ""
+        return
+    missing = ", ".join(keyword for keyword in _REQUIRED_KEYWORDS if keyword not in sshd)
+    if missing:
+        yield f"cannot tell what is lost: `sshd -T` did not print {missing}", ""
+        return
+
+    # The role limits logins to its group only on a node that has no list of its own.
+    restricts_to_group = bool(settings["group"]) and not any(sshd[keyword] for keyword in _ACCESS_LISTS)
+    loses_passwords = _takes_passwords(sshd) and not settings["password_authentication"]
+    accounts = list(_list_accounts(facts["accounts"], sshd, logins))
+
+    yield from _check_root_login(accounts, settings)
+    if restricts_to_group:
+        yield from _check_group(accounts, settings, logins)
+    if loses_passwords:
+        yield from _check_passwords(accounts)
+    yield from _check_weak_keys(accounts, sshd, logins)
+    yield from _check_pam(accounts, sshd, settings)
+    yield from _check_directory(facts["directory"], restricts_to_group, loses_passwords)
+    yield from _check_x11(sshd, settings, has_xauth=bool(facts["xauth"]))
+
+
+def _parse_sshd_settings(output: str) -> _Sshd:
+    sshd: dict[str, list[str]] = defaultdict(list)
+    for keyword, value in re.findall(r"^(\w+) (.+)", output, re.M):
+        sshd[keyword] += value.split()
+    return sshd
+
+
+def _takes_passwords(sshd: _Sshd) -> bool:
+    return "yes" in sshd["passwordauthentication"] or "yes" in sshd["kbdinteractiveauthentication"]
+
+
+def _list_accounts(section: str, sshd: _Sshd, logins: Sequence[str]) -> Iterator[_Account]:
+    """Yield those accounts of the section `accounts` that sshd lets in now. Raises ValueError for an invalid line."""
+    for line in section.splitlines():
+        name, uid, shell, password, groups, keys = line.split(":")  # `password` is yes, no or locked
+        is_root = uid == "0"
+        has_key = bool(keys.strip()) or name in logins
+        has_password = password == "yes" and _takes_passwords(sshd) and Path(shell).name not in NO_SHELLS  # noqa: S105
+        if is_root and sshd["permitrootlogin"] != ["yes"]:
+            has_password = False
+        if is_root and sshd["permitrootlogin"] == ["no"]:
+            has_key = False
+
+        if not (has_key or has_password) or explain_denial(sshd, name, groups.split()):
+            continue
+        yield _Account(
+            name=name,
+            is_root=is_root,
+            groups=groups.split(),
+            has_key=has_key,
+            has_only_weak_keys=_are_all_weak(keys),
+            has_locked_password=password == "locked",  # noqa: S105
+        )
+
+
+def _are_all_weak(keys: str) -> bool:
+    """Whether a list such as `1024(RSA) 1024(DSA)` has keys, but only such that sshd will refuse."""
+    sizes_and_types = _KEY.findall(keys)
+    if not sizes_and_types:
+        return False
+    return all(_is_weak(int(bits), key_type) for bits, key_type in sizes_and_types)
+
+
+def _is_weak(bits: int, key_type: str) -> bool:
+    return key_type == "DSA" or (key_type == "RSA" and bits < _MIN_RSA_BITS)
+
+
+def _check_root_login(accounts: Sequence[_Account], settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield a loss for each account with the uid 0 that the new PermitRootLogin keeps out."""
+    permit = str(settings["permit_root_login"])
+    # YAML reads `yes` and `no` without quotes as booleans.
+    allows_password = permit in ("yes", "True")
+    allows_key = permit not in ("no", "False", "forced-commands-only")
+
+    for account in accounts:
+        if not account.is_root:
+            continue
+        if account.has_key and not allows_key:
+            yield f"locks out {account.name}", 'ssh_permit_root_login: "prohibit-password"'
+        elif not account.has_key and not allows_password:
+            yield f"locks out {account.name}", 'ssh_permit_root_login: "yes"'
+
+
+def _check_group(
+    accounts: Sequence[_Account], settings: Mapping[str, Any], logins: Sequence[str]
+) -> Iterator[tuple[str, str]]:
+    """Yield one loss for the accounts that are locked out when only the role's group and administrators may log in."""
+    outsiders = [account.name for account in accounts if not _stays_allowed(account, settings, logins)]
+    if outsiders:
+        names = ", ".join(outsiders)
+        all_users = ", ".join([*settings["users"], *outsiders])
+        yield f"locks out {names} (not in the group {settings['group']}, sudo or wheel)", f"ssh_users: [{all_users}]"
+
+
+def _stays_allowed(account: _Account, settings: Mapping[str, Any], logins: Sequence[str]) -> bool:
+    """Whether the role adds an account to its group, or the account is in an allowed group already."""
+    if account.name in (*logins, *settings["users"], *settings["people"]):
+        return True
+    allowed_groups = {settings["group"], *_ADMIN_GROUPS}
+    return any(group in allowed_groups for group in account.groups)
+
+
+def _check_passwords(accounts: Sequence[_Account]) -> Iterator[tuple[str, str]]:
+    """Yield one loss for the accounts that are locked out when sshd stops taking passwords."""
+    names = [account.name for account in accounts if not account.has_key]
+    if names:
+        yield _describe_lockout(names, "a password, but no key"), "ssh_password_authentication: true"
+
+
+def _check_weak_keys(accounts: Sequence[_Account], sshd: _Sshd, logins: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield one loss for the accounts that are locked out when sshd stops taking weak keys."""
+    if sshd["requiredrsasize"] == [str(_MIN_RSA_BITS)]:
+        return  # it refuses them already
+    names = [account.name for account in accounts if account.has_only_weak_keys and account.name not in logins]
+    if names:
+        keep = "a new key, or ssh_settings: {RequiredRSASize: 1024}"
+        yield _describe_lockout(names, "only DSA or short RSA keys"), keep
+
+
+def _check_pam(accounts: Sequence[_Account], sshd: _Sshd, settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield one loss for the accounts that are locked out if `ssh_settings` turns PAM off."""
+    wanted = {keyword.lower(): str(value).lower() for keyword, value in settings["settings"].items()}
+    loses_pam = sshd["usepam"] == ["yes"] and wanted.get("usepam") in ("no", "false")
+    names = [account.name for account in accounts if account.has_locked_password]
+    if loses_pam and names:
+        yield _describe_lockout(names, "without PAM, a locked password also stops keys"), "ssh_settings: {UsePAM: true}"
+
+
+def _describe_lockout(names: Sequence[str], reason: str) -> str:
+    listed = ", ".join(names)
+    return f"locks out {listed} ({reason})"
+
+
+def _check_directory(services: str, restricts_to_group: bool, loses_passwords: bool) -> Iterator[tuple[str, str]]:
+    """Yield one loss if the node has accounts from directory services, and the role could lock them out."""
+    remedies = []
+    if restricts_to_group:
+        remedies.append('ssh_group: ""')
+    if loses_passwords:
+        remedies.append("ssh_password_authentication: true")
+    if services and remedies:
+        first_service = services.split()[0]
+        yield f"may lock out accounts from {first_service}, which cannot be listed", ", ".join(remedies)
+
+
+def _check_x11(sshd: _Sshd, settings: Mapping[str, Any], *, has_xauth: bool) -> Iterator[tuple[str, str]]:
+    """Yield one loss if X11 forwarding works now, and the user's variables do not say what should become of it."""
+    chosen_keywords = [keyword.lower() for keyword in (*settings["settings"], *settings["tuning"])]
+    works_now = has_xauth and sshd["x11forwarding"] == ["yes"]
+    if works_now and "x11forwarding" not in chosen_keywords:
+        yield "turns off X11 forwarding", "ssh_settings: {X11Forwarding: true}"
