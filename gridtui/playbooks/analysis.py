@@ -1,4 +1,7 @@
-"""Static analysis of playbooks: the files that they use, and whether they need reachable nodes."""
+"""Static analysis of playbooks: the files that they use, and whether they need sudo and reachable nodes.
+
+A "shipped" playbook is one that comes with gridtui. All others are the user's own.
+"""
 
 from __future__ import annotations
 
@@ -12,38 +15,82 @@ from typing import Any
 from ..inventory import ansible_cfg
 from .model import Playbook
 
+SSH_CONNECTIONS = (None, "ssh", "smart", "ansible.builtin.ssh")
+"""The values of Ansible's `connection` that mean SSH. None stands for the default."""
+
 _NEIGHBOURS = ("tasks", "handlers", "vars", "templates", "files", "group_vars", "host_vars")
-_IGNORED = ("molecule", "tests", ".git", "__pycache__")
+"""The directories beside a playbook in which Ansible looks for files."""
+_IGNORED_FOLDERS = ("molecule", "tests", ".git", "__pycache__")
 _MAX_FILE_BYTES = 4 << 20
 """Bytes of each file that are searched."""
 _FORCES_TASK = re.compile(r"""\bcheck_mode["']? *:(?! *["']?(true|yes)\b)""", re.I)
+"""`check_mode:` with any value but true or yes."""
+_ENABLES_BECOME = re.compile(r"^[^#\n]*become: *+(?!(false|no)\b)", re.M | re.I)
+"""`become:` outside a comment, with any value but false or no."""
+_INCLUDED_FILE = re.compile(r"[\w./-]+\.(?:j2|ya?ml)\b")
+"""The path of a template or a YAML file, such as `tasks/setup.yml`."""
+_WORD = re.compile(r"[\w.-]+")
+"""Anything that could be the name of a role."""
 
 
 def find_files(playbooks: Sequence[Path]) -> Iterator[Path]:
-    """Yield the playbooks, their neighbouring files and every role that these mention, in a stable order."""
-    paths = list(dict.fromkeys(playbooks))
-    folders = list(dict.fromkeys(playbook.parent for playbook in paths))
+    """Yield all files that the playbooks may use, in a stable order.
+
+    These are the playbooks, the files beside them, and the files of every role whose name appears in any of those.
+    """
+    unique_playbooks = list(dict.fromkeys(playbooks))
+    folders = list(dict.fromkeys(playbook.parent for playbook in unique_playbooks))
+    own_files = _list_own_files(unique_playbooks, folders)
+    yield from own_files
+
+    words = set(_WORD.findall(_read_all(own_files)))
+    unused_roles = _find_roles(folders)
+    # A role can mention further roles, so repeat until no new one is mentioned.
+    while True:
+        mentioned = sorted(name for name in unused_roles if name in words)
+        if not mentioned:
+            return
+        for name in mentioned:
+            for path in list_files(unused_roles.pop(name)):
+                words.update(_WORD.findall(read_start(path)))
+                yield path
+
+
+def _list_own_files(playbooks: Sequence[Path], folders: Sequence[Path]) -> list[Path]:
+    """List the playbooks, the files in their neighbouring directories, and the files that any of these name.
+
+    `folders` are the directories that contain the playbooks.
+    """
+    paths = list(playbooks)
     for folder in folders:
         for name in _NEIGHBOURS:
             paths += list_files(folder / name)
-    seen = " ".join(map(read_start, paths))
+
+    included_names = sorted(set(_INCLUDED_FILE.findall(_read_all(paths))))
     for folder in folders:
-        included = (folder / name for name in sorted(set(re.findall(r"[\w./-]+\.(?:j2|ya?ml)\b", seen))))
-        paths += [path for path in included if path.is_file() and path not in paths]
-    yield from paths
-    words = set(re.findall(r"[\w.-]+", " ".join(map(read_start, paths))))
-    roles = {
-        role.name: role
-        for base in (*(folder / "roles" for folder in folders), *folders, *_global_role_paths())
-        if base.is_dir()
-        for role in sorted(base.iterdir(), reverse=True)
-        if (role / "tasks").is_dir()
-    }
-    while named := sorted(name for name in roles if name in words):
-        for name in named:
-            for path in list_files(roles.pop(name)):
-                words |= set(re.findall(r"[\w.-]+", read_start(path)))
-                yield path
+        candidates = [folder / name for name in included_names]
+        paths += [path for path in candidates if path.is_file() and path not in paths]
+    return paths
+
+
+def _read_all(paths: Iterable[Path]) -> str:
+    return " ".join(read_start(path) for path in paths)
+
+
+def _find_roles(folders: Sequence[Path]) -> dict[str, Path]:
+    """Return the directory of each role that playbooks in `folders` could use, by the role's name."""
+    search_path = [folder / "roles" for folder in folders]
+    search_path += folders
+    search_path += _global_role_paths()
+
+    roles = {}
+    for base in search_path:
+        if not base.is_dir():
+            continue
+        for role in sorted(base.iterdir(), reverse=True):
+            if (role / "tasks").is_dir():
+                roles[role.name] = role
+    return roles
 
 
 def _global_role_paths() -> list[Path]:
@@ -57,7 +104,8 @@ def list_files(folder: Path) -> list[Path]:
     """List all files under a directory, sorted; empty if it does not exist."""
     paths: list[Path] = []
     for place, folders, names in os.walk(folder):
-        folders[:] = sorted(name for name in folders if name not in _IGNORED)
+        # Changing this list in place tells os.walk which directories to enter.
+        folders[:] = sorted(name for name in folders if name not in _IGNORED_FOLDERS)
         paths += (Path(place) / name for name in sorted(names))
     return paths
 
@@ -72,26 +120,29 @@ def read_start(path: Path, limit: int = _MAX_FILE_BYTES) -> str:
 
 
 def digest_files(paths: Iterable[Path]) -> str:
-    """SHA-256 of the files' names and contents."""
+    """Return one SHA-256 digest of the files' names and contents. An unreadable file counts as empty."""
     hasher = hashlib.sha256()
     for path in paths:
         try:
             with path.open("rb") as file:
-                hasher.update(os.fsencode(f"{path.name} {os.fstat(file.fileno()).st_size}\n"))
-                while part := file.read(1 << 20):  # a role may copy a disk image
-                    hasher.update(part)
+                size = os.fstat(file.fileno()).st_size
+                hasher.update(os.fsencode(f"{path.name} {size}\n"))
+                while chunk := file.read(1 << 20):  # in chunks of 1 MiB, because a role may copy a disk image
+                    hasher.update(chunk)
         except OSError:
             hasher.update(os.fsencode(f"{path.name} 0\n"))
     return hasher.hexdigest()
 
 
 def may_become(playbooks: Sequence[Playbook]) -> bool:
-    """Whether the playbooks or ansible.cfg ask for privilege escalation anywhere."""
-    default = ansible_cfg.read_setting("privilege_escalation", "become", "ANSIBLE_BECOME")[0]
-    if any(playbook.shipped for playbook in playbooks) or str(default).lower() in ("true", "yes", "on", "1"):
+    """Whether the playbooks or ansible.cfg ask for privilege escalation (`become`) anywhere."""
+    default, _, _ = ansible_cfg.read_setting("privilege_escalation", "become", "ANSIBLE_BECOME")
+    becomes_by_default = str(default).lower() in ("true", "yes", "on", "1")
+    if becomes_by_default or any(playbook.shipped for playbook in playbooks):
         return True
-    wanted = re.compile(r"^[^#\n]*become: *+(?!(false|no)\b)", re.M | re.I)
-    return any(wanted.search(read_start(path)) for path in find_files([playbook.path for playbook in playbooks]))
+
+    paths = find_files([playbook.path for playbook in playbooks])
+    return any(_ENABLES_BECOME.search(read_start(path)) for path in paths)
 
 
 def find_forced_task(playbooks: Sequence[Playbook], shipped_folder: Path) -> str:
@@ -109,11 +160,11 @@ def find_forced_task(playbooks: Sequence[Playbook], shipped_folder: Path) -> str
     return ""
 
 
-SSH_CONNECTIONS = (None, "ssh", "smart", "ansible.builtin.ssh")
-
-
 def needs_reachable_nodes(playbook: Playbook) -> bool:
-    """Whether unreachable nodes can be failed in advance. A play that gathers no facts may be meant to wake them."""
+    """Whether the playbook is certain to fail on a node that SSH cannot reach. Such nodes can be failed in advance.
+
+    That is so if its first play gathers facts over SSH. A play that gathers no facts may be meant to wake the nodes.
+    """
     if playbook.shipped:
         return True
     import yaml
@@ -122,10 +173,11 @@ def needs_reachable_nodes(playbook: Playbook) -> bool:
         plays: Any = yaml.safe_load(read_start(playbook.path))
     except yaml.YAMLError:
         return False  # Ansible-specific tags, or invalid YAML
-    first = plays[0] if isinstance(plays, list) and plays else None
-    return (
-        isinstance(first, dict)
-        and "hosts" in first
-        and first.get("gather_facts", True) is True
-        and first.get("connection") in SSH_CONNECTIONS
-    )
+    if not isinstance(plays, list) or not plays:
+        return False
+
+    first_play = plays[0]
+    if not isinstance(first_play, dict) or "hosts" not in first_play:
+        return False
+    gathers_facts = first_play.get("gather_facts", True) is True
+    return gathers_facts and first_play.get("connection") in SSH_CONNECTIONS

@@ -5,9 +5,12 @@
     stdout         Ansible's output, sanitised
     outcomes.json  the outcome of each node; missing if the run is active or was killed
 
-They hold no secrets: variables are stored by name only, and `no_log` results are omitted. If Ansible can decrypt a vault, so are
-all output, messages and diffs, because a template can change a secret beyond recognition. A file may be truncated (full disk, killed
-controller) or edited, so readers skip invalid entries.
+The files hold no secrets: variables are stored by name only, and `no_log` results are omitted. If Ansible can decrypt a
+vault, all output, messages and diffs are omitted too, because a template can change a secret beyond recognition.
+
+A file may be truncated (full disk, killed controller) or edited, so readers skip invalid entries.
+
+A "guarded change" is one that the node rolls back by itself unless it is confirmed in time (see guard.py).
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ import secrets
 import shutil
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Self
@@ -45,6 +48,7 @@ from .model import (
 
 FOLDER = "playbooks"
 RUN_ID = re.compile(r"[0-9]{8}T[0-9]{6}-[0-9a-f]{4}", re.ASCII)
+"""The start time and a random suffix, such as `20260131T154500-9f3a`."""
 _STORED_NAMES = {
     TaskStarted: "TaskStarted",
     TaskResult: "TaskResult",
@@ -58,16 +62,23 @@ _NEEDED_BYTES = 1 << 20
 """Free space for a usual run."""
 _MAX_BYTES = 64 << 20
 """Size limit of `events.jsonl` and of `stdout`."""
+_MAX_LINE_LENGTH = 10_000
+"""Characters in one line of `stdout`."""
+_RUNS_HINT = "list runs with `gridtui playbook runs`"
 
 
 @dataclass(frozen=True, slots=True)
 class StoredRun:
+    """The summary of one run, as read from its directory."""
+
     run: str
+    """The run's id."""
     folder: Path
     time: float
     playbooks: tuple[str, ...]
     nodes: tuple[str, ...]
     check: bool
+    """Whether it was a dry run."""
     changes: tuple[str, ...]
     """Ids of the guarded changes."""
     outcomes: Mapping[str, str] | None
@@ -86,7 +97,10 @@ class RunWriter:
     """Writes the files of one run. A context manager."""
 
     def __init__(self, run: str, keep: int, *, has_vault: bool = False) -> None:
-        """Raises StateError."""
+        """Create the directory of the run with the id `run`, and remove all but the last `keep` runs.
+
+        With `has_vault`, no text is stored that could contain a decrypted value. Raises StateError.
+        """
         self.run = run
         self.has_vault = has_vault
         self.has_plan = False
@@ -94,11 +108,13 @@ class RunWriter:
         self.folder = base / run
         try:
             self.folder.mkdir(mode=0o700)
-            self._events = _open(self.folder / "events.jsonl")
-            self._stdout = _open(self.folder / "stdout")
+            self._events = _create_private_file(self.folder / "events.jsonl")
+            self._stdout = _create_private_file(self.folder / "stdout")
         except OSError as error:
             raise StateError(f"cannot create {self.folder}: {error.strerror}") from error
-        self._remaining = {self._events: _MAX_BYTES, self._stdout: _MAX_BYTES}
+
+        self._bytes_left = {self._events: _MAX_BYTES, self._stdout: _MAX_BYTES}
+        """How much may still be written, by file descriptor."""
         if has_vault:
             self._append(self._stdout, _WITHHELD)
         prune(base, keep)
@@ -119,7 +135,11 @@ class RunWriter:
         command: Sequence[str],
         env: Mapping[str, str],
     ) -> None:
-        """Write plan.json. `changes` are the ids of the guarded changes."""
+        """Write plan.json.
+
+        `sources` are the inventory files, and `changes` the ids of the guarded changes. `command` and `env` are those
+        of ansible-playbook, and are empty if it never started.
+        """
         document = {
             "schema": 1,
             "run": self.run,
@@ -140,20 +160,26 @@ class RunWriter:
         self.has_plan = True
 
     def write_event(self, progress: PlaybookEvent) -> None:
+        """Append one event to events.jsonl."""
         if self.has_vault and isinstance(progress, TaskResult):
-            progress = replace(progress, text=progress.text and _WITHHELD, diff=progress.diff and _WITHHELD)
-        line = {"time": round(time.time(), 3), "event": _STORED_NAMES[type(progress)], **asdict(progress)}
-        self._append(self._events, json.dumps(line, ensure_ascii=False, default=str))
+            text = _WITHHELD if progress.text else ""
+            diff = _WITHHELD if progress.diff else ""
+            progress = replace(progress, text=text, diff=diff)
+
+        entry = {"time": round(time.time(), 3), "event": _STORED_NAMES[type(progress)], **asdict(progress)}
+        self._append(self._events, json.dumps(entry, ensure_ascii=False, default=str))
 
     def write_output(self, text: str) -> None:
-        for line in () if self.has_vault else text.splitlines():
-            self._append(self._stdout, clean(line, 10_000))
+        """Append Ansible's output to the file `stdout`, unless it could contain values from the vault."""
+        if self.has_vault:
+            return
+        for line in text.splitlines():
+            self._append(self._stdout, clean(line, _MAX_LINE_LENGTH))
 
     def write_outcomes(self, outcomes: Iterable[PlaybookOutcome], error: str) -> None:
+        """Write outcomes.json. `error` says why the whole run ended early, and is empty if it did not."""
         if self.has_vault:
-            outcomes = [
-                replace(outcome, error=_WITHHELD, evidence="") if outcome.failed else outcome for outcome in outcomes
-            ]
+            outcomes = [_withhold_messages(outcome) for outcome in outcomes]
         document = {
             "schema": 1,
             "run": self.run,
@@ -164,12 +190,20 @@ class RunWriter:
         files.write_json(self.folder / "outcomes.json", document)
 
     def _append(self, handle: int, line: str) -> None:
+        """Append a line to an open file. The line is dropped if the file has reached its size limit."""
         data = f"{line}\n".encode("utf-8", "replace")
-        self._remaining[handle] -= len(data)
-        if self._remaining[handle] > 0:
+        self._bytes_left[handle] -= len(data)
+        if self._bytes_left[handle] > 0:
             # A full disk must not abort a run that is changing nodes.
             with contextlib.suppress(OSError):
                 os.write(handle, data)
+
+
+def _withhold_messages(outcome: PlaybookOutcome) -> PlaybookOutcome:
+    """Remove what a failed task has printed, because it may contain values from the vault."""
+    if outcome.failed:
+        return replace(outcome, error=_WITHHELD, evidence="")
+    return outcome
 
 
 def _encode_outcome(outcome: PlaybookOutcome) -> dict[str, Any]:
@@ -178,11 +212,13 @@ def _encode_outcome(outcome: PlaybookOutcome) -> dict[str, Any]:
     return entry
 
 
-def _open(path: Path) -> int:
+def _create_private_file(path: Path) -> int:
+    """Create a file that only its owner can read, and return a descriptor that appends to it."""
     return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600)
 
 
 def _runs_directory() -> Path:
+    """Return the directory of all runs, and create it if it is missing. Raises StateError."""
     base = files.ensure_state_dir() / FOLDER
     with files.translate_errors(base, "be created"):
         base.mkdir(mode=0o700, exist_ok=True)
@@ -190,7 +226,10 @@ def _runs_directory() -> Path:
 
 
 def require_space() -> None:
-    """Raise StateError unless a run can be stored. Confirming or rolling back its changes needs these files. Blocks."""
+    """Raise StateError unless there is enough disk space to store a run. Blocks.
+
+    Without the run's files, its changes could not be confirmed or rolled back later.
+    """
     folder = files.ensure_state_dir()
     with files.translate_errors(folder, "be written"), tempfile.TemporaryFile(dir=folder) as file:
         file.write(os.urandom(_NEEDED_BYTES))  # zeros would take no space where files are compressed
@@ -200,35 +239,39 @@ def require_space() -> None:
 def prune(base: Path, keep: int) -> None:
     """Remove all but the last `keep` runs."""
     paths = sorted(path for path in base.iterdir() if RUN_ID.fullmatch(path.name))
-    for path in paths[:-keep] if keep else paths:
+    old_paths = paths[:-keep] if keep else paths
+    for path in old_paths:
         shutil.rmtree(path, ignore_errors=True)
 
 
 def runs() -> list[StoredRun]:
     """List the stored runs, oldest first. Raises StateError."""
-    return [
-        stored
-        for path in sorted(_runs_directory().iterdir())
-        if RUN_ID.fullmatch(path.name) and (stored := _read_run(path))
-    ]
+    stored_runs = []
+    for path in sorted(_runs_directory().iterdir()):
+        if not RUN_ID.fullmatch(path.name):
+            continue
+        stored = _read_run(path)
+        if stored:
+            stored_runs.append(stored)
+    return stored_runs
 
 
 def find(run: str = "") -> StoredRun:
     """Find a run by its id or a prefix of it; by default the latest. Raises UsageError, StateError."""
-    stored_runs = [stored for stored in runs() if stored.run.startswith(run)]
-    if not stored_runs:
-        raise UsageError(
-            f"unknown run {run}" if run else "no stored runs", hint="list runs with `gridtui playbook runs`"
-        )
-    if run and len(stored_runs) > 1:
-        raise UsageError(
-            f"ambiguous run id {run}: it matches {len(stored_runs)} runs", hint="list runs with `gridtui playbook runs`"
-        )
-    return stored_runs[-1]
+    matches = [stored for stored in runs() if stored.run.startswith(run)]
+    if not matches:
+        message = f"unknown run {run}" if run else "no stored runs"
+        raise UsageError(message, hint=_RUNS_HINT)
+    if run and len(matches) > 1:
+        raise UsageError(f"ambiguous run id {run}: it matches {len(matches)} runs", hint=_RUNS_HINT)
+    return matches[-1]
 
 
 def find_guarded(run: str = "") -> StoredRun:
-    """Like `find`, for runs with guarded changes. Raises UsageError, StateError."""
+    """Find a run that has guarded changes, by its id or a prefix of it; by default the latest such run.
+
+    Raises UsageError, StateError.
+    """
     if run:
         stored = find(run)
         if not stored.changes:
@@ -245,31 +288,39 @@ def find_guarded(run: str = "") -> StoredRun:
 def read_raw_outcomes(stored: StoredRun) -> list[dict[str, Any]]:
     """Return the entries of outcomes.json without validating them. Raises StateError."""
     document = files.read_json(stored.folder / "outcomes.json")
-    outcomes = document.get("outcomes") if isinstance(document, dict) else None
-    return [entry for entry in outcomes if isinstance(entry, dict)] if isinstance(outcomes, list) else []
+    if not isinstance(document, dict):
+        return []
+    outcomes = document.get("outcomes")
+    if not isinstance(outcomes, list):
+        return []
+    return [entry for entry in outcomes if isinstance(entry, dict)]
 
 
 def _read_run(folder: Path) -> StoredRun | None:
+    """Read a run's directory. Return None if its plan is missing, or if a file is damaged."""
     try:
         plan = files.read_json(folder / "plan.json")
-        ended = files.read_json(folder / "outcomes.json")
+        result = files.read_json(folder / "outcomes.json")
     except StateError:
         return None
     if not isinstance(plan, dict):
         return None
+
     try:
-        outcomes = None if ended is None else {entry["node"]: str(entry["status"]) for entry in ended["outcomes"]}
+        statuses = None
+        if result is not None:
+            statuses = {entry["node"]: str(entry["status"]) for entry in result["outcomes"]}
         return StoredRun(
-            folder.name,
-            folder,
-            float(plan["time"]),
-            tuple(entry["name"] for entry in plan["playbooks"]),
-            tuple(plan["nodes"]),
-            plan["check"] is True,
-            tuple(plan["changes"]),
-            outcomes,
-            plan.get("undo") is True,
-            plan.get("command") != [],
+            run=folder.name,
+            folder=folder,
+            time=float(plan["time"]),
+            playbooks=tuple(entry["name"] for entry in plan["playbooks"]),
+            nodes=tuple(plan["nodes"]),
+            check=plan["check"] is True,
+            changes=tuple(plan["changes"]),
+            outcomes=statuses,
+            undo=plan.get("undo") is True,
+            has_started=plan.get("command") != [],
         )
     except (KeyError, TypeError, ValueError):
         return None
@@ -291,7 +342,7 @@ async def read_events(stored: StoredRun) -> AsyncIterator[tuple[float, PlaybookE
                 await asyncio.sleep(0)
             try:
                 document = json.loads(line)
-                yield float(document["time"]), _DECODERS[document["event"]](document)
+                yield float(document["time"]), _decode_event(document)
             except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
                 continue
 
@@ -301,51 +352,65 @@ def read_outcomes(stored: StoredRun) -> dict[str, PlaybookOutcome]:
     outcomes: dict[str, PlaybookOutcome] = {}
     for entry in read_raw_outcomes(stored):
         try:
-            outcome = PlaybookOutcome(
-                clean(str(entry["node"])),
-                PlaybookStatus(entry["status"]),
-                int(entry["ok"]),
-                int(entry["changed"]),
-                int(entry["failed"]),
-                int(entry["skipped"]),
-                float(entry["seconds"]),
-                clean(str(entry["error"])),
-                _clean_text(entry["evidence"]),
-                None if entry.get("layer") is None else clean(str(entry["layer"])),
-            )
+            outcome = _decode_outcome(entry)
         except (ValueError, TypeError, KeyError, OverflowError):
             continue
         outcomes[outcome.node] = outcome
     return outcomes
 
 
+def _decode_outcome(entry: Mapping[str, Any]) -> PlaybookOutcome:
+    layer = entry.get("layer")
+    return PlaybookOutcome(
+        node=clean(str(entry["node"])),
+        status=PlaybookStatus(entry["status"]),
+        ok=int(entry["ok"]),
+        changed=int(entry["changed"]),
+        failed=int(entry["failed"]),
+        skipped=int(entry["skipped"]),
+        seconds=float(entry["seconds"]),
+        error=clean(str(entry["error"])),
+        evidence=_clean_text(entry["evidence"]),
+        layer=None if layer is None else clean(str(layer)),
+    )
+
+
+def _decode_event(entry: Mapping[str, Any]) -> PlaybookEvent:
+    """Convert a parsed line of events.jsonl to an event. Raises ValueError if its kind is unknown."""
+    match entry["event"]:
+        case "TaskStarted":
+            return TaskStarted(
+                number=int(entry["number"]),
+                task=_clean_line(entry["task"]),
+                role=_clean_line(entry["role"]),
+                play=_clean_line(entry["play"]),
+            )
+        case "TaskResult":
+            return TaskResult(
+                node=_clean_line(entry["node"]),
+                number=int(entry["number"]),
+                task=_clean_line(entry["task"]),
+                state=TaskState(entry["state"]),
+                role=_clean_line(entry["role"]),
+                seconds=float(entry["seconds"]),
+                text=_clean_text(entry["text"]),
+                diff=_clean_text(entry["diff"]),
+            )
+        case "BatchStarted":
+            nodes = tuple(_clean_line(name) for name in entry["nodes"])
+            return BatchStarted(int(entry["number"]), int(entry["of"]), nodes)
+        case "Said":
+            return PlaybookNotice(_clean_line(entry["text"]), _clean_line(entry["node"]), alarm=entry["alarm"] is True)
+        case "Guarded":
+            return GuardChanged(_clean_line(entry["node"]), GuardState(entry["state"]), float(entry["left"]))
+    raise ValueError("unknown event")
+
+
 def _clean_text(value: Any) -> str:
+    """Make a stored value safe to show, and keep its line breaks."""
     return "\n".join(clean(line) for line in str(value or "").split("\n"))
 
 
 def _clean_line(value: Any) -> str:
+    """Make a stored value safe to show, as one line."""
     return clean(str(value or ""))
-
-
-_DECODERS: Mapping[str, Callable[[Mapping[str, Any]], PlaybookEvent]] = {
-    "TaskStarted": lambda entry: TaskStarted(
-        int(entry["number"]), _clean_line(entry["task"]), _clean_line(entry["role"]), _clean_line(entry["play"])
-    ),
-    "TaskResult": lambda entry: TaskResult(
-        _clean_line(entry["node"]),
-        int(entry["number"]),
-        _clean_line(entry["task"]),
-        TaskState(entry["state"]),
-        _clean_line(entry["role"]),
-        float(entry["seconds"]),
-        _clean_text(entry["text"]),
-        _clean_text(entry["diff"]),
-    ),
-    "BatchStarted": lambda entry: BatchStarted(
-        int(entry["number"]), int(entry["of"]), tuple(_clean_line(name) for name in entry["nodes"])
-    ),
-    "Said": lambda entry: PlaybookNotice(
-        _clean_line(entry["text"]), _clean_line(entry["node"]), entry["alarm"] is True
-    ),
-    "Guarded": lambda entry: GuardChanged(_clean_line(entry["node"]), GuardState(entry["state"]), float(entry["left"])),
-}

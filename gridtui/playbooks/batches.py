@@ -11,7 +11,7 @@ from .model import BATCHES
 
 
 def default(nodes: int) -> tuple[str, ...]:
-    """Return the sizes for a guarded change: one canary, 10 % (at least ten nodes), then the rest."""
+    """Return the sizes for a change that may lock us out: one node, 10 % (at least ten nodes), then the rest."""
     return BATCHES if nodes > 100 else ("1", "10", "100%")
 
 
@@ -22,21 +22,24 @@ def parse(text: str) -> tuple[str, ...]:
 
 def parse_value(value: object) -> tuple[str, ...]:
     """Parse the value of a variable: a number, a percentage, or a list of them. Raises UsageError."""
-    sizes = tuple(str(size).strip() for size in (value if isinstance(value, list | tuple) else (value,)))
+    items = value if isinstance(value, list | tuple) else [value]
+    sizes = tuple(str(item).strip() for item in items)
     for size in sizes:
-        _parse_size(size)
+        _parse_size(size)  # only to validate it
     return sizes
 
 
 def split(nodes: Sequence[str], sizes: Sequence[str]) -> list[tuple[str, ...]]:
     """Split nodes into non-empty batches. The last size repeats; no sizes give one batch. Raises UsageError."""
     shares = [_parse_size(size) for size in sizes]
+    counts = compute_batch_sizes(len(nodes), shares)
     remaining = iter(nodes)
-    return [tuple(islice(remaining, size)) for size in compute_batch_sizes(len(nodes), shares)]
+    return [tuple(islice(remaining, count)) for count in counts]
 
 
 def _parse_size(size: str) -> tuple[int, bool]:
-    count, percent = parse_share(size)
-    if not count:
+    """Parse `5` or `5%`. Return the number, and whether it is a percentage. Raises UsageError."""
+    number, is_percentage = parse_share(size)
+    if not number:
         raise invalid("share", size, "a batch needs at least one node")
-    return count, percent
+    return number, is_percentage

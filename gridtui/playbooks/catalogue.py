@@ -1,7 +1,11 @@
-"""Finds shipped and user playbooks and reads their leading comments.
+"""Finds playbooks and reads their leading comments. "Shipped" playbooks come with gridtui; the others are the user's.
 
-The leading comment is the description. Its first line is the title if the first play has no name. It may contain markers, one per line: `#
-gridtui: cuts the link`, `# gridtui: reboots nodes`, `# gridtui: can be undone`.
+The leading comment is the description. Its first line is the title if the first play has no name. It may contain
+markers, one per line:
+
+    # gridtui: cuts the link
+    # gridtui: reboots nodes
+    # gridtui: can be undone
 """
 
 from __future__ import annotations
@@ -23,13 +27,16 @@ REBOOTS = "reboots nodes"
 UNDOABLE = "can be undone"
 SUFFIXES = (".yml", ".yaml")
 ADDED = ("gossip", "htcondor", "policy", "slurm", "users", "visibility")
-"""Shipped playbooks that yield to a user's playbook of the same name, because that name worked in an earlier release."""
+"""Shipped playbooks that early releases lacked. A user's playbook of the same name wins, so that it keeps working."""
 
 _HEADER_BYTES = 16 << 10
 """Enough for the leading comment and the name of the first play."""
-_MARK = re.compile(r"#\s*gridtui:\s*(.*?)\s*", re.ASCII)
+_MARKER = re.compile(r"#\s*gridtui:\s*(.*?)\s*", re.ASCII)
+"""A line such as `# gridtui: reboots nodes`."""
 _NAME = re.compile(r"-?\s+name:\s*(.+?)\s*")
-_PLAY = re.compile(r"(-\s+(\S+:|\{)|-\s*$)")
+"""A line such as `- name: Install nginx`, with or without the dash."""
+_PLAY_START = re.compile(r"(-\s+(\S+:|\{)|-\s*$)")
+"""The first line of a play: `- hosts: all`, `- {hosts: all}`, or a dash alone."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,35 +56,44 @@ class Catalogue:
         Raises UsageError, also for a duplicate name.
         """
         if "/" in word or word.endswith(SUFFIXES):
-            path = Path(word).expanduser()
-            if not path.is_file():
-                raise UsageError(f"cannot find playbook {word}: no such file")
-            try:
-                inputs.check_size(path.stat().st_size)
-            except OSError as error:
-                raise UsageError(f"cannot read playbook {word}: {error.strerror}") from None
-            return read_one(path, name=word)
+            return _read_given_path(word)
         if word in self.twice:
             places = " and ".join(str(path) for path in self.twice[word])
             raise UsageError(f"ambiguous playbook {word}: found {places}", hint="specify its path")
         if word not in self.playbooks:
             import difflib
 
-            near = difflib.get_close_matches(word, self.playbooks, 1)
-            hint = f"did you mean {near[0]}?" if near else "see `gridtui playbook list`; a path must contain /"
+            similar = difflib.get_close_matches(word, self.playbooks, n=1)
+            hint = f"did you mean {similar[0]}?" if similar else "see `gridtui playbook list`; a path must contain /"
             raise UsageError(f"unknown playbook {word}", hint=hint)
         return self.playbooks[word]
 
 
+def _read_given_path(text: str) -> Playbook:
+    """Read the playbook at a path that the user has typed. Raises UsageError."""
+    path = Path(text).expanduser()
+    if not path.is_file():
+        raise UsageError(f"cannot find playbook {text}: no such file")
+    try:
+        inputs.check_size(path.stat().st_size)
+    except OSError as error:
+        raise UsageError(f"cannot read playbook {text}: {error.strerror}") from None
+    return read_one(path, name=text)
+
+
 def shipped() -> Path:
     """Return the directory of the shipped playbooks, in the wheel or in the repository."""
-    here = Path(__file__).resolve().parent
-    beside = here / "shipped"
-    return beside if beside.is_dir() else here.parent.parent / "playbooks"
+    package = Path(__file__).resolve().parent
+    in_wheel = package / "shipped"
+    in_repository = package.parent.parent / "playbooks"
+    return in_wheel if in_wheel.is_dir() else in_repository
 
 
 def read(paths: Sequence[str] = (), own: Path | None = None) -> Catalogue:
-    """Read the user's playbooks (`paths`: directories or files), then the shipped ones. `own` replaces the shipped directory."""
+    """Build the catalogue from the user's playbooks and the shipped ones.
+
+    `paths` are the user's directories or files. `own` replaces the directory of the shipped playbooks.
+    """
     by_name: dict[str, list[Playbook]] = {}
     warnings: list[str] = []
     for text in paths:
@@ -87,16 +103,22 @@ def read(paths: Sequence[str] = (), own: Path | None = None) -> Catalogue:
             continue
         for playbook in _scan_path(location, shipped=False):
             by_name.setdefault(playbook.name, []).append(playbook)
+
     for playbook in _scan_path(own or shipped(), shipped=True):
-        if playbook.name not in ADDED or playbook.name not in by_name:
+        is_overridden = playbook.name in ADDED and playbook.name in by_name
+        if not is_overridden:
             by_name.setdefault(playbook.name, []).append(playbook)
+
     duplicates: dict[str, tuple[Path, ...]] = {}
     for name, playbooks in by_name.items():
-        if len({os.path.realpath(playbook.path) for playbook in playbooks}) > 1:
+        distinct_files = {os.path.realpath(playbook.path) for playbook in playbooks}
+        if len(distinct_files) > 1:
             duplicates[name] = tuple(playbook.path for playbook in playbooks)
             places = " and ".join(str(path) for path in duplicates[name])
             warnings.append(f"ambiguous playbook {name}: found {places}")
-    return Catalogue({name: by_name[name][0] for name in sorted(by_name)}, duplicates, tuple(warnings))
+
+    first_of_each_name = {name: by_name[name][0] for name in sorted(by_name)}
+    return Catalogue(first_of_each_name, duplicates, tuple(warnings))
 
 
 def _scan_path(location: Path, *, shipped: bool) -> Iterator[Playbook]:
@@ -114,49 +136,56 @@ def _scan_path(location: Path, *, shipped: bool) -> Iterator[Playbook]:
 
 def read_one(path: Path, *, name: str = "", shipped: bool = False) -> Playbook:
     """Read a playbook's title, description and markers. Ansible reports an unreadable file later."""
-    name = name or path.stem
-    title = ""
-    marks = set()
-    comment: list[str] = []
-    for line in analysis.read_start(path, _HEADER_BYTES).splitlines():
-        text = line.strip()
-        if text in ("---", ""):
-            if comment and not text:
-                comment.append("")
-            continue
-        if text.startswith("#"):
-            if mark := _MARK.fullmatch(text):
-                marks.add(mark[1].lower())
-            else:
-                comment.append(clean(text[1:].strip(), 500))
-            continue
-        if not _PLAY.match(line) and not line.startswith((" ", "-")):
-            break
-        named = _NAME.fullmatch(line)
-        if named and not title:
-            title = clean(named[1].strip("\"'"), 200)
-            break
-    while comment and not comment[-1]:
-        comment.pop()
+    title, comment, markers = _parse_header(analysis.read_start(path, _HEADER_BYTES))
     if not title and comment:
         title = comment.pop(0)
     description = "\n".join(comment).strip("\n")
+
     return Playbook(
-        name,
+        name or path.stem,
         path.absolute(),
         title,
         description,
         shipped=shipped,
-        cuts=CUTS in marks,
-        reboots=REBOOTS in marks,
-        undoable=UNDOABLE in marks,
+        cuts=CUTS in markers,
+        reboots=REBOOTS in markers,
+        undoable=UNDOABLE in markers,
     )
+
+
+def _parse_header(header: str) -> tuple[str, list[str], set[str]]:
+    """Parse the start of a playbook, up to the first `name:`.
+
+    Return that name (or ""), the lines of the comment without their `#`, and the markers.
+    """
+    name = ""
+    comment: list[str] = []
+    markers = set()
+    for line in header.splitlines():
+        text = line.strip()
+        if text == "---":
+            continue
+        if not text:
+            if comment:
+                comment.append("")  # a new paragraph
+        elif match := _MARKER.fullmatch(text):
+            markers.add(match[1].lower())
+        elif text.startswith("#"):
+            comment.append(clean(text.removeprefix("#").strip(), 500))
+        elif not line.startswith((" ", "-")):
+            break  # not a list of plays
+        elif match := _NAME.fullmatch(line):
+            name = clean(match[1].strip("\"'"), 200)
+            break
+    return name, comment, markers
 
 
 def _is_playbook(path: Path) -> bool:
     """Whether a YAML file is a list of plays, as opposed to variables or requirements."""
     for line in analysis.read_start(path, _HEADER_BYTES).splitlines():
         text = line.strip()
-        if text and text != "---" and not text.startswith("#"):
-            return bool(_PLAY.match(line)) and not path.name.startswith((".", "requirements"))
+        if text in ("", "---") or text.startswith("#"):
+            continue
+        # The first line with content decides. Ansible Galaxy's requirements.yml is a list too.
+        return bool(_PLAY_START.match(line)) and not path.name.startswith((".", "requirements"))
     return False

@@ -1,11 +1,14 @@
 """Converts ansible-runner's events into progress events with bounded, sanitised text and diffs.
 
-Events are untrusted, because their content comes from nodes. Results are counted here so that an interrupted run still has outcomes.
+Events are untrusted, because their content comes from nodes. Results are counted here so that an interrupted run still
+has outcomes.
+
+A "payload" is the dictionary that a task returns for one node. Ansible replaces its content by the key `censored` if
+the task has `no_log`.
 """
 
 from __future__ import annotations
 
-import difflib
 import json
 import math
 import re
@@ -14,89 +17,21 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ..model import clean
+from .diffs import format_diff
 from .model import PlaybookEvent, PlaybookNotice, TaskResult, TaskStarted, TaskState
 
-MAX_DIFF_LINES = 400
-_MAX_DIFF_COST = 4_000_000
-"""Limit of old lines times new lines; above it difflib takes seconds."""
-_DIFF_WIDTH = 1000
-
-
-def format_diff(payload: Mapping[str, Any]) -> str:
-    """Return the unified diff of a result and its loop items; empty for `no_log`."""
-    lines: list[str] = []
-    for line in _iter_diff_lines(payload):
-        if len(lines) >= MAX_DIFF_LINES:
-            lines.append("… (truncated)")
-            break
-        lines.append(line)
-    return "\n".join(lines)
-
-
-def _iter_diff_lines(payload: Mapping[str, Any]) -> Iterator[str]:
-    if "censored" in payload:
-        return
-    results = payload.get("results")
-    for item in [payload, *(results if isinstance(results, list) else [])]:
-        if not isinstance(item, dict) or "censored" in item or item.get("_ansible_no_log") is True:
-            continue
-        diffs = item.get("diff")
-        for entry in diffs if isinstance(diffs, list) else [diffs]:
-            if isinstance(entry, dict):
-                yield from _format_one_diff(entry, str(item.get("dest") or item.get("path") or ""))
-
-
-def _format_one_diff(diff: Mapping[str, Any], path: str) -> Iterator[str]:
-    prepared = diff.get("prepared")
-    if isinstance(prepared, str):
-        yield from _clean_diff_lines(prepared)
-        return
-    before = diff.get("before")
-    after = diff.get("after")
-    if "before" not in diff or "after" not in diff or before == after:
-        return
-    old = _clean_diff_lines(_diff_text(before))
-    new = _clean_diff_lines(_diff_text(after))
-    if old == new:
-        return
-    yield f"--- {_diff_header(diff.get('before_header'), path, 'before')}"
-    yield f"+++ {_diff_header(diff.get('after_header'), path, 'after')}"
-    if len(old) * len(new) > _MAX_DIFF_COST:
-        yield f"(too long to compare line by line: {len(old)} and {len(new)} lines)"
-        return
-    yield from list(difflib.unified_diff(old, new, lineterm="", n=3))[2:]
-
-
-def _diff_header(header: Any, path: str, default: str) -> str:
-    """Name one side of a diff. Ansible names a rendered template after its temporary file, which differs per node."""
-    name = str(header or "")
-    if "/ansible-local-" in name:
-        name = path or name.rpartition("/")[2]
-    return clean(name or default, 300)
-
-
-def _diff_text(value: Any) -> str:
-    """Show structured values as JSON, like Ansible's default callback."""
-    if isinstance(value, str):
-        return value
-    if value is None:
-        return ""
-    return json.dumps(value, indent=4, sort_keys=True, default=str)
-
-
-def _clean_diff_lines(text: str) -> list[str]:
-    return (
-        [clean(line[:_DIFF_WIDTH].expandtabs(8), _DIFF_WIDTH) for line in text.removesuffix("\n").split("\n")]
-        if text
-        else []
-    )
-
-
-_MAX_LINES, _MAX_WIDTH = 40, 2000
-"""Limits of a result's text: lines, and characters per line."""
+_MAX_LINES = 40
+"""Lines in a result's text."""
+_MAX_WIDTH = 2000
+"""Characters in a line of a result's text."""
+_MAX_OUTPUT_LINES = 200
+"""Once this much of Ansible's own output is collected, the rest is dropped."""
 
 _ORIGIN = re.compile(r"^Origin: (\S.{0,300})", re.M)
+"""Ansible's line with the position of an error: `Origin: /srv/site.yml:12:7`."""
 _ESCAPE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
+"""A terminal's escape sequence, such as a colour."""
+_FAILED_STATES = (TaskState.FAILED, TaskState.UNREACHABLE)
 _STATES = {
     "runner_on_ok": TaskState.OK,
     "runner_on_failed": TaskState.FAILED,
@@ -104,6 +39,7 @@ _STATES = {
     "runner_on_skipped": TaskState.SKIPPED,
 }
 _NOISE = re.compile(r"(Origin: |\s*\^|\d+ |<<<|$)")
+"""The lines around an error: its position, the quoted source with its `^`, `<<< caused by >>>`, and empty lines."""
 
 
 @dataclass(slots=True)
@@ -139,14 +75,20 @@ class AnsibleEventReader:
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self._nodes = frozenset(nodes)
-        self._numbers: dict[tuple[int, str, int], int] = {}
-        self._tasks: dict[str, tuple[int, str, str]] = {}
-        self._seen: dict[tuple[int, str], int] = {}
         self._part = 0
+        """Which group of playbooks the current process runs."""
+        self._numbers: dict[tuple[int, str, int], int] = {}
+        """The number of each task, by the part, the task's position in its file, and which start of the task it is."""
+        self._starts: dict[str, int] = {}
+        """How often the current process has started each task, by its position."""
+        self._tasks: dict[str, tuple[int, str, str]] = {}
+        """The number, name and role of each task of the current process, by Ansible's UUID."""
         self._other_failures: dict[str, str] = {}
+        """The last error of each host that is not a node of the run."""
         self._playing: set[str] = set()
+        """The nodes that have a result in the current play."""
         self.abandoned: set[str] = set()
-        """The nodes of a play that has ended early, as with `max_fail_percentage`. Ansible counts no failure for them."""
+        """The nodes of a play that ended early, as with `max_fail_percentage`. Ansible counts no failure for them."""
         self.counts: dict[str, TaskCounts] = {name: TaskCounts() for name in self._nodes}
         self.stats: AnsibleStats | None = None
         self.started = False
@@ -158,15 +100,18 @@ class AnsibleEventReader:
         """Prepare for the next Ansible process. `part` identifies its group of playbooks."""
         self._part = part
         self._tasks = {}
-        self._seen = {}
+        self._starts = {}
         self.stats = None
         self.started = False
         self.output = []
 
     def feed(self, event: Mapping[str, Any]) -> Iterator[PlaybookEvent]:
+        """Read one event of ansible-runner: update the counts, and yield the progress events that it stands for."""
         kind = event.get("event")
         data = event.get("event_data")
-        data = data if isinstance(data, dict) else {}
+        if not isinstance(data, dict):
+            data = {}
+
         if kind in ("playbook_on_task_start", "playbook_on_handler_task_start"):
             yield self._read_task(data)
         elif kind == "playbook_on_play_start":
@@ -188,50 +133,82 @@ class AnsibleEventReader:
             yield from self._read_messages(str(kind), _strip_escapes(event.get("stdout")))
 
     def _read_task(self, data: Mapping[str, Any]) -> TaskStarted:
-        name = clean(_strip_escapes(data.get("task")) or _strip_escapes(data.get("name")) or "task", 300)
+        """Give a starting task its number, and remember it for the results that follow."""
+        raw_name = _strip_escapes(data.get("task")) or _strip_escapes(data.get("name")) or "task"
+        name = clean(raw_name, 300)
         role = clean(_strip_escapes(data.get("role")), 100)
+        play = clean(_strip_escapes(data.get("play")), 300)
+
+        # A task that starts again in the same process, as in a role that is included twice, gets a new number.
         position = _strip_escapes(data.get("task_path")) or f"{role}:{name}"
-        occurrence = self._seen[(self._part, position)] = self._seen.get((self._part, position), 0) + 1
-        number = self._numbers.setdefault((self._part, position, occurrence), len(self._numbers) + 1)
-        self._tasks[_strip_escapes(data.get("task_uuid"))] = (number, name, role)
-        return TaskStarted(number, name, role, clean(_strip_escapes(data.get("play")), 300))
+        self._starts[position] = self._starts.get(position, 0) + 1
+        key = (self._part, position, self._starts[position])
+        if key not in self._numbers:
+            self._numbers[key] = len(self._numbers) + 1
+        number = self._numbers[key]
+
+        uuid = _strip_escapes(data.get("task_uuid"))
+        self._tasks[uuid] = (number, name, role)
+        return TaskStarted(number, name, role, play)
 
     def _read_other_host(self, result: TaskResult) -> Iterator[PlaybookNotice]:
-        """Report a result of `localhost`, or of a host from `add_host`."""
-        has_failed = result.state in (TaskState.FAILED, TaskState.UNREACHABLE)
-        text = ": ".join(filter(None, (result.task, result.state, " ".join(result.text.splitlines()))))
+        """Report a result of a host that is not a node of the run: `localhost`, or a host from `add_host`."""
+        message = " ".join(result.text.splitlines())
+        text = ": ".join(part for part in (result.task, result.state, message) if part)
+        has_failed = result.state in _FAILED_STATES
         if has_failed:
             self._other_failures[result.node] = text
-        if result.node and (result.text or result.state not in (TaskState.OK, TaskState.SKIPPED)):
+
+        is_worth_showing = result.text or result.state not in (TaskState.OK, TaskState.SKIPPED)
+        if result.node and is_worth_showing:
             yield PlaybookNotice(clean(text, _MAX_WIDTH), result.node, alarm=has_failed)
 
     def find_other_failure(self) -> str:
-        """Return the error of a host outside the run that has failed, or ""."""
-        failed = {**self.stats.failures, **self.stats.dark} if self.stats else {}
-        return next(
-            (clean(f"{host}: {text}", 400) for host, text in self._other_failures.items() if failed.get(host)), ""
-        )
+        """Return the error of a host outside the run that has failed, or "".
+
+        Only Ansible's final counts decide, because a playbook may have rescued the failure.
+        """
+        if not self.stats:
+            return ""
+        failure_counts = {**self.stats.failures, **self.stats.dark}
+        for host, text in self._other_failures.items():
+            if failure_counts.get(host):
+                return clean(f"{host}: {text}", 400)
+        return ""
 
     def _read_result(self, state: TaskState, data: Mapping[str, Any]) -> TaskResult:
+        """Convert the data of a result event. `state` follows from the event's kind, and is refined here."""
         node = data.get("host")
-        node = node if isinstance(node, str) and node in self._nodes else clean(_strip_escapes(node), 100)
+        if not isinstance(node, str) or node not in self._nodes:
+            node = clean(_strip_escapes(node), 100)
+
         payload = data.get("res")
-        payload = payload if isinstance(payload, dict) else {}
+        if not isinstance(payload, dict):
+            payload = {}
         if state is TaskState.OK and payload.get("changed") is True:
             state = TaskState.CHANGED
         if state is TaskState.FAILED and data.get("ignore_errors") is True:
             state = TaskState.IGNORED
-        number, name, role = self._tasks.get(
-            _strip_escapes(data.get("task_uuid")),
-            (0, clean(_strip_escapes(data.get("task")), 300), clean(_strip_escapes(data.get("role")), 100)),
-        )
-        seconds = data.get("duration")
-        seconds = float(seconds) if isinstance(seconds, int | float) and math.isfinite(seconds) else 0.0
-        return TaskResult(
-            node, number, name, state, role, seconds, extract_message(payload, state), format_diff(payload)
-        )
+
+        duration = data.get("duration")
+        has_duration = isinstance(duration, int | float) and math.isfinite(duration)
+        seconds = float(data["duration"]) if has_duration else 0.0
+
+        number, name, role = self._identify_task(data)
+        message = extract_message(payload, state)
+        return TaskResult(node, number, name, state, role, seconds, message, format_diff(payload))
+
+    def _identify_task(self, data: Mapping[str, Any]) -> tuple[int, str, str]:
+        """Return the number, name and role of a result's task. The number is 0 if its start was not reported."""
+        uuid = _strip_escapes(data.get("task_uuid"))
+        if uuid in self._tasks:
+            return self._tasks[uuid]
+        name = clean(_strip_escapes(data.get("task")), 300)
+        role = clean(_strip_escapes(data.get("role")), 100)
+        return 0, name, role
 
     def _count(self, result: TaskResult, stdout: str) -> None:
+        """Add a result to its node's counts. `stdout` is what Ansible has printed for it."""
         count = self.counts[result.node]
         count.seconds += result.seconds
         if count.unreachable:  # the play continued, so the task had `ignore_unreachable`
@@ -239,6 +216,7 @@ class AnsibleEventReader:
             if not count.failed:
                 count.first_failure = None
                 count.origin = ""
+
         match result.state:
             case TaskState.OK | TaskState.IGNORED:
                 count.ok += 1
@@ -251,7 +229,8 @@ class AnsibleEventReader:
                 count.failed += 1
             case TaskState.UNREACHABLE:
                 count.unreachable = True
-        if result.state in (TaskState.FAILED, TaskState.UNREACHABLE) and count.first_failure is None:
+
+        if result.state in _FAILED_STATES and count.first_failure is None:
             count.first_failure = result
             if match := _ORIGIN.search(stdout):
                 count.origin = clean(match[1].strip(), 300)
@@ -259,11 +238,12 @@ class AnsibleEventReader:
     def _read_messages(self, kind: str, stdout: str) -> Iterator[PlaybookNotice]:
         """Yield warnings and errors, and collect the output in case nothing runs."""
         lines = [clean(line.rstrip(), _MAX_WIDTH) for line in stdout.splitlines() if line.strip()]
-        if len(self.output) < 200:
+        if len(self.output) < _MAX_OUTPUT_LINES:
             self.output += lines
+
         for line in lines:
             if line.startswith("[WARNING]: Not waiting for response to prompt"):
-                continue  # gridtui asks
+                continue  # gridtui asks the question itself
             if line.startswith("[WARNING]: "):
                 yield PlaybookNotice(line.removeprefix("[WARNING]: "))
             elif kind == "error" and line.startswith("[ERROR]: "):
@@ -274,41 +254,68 @@ def extract_message(payload: Mapping[str, Any], state: TaskState) -> str:
     """Return a result's error or debug message; empty for `no_log`."""
     if "censored" in payload:
         return ""
-    lines: list[str] = []
-    failed = state in (TaskState.FAILED, TaskState.UNREACHABLE, TaskState.IGNORED)
-    if failed or payload.get("_ansible_verbose_always") is True:
-        lines += _clean_lines(payload.get("msg"))
-    if failed:
-        # A loop's own message is only "One or more items failed".
-        lines = [
-            f"{_label(item)}{line}"
-            for item in _items(payload)
-            if "censored" not in item and True in (item.get("failed"), item.get("unreachable"))
-            for line in (*_clean_lines(item.get("msg")), *_clean_lines(item.get("stderr"))[-5:])
-        ] or lines
-        for stream in ("stderr", "module_stderr", "stdout", "module_stdout"):
-            tail = _clean_lines(payload.get(stream))[-10:]
-            lines += [line for line in tail if line not in lines]
-    elif payload.get("_ansible_verbose_always") is True and not lines:
-        lines = [
-            f"{clean(str(name), 100)}: {line}"
-            for name, value in payload.items()
-            if not str(name).startswith("_") and name not in ("changed", "invocation", "failed")
-            for line in _clean_lines(value)
-        ]
+    if state in (TaskState.FAILED, TaskState.UNREACHABLE, TaskState.IGNORED):
+        lines = _extract_error(payload)
+    elif payload.get("_ansible_verbose_always") is True:  # set by modules such as `debug`
+        lines = _extract_debug_output(payload)
+    else:
+        return ""
+
     if len(lines) > _MAX_LINES:
-        lines = [*lines[: _MAX_LINES - 1], f"… and {len(lines) - _MAX_LINES + 1} more lines"]
+        shown = lines[: _MAX_LINES - 1]
+        hidden_count = len(lines) - len(shown)
+        lines = [*shown, f"… and {hidden_count} more lines"]
     return "\n".join(lines)
 
 
-def _items(payload: Mapping[str, Any]) -> list[dict[str, Any]]:
-    results = payload.get("results")
-    return [item for item in results if isinstance(item, dict)] if isinstance(results, list) else []
+def _extract_error(payload: Mapping[str, Any]) -> list[str]:
+    """Return the lines of a failure's message, followed by the last lines that the task has printed."""
+    # A loop's own message is only "One or more items failed".
+    lines = _extract_loop_errors(payload) or _clean_lines(payload.get("msg"))
+    for stream in ("stderr", "module_stderr", "stdout", "module_stdout"):
+        tail = _clean_lines(payload.get(stream))[-10:]
+        lines += [line for line in tail if line not in lines]
+    return lines
 
 
-def _label(item: Mapping[str, Any]) -> str:
+def _extract_loop_errors(payload: Mapping[str, Any]) -> list[str]:
+    """Return the messages of a loop's failed items, each line with the item's label; empty if there is no loop."""
+    items = payload.get("results")
+    if not isinstance(items, list):
+        return []
+
+    lines = []
+    for item in items:
+        if not isinstance(item, dict) or "censored" in item:
+            continue
+        has_failed = True in (item.get("failed"), item.get("unreachable"))
+        if has_failed:
+            label = _format_label(item)
+            message = _clean_lines(item.get("msg"))
+            stderr_tail = _clean_lines(item.get("stderr"))[-5:]
+            lines += [label + line for line in message + stderr_tail]
+    return lines
+
+
+def _extract_debug_output(payload: Mapping[str, Any]) -> list[str]:
+    """Return the lines of `debug: msg=...`, or those of `debug: var=...` in the form `NAME: VALUE`."""
+    lines = _clean_lines(payload.get("msg"))
+    if lines:
+        return lines
+    for name, value in payload.items():
+        is_from_ansible = str(name).startswith("_") or name in ("changed", "invocation", "failed")
+        if not is_from_ansible:
+            label = clean(str(name), 100)
+            lines += [f"{label}: {line}" for line in _clean_lines(value)]
+    return lines
+
+
+def _format_label(item: Mapping[str, Any]) -> str:
+    """Return the prefix `LABEL: ` for an item of a loop, or "" if its label is not text or a number."""
     label = item.get("_ansible_item_label", item.get("item"))
-    return f"{clean(str(label), 60)}: " if isinstance(label, str | int) else ""
+    if not isinstance(label, str | int):
+        return ""
+    return clean(str(label), 60) + ": "
 
 
 def _clean_lines(value: Any) -> list[str]:
@@ -316,36 +323,61 @@ def _clean_lines(value: Any) -> list[str]:
     if value is None or value == "":
         return []
     if isinstance(value, list | dict):
-        value = json.dumps(value, ensure_ascii=False, default=str)[: _MAX_WIDTH * _MAX_LINES]
-    return [clean(line, _MAX_WIDTH) for line in str(value)[: _MAX_WIDTH * _MAX_LINES].splitlines() if line.strip()]
+        value = json.dumps(value, ensure_ascii=False, default=str)
+    text = str(value)[: _MAX_WIDTH * _MAX_LINES]
+    return [clean(line, _MAX_WIDTH) for line in text.splitlines() if line.strip()]
 
 
 def _parse_counts(value: Any) -> dict[str, int]:
+    """Return the valid entries of what should be a mapping from host names to counts."""
     if not isinstance(value, dict):
         return {}
     return {name: count for name, count in value.items() if isinstance(name, str) and isinstance(count, int)}
 
 
 def _strip_escapes(value: Any) -> str:
+    """Return text without the terminal's escape sequences, or "" if the value is not text."""
     return _ESCAPE.sub("", value) if isinstance(value, str) else ""
 
 
 def find_startup_error(output: Iterable[str]) -> str:
-    """Return Ansible's first error as one line, prefixed with file:line:column if known."""
-    error = ""
-    origin = ""
-    for line in output:
-        if not error and line.startswith(("[ERROR]: ", "ERROR! ")):
-            error = line.removeprefix("[ERROR]: ").removeprefix("ERROR! ")
-        elif error and not origin and line.startswith("Origin: "):
-            origin = line.removeprefix("Origin: ").strip()
-        elif error and line.startswith("Could not find or access"):
-            error = line.strip()
-        elif error and not origin and not _NOISE.match(line) and error.endswith(":"):
-            error = f"{error} {line.strip()}"
+    """Return Ansible's first error as one line, prefixed with file:line:column if known.
+
+    If no line is marked as an error, return the last line that is not a warning, or "".
+    """
+    error, origin = _find_first_error(output)
     if not error:
         lines = [line for line in output if not line.startswith("[WARNING]")]
         error = lines[-1] if lines else ""
-    if origin and not origin.startswith("<"):
-        return f"{origin}: {error[:1].lower() if error[1:2].islower() else error[:1]}{error[1:]}"
+
+    is_in_file = origin and not origin.startswith("<")  # Ansible puts other origins in angle brackets
+    if is_in_file:
+        return f"{origin}: {_uncapitalise(error)}"
     return error
+
+
+def _find_first_error(output: Iterable[str]) -> tuple[str, str]:
+    """Return the text and the position of the first error in Ansible's output. Each is "" if there is none."""
+    error = ""
+    origin = ""
+    for line in output:
+        if not error:
+            if line.startswith(("[ERROR]: ", "ERROR! ")):
+                error = line.removeprefix("[ERROR]: ").removeprefix("ERROR! ")
+        elif line.startswith("Could not find or access"):
+            error = line.strip()  # it names the missing file
+        elif origin:
+            continue
+        elif line.startswith("Origin: "):
+            origin = line.removeprefix("Origin: ").strip()
+        elif error.endswith(":") and not _NOISE.match(line):
+            error += " " + line.strip()  # the message continues on this line
+    return error, origin
+
+
+def _uncapitalise(text: str) -> str:
+    """Put the first letter in lower case, unless it begins a word in capitals such as `YAML`."""
+    second_letter = text[1:2]
+    if second_letter.islower():
+        return text[0].lower() + text[1:]
+    return text

@@ -1,4 +1,8 @@
-"""Data types of playbook runs: plans and their variables, progress events and outcomes."""
+"""Data types of playbook runs: plans and their variables, progress events and outcomes.
+
+A "shipped" playbook comes with gridtui. A playbook "cuts the link" if it could lock us out of a node. Its change is
+then "guarded": the node rolls it back by itself, unless it is confirmed within the "window" (see guard.py).
+"""
 
 from __future__ import annotations
 
@@ -80,15 +84,23 @@ class PlaybookPlan:
 
     playbooks: tuple[Playbook, ...]
     check: bool = False
+    """A dry run: Ansible's `--check`."""
     diff: bool = False
     undo: bool = False
     batches: tuple[str, ...] = ()
-    """Sizes as `1`, `10%`; the last is repeated. Empty: `batches.default` where a playbook cuts the link, else all at once."""
+    """The batch sizes, such as `1` and `10%`. The last one repeats.
+
+    Without any, `batches.default` applies if a playbook cuts the link. Otherwise all nodes run at once.
+    """
     window: float = WINDOW
+    """Seconds until a node rolls back an unconfirmed change."""
     confirm: bool = True
     """Confirm automatically over a new login. If False, run `gridtui playbook confirm` within the window."""
     skip_matching: bool | None = None
-    """Skip playbooks on nodes where nothing has changed since their last run. None: the shipped ones; True: the user's own too."""
+    """Skip playbooks on nodes where nothing has changed since their last run.
+
+    None skips only shipped playbooks, True skips the user's own too, and False skips none.
+    """
     extra: Mapping[str, object] = field(default_factory=lambda: NOTHING)
     """Extra variables, with the highest precedence. Not for secrets: they are written to a temporary file."""
     tags: tuple[str, ...] = ()
@@ -104,7 +116,10 @@ class PlaybookPlan:
     user: str = ""
     """The login where the inventory names none."""
     extra_sources: tuple[Path | Mapping[str, object], ...] = ()
-    """Files and mappings that Ansible gets in this order, instead of `extra`. `extra` then has what gridtui could read of them."""
+    """Files and mappings of extra variables, which Ansible gets in this order instead of `extra`.
+
+    `extra` then holds those of their variables that gridtui could read.
+    """
     with_localhost: bool = False
     """Also run plays for `localhost`, although only some nodes are selected."""
 
@@ -115,6 +130,7 @@ class PlaybookPlan:
 
     @property
     def extra_files(self) -> list[Path]:
+        """The files among `extra_sources`."""
         return [source for source in self.extra_sources if isinstance(source, Path)]
 
 
@@ -204,9 +220,9 @@ class PlaybookOutcome:
     evidence: str = ""
     """The sanitised output that `-v` shows."""
     layer: str | None = None
-    """The layer that failed, if the node is unreachable."""
+    """The layer of the connection that failed, such as `tcp` or `login`, if the node is unreachable."""
     cause: Cause | None = field(default=None, kw_only=True, compare=False)
-    """None after a success. It is not stored. The default follows from the status."""
+    """The kind of failure, or None after a success. By default it follows from the status. It is not stored."""
 
     def __post_init__(self) -> None:
         if self.cause is None:
@@ -227,6 +243,7 @@ class PlaybookLoss:
 ConfirmLosses = Callable[[Sequence[PlaybookLoss]], Awaitable[bool]]
 """Shows the losses of a run before anything changes, and returns whether to continue."""
 DECLINED = "not confirmed; nothing was changed"
+"""The error of a run whose losses the user did not accept."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ class TaskGroup:
 
 
 def headline(outcomes: Sequence[PlaybookOutcome], seconds: float, *, dry_run: bool = False) -> str:
-    """`50 nodes in 12.3 s: 30 ok, 17 changed, 2 failed, 1 unreachable`."""
+    """Return a run's summary in one line: `50 nodes in 12.3 s: 30 ok, 17 changed, 2 failed, 1 unreachable`."""
     if dry_run:
         changing = {outcome.node for outcome in outcomes if outcome.status is PlaybookStatus.CHANGED}
         return format_dry_run_headline(outcomes, seconds, changing)
@@ -50,7 +50,10 @@ def describe_failures(outcomes: Iterable[PlaybookOutcome], fold: Fold) -> list[t
 
 
 def group_identical(results: Iterable[TaskResult], part: Callable[[TaskResult], str]) -> list[TaskGroup]:
-    """Group results by task and non-empty `part` (diff or text), in task order with the largest group first."""
+    """Group the results of each task by their text, in task order and with the largest group first.
+
+    `part` selects the text of a result, such as its diff or its message. Results with an empty text are left out.
+    """
     by_text: dict[tuple[int, str, str, str], list[str]] = {}
     for result in results:
         text = part(result)
@@ -66,9 +69,16 @@ def group_identical(results: Iterable[TaskResult], part: Callable[[TaskResult], 
 _SSH_OUTPUT = "via ssh: "
 """Ansible's words before the messages of ssh."""
 _PREFIXES = ("Task failed: ", "Module failed: ", "Action failed: ", "Finalization of task args for ")
+"""Words that Ansible puts before the reason of a failure."""
+_FILTER_PREFIX = re.compile(r"^.*The filter plugin 'gridtui_\w+' failed: ")
+"""Ansible's words before an error of one of gridtui's own filters."""
+_MAX_EVIDENCE_LINES = 20
+"""How many of the last lines are searched for the reason why a node is unreachable."""
 _GENERIC_ERRORS = ("non-zero return code", "MODULE FAILURE", "Module result deserialization failed")
 """First lines of a failure that give no reason."""
 _ERROR = re.compile(r"(?:E:|(?:\S+: )?(?:error|fatal)\b)", re.I)
+"""A program's own error line: `E: ...` of apt, `error: ...`, or `git: fatal ...`."""
+# Each entry is a pattern for an error, and its fix. The first match wins.
 _HINTS = (
     (
         r"python\S*['\"]? was not found|python\S*: (?:not found|No such file)|interpreter.*(?:not found|No such file)"
@@ -102,31 +112,44 @@ _HINTS = (
 def explain_outcome(
     node: Node, count: TaskCounts, status: PlaybookStatus, *, error: str = "", cause: Cause | None = None
 ) -> PlaybookOutcome:
-    """Build a node's outcome, with a cause, and a one-line reason and fix, taken from its first failure."""
-    base = PlaybookOutcome(
-        node.name, status, count.ok, count.changed, count.failed, count.skipped, count.seconds, error, cause=cause
-    )
+    """Build a node's outcome. If it has failed, add the cause, the reason and a fix, taken from its first failure."""
+    outcome = add_counts(PlaybookOutcome(node.name, status, error=error, cause=cause), count)
     failure = count.first_failure
-    if status is PlaybookStatus.UNREACHABLE and failure:
-        lines = deque((line for line in failure.text.splitlines() if line), maxlen=20)
-        if _SSH_OUTPUT in failure.text:
-            details = deque((line.partition(_SSH_OUTPUT)[2] or line for line in lines), maxlen=20)
-            ssh_error = translate_ssh_error(node, details)
-            text = str(ssh_error).removeprefix(f"{node.name}: ")
-            return replace(base, error=text, evidence=failure.text, layer=ssh_error.layer, cause=ssh_error.cause)
-        last = _strip_prefixes(lines[-1] if lines else "no response")
-        outcome = replace(base, error=last, evidence=failure.text, cause=parse_cause(failure.text))
-        return add_hint(outcome, find_hint(failure.text))
-    if status is PlaybookStatus.FAILED and failure and not error:
-        first = _pick_reason([line for line in failure.text.splitlines() if line])
-        task = f"{failure.role}: {failure.task}" if failure.role else failure.task
-        text = f"{task}: {_strip_prefixes(first)}"
-        hint = find_hint(failure.text)
-        if hint:
-            text = f"{text}; {hint}"
-        evidence = f"{count.origin}\n{failure.text}" if count.origin else failure.text
-        return replace(base, error=text, evidence=evidence, cause=parse_cause(failure.text))
-    return base
+    if failure and status is PlaybookStatus.UNREACHABLE:
+        return _explain_unreachable(outcome, node, failure.text)
+    if failure and status is PlaybookStatus.FAILED and not error:
+        return _explain_failed_task(outcome, failure, count.origin)
+    return outcome
+
+
+def _explain_unreachable(outcome: PlaybookOutcome, node: Node, message: str) -> PlaybookOutcome:
+    """Add to an outcome why the node is unreachable, given Ansible's message."""
+    lines = [line for line in message.splitlines() if line]
+    lines = lines[-_MAX_EVIDENCE_LINES:]
+    if _SSH_OUTPUT in message:
+        # Remove Ansible's words from the line that has them.
+        ssh_lines = [line.partition(_SSH_OUTPUT)[2] or line for line in lines]
+        ssh_error = translate_ssh_error(node, deque(ssh_lines))
+        error = str(ssh_error).removeprefix(f"{node.name}: ")
+        return replace(outcome, error=error, evidence=message, layer=ssh_error.layer, cause=ssh_error.cause)
+
+    last_line = lines[-1] if lines else "no response"
+    outcome = replace(outcome, error=_strip_prefixes(last_line), evidence=message, cause=parse_cause(message))
+    return add_hint(outcome, find_hint(message))
+
+
+def _explain_failed_task(outcome: PlaybookOutcome, failure: TaskResult, origin: str) -> PlaybookOutcome:
+    """Add to an outcome which task has failed, why, and the fix. `origin` is the task's file and line, or ""."""
+    task = f"{failure.role}: {failure.task}" if failure.role else failure.task
+    lines = [line for line in failure.text.splitlines() if line]
+    reason = _strip_prefixes(_pick_reason(lines))
+    error = f"{task}: {reason}"
+    hint = find_hint(failure.text)
+    if hint:
+        error += f"; {hint}"
+
+    evidence = f"{origin}\n{failure.text}" if origin else failure.text
+    return replace(outcome, error=error, evidence=evidence, cause=parse_cause(failure.text))
 
 
 def add_hint(outcome: PlaybookOutcome, hint: str) -> PlaybookOutcome:
@@ -135,27 +158,38 @@ def add_hint(outcome: PlaybookOutcome, hint: str) -> PlaybookOutcome:
 
 
 def add_counts(outcome: PlaybookOutcome, count: TaskCounts) -> PlaybookOutcome:
+    """Return the outcome with the node's numbers of tasks, and with their duration."""
     return replace(
         outcome, ok=count.ok, changed=count.changed, failed=count.failed, skipped=count.skipped, seconds=count.seconds
     )
 
 
 def _pick_reason(lines: list[str]) -> str:
-    """Return the first line, or the command's own error if the first line is generic."""
+    """Return the line that explains a failure: the first one, or the command's own error if the first is generic."""
     if not lines:
         return "failed; details hidden by no_log"
-    if not _strip_prefixes(lines[0]).startswith(_GENERIC_ERRORS):
-        return lines[0]
+    first_line = lines[0]
+    if not _strip_prefixes(first_line).startswith(_GENERIC_ERRORS):
+        return first_line
+
     details = [line for line in lines[1:] if not line.lower().startswith(("warning", "see stdout/stderr"))]
-    return next(filter(_ERROR.match, details), details[0] if details else lines[0])
+    for line in details:
+        if _ERROR.match(line):
+            return line
+    return details[0] if details else first_line
 
 
 def find_hint(text: str) -> str:
     """Return the fix for an error of Ansible or sudo, or ""."""
-    return next((hint for pattern, hint in _HINTS if re.search(pattern, text)), "")
+    for pattern, hint in _HINTS:
+        if re.search(pattern, text):
+            return hint
+    return ""
 
 
 def _strip_prefixes(line: str) -> str:
-    for prefix in _PREFIXES * 2:
-        line = line.removeprefix(prefix)
-    return clean(re.sub(r"^.*The filter plugin 'gridtui_\w+' failed: ", "", line), 300)
+    """Remove the words that Ansible puts before the reason of a failure, and sanitise the rest."""
+    for _ in range(2):  # the prefixes can be nested, and in another order
+        for prefix in _PREFIXES:
+            line = line.removeprefix(prefix)
+    return clean(_FILTER_PREFIX.sub("", line), 300)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gridtui.playbooks import events
+from gridtui.playbooks import diffs
 from gridtui.playbooks.events import AnsibleEventReader, extract_message, find_startup_error
 from gridtui.playbooks.model import PlaybookNotice, TaskResult, TaskStarted, TaskState
 
@@ -177,12 +177,12 @@ def test_any_event_is_sanitised(kind: str, answer: dict[str, Any], junk: Any) ->
     ],
 )
 def test_diffs(answer: dict[str, Any], expected: str) -> None:
-    assert events.format_diff(answer) == expected
+    assert diffs.format_diff(answer) == expected
 
 
 def test_long_ones_are_bounded() -> None:
     long = "".join(f"{number}\n" for number in range(5000))
-    assert len(events.format_diff({"diff": {"before": "", "after": long}}).split("\n")) == events.MAX_DIFF_LINES + 1
+    assert len(diffs.format_diff({"diff": {"before": "", "after": long}}).split("\n")) == diffs.MAX_DIFF_LINES + 1
     assert len(extract_message({"msg": long}, TaskState.FAILED).split("\n")) == 40
 
 

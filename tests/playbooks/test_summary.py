@@ -22,7 +22,8 @@ NODE = Node("n1", "192.0.2.1")
         (
             "non-zero return code\nWARNING: apt does not have a stable CLI interface.\nReading lists...\n"
             "E: dpkg was interrupted, you must manually run 'dpkg --configure -a'",
-            "web: Do it: E: dpkg was interrupted, you must manually run 'dpkg --configure -a'; complete it with `gridtui playbook run base`",
+            "web: Do it: E: dpkg was interrupted, you must manually run 'dpkg --configure -a'; "
+            "complete it with `gridtui playbook run base`",
         ),
         ("'x' is undefined", "web: Do it: 'x' is undefined; set the variable in the inventory, or with -e"),
         (
@@ -31,7 +32,8 @@ NODE = Node("n1", "192.0.2.1")
         ),
         (
             "The module interpreter '/usr/bin/python3' was not found.",
-            "web: Do it: The module interpreter '/usr/bin/python3' was not found.; Python is missing on the node: install it with `gridtui provision`",
+            "web: Do it: The module interpreter '/usr/bin/python3' was not found.; "
+            "Python is missing on the node: install it with `gridtui provision`",
         ),
         ("", "web: Do it: failed; details hidden by no_log"),
     ],
@@ -49,12 +51,14 @@ def test_failed(text: str, expected: str) -> None:
     ("text", "layer", "error"),
     [
         (
-            "Task failed: Failed to connect to the host via ssh: ssh: connect to host 192.0.2.1 port 22: Connection refused",
+            "Task failed: Failed to connect to the host via ssh: ssh: connect to host 192.0.2.1 port 22: "
+            "Connection refused",
             "tcp",
             "connection refused",
         ),
         (
-            "Failed to connect to the host via ssh: No ED25519 host key is known for 192.0.2.1\nHost key verification failed.",
+            "Failed to connect to the host via ssh: No ED25519 host key is known for 192.0.2.1\n"
+            "Host key verification failed.",
             "login",
             "host key",
         ),

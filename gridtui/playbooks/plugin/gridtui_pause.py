@@ -1,4 +1,6 @@
-"""An Ansible callback that holds the play after a `pause` until gridtui's user has answered. Only ansible-playbook loads this file.
+"""An Ansible callback that holds the play after a `pause` until gridtui's user has answered.
+
+Only ansible-playbook loads this file. gridtui's side is pauses.py.
 
 Without a terminal, `pause` returns at once. Its result reaches this callback before Ansible starts the next task.
 """
@@ -14,6 +16,8 @@ from ansible.plugins.callback import CallbackBase
 
 
 class CallbackModule(CallbackBase):  # type: ignore[misc]
+    """Passes each `vars_prompt` and each `pause` on to gridtui. Ansible prescribes the class's name and methods."""
+
     CALLBACK_VERSION = 2.0
     CALLBACK_TYPE = "notification"
     CALLBACK_NAME = "gridtui_pause"
@@ -24,12 +28,20 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]
 
     def v2_runner_on_ok(self, result: Any) -> None:
         task = getattr(result, "task", None) or result._task  # public from ansible-core 2.19 on
-        if task.action.rpartition(".")[2] == "pause" and task.args.get("seconds") is task.args.get("minutes") is None:
-            _ask({"prompt": str(task.args.get("prompt") or task.get_name()), "register": bool(task.register)})
+        module = task.action.rpartition(".")[2]  # without a prefix such as `ansible.builtin.`
+        if module != "pause":
+            return
+        waits_for_answer = task.args.get("seconds") is None and task.args.get("minutes") is None
+        if waits_for_answer:
+            prompt = task.args.get("prompt") or task.get_name()
+            _ask({"prompt": str(prompt), "register": bool(task.register)})
 
 
 def _ask(question: dict[str, object]) -> None:
-    """Exit unless gridtui allows the play to continue. Ansible would turn any other exception into a warning."""
+    """Send a question to gridtui, and end Ansible unless gridtui allows the play to continue.
+
+    This raises SystemExit, because Ansible would turn any other exception into a warning.
+    """
     try:
         with socket.socket(socket.AF_UNIX) as link:
             link.connect(os.environ["GRIDTUI_PAUSE_SOCKET"])
@@ -38,4 +50,4 @@ def _ask(question: dict[str, object]) -> None:
                 return
     except (OSError, KeyError):
         pass
-    raise SystemExit(99)  # as after Ctrl-C
+    raise SystemExit(99)  # Ansible's exit status after Ctrl-C
