@@ -1,6 +1,9 @@
 """Runs ansible-playbook through ansible-runner in a thread, and manages the run's scratch directory.
 
 The scratch directory holds ssh sockets, the password pipe, and the temporary files of Ansible and ansible-runner.
+
+ansible-runner does not start Ansible directly, but through the "supervisor" (supervisor.py), which receives our
+signals.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import json
 import os
 import shutil
 import signal
+import stat
 import sys
 import tempfile
 import threading
@@ -24,13 +28,17 @@ from . import supervisor
 
 _SETTINGS = {"pexpect_timeout": 0.5, "suppress_output_file": True, "suppress_ansible_output": True}
 """For ansible-runner: poll every 0.5 s, and write no output to files or the terminal."""
+_SIGNAL_RETRY_DELAY = 0.05
+"""Seconds between attempts to signal a supervisor that has not started yet."""
+_UNKNOWN_STATUS = 255
+"""The exit status if ansible-runner reports none."""
 
 
 class AnsibleProcess:
     """One ansible-playbook process. Call `finish` once, and `interrupt` or `terminate` at any time."""
 
     def __init__(self, arguments: Sequence[str], environment: Mapping[str, str], folder: Path, ident: str) -> None:
-        """`folder` is the run's scratch directory, and `ident` this process's subdirectory."""
+        """Prepare the process. `folder` is the run's scratch directory, and `ident` this process's subdirectory."""
         self._arguments = list(arguments)
         self._environment = dict(environment)
         self._folder = folder
@@ -50,10 +58,10 @@ class AnsibleProcess:
             else:
                 done.set_result(status or 0)
 
-        def forward(data: dict[str, Any]) -> None:
-            loop.call_soon_threadsafe(on_event, data)
+        def forward(event: dict[str, Any]) -> None:
+            loop.call_soon_threadsafe(on_event, event)
 
-        def work() -> None:
+        def run_in_thread() -> None:
             status = None
             error = None
             try:
@@ -63,7 +71,7 @@ class AnsibleProcess:
             with contextlib.suppress(RuntimeError):  # the loop may be gone
                 loop.call_soon_threadsafe(set_result, status, error)
 
-        thread = threading.Thread(target=work, name=f"playbook {self._ident}", daemon=True)
+        thread = threading.Thread(target=run_in_thread, name=f"playbook {self._ident}", daemon=True)
         thread.start()
         try:
             return await asyncio.shield(done)
@@ -91,17 +99,19 @@ class AnsibleProcess:
             pid = int((self._folder / self._ident / supervisor.PID_FILE).read_text("ascii"))
             os.kill(pid, number)
         except (FileNotFoundError, ValueError):
-            asyncio.get_running_loop().call_later(0.05, self._signal, number)
+            asyncio.get_running_loop().call_later(_SIGNAL_RETRY_DELAY, self._signal, number)
         except ProcessLookupError:
             return
 
     def _run(self, on_event: Callable[[dict[str, Any]], None]) -> int:
+        """Run Ansible through ansible-runner, and return its exit status. Blocks."""
         from ansible_runner import Runner, RunnerConfig  # 0.2 s to load
 
         work_directory = self._folder / self._ident
-        (work_directory / "env").mkdir(mode=0o700)
         # ansible-runner reads its settings only from a file.
+        (work_directory / "env").mkdir(mode=0o700)
         (work_directory / "env" / "settings").write_text(json.dumps(_SETTINGS))
+
         config = RunnerConfig(
             private_data_dir=str(work_directory),
             playbook="-",  # replaced below: ansible-runner supports neither several playbooks nor a password pipe
@@ -111,36 +121,33 @@ class AnsibleProcess:
             quiet=True,
         )
         config.prepare()
-        config.command = [
-            sys.executable,
-            "-I",
-            "-S",
-            supervisor.__file__,
-            str(os.getpid()),
-            str(self._folder),
-            str(work_directory),
-            *self._arguments,
-        ]
+        python = [sys.executable, "-I", "-S"]  # isolated, and without site-packages
+        supervisor_arguments = [str(os.getpid()), str(self._folder), str(work_directory)]
+        config.command = [*python, supervisor.__file__, *supervisor_arguments, *self._arguments]
         config.cwd = os.getcwd()
 
-        def handle(data: dict[str, Any]) -> bool:
-            on_event(data)
+        def handle_event(event: dict[str, Any]) -> bool:
+            on_event(event)
             return False  # do not write the event to disk
 
-        def status(data: dict[str, Any], runner_config: RunnerConfig) -> None:
+        def handle_status(data: dict[str, Any], runner_config: RunnerConfig) -> None:
             if data.get("status") == "running":
                 # This file holds the whole environment, including the user's secrets.
                 (work_directory / "artifacts" / "events" / "command").unlink(missing_ok=True)
 
-        runner = Runner(config, event_handler=handle, status_handler=status)
+        runner = Runner(config, event_handler=handle_event, status_handler=handle_status)
         runner.run()
-        code = runner.rc
-        return code if isinstance(code, int) else 255
+        status = runner.rc
+        return status if isinstance(status, int) else _UNKNOWN_STATUS
 
 
 PREFIX = "play-gridtui-"
+"""The name of a scratch directory is this prefix, the controller's process id, a dash, and random characters."""
 _MAX_PATH = 60
-"""In bytes. sun_path holds at least 104, and Ansible's socket name with ssh's temporary suffix takes 30."""
+"""The longest path of a directory for sockets, in bytes.
+
+The path of a socket (sun_path) holds at least 104, and Ansible's socket name with ssh's temporary suffix takes 30.
+"""
 
 
 @contextlib.contextmanager
@@ -154,17 +161,29 @@ def scratch_directory() -> Iterator[Path]:
 
 
 def _create_scratch() -> Path:
-    """Use XDG_RUNTIME_DIR or the state directory, or /tmp if neither is suitable."""
+    """Create a scratch directory in XDG_RUNTIME_DIR or the state directory, or in /tmp if neither is suitable."""
+    prefix = f"{PREFIX}{os.getpid()}-"
     for base in (os.environ.get("XDG_RUNTIME_DIR", ""), str(state_folder())):
-        if not base.startswith("/") or len(os.fsencode(base)) + len(f"/{PREFIX}1234567-abcdefgh/s") > _MAX_PATH:
+        if not base.startswith("/") or not _is_short_enough(base):
             continue
         with contextlib.suppress(OSError):
             Path(base).mkdir(mode=0o700, parents=True, exist_ok=True)
-            info = os.stat(base)
-            if info.st_uid == os.geteuid() and not info.st_mode & 0o022:
+            if _is_writable_only_by_us(base):
                 _remove_stale(Path(base))
-                return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=base))
-    return Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=platform.get_short_temporary_directory()))
+                return Path(tempfile.mkdtemp(prefix=prefix, dir=base))
+    return Path(tempfile.mkdtemp(prefix=prefix, dir=platform.get_short_temporary_directory()))
+
+
+def _is_short_enough(base: str) -> bool:
+    """Whether the paths of sockets would fit if the scratch directory were in `base`."""
+    longest_socket_directory = f"{base}/{PREFIX}1234567-abcdefgh/s"
+    return len(os.fsencode(longest_socket_directory)) <= _MAX_PATH
+
+
+def _is_writable_only_by_us(folder: str) -> bool:
+    info = os.stat(folder)
+    others_can_write = info.st_mode & (stat.S_IWGRP | stat.S_IWOTH)
+    return info.st_uid == os.geteuid() and not others_can_write
 
 
 def _remove_stale(base: Path) -> None:

@@ -120,7 +120,10 @@ def test_sigterm_terminates_all_descendants(place: Path) -> None:
 
 def test_it_ends_with_a_controller_that_is_killed(place: Path) -> None:
     line = words(place, 0, DAEMON + "sleep 1234.5")
-    code = "import os, subprocess, sys, time; words = sys.argv[1:]; words[4] = str(os.getpid()); subprocess.Popen(words); time.sleep(600)"
+    code = (
+        "import os, subprocess, sys, time; words = sys.argv[1:]; words[4] = str(os.getpid()); "
+        "subprocess.Popen(words); time.sleep(600)"
+    )
     controller = subprocess.Popen([sys.executable, "-c", code, *line])
     try:
         until((place / supervisor.PID_FILE).exists)

@@ -1,4 +1,7 @@
-"""The warm connection with real versions of Ansible and a real sshd. sudo and other logins are in tests/lab/test_rack.py."""
+"""The warm connection with real versions of Ansible and a real sshd.
+
+sudo and other logins are in tests/lab/test_rack.py.
+"""
 
 import json
 import os

@@ -1,4 +1,12 @@
-"""gridtui's part of the warm connection: takes commands from the plugin, and passes those that it recognises to workers."""
+"""gridtui's part of the warm connection: takes commands from Ansible's plugin, and passes them to workers on the nodes.
+
+A "worker" (worker.py) is a Python process that stays loaded on a node, and runs Ansible's modules without a new start
+of Python. The relay "declines" a command that it does not recognise. The plugin (plugin/ssh.py) then sends that command
+through ssh as usual.
+
+Ansible sends a module as a Python script on standard input. That script contains the module's "archive": a ZIP file in
+base64, with the module and all that it imports.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +41,26 @@ MAX_OUTPUT = 1 << 30
 """Bytes of a module's output."""
 
 Reply = Sequence[bytes]
+"""The exit status, the output and the error output. A word in place of the exit status reports another result."""
 _DECLINED = (b"declined", b"", b"")
+_WRONG_PASSWORD = (b"password", b"", b"")
+_CLOSE_TIMEOUT = 2
+"""Seconds for all workers to end."""
 _PROMPT = "gridtui-password:"
+"""What sudo prints when it wants the password."""
 _FORWARDING = ("forwardagent", "forwardx11", "localforward", "remoteforward", "dynamicforward", "requesttty")
 """Options of ssh that tasks may rely on, and that only OpenSSH provides."""
 _ARCHIVE = re.compile(rb"\n *(?:zip_data=|ZIPDATA = )'(UEsDB[A-Za-z0-9+/=]+)'")
-_SUDO = re.compile(r'sudo -H -S +(?:-n|-p "[^"]*") +-u ([\w.@-]+) +(/bin/sh -c .*)', re.S)
+"""The archive in a module's script. `UEsDB` is the start of a ZIP file in base64."""
+_SUDO = re.compile(r'sudo -H -S +(?:-n|-p "[^"]*") +-u (?P<user>[\w.@-]+) +(?P<command>/bin/sh -c .*)', re.S)
+"""How Ansible runs a command through sudo: `sudo -H -S -n -u root /bin/sh -c '...'`."""
+_AFTER_SUDO = re.compile(r"echo BECOME-SUCCESS-\w+ ; (?P<text>.+)", re.S)
+"""The shell text within that command. Ansible prints the mark to see that sudo has let it in."""
+_PYTHON = re.compile(r"[\w./+-]*python[\d.]*")
+"""A command that is only the path of a Python, such as `/usr/bin/python3.12`."""
 _SOURCE = Path(__file__).with_name("worker.py").read_bytes()
-# Drop the working directory from sys.path: root must not import files that a user put there.
+# The program for `python -c`, which reads worker.py from standard input and runs it.
+# It first drops the working directory from sys.path: root must not import files that a user put there.
 _BOOT = (
     "import sys; sys.path[:] = filter(None, sys.path); print('gridtui-worker', flush=True);"
     f" exec(sys.stdin.buffer.read({len(_SOURCE)}))"
@@ -48,17 +68,27 @@ _BOOT = (
 
 
 def parse_command(command: str) -> tuple[str, str] | None:
-    """The user that sudo is to become (or '') and the shell text of one of Ansible's commands. None for an unknown form."""
+    """Split one of Ansible's commands into the user for sudo ("" without sudo) and the shell text to run.
+
+    Return None if the command has an unknown form.
+    """
     text = _unwrap(command).removesuffix(" && sleep 0")
+    if not text:
+        return None
     if "BECOME-SUCCESS-" not in text:
-        return ("", text) if text else None
+        return "", text
+
     sudo = _SUDO.fullmatch(text)
-    inner = sudo and re.fullmatch(r"echo BECOME-SUCCESS-\w+ ; (.+)", _unwrap(sudo[2]), re.S)
-    return (sudo[1], inner[1]) if sudo and inner else None
+    if not sudo:
+        return None
+    inner = _AFTER_SUDO.fullmatch(_unwrap(sudo["command"]))
+    if not inner:
+        return None
+    return sudo["user"], inner["text"]
 
 
 def _unwrap(command: str) -> str:
-    """TEXT of `/bin/sh -c TEXT`; empty for any other command."""
+    """Return the TEXT of `/bin/sh -c TEXT`, or "" for any other command."""
     with contextlib.suppress(ValueError, IndexError):
         text = shlex.split(command)[2]
         if command == quote("/bin/sh", "-c", text):
@@ -66,42 +96,53 @@ def _unwrap(command: str) -> str:
     return ""
 
 
-def _frame(parts: Sequence[bytes]) -> bytes:
-    return b" ".join(b"%d" % len(part) for part in parts) + b"\n" + b"".join(parts)
+def _encode_message(parts: Sequence[bytes]) -> bytes:
+    """Return a line with the sizes of the parts, followed by the parts."""
+    sizes = b" ".join(b"%d" % len(part) for part in parts)
+    return sizes + b"\n" + b"".join(parts)
 
 
-async def _read(stream: asyncio.StreamReader, count: int) -> list[bytes]:
-    """A message of `count` parts. Raises EOFError, ValueError."""
-    sizes = [int(size) for size in (await stream.readline()).split()]
+async def _read_message(stream: asyncio.StreamReader, count: int) -> list[bytes]:
+    """Read a message of `count` parts, as written by `_encode_message`. Raises EOFError, ValueError."""
+    header = await stream.readline()
+    sizes = [int(size) for size in header.split()]
     if len(sizes) != count:
         raise ValueError("invalid message")
     return [await stream.readexactly(size) for size in sizes]
 
 
 class WarmWorker:
-    """A running worker.py, and the receiver of its channel."""
+    """A worker.py that runs on a node. The SSH channel calls `received`, `received_stderr` and `closed`."""
 
     def __init__(self, password: str) -> None:
         self.busy = True
         self.wrong_password = False
         self.ended = asyncio.Event()
         self._password = password
-        self._asked = False
+        self._has_sent_password = False
         self._channel: Channel | None = None
         self._output = asyncio.StreamReader()
-        self._received = 0
+        self._bytes_received = 0
         self._stderr = b""
         self._error: SshError | None = None
-        self._archives: set[bytes] = set()
+        self._sent_archives: set[bytes] = set()
+        """The names of the archives that the worker has. A command without an archive adds the empty name."""
 
     async def start(self, connection: Connection, user: str, python: str, mark: str) -> bool:
-        """Return whether the worker started. If not, ssh gets the command and Ansible reports the cause."""
-        arguments = ["/bin/sh", "-c", f"{mark} exec {quote(python, '-c', _BOOT)}"]
+        """Start the worker, and return whether that worked. If not, ssh gets the command and Ansible reports why.
+
+        It runs through sudo unless `user` is empty. `mark` is a `NAME=VALUE` for its environment.
+        """
+        start_python = quote(python, "-c", _BOOT)
+        arguments = ["/bin/sh", "-c", f"{mark} exec {start_python}"]
         if user:
-            arguments = ["sudo", "-H", "-S", *(["-p", _PROMPT] if self._password else ["-n"]), "-u", user, *arguments]
+            prompt_options = ["-p", _PROMPT] if self._password else ["-n"]
+            arguments = ["sudo", "-H", "-S", *prompt_options, "-u", user, *arguments]
+        command = "exec " + portable("exec " + quote(*arguments))
+
         try:
             async with time_limit(START_TIMEOUT):
-                self._channel = await connection.open(f"exec {portable('exec ' + quote(*arguments))}", self)
+                self._channel = await connection.open(command, self)
                 self.received_stderr(b"")  # sudo may have asked already
                 await self._output.readuntil(b"gridtui-worker\n")
                 self._channel.write(_SOURCE)
@@ -112,16 +153,20 @@ class WarmWorker:
         return True
 
     async def run(self, command: str, data: bytes, archive: bytes) -> Reply:
-        """Run a command. Each archive crosses the network once. Raises SshError."""
+        """Run a command with `data` as its input. `archive` is the archive within `data`, or empty. Raises SshError."""
         assert self._channel
-        name = hashlib.sha256(archive).hexdigest().encode() if archive else b""
-        parts = os.fsencode(command), data.replace(archive, name, 1), name, b"" if name in self._archives else archive
-        self._archives.add(name)
+        # Each archive crosses the network only once. In the input, its digest stands in for it.
+        archive_name = hashlib.sha256(archive).hexdigest().encode() if archive else b""
+        short_input = data.replace(archive, archive_name, 1)
+        new_archive = b"" if archive_name in self._sent_archives else archive
+        request = [os.fsencode(command), short_input, archive_name, new_archive]
+        self._sent_archives.add(archive_name)
+
         self.busy = True
-        self._received = 0
-        self._channel.write(_frame(parts))
+        self._bytes_received = 0
+        self._channel.write(_encode_message(request))
         try:
-            return await _read(self._output, 3)
+            return await _read_message(self._output, 3)
         except (EOFError, ValueError):
             self.close()
             raise self._error or ConnectionLost("Python on the node ended or sent an invalid reply") from None
@@ -129,25 +174,31 @@ class WarmWorker:
             self.busy = False
 
     def close(self) -> None:
-        """End its input. Closing the channel would also signal a module that still runs."""
+        """End the worker by ending its input. Closing the channel would also signal a module that still runs."""
         if self._channel:
             self._channel.write_eof()
 
     def received(self, data: bytes) -> None:
-        self._received += len(data)
-        if self._received > MAX_OUTPUT:
+        self._bytes_received += len(data)
+        if self._bytes_received > MAX_OUTPUT:
             self.closed(ConnectionLost("a module's output is larger than 1 GiB"))
         elif not self.ended.is_set():
             self._output.feed_data(data)
 
     def received_stderr(self, data: bytes) -> None:
-        self._stderr = self._stderr[-100:] + data
-        if self._channel and not self._archives and _PROMPT.encode() in self._stderr:
-            self._stderr, self.wrong_password, self._asked = b"", self._asked, True
-            if self.wrong_password:
-                self.close()
-            else:
-                self._channel.write(f"{self._password}\n".encode())
+        """Answer sudo's prompt for the password, once. A second prompt means that the password was wrong."""
+        self._stderr = self._stderr[-100:] + data  # the prompt may arrive in pieces
+        has_run_commands = bool(self._sent_archives)  # then the error output is not sudo's
+        if not self._channel or has_run_commands or _PROMPT.encode() not in self._stderr:
+            return
+
+        self._stderr = b""
+        if self._has_sent_password:
+            self.wrong_password = True
+            self.close()
+        else:
+            self._has_sent_password = True
+            self._channel.write(f"{self._password}\n".encode())
 
     def closed(self, error: SshError | None) -> None:
         self._error = self._error or error
@@ -164,26 +215,29 @@ class _NodeWorkers:
     workers: dict[tuple[str, str], WarmWorker] = field(default_factory=dict)
     """By sudo's user and password."""
     failed: set[tuple[str, str]] = field(default_factory=set)
-    """sudo's user and the Python of workers that did not start."""
+    """The workers that did not start, each as sudo's user and the path of Python."""
     cold: bool = False
-    """All further commands are left to ssh."""
+    """Whether all further commands are declined, and so left to ssh."""
 
 
 class WarmRelay:
-    """Serves one batch of nodes."""
+    """Answers the plugin's requests for one batch of nodes."""
 
     def __init__(self, nodes: Sequence[Node], pool: Pool, settings: SshSettings, run: str, folder: Path) -> None:
         self._pool = pool
         self._settings = settings
         self._mark = f"{invocation.RUN_MARKER}={run}"
-        self._programs = ("ssh", str(folder / "ssh"))
+        self._ssh_programs = ("ssh", str(folder / "ssh"))
+        """ssh and gridtui's wrapper for it. The relay cannot stand in for any other program."""
         self._links: dict[str, list[_NodeWorkers]] = {}
+        """The nodes by address. Several nodes can have the same address."""
         self._requests: set[asyncio.Task[None]] = set()
         for node in nodes:
             if not node.local:
                 self._links.setdefault(node.address, []).append(_NodeWorkers(node))
 
     def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve a new connection from the plugin in the background."""
         task = asyncio.create_task(self._serve(reader, writer))
         self._requests.add(task)
         task.add_done_callback(self._requests.discard)
@@ -193,93 +247,131 @@ class WarmRelay:
         for task in self._requests:
             task.cancel()
         await asyncio.gather(*self._requests, return_exceptions=True)
-        workers = [worker for links in self._links.values() for link in links for worker in link.workers.values()]
+
+        workers: list[WarmWorker] = []
+        for links in self._links.values():
+            for link in links:
+                workers += link.workers.values()
         for worker in workers:
             worker.close()
         with contextlib.suppress(TimeoutError):
-            async with time_limit(2):
+            async with time_limit(_CLOSE_TIMEOUT):
                 for worker in workers:
                     await worker.ended.wait()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Read one request from the plugin, and send the reply."""
         with contextlib.closing(writer), contextlib.suppress(EOFError, ValueError, OSError):  # Ansible was stopped
-            header, data = await _read(reader, 2)
-            writer.write(_frame(await self._answer(json.loads(header), data)))
+            header, data = await _read_message(reader, 2)
+            reply = await self._answer(json.loads(header), data)
+            writer.write(_encode_message(reply))
             await writer.drain()
 
     async def _answer(self, request: Mapping[str, str], data: bytes) -> Reply:
+        """Run a request's command with `data` as its input, or decline it."""
         if not request["command"]:  # reset_connection, reboot, wait_for_connection: the playbook wants new logins
             for workers in self._links.get(request["host"], ()):
                 workers.cold = True
             return _DECLINED
-        link = self._find(request)
+
+        link = self._find_link(request)
         parsed = parse_command(request["command"])
-        if not link or not parsed or not await self._connect(link):
+        if not link or not parsed:
             return _DECLINED
-        user, command = parsed
+        if not await self._connect(link):
+            return _DECLINED
+
+        sudo_user, command = parsed
+        password = request.get("password", "") if sudo_user else ""
         try:
-            return await self._run(link, user, request.get("password", "") if user else "", command, data)
+            return await self._run(link, sudo_user, password, command, data)
         except SshError as error:
             link.cold = True
             return b"lost", b"", error.message.encode()
 
-    def _find(self, request: Mapping[str, str]) -> _NodeWorkers | None:
-        """The node with exactly this login: a play can change user, port, key and jump host."""
-        # Our own options end with the mark.
-        user_args = request["ssh_args"].rpartition(f"SendEnv={invocation.RUN_MARKER}")[2]
+    def _find_link(self, request: Mapping[str, str]) -> _NodeWorkers | None:
+        """Return the node that has exactly the request's login, or None.
+
+        The address is not enough, because a play can change the user, the port, the key and the jump host.
+        """
+        # gridtui's own options end with this one (see `invocation.build_ssh_args`). The user's follow.
+        _, _, user_args = request["ssh_args"].rpartition(f"SendEnv={invocation.RUN_MARKER}")
+        all_args = " ".join([user_args, request["ssh_common_args"], request["ssh_extra_args"]])
         try:
-            options, unknown = nodes.parse_ssh_args(
-                f"{user_args} {request['ssh_common_args']} {request['ssh_extra_args']}"
-            )
+            options, unknown_args = nodes.parse_ssh_args(all_args)
         except ValueError:
             return None
-        if unknown or request["ssh_executable"] not in self._programs:
+        if unknown_args or request["ssh_executable"] not in self._ssh_programs:
             return None
-        login = request["port"], request["remote_user"], _path(request["private_key_file"]), options
+
+        wanted_login = (request["port"], request["remote_user"], _absolute_path(request["private_key_file"]), options)
         for link in self._links.get(request["host"], ()):
             node = link.node
-            if login == (str(node.port or ""), node.user or "", _path(node.identity), dict(node.ssh_options)):
+            node_login = (str(node.port or ""), node.user or "", _absolute_path(node.identity), dict(node.ssh_options))
+            if node_login == wanted_login:
                 return link
         return None
 
     async def _connect(self, link: _NodeWorkers) -> bool:
-        """Whether the node has a usable connection. Logs in once at most."""
+        """Log in to the node if that has not been tried yet. Return whether it has a usable connection."""
         if not link.connection and not link.cold:
-            link.cold = True
+            link.cold = True  # until the login has succeeded, so that there is no second one
             with contextlib.suppress(SshError):
                 options = await asyncio.to_thread(ssh_config.options, link.node, self._settings)
                 if options.keys().isdisjoint(_FORWARDING):
                     link.connection = await self._pool.connect(link.node)
                     link.cold = False
-        return bool(not link.cold and link.connection and link.connection.is_open)
+
+        if link.cold or not link.connection:
+            return False
+        return link.connection.is_open
 
     async def _run(self, link: _NodeWorkers, user: str, password: str, command: str, data: bytes) -> Reply:
+        """Run a command in the worker for sudo's `user`, and start that worker if needed. Raises SshError."""
         assert link.connection
-        # With `environment`, variables precede the interpreter, and only a new Python process honours all of them.
-        module = _ARCHIVE.search(data) if re.fullmatch(r"[\w./+-]*python[\d.]*", command) else None
-        python, archive = (command, module[1]) if module else ("python3", b"")
-        key = user, password
+        python, archive = _find_module(command, data)
+        key = (user, password)
+
         worker = link.workers.get(key)
         if worker and not worker.ended.is_set():
             if worker.busy:  # tasks of several nodes that are delegated to this one
                 return _DECLINED
             reply = await worker.run(command, data, archive)
-            if reply[0] != b"restart":
+            status = reply[0]
+            if status != b"restart":  # a worker that asks for a restart has not run the command
                 return reply
-        if (user, python) in link.failed or (not worker and len(link.workers) >= MAX_WORKERS):
+
+        has_too_many_workers = not worker and len(link.workers) >= MAX_WORKERS
+        if (user, python) in link.failed or has_too_many_workers:
             return _DECLINED
-        worker = link.workers[key] = WarmWorker(password)
+
+        worker = WarmWorker(password)
+        link.workers[key] = worker
         if await worker.start(link.connection, user, python, self._mark):
             return await worker.run(command, data, archive)
-        if link.workers.get(key) is worker:
+
+        if link.workers.get(key) is worker:  # another request may have replaced it meanwhile
             del link.workers[key]
-        if worker.wrong_password:  # ssh would try it once more, and pam_faillock counts
-            return b"password", b"", b""
+        if worker.wrong_password:
+            return _WRONG_PASSWORD  # if we declined, ssh would try it once more, and pam_faillock counts each try
         link.failed.add((user, python))
         return _DECLINED
 
 
-def _path(text: str | None) -> str:
+def _find_module(command: str, data: bytes) -> tuple[str, bytes]:
+    """Return the Python and the archive of a command that runs a module; `python3` and no archive for any other.
+
+    A task with `environment` does not count as a module. Its variables precede the interpreter in the command, and
+    only a new Python process honours all of them.
+    """
+    if _PYTHON.fullmatch(command):
+        archive = _ARCHIVE.search(data)
+        if archive:
+            return command, archive[1]
+    return "python3", b""
+
+
+def _absolute_path(text: str | None) -> str:
     return os.path.abspath(os.path.expanduser(text)) if text else ""
 
 
@@ -287,9 +379,9 @@ def _path(text: str | None) -> str:
 async def serve(
     nodes: Sequence[Node], settings: SshSettings, ask: PassphrasePrompt | None, run: str, folder: Path
 ) -> AsyncIterator[None]:
-    """Listen in the run's private scratch directory.
+    """Run a relay for these nodes during the block. It listens on a socket in the run's private directory, `folder`.
 
-    Uses new connections: the dashboard's can be days old, with the groups and limits of that login.
+    It opens new connections. The dashboard's can be days old, and still have the groups and limits of that login.
     """
     async with Pool(settings, ask=ask, sends_environment=True) as pool:
         relay = WarmRelay(nodes, pool, settings, run, folder)

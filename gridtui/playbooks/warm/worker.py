@@ -1,16 +1,21 @@
 """The node's end of the warm connection: keeps Ansible's `module_utils` imported, and forks for each command.
 
-Sent as text to the node's Python (3.7 or newer); uses the standard library alone, writes no file, and ends with its input.
-A module is still started by Ansible's own wrapper, unchanged. Only its imports are served from memory.
+relay.py sends this file as text to the node's Python (3.7 or newer). It uses the standard library alone, writes no
+file, and ends with its input.
 
-Request: command, input, then for a module the name of its archive and (the first time) the archive.
-Reply: exit status, output, error output; or `restart` when a new process has to run it.
+Ansible sends a module as a Python script, the "wrapper". That contains the "archive": a ZIP file in base64, with the
+module and all that it imports. A module is still started by its wrapper, unchanged. Only its imports are served from
+memory.
+
+Each message is a line with the sizes of its parts, then the parts:
+
+    request   the command; its input; for a module, the name of its archive; the archive, if it is new
+    reply     the exit status, or `restart` if a new worker has to run the command; the output; the error output
 """
 
 from __future__ import annotations
 
 import base64
-import contextlib
 import functools
 import gc
 import importlib.abc
@@ -23,11 +28,28 @@ import signal
 import site
 import sys
 import zipfile
-from typing import Any
+from collections.abc import Iterator
+from typing import Any, BinaryIO
 
 PRELOADED = ("ansible.module_utils.basic", "ansible.module_utils._internal._ansiballz._loader")
-LOGIN_FILES = "passwd group environment default/locale localtime sudoers sudoers.d security/limits.conf security/limits.d"  # fmt: skip
-"""In /etc: a process gets what they define at its start, so a change needs a new worker."""
+"""The parts of Ansible that the worker imports once, for all modules."""
+LOGIN_FILES = (
+    "/etc/passwd",
+    "/etc/group",
+    "/etc/environment",
+    "/etc/default/locale",
+    "/etc/localtime",
+    "/etc/sudoers",
+    "/etc/sudoers.d",
+    "/etc/security/limits.conf",
+    "/etc/security/limits.d",
+)
+"""A process gets what these files define at its start, so a change needs a new worker."""
+ARCHIVE_ROOT = "/<payload>/"
+"""The made-up directory in which the files of an archive appear."""
+STDIN = 0
+STDOUT = 1
+STDERR = 2
 
 
 @functools.lru_cache(maxsize=4096)
@@ -37,30 +59,51 @@ def compile_once(source: bytes, path: str) -> Any:
 
 @functools.lru_cache(maxsize=4096)
 def uses_own_path(source: bytes) -> bool:
-    """Ignore `({__file__ !s})`: up to ansible-core 2.18, every module comes with files that put it into an error message."""
+    """Whether source code looks up its own file, through `__file__` or `get_module_path()`.
+
+    `({__file__ !s})` does not count: up to ansible-core 2.18, every module comes with files that put it into an error
+    message.
+    """
     return bool(re.search(rb"(?<![\w.])__file__(?! !s}\))|get_module_path\(", source))
 
 
 def read_first_environment() -> dict[bytes, bytes]:
-    """Python has since set LC_CTYPE if the locale is C (PEP 538)."""
-    with contextlib.suppress(OSError), open("/proc/self/environ", "rb") as file:
-        return {name: value for name, _, value in (pair.partition(b"=") for pair in file.read().split(b"\0")) if name}
-    return dict(os.environb)
+    """Return the environment with which this process was started.
+
+    `os.environ` may differ from it, because Python sets LC_CTYPE if the locale is C (PEP 538).
+    """
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            pairs = file.read().split(b"\0")
+    except OSError:
+        return dict(os.environb)
+
+    environment = {}
+    for pair in pairs:
+        name, _, value = pair.partition(b"=")
+        if name:
+            environment[name] = value
+    return environment
 
 
 class Importer(importlib.abc.SourceLoader):
-    """Imports from the current module's archive."""
+    """Imports from the current module's archive. Python's import system calls `find_spec` and the `get_` methods."""
 
     def __init__(self) -> None:
         self.files: dict[str, bytes] = {}
+        """The content of each file in the current archive, by path."""
         self.imported: dict[str, bytes] = {}
+        """The content of each file that has been imported from any archive, by path."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
-        return importlib.util.spec_from_loader(name, self) if self.get_filename(name) in self.files else None
+        if self.get_filename(name) not in self.files:
+            return None
+        return importlib.util.spec_from_loader(name, self)
 
     def get_filename(self, name: str) -> str:
-        path = "/<payload>/" + name.replace(".", "/")
-        return path + ("/__init__.py" if path + "/__init__.py" in self.files else ".py")
+        path = ARCHIVE_ROOT + name.replace(".", "/")
+        package_file = path + "/__init__.py"
+        return package_file if package_file in self.files else path + ".py"
 
     def get_data(self, path: str) -> bytes:
         if path not in self.files:
@@ -73,21 +116,19 @@ class Importer(importlib.abc.SourceLoader):
         return compile_once(self.files[path], path)
 
     def prepare(self, archive: bytes) -> bool:
-        """Load what the module needs. False if it has to run in a Python of its own."""
+        """Load what a module needs. Return False if it has to run in a Python of its own instead."""
         try:
             files = unpack(archive)
-            # Such modules read files from the archive on the disk.
-            if any(not path.endswith(".py") or "/_embed/" in path or path.endswith("/embed.py") for path in files):
+            if any(is_read_from_disk(path) for path in files) or self.conflicts_with_imported(files):
                 return False
-            if any(files.get(path, source) != source for path, source in self.imported.items()):
-                return False  # a playbook's own version of something that is imported already
+
             self.files = files
             for name in PRELOADED:
                 if self.get_filename(name) in files:
                     importlib.import_module(name)
+
             for path, source in files.items():
-                # Such code needs the archive's real path, as apt and dnf do to start another interpreter.
-                if path not in self.imported and (path.endswith("/respawn.py") or uses_own_path(source)):
+                if path not in self.imported and needs_real_path(path, source):
                     return False
                 compile_once(source, path)
         except (Exception, SystemExit):  # normal execution lets Ansible report the error
@@ -95,107 +136,183 @@ class Importer(importlib.abc.SourceLoader):
         gc.freeze()  # or each child copies all memory pages when it collects garbage
         return True
 
+    def conflicts_with_imported(self, files: dict[str, bytes]) -> bool:
+        """Whether an archive has another version of a file that is imported already, such as a playbook's own."""
+        return any(path in files and files[path] != source for path, source in self.imported.items())
+
+
+def is_read_from_disk(path: str) -> bool:
+    """Whether a file of an archive shows that its module reads data from the archive on the disk."""
+    return not path.endswith(".py") or "/_embed/" in path or path.endswith("/embed.py")
+
+
+def needs_real_path(path: str, source: bytes) -> bool:
+    """Whether code needs the archive's real path, as apt and dnf do to start another interpreter."""
+    return path.endswith("/respawn.py") or uses_own_path(source)
+
 
 @functools.lru_cache(maxsize=16)
 def unpack(archive: bytes) -> dict[str, bytes]:
-    with zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))) as opened:
-        return {"/<payload>/" + name: opened.read(name) for name in opened.namelist()}
+    """Return the content of each file in an archive, by its path under `ARCHIVE_ROOT`."""
+    with zipfile.ZipFile(io.BytesIO(base64.b64decode(archive))) as zip_file:
+        return {ARCHIVE_ROOT + name: zip_file.read(name) for name in zip_file.namelist()}
 
 
-def read_stamps() -> list[float]:
-    """When the accounts, the login's settings, Python and its packages were changed."""
-    paths = ["/etc/" + name for name in LOGIN_FILES.split()]
-    paths += [sys.executable, site.getusersitepackages(), *site.getsitepackages()]
+def read_change_times() -> list[float]:
+    """Return when the accounts, the login's settings, Python and its packages were last changed; 0 if missing."""
+    paths = [*LOGIN_FILES, sys.executable, site.getusersitepackages(), *site.getsitepackages()]
     return [os.stat(path).st_ctime if os.path.exists(path) else 0 for path in paths]
 
 
 def is_this_python(path: str) -> bool:
-    """Compare the directory too, because it selects a virtual environment."""
-    real = os.path.realpath
-    folder = os.path.dirname
-    return real(path) == real(sys.executable) and real(folder(path)) == real(folder(sys.executable))
+    """Whether a path names the Python that runs this worker."""
+    if os.path.realpath(path) != os.path.realpath(sys.executable):
+        return False
+    # Virtual environments link to the same program, and differ only by their directory.
+    return os.path.realpath(os.path.dirname(path)) == os.path.realpath(os.path.dirname(sys.executable))
+
+
+def needs_new_worker(change_times: list[float], command: bytes, is_module: bool) -> bool:
+    """Whether the node has changed since `change_times` were read, or a module asks for another Python."""
+    if read_change_times() != change_times:
+        return True
+    return is_module and not is_this_python(os.fsdecode(command))
+
+
+def read_requests() -> Iterator[list[bytes]]:
+    """Yield the parts of each request, until the input ends."""
+    for header in sys.stdin.buffer:
+        sizes = [int(size) for size in header.split()]
+        parts = [sys.stdin.buffer.read(size) for size in sizes]
+        if [len(part) for part in parts] != sizes:
+            return  # the connection ended within the request
+        yield parts
+
+
+def send_reply(replies: BinaryIO, status: bytes, stdout: bytes, stderr: bytes) -> None:
+    header = b"%d %d %d\n" % (len(status), len(stdout), len(stderr))
+    replies.writelines([header, status, stdout, stderr])
+    replies.flush()
+
+
+def fork_with_pipes() -> tuple[int, tuple[int, int, int]]:
+    """Fork a child whose standard input, output and error output are new pipes.
+
+    Like `os.fork`, it returns twice. The parent gets the child's id, and its own ends of these three pipes. The child
+    gets the id 0, and must not use those ends.
+    """
+    stdin_reader, stdin_writer = os.pipe()
+    stdout_reader, stdout_writer = os.pipe()
+    stderr_reader, stderr_writer = os.pipe()
+    child_ends = (stdin_reader, stdout_writer, stderr_writer)
+    parent_ends = (stdin_writer, stdout_reader, stderr_reader)
+
+    child = os.fork()
+    if child == 0:
+        os.dup2(stdin_reader, STDIN)
+        os.dup2(stdout_writer, STDOUT)
+        os.dup2(stderr_writer, STDERR)
+        for pipe in parent_ends:
+            os.close(pipe)
+    for pipe in child_ends:
+        os.close(pipe)
+    return child, parent_ends
+
+
+def exec_shell(command: bytes) -> None:
+    """Replace this process by a shell that runs the command, without what Python has changed about the process."""
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    os.execle("/bin/sh", "/bin/sh", "-c", command, read_first_environment())  # noqa: S606 - shell text
 
 
 def communicate(child: int, data: bytes, stdin: int, stdout: int, stderr: int) -> tuple[bytes, bytes, bytes]:
-    """Feed a child and collect its result. As under sshd, the child survives a lost connection: it may be dpkg."""
+    """Write `data` to a child's input pipe, and return its exit status, its output and its error output.
+
+    If the connection is lost meanwhile, the worker exits. As under sshd, the child survives that: it may be dpkg.
+    """
     output = {stdout: bytearray(), stderr: bytearray()}
-    reading = [stdout, stderr]
-    writing = [stdin]
-    left = memoryview(data)
+    open_outputs = [stdout, stderr]
+    open_inputs = [stdin]
+    unsent = memoryview(data)
     os.set_blocking(stdin, False)
-    while reading or writing:
-        readable, writable, _ = select.select([0, *reading], writing, [])
-        if 0 in readable:
-            sys.exit()
+
+    while open_outputs or open_inputs:
+        readable, writable, _ = select.select([STDIN, *open_outputs], open_inputs, [])
+        if STDIN in readable:
+            sys.exit()  # no request comes while a command runs, so this is the end of our own input
         for pipe in readable:
-            piece = os.read(pipe, 1 << 16)
-            output[pipe] += piece
-            if not piece:
-                reading.remove(pipe)
+            chunk = os.read(pipe, 1 << 16)
+            output[pipe] += chunk
+            if not chunk:
+                open_outputs.remove(pipe)
                 os.close(pipe)
         if writable:
-            try:
-                left = left[os.write(stdin, left) :]
-            except BrokenPipeError:
-                left = left[:0]
-            if not left:
-                os.close(writing.pop())
-    status = os.waitpid(child, 0)[1]
-    code = os.WEXITSTATUS(status) if os.WIFEXITED(status) else 128 + os.WTERMSIG(status)
-    return b"%d" % code, bytes(output[stdout]), bytes(output[stderr])
+            unsent = write_some(stdin, unsent)
+            if not unsent:
+                open_inputs.remove(stdin)
+                os.close(stdin)
+
+    return b"%d" % wait_for_exit(child), bytes(output[stdout]), bytes(output[stderr])
+
+
+def write_some(pipe: int, data: memoryview) -> memoryview:
+    """Write as much as the pipe takes, and return the rest. Nothing is left if the reader has closed the pipe."""
+    try:
+        written = os.write(pipe, data)
+    except BrokenPipeError:
+        written = len(data)
+    return data[written:]
+
+
+def wait_for_exit(child: int) -> int:
+    """Wait for a child, and return its exit status as a shell does: 128 plus the signal, if one has ended it."""
+    _, status = os.waitpid(child, 0)
+    if os.WIFEXITED(status):
+        return os.WEXITSTATUS(status)
+    return 128 + os.WTERMSIG(status)
 
 
 def serve() -> bytes:
-    """Answer requests. Returns only in a child, with the wrapper of the module that the child is to run."""
+    """Answer requests, each in a child process.
+
+    In the worker itself, this never returns. It returns in a child that is to run a module with the loaded imports,
+    and gives that module's wrapper.
+    """
     importer = Importer()
-    stamps = read_stamps()
-    first = True
-    archives: dict[bytes, bytes] = {}
     sys.meta_path.insert(0, importer)
-    with open(os.dup(1), "wb") as replies:
+    change_times = read_change_times()
+    archives: dict[bytes, bytes] = {}  # by name
 
-        def reply(*parts: bytes) -> None:
-            replies.writelines([b"%d %d %d\n" % tuple(map(len, parts)), *parts])
-            replies.flush()
-
-        os.dup2(2, 1)  # an import that prints must not disturb the replies
-        for sizes in sys.stdin.buffer:
-            parts = [sys.stdin.buffer.read(int(size)) for size in sizes.split()]
-            if [b"%d" % len(part) for part in parts] != sizes.split():
-                break  # the connection ended within the request
-            command, data, name, archive = parts
-            if not first and (read_stamps() != stamps or (name and not is_this_python(os.fsdecode(command)))):
-                reply(b"restart", b"", b"")
+    with open(os.dup(STDOUT), "wb") as replies:
+        os.dup2(STDERR, STDOUT)  # an import that prints must not disturb the replies
+        for number, (command, data, archive_name, new_archive) in enumerate(read_requests()):
+            is_module = bool(archive_name)
+            # This worker was started for the first request, so a new one could do no better.
+            if number > 0 and needs_new_worker(change_times, command, is_module):
+                send_reply(replies, b"restart", b"", b"")
                 break
-            first = warm = False
-            if name:
-                archive = archives.setdefault(name, archive)
-                data = data.replace(name, archive, 1)
-                warm = importer.prepare(archive)
-                sys.stdout.flush()
-            stdin = os.pipe()
-            stdout = os.pipe()
-            stderr = os.pipe()
-            theirs = (stdin[0], stdout[1], stderr[1])
-            ours = (stdin[1], stdout[0], stderr[0])
-            child = os.fork()
-            if not child:
-                for number, pipe in enumerate(theirs):
-                    os.dup2(pipe, number)
-                for pipe in theirs + ours:
-                    os.close(pipe)
-                if not warm:
-                    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-                    os.execle("/bin/sh", "/bin/sh", "-c", command, read_first_environment())  # noqa: S606 - shell text
+
+            is_warm = False
+            if is_module:
+                # The relay has replaced the archive in the wrapper by its name. Put it back.
+                archive = archives.setdefault(archive_name, new_archive)
+                data = data.replace(archive_name, archive, 1)
+                is_warm = importer.prepare(archive)
+                sys.stdout.flush()  # or the child would inherit what an import has printed
+
+            child, pipes = fork_with_pipes()
+            if child == 0:
+                if not is_warm:
+                    exec_shell(command)
                 return data
-            for pipe in theirs:
-                os.close(pipe)
-            reply(*communicate(child, b"" if warm else data, *ours))
+            child_input = b"" if is_warm else data
+            send_reply(replies, *communicate(child, child_input, *pipes))
     sys.exit()
 
 
 if __name__ == "__main__":
-    os.write(1, b"gridtui-ready\n")
+    os.write(STDOUT, b"gridtui-ready\n")
     wrapper = serve()
+    # Only a child gets here. It runs the wrapper as Python runs a script from standard input.
     sys.argv = [""]
     exec(compile(wrapper, "<stdin>", "exec", dont_inherit=True), {"__name__": "__main__"})  # noqa: S102

@@ -1,7 +1,10 @@
 """Ansible's `ssh` connection, extended to offer each command to gridtui first. Only ansible-playbook loads this file.
 
-It has the name of the plugin that it extends, so that inventories and playbooks see no difference. It must be alone in its directory,
-because Ansible imports every file there.
+gridtui's relay (../relay.py) listens on a socket. It runs a command in a Python that stays loaded on the node, or it
+declines. A declined command goes through ssh as usual.
+
+This file has the name of the plugin that it extends, so that inventories and playbooks see no difference. It must be
+alone in its directory, because Ansible imports every file there.
 """
 
 from __future__ import annotations
@@ -21,14 +24,27 @@ from ansible.errors import AnsibleConnectionFailure, AnsibleError
 from ansible.plugins import connection
 from ansible.release import __version__
 
-OLDEST, NEWEST = (2, 17), (2, 22)
-"""Versions of ansible-core that tests/playbooks/test_warm.py passes with. The format of modules is private to Ansible."""
+# The versions of ansible-core that tests/playbooks/test_warm.py passes with. With any other version, no command is
+# offered, because the format of modules is private to Ansible.
+OLDEST = (2, 17)
+NEWEST = (2, 22)
 MAX_FILE_BYTES = 4 << 20
 """Bytes of a file above which sftp is faster."""
 
 _SHELL = "/bin/sh -c "
-_LOGIN = ("host", "port", "remote_user", "private_key_file", "ssh_args", "ssh_common_args", "ssh_extra_args")
-_TESTED = OLDEST <= tuple(map(int, __version__.split(".")[:2])) <= NEWEST
+_LOGIN_OPTIONS = (
+    "host",
+    "port",
+    "remote_user",
+    "private_key_file",
+    "ssh_args",
+    "ssh_common_args",
+    "ssh_extra_args",
+    "ssh_executable",
+)
+"""The options by which the relay recognises a node's login."""
+_VERSION = tuple(int(number) for number in __version__.split(".")[:2])
+_TESTED = OLDEST <= _VERSION <= NEWEST
 
 
 def _load_original() -> Any:
@@ -37,7 +53,8 @@ def _load_original() -> Any:
     spec = importlib.util.spec_from_file_location(f"{connection.__name__}.original_ssh", path)
     assert spec
     assert spec.loader
-    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    module = importlib.util.module_from_spec(spec)
+    sys.modules[spec.name] = module
     spec.loader.exec_module(module)
     return module
 
@@ -52,28 +69,38 @@ if _SOCKET:
     gc.set_threshold(50_000)
     # Packing a module takes a quarter of a second: all batches and playbooks of a run share the result.
     with contextlib.suppress(OSError):
-        os.makedirs(f"{_SOCKET}-{__version__}", exist_ok=True)
-        os.symlink(f"{_SOCKET}-{__version__}", os.path.join(constants.DEFAULT_LOCAL_TMP, "ansiballz_cache"))
+        _shared_cache = f"{_SOCKET}-{__version__}"
+        os.makedirs(_shared_cache, exist_ok=True)
+        os.symlink(_shared_cache, os.path.join(constants.DEFAULT_LOCAL_TMP, "ansiballz_cache"))
 
 
 def __getattr__(name: str) -> Any:
-    """For other plugins that import from Ansible's `ssh`."""
+    """Provide all other names of Ansible's `ssh` plugin, because other plugins import from it."""
     return getattr(_original, name)
 
 
 class Connection(_original.Connection):  # type: ignore[misc, name-defined]
+    """Offers commands and small files to gridtui's relay, and leaves the rest to Ansible's own `ssh` connection."""
+
     def exec_command(self, cmd: str, in_data: bytes | None = None, sudoable: bool = True) -> Any:
-        # Other commands (raw, script, async) get a terminal from ssh.
-        if (in_data or not sudoable) and (result := self._offer(cmd, in_data or b"")):
-            return result
+        # ssh gives such commands (raw, script, async) a terminal, which the relay cannot do.
+        needs_terminal = sudoable and not in_data
+        if not needs_terminal:
+            result = self._offer(cmd, in_data or b"")
+            if result:
+                return result
         return super().exec_command(self._mark(cmd), in_data=in_data, sudoable=sudoable)
 
     def put_file(self, in_path: str, out_path: str) -> Any:
         if os.path.isfile(in_path) and os.path.getsize(in_path) <= MAX_FILE_BYTES:
             with open(in_path, "rb") as file:
-                result = self._offer(_SHELL + shlex.quote(f"umask 077; cat >{shlex.quote(out_path)}"), file.read())
-            if result and result[0] == 0:
-                return result
+                content = file.read()
+            script = "umask 077; cat >" + shlex.quote(out_path)
+            result = self._offer(_SHELL + shlex.quote(script), content)
+            if result:
+                exit_status, _, _ = result
+                if exit_status == 0:
+                    return result
         return super().put_file(in_path, out_path)
 
     def reset(self) -> None:
@@ -86,21 +113,26 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
         if not mark or not command.startswith(_SHELL):
             return command
         if self.become and self.become.success:
-            command = command.replace(f"echo {self.become.success} ;", f"echo {self.become.success} ; export {mark} ;")
+            # This `echo` is the first thing that runs after sudo or su.
+            after_become = f"echo {self.become.success} ;"
+            command = command.replace(after_become, f"{after_become} export {mark} ;")
         return f"env {mark} {command}"
 
     def _offer(self, command: str | None, data: bytes) -> tuple[int, bytes, bytes] | None:
-        """Exit status, output and error output; None if gridtui did not run it. No command: reset the connection."""
-        if not _SOCKET or type(self) is not Connection or self.get_option("password"):
+        """Ask the relay to run a command, with `data` as its input. The command None resets the connection instead.
+
+        Return the exit status, the output and the error output; or None if the command was not run.
+        """
+        is_another_plugin = type(self) is not Connection  # one that extends this class
+        if not _SOCKET or is_another_plugin or self.get_option("password"):
             return None
-        request = {name: str(self.get_option(name) or "") for name in (*_LOGIN, "ssh_executable")}
+
+        request = {name: str(self.get_option(name) or "") for name in _LOGIN_OPTIONS}
         if command and self.become and self.become.name == "sudo":
             request["password"] = str(self.become.get_option("become_pass") or "")
-        parts = json.dumps({**request, "command": command}).encode(), data
-        with socket.socket(socket.AF_UNIX) as link, link.makefile("rb") as reply:
-            link.connect(_SOCKET)
-            link.sendall(b"%d %d\n" % tuple(map(len, parts)) + b"".join(parts))
-            status, stdout, stderr = (reply.read(int(size)) for size in reply.readline().split() or (0, 0, 0))
+        header = json.dumps({**request, "command": command}).encode()
+        status, stdout, stderr = _ask_relay(_SOCKET, header, data)
+
         if status == b"declined":
             return None
         if status == b"password":
@@ -108,3 +140,17 @@ class Connection(_original.Connection):  # type: ignore[misc, name-defined]
         if not status.isdigit():
             raise AnsibleConnectionFailure(stderr.decode(errors="replace") or "the connection was lost")
         return int(status), stdout, stderr
+
+
+def _ask_relay(path: str, header: bytes, data: bytes) -> list[bytes]:
+    """Send a request to the relay's socket, and return the three parts of the reply. They are empty if none comes.
+
+    Each message is a line with the sizes of its parts, then the parts.
+    """
+    with socket.socket(socket.AF_UNIX) as link, link.makefile("rb") as reply:
+        link.connect(path)
+        link.sendall(b"%d %d\n" % (len(header), len(data)) + header + data)
+        sizes = reply.readline().split()
+        if not sizes:
+            return [b"", b"", b""]
+        return [reply.read(int(size)) for size in sizes]
