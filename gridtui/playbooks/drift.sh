@@ -1,51 +1,79 @@
-# Reads the state of what roles manage on this node, as their records list it. Changes nothing.
+# Reads the state of what roles manage on this node. Changes nothing. drift.py runs it as root:
 #
 #   drift.sh RECORDS ROLE...
 #
-# Prints `ROLE state DIGEST`, and `ROLE source PATH` and `ROLE host NAME` for what the role needs from the controller.
-# Prints nothing for a role that has to run in any case.
+# Each role has a record, the directory RECORDS/ROLE, with two files:
+#   manages   lines of the form `KIND ENTRY`, such as `file /etc/motd` or `unit ssh.service`
+#   wanted    the names of the role's packages
+#
+# Prints `ROLE state DIGEST`. Then it prints `ROLE source PATH` and `ROLE host NAME` for each file and host name that
+# the role needs from the controller. Prints nothing for a role that has to run in any case.
 LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
 export LC_ALL PATH
 set -f
 
-named() { sed -n "s/^$1 //p" "$record/manages"; }
-
-# each KIND COMMAND...: one command for all entries of that kind.
-each() {
-    kind=$1
-    shift
-    named "$kind" | tr '\n' '\0' | xargs -0 -r "$@"
+# Prints the entries of one kind, one on each line. Reads $record.
+list_entries() {
+    local kind="$1"
+    sed -n "s/^$kind //p" "$record/manages"
 }
 
-state() {
-    # The firewall and the bans depend on where the controller comes from.
-    echo "${SSH_CONNECTION%% *} ${SSH_CONNECTION##* }"
-    cat "$record/manages" /etc/machine-id /etc/os-release
-    each file stat -c '%N %F %a %u %g' --
-    each file sha256sum --
-    each unit systemctl show -p Id -p UnitFileState -p ActiveState --
-    each user getent passwd
-    each group getent group
+# run_with_entries KIND COMMAND...
+# Runs the command with all entries of that kind as further arguments, unless there are none. Reads $record.
+run_with_entries() {
+    local kind="$1"
+    shift
+    list_entries "$kind" | tr '\n' '\0' | xargs -0 -r "$@"
+}
+
+# Prints the versions of the role's packages. Reads $record.
+print_package_state() {
     if command -v dpkg-query; then
-        # shellcheck disable=SC2016
+        # shellcheck disable=SC2016 # dpkg-query expands these
         xargs -r dpkg-query -W -f '${Package} ${Version} ${db:Status-Status}\n' <"$record/wanted"
-        ls /var/lib/dpkg/updates
+        ls /var/lib/dpkg/updates # not empty if dpkg was interrupted
     else
         xargs -r rpm -q --whatprovides <"$record/wanted"
     fi
-    named look | while IFS= read -r look; do
-        sh -c "$look" </dev/null
+}
+
+# Prints the state of all that the role manages. The text changes whenever any of it changes. Reads $record.
+print_state() {
+    # SSH_CONNECTION is `CLIENT_ADDRESS CLIENT_PORT SERVER_ADDRESS SERVER_PORT`.
+    local controller_address="${SSH_CONNECTION%% *}"
+    local ssh_port="${SSH_CONNECTION##* }"
+    local probe
+
+    # The firewall and the bans depend on where the controller comes from.
+    echo "$controller_address $ssh_port"
+    cat "$record/manages" /etc/machine-id /etc/os-release
+    run_with_entries file stat -c '%N %F %a %u %g' -- # name, type, mode, owner and group
+    run_with_entries file sha256sum --
+    run_with_entries unit systemctl show -p Id -p UnitFileState -p ActiveState --
+    run_with_entries user getent passwd
+    run_with_entries group getent group
+    print_package_state
+
+    # An entry of the kind `look` is a command that prints further state.
+    list_entries look | while IFS= read -r probe; do
+        sh -c "$probe" </dev/null
         echo "status $?"
     done
 }
 
-for tool in sha256sum stat xargs; do command -v $tool >/dev/null || exit 1; done
+for tool in sha256sum stat xargs; do
+    command -v $tool >/dev/null || exit 1
+done
+
 records=$1
 shift
 for role; do
     record=$records/$role
-    if [ ! -s "$record/manages" ] || [ -n "$(named always)" ]; then continue; fi
-    echo "$role state $(state 2>/dev/null | sha256sum)"
+    if [ ! -s "$record/manages" ] || [ -n "$(list_entries always)" ]; then
+        continue
+    fi
+    echo "$role state $(print_state 2>/dev/null | sha256sum)"
+    # Print the `source` and `host` lines with the role's name in front.
     sed -n "s/^source /$role &/p; s/^host /$role &/p" "$record/manages"
 done

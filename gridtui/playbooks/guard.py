@@ -1,7 +1,11 @@
 """The controller's side of automatic rollback: confirm, roll back and query guarded changes.
 
-The guard is a script on the node (`playbooks/roles/guard`, docs/reference/playbooks.md) that rolls back without the controller. Every call here opens
-a new connection, because only a new login proves that the node is still reachable.
+The "guard" is a script on the node (`playbooks/roles/guard`, docs/reference/playbooks.md). A playbook that could lock
+us out "arms" it before it makes a change. Unless that change is confirmed within the "window", the guard rolls it back
+without the controller. To "settle" a change is to see it through to either end. Each change has an id, which parameters
+call `run` or `change`.
+
+Every call here opens a new connection, because only a new login proves that the node is still reachable.
 """
 
 from __future__ import annotations
@@ -12,9 +16,11 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from pathlib import Path
 
 from .._base.causes import get_default_cause, parse_cause
 from .._base.compat import renamed_members
+from .._base.scripts import read_stripped_script
 from ..errors import Cause, LoginError, SshError
 from ..model import Node, clean
 from ..settings import SshSettings
@@ -39,9 +45,16 @@ COMMAND_TIMEOUT = 90.0
 """Seconds for one guard command, which may wait 60 s for the guard's lock."""
 _RETRY_DELAYS = (0.5, 1.0, 2.0, 3.0)
 """Seconds between attempts to reach a node; the last value repeats."""
+_MIN_DELAY_AFTER_REFUSAL = 5.0
+"""Seconds before a refused login is tried again, at least."""
+_MAX_REPLY_BYTES = 256 << 10
 
-_ALREADY_DECIDED, _UNKNOWN, _BUSY = 3, 4, 75
-"""Exit statuses of the guard: already decided the other way, unknown change, locked by another change."""
+# Exit statuses of the guard.
+_ALREADY_DECIDED = 3
+"""The change has already been decided the other way."""
+_UNKNOWN_CHANGE = 4
+_BUSY = 75
+"""Another change holds the guard's lock."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +82,10 @@ class GuardVerdict(StrEnum):
     """The node is reachable, but the guard command failed. An armed change still rolls back."""
 
 
+_SETTLED = (GuardVerdict.CONFIRMED, GuardVerdict.UNCHANGED)
+"""The verdicts after which a run goes on."""
+
+
 @renamed_members(fate="status")
 @dataclass(frozen=True, slots=True)
 class GuardResult:
@@ -81,7 +98,10 @@ class GuardResult:
     layer: str | None = None
     """The layer that failed, if the node is unreachable."""
     cause: Cause | None = field(default=None, kw_only=True, compare=False)
-    """None if the node is in the wanted state. `ROLLED_BACK` has a cause only where the change was to be confirmed."""
+    """The kind of failure, or None if the node is in the wanted state.
+
+    `ROLLED_BACK` has a cause only if the change was to be confirmed.
+    """
     backup: str = field(default="", kw_only=True)
     """The directory on the node in which a rollback has saved edited files, or ""."""
 
@@ -91,6 +111,8 @@ class GuardResult:
 
 
 class ChangeState(StrEnum):
+    """The state of a change, as the guard on the node reports it."""
+
     ARMED = "armed"
     CONFIRMED = "confirmed"
     ROLLING_BACK = "rolling-back"
@@ -133,8 +155,8 @@ async def settle(
 ) -> dict[str, GuardResult]:
     """Confirm a change over a new login to each node, and wait for unreachable nodes to roll back.
 
-    `window` is the longest time until the rollback, in seconds. A node that is unreachable for `window + margin` is `LOCKED_OUT`. Never
-    raises for a single node.
+    `window` is the longest time until the rollback, in seconds. A node that is unreachable for `window + margin` is
+    `LOCKED_OUT`. Never raises for a single node.
     """
     return await _run_on_nodes(nodes, "confirm", run, window + margin, access, on_progress, again=True)
 
@@ -159,23 +181,33 @@ async def rollback(
     on_progress: PlaybookCallback | None = None,
     margin: float = MARGIN,
 ) -> dict[str, GuardResult]:
-    """Roll back an armed or confirmed change, and try a new login. Gives `FAILED` if the node has changed too much since."""
+    """Roll back an armed or confirmed change, and test that a new login still works.
+
+    A node's result is `FAILED` if the node has changed too much since.
+    """
     results = await _run_on_nodes(nodes, "rollback", run, margin, access, on_progress, again=False)
+
     restored = [node for node in nodes if results[node.name].status is GuardVerdict.ROLLED_BACK]
     for failure in await _find_failed_logins(restored, access):
-        error = f"rolled back, but a new login fails: {failure.error}"
-        backup = results[failure.node].backup
-        result = GuardResult(
-            failure.node, GuardVerdict.LOCKED_OUT, error, failure.layer, cause=failure.cause, backup=backup
+        locked_out = GuardResult(
+            failure.node,
+            GuardVerdict.LOCKED_OUT,
+            error=f"rolled back, but a new login fails: {failure.error}",
+            layer=failure.layer,
+            cause=failure.cause,
+            backup=results[failure.node].backup,
         )
-        results[failure.node] = _report(result, "rollback", on_progress)
+        _report(locked_out, "rollback", on_progress)
+        results[failure.node] = locked_out
     return results
 
 
 async def _find_failed_logins(nodes: Sequence[Node], access: GuardAccess) -> list[GuardStatus]:
+    """Try a new login to each node, twice if needed. Return the replies of the nodes that stay unreachable."""
+
     async def try_login(node: Node, pool: Pool) -> GuardStatus:
         reply = await _read_status(node, pool, access)
-        if not reply.layer:
+        if not reply.layer:  # only a failed connection has a layer
             return reply
         await asyncio.sleep(_RETRY_DELAYS[-1])  # sshd may still be restarting
         pool.forget(node)
@@ -194,7 +226,10 @@ async def status(nodes: Sequence[Node], access: GuardAccess) -> dict[str, GuardS
 
 
 def _create_pool(access: GuardAccess, fresh: bool = False) -> Pool:
-    """Create a pool that accepts no new host keys. The shared pool may hold connections from before the change."""
+    """Create a separate pool, because the shared one may hold connections from before the change.
+
+    It accepts no new host keys. With `fresh`, it does not use an existing SSH master connection either.
+    """
     return Pool(replace(access.ssh, host_keys="strict"), access.ask, fresh=fresh)
 
 
@@ -208,9 +243,12 @@ async def _run_on_nodes(
     *,
     again: bool,
 ) -> dict[str, GuardResult]:
-    """With `again`, a finished rollback is repeated. That is for the end of a run, which may have written files after it.
+    """Run `guard confirm` or `guard rollback` (`verb`) on all nodes at once, and return the results by node.
 
-    At any later time, it would take back people's edits.
+    Each node is retried for up to `seconds`.
+
+    With `again`, a rollback that has already finished is repeated. That is right at the end of a run, which may have
+    written files after the rollback. At any later time, it would take back people's edits.
     """
     async with _create_pool(access, fresh=verb == "confirm") as pool:
         results = await asyncio.gather(
@@ -230,40 +268,61 @@ async def _run_with_retries(
     *,
     again: bool,
 ) -> GuardResult:
-    """Run a guard command on one node, retrying for up to `seconds`."""
-    on_success = GuardVerdict.CONFIRMED if verb == "confirm" else GuardVerdict.ROLLED_BACK
-    arguments = (verb, run, "again") if verb == "rollback" and again else (verb, run)
+    """Confirm or roll back on one node, and report the result. The parameters are those of `_run_on_nodes`.
+
+    While the node is unreachable or its guard is busy, retry for up to `seconds`.
+    """
     clock = asyncio.get_running_loop().time
-    end = clock() + seconds
-    tries = 0
+    deadline = clock() + seconds
+    retries = 0
     while True:
         error: SshError | None = None
-        busy = ""
         try:
-            reply = await _run_guard(node, arguments, pool, access)
-            if again and verb == "confirm" and reply.exit_status == _ALREADY_DECIDED:
-                await _run_guard(node, ("rollback", run, "again"), pool, access)
+            reply = await _confirm_or_roll_back_once(node, verb, run, pool, access, again=again)
         except SshError as failure:
             error = failure
+            result = GuardResult(node.name, GuardVerdict.LOCKED_OUT, str(error), error.layer, cause=error.cause)
         else:
             if reply.exit_status != _BUSY:
-                return _report(_parse_reply(node.name, reply, on_success), verb, on_progress)
-            busy = _last_error(reply)
-        left = end - clock()
-        if left <= 0:
-            if error is None:
-                return _report(GuardResult(node.name, GuardVerdict.FAILED, busy), verb, on_progress)
-            locked_out = GuardResult(node.name, GuardVerdict.LOCKED_OUT, str(error), error.layer, cause=error.cause)
-            return _report(locked_out, verb, on_progress)
-        if tries == 0 and on_progress and error:
+                result = _parse_reply(node.name, reply, verb)
+                break
+            result = GuardResult(node.name, GuardVerdict.FAILED, _last_error(reply))
+
+        seconds_left = deadline - clock()
+        if seconds_left <= 0:
+            break
+        if error and retries == 0 and on_progress:
             on_progress(PlaybookNotice(f"cannot open a new login: {error}", node.name, alarm=True))
-        pause = _RETRY_DELAYS[min(tries, len(_RETRY_DELAYS) - 1)]
-        if isinstance(error, LoginError) and not error.retry:
-            # A refused login stays refused until the rollback, and sshd penalises retries (PerSourcePenalties).
-            pause = max(pause, left - MARGIN, 5.0)
-        tries += 1
-        await asyncio.sleep(min(pause, left))
+        await asyncio.sleep(_choose_retry_delay(retries, error, seconds_left))
+        retries += 1
         pool.forget(node)
+
+    _report(result, verb, on_progress)
+    return result
+
+
+async def _confirm_or_roll_back_once(
+    node: Node, verb: str, run: str, pool: Pool, access: GuardAccess, *, again: bool
+) -> Completed:
+    """Run `guard VERB RUN` and return its reply. With `again`, repeat a finished rollback. Raises SshError."""
+    if again and verb == "rollback":
+        return await _run_guard(node, ("rollback", run, "again"), pool, access)
+
+    reply = await _run_guard(node, (verb, run), pool, access)
+    if again and reply.exit_status == _ALREADY_DECIDED:  # too late to confirm: the node has rolled back
+        await _run_guard(node, ("rollback", run, "again"), pool, access)
+    return reply
+
+
+def _choose_retry_delay(retries: int, error: SshError | None, seconds_left: float) -> float:
+    """Return the seconds until the next attempt. `error` is why the last login failed, or None if it worked."""
+    index = min(retries, len(_RETRY_DELAYS) - 1)
+    delay = _RETRY_DELAYS[index]
+    if isinstance(error, LoginError) and not error.retry:
+        # A refused login stays refused until the rollback, and sshd penalises retries (PerSourcePenalties).
+        until_rollback = seconds_left - MARGIN
+        delay = max(delay, until_rollback, _MIN_DELAY_AFTER_REFUSAL)
+    return min(delay, seconds_left)
 
 
 async def _run_guard(node: Node, arguments: Sequence[str], pool: Pool, access: GuardAccess) -> Completed:
@@ -272,23 +331,24 @@ async def _run_guard(node: Node, arguments: Sequence[str], pool: Pool, access: G
     password = choose_password(node, access.password)
     try:
         return await connection.run(
-            _build_command(arguments, password is not None),
+            _build_command(arguments, has_password=password is not None),
             input=b"" if password is None else password.encode() + b"\n",
             timeout=COMMAND_TIMEOUT,
-            limit=1 << 18,
+            limit=_MAX_REPLY_BYTES,
         )
     finally:
         with contextlib.suppress(SshError):
             await connection.close()
 
 
-def _build_command(arguments: Sequence[str], password: bool) -> str:
-    """Return a command for any login shell. sudo reads the password only if it needs one."""
-    sudo = "-S -p ''" if password else "-n"
-    script = (
-        f'if [ "$(id -u)" = 0 ]; then exec {GUARD} "$@"; fi; LC_ALL=C; export LC_ALL; exec sudo {sudo} -- {GUARD} "$@"'
-    )
-    return quote("/bin/sh", "-c", script, "guard", *arguments)
+def _build_command(arguments: Sequence[str], *, has_password: bool) -> str:
+    """Return the command that runs the guard as root, through guard.sh. It works in any login shell."""
+    variables = f"guard_path={GUARD}\nhas_password={int(has_password)}\n"
+    script = variables + read_stripped_script(Path(__file__).with_suffix(".sh"))
+    # csh rejects a line break in quotes, so join the lines. A semicolon separates commands, but must not follow `then`.
+    lines = [line if line.endswith(" then") else line + ";" for line in script.splitlines()]
+    one_line = " ".join(lines)
+    return quote("/bin/sh", "-c", one_line, "guard", *arguments)
 
 
 _MISSING = re.compile(rb"(?:not found|No such file)", re.IGNORECASE)
@@ -296,17 +356,22 @@ _MISSING = re.compile(rb"(?:not found|No such file)", re.IGNORECASE)
 
 def _is_guard_missing(reply: Completed) -> bool:
     """Whether the guard is not installed, which means that nothing was ever armed."""
-    return reply.exit_status in (1, 127) and GUARD.encode() in reply.stderr and bool(_MISSING.search(reply.stderr))
+    if reply.exit_status not in (1, 127):  # what sudo and the shell return for a missing program
+        return False
+    return GUARD.encode() in reply.stderr and bool(_MISSING.search(reply.stderr))
 
 
-def _parse_reply(node: str, reply: Completed, on_success: GuardVerdict) -> GuardResult:
+def _parse_reply(node: str, reply: Completed, verb: str) -> GuardResult:
+    """Convert the reply of `guard confirm` or `guard rollback` (`verb`) to a result."""
     if reply.exit_status == 0:
+        verdict = GuardVerdict.CONFIRMED if verb == "confirm" else GuardVerdict.ROLLED_BACK
         saved = re.search(rb"^saved (.+)", reply.stdout, re.MULTILINE)
-        return GuardResult(node, on_success, backup=clean(saved[1], 300) if saved else "")
+        backup = clean(saved[1], 300) if saved else ""
+        return GuardResult(node, verdict, backup=backup)
     if reply.exit_status == _ALREADY_DECIDED:
-        cause = None if on_success is GuardVerdict.ROLLED_BACK else Cause.FAILED
+        cause = Cause.FAILED if verb == "confirm" else None
         return GuardResult(node, GuardVerdict.ROLLED_BACK, _last_error(reply), cause=cause)
-    if reply.exit_status == _UNKNOWN or _is_guard_missing(reply):
+    if reply.exit_status == _UNKNOWN_CHANGE or _is_guard_missing(reply):
         return GuardResult(node, GuardVerdict.UNCHANGED)
     return GuardResult(node, GuardVerdict.FAILED, _last_error(reply), cause=_parse_cause(reply))
 
@@ -316,30 +381,37 @@ def _parse_cause(reply: Completed) -> Cause:
 
 
 def _last_error(reply: Completed) -> str:
+    """Return the last line of a reply's error output, or its exit status if there is none."""
     lines = [line for line in reply.stderr.decode("utf-8", "replace").splitlines() if line.strip()]
     return clean(lines[-1], 300) if lines else f"the guard exited with status {reply.exit_status}"
 
 
-def _report(result: GuardResult, verb: str, on_progress: PlaybookCallback | None) -> GuardResult:
-    if on_progress and result.status is not GuardVerdict.UNCHANGED:
-        text = {
-            GuardVerdict.CONFIRMED: "confirmed the change over a new login",
-            GuardVerdict.ROLLED_BACK: "rolled back the change" + (" automatically" if verb == "confirm" else ""),
-            GuardVerdict.LOCKED_OUT: f"unreachable: {result.error}",
-            GuardVerdict.FAILED: f"guard {verb} failed: {result.error}",
-        }[result.status]
-        unwanted = verb == "confirm" and result.status is GuardVerdict.ROLLED_BACK
-        on_progress(
-            PlaybookNotice(
-                text, result.node, alarm=unwanted or result.status in (GuardVerdict.LOCKED_OUT, GuardVerdict.FAILED)
-            )
-        )
-        if result.status is not GuardVerdict.FAILED:  # a failed command leaves the state unchanged
-            on_progress(GuardChanged(result.node, GuardState(result.status.value)))
-    return result
+def _report(result: GuardResult, verb: str, on_progress: PlaybookCallback | None) -> None:
+    """Tell `on_progress` the result of `confirm` or `rollback` (`verb`): a notice, and the guard's new state."""
+    if not on_progress or result.status is GuardVerdict.UNCHANGED:
+        return
+    on_progress(_build_notice(result, verb))
+    if result.status is not GuardVerdict.FAILED:  # a failed command leaves the state unchanged
+        on_progress(GuardChanged(result.node, GuardState(result.status.value)))
+
+
+def _build_notice(result: GuardResult, verb: str) -> PlaybookNotice:
+    """Describe a result. It is an alarm unless it is what `verb` has asked for."""
+    match result.status:
+        case GuardVerdict.CONFIRMED:
+            return PlaybookNotice("confirmed the change over a new login", result.node)
+        case GuardVerdict.ROLLED_BACK if verb == "confirm":
+            return PlaybookNotice("rolled back the change automatically", result.node, alarm=True)
+        case GuardVerdict.ROLLED_BACK:
+            return PlaybookNotice("rolled back the change", result.node)
+        case GuardVerdict.LOCKED_OUT:
+            return PlaybookNotice(f"unreachable: {result.error}", result.node, alarm=True)
+        case _:
+            return PlaybookNotice(f"guard {verb} failed: {result.error}", result.node, alarm=True)
 
 
 async def _read_status(node: Node, pool: Pool, access: GuardAccess) -> GuardStatus:
+    """Run `guard status` on one node. An error is returned in the status, not raised."""
     try:
         reply = await _run_guard(node, ("status",), pool, access)
     except SshError as error:
@@ -359,6 +431,7 @@ _LINE = re.compile(
     r"(?P<time>[0-9]{1,12}) (?P<left>-|[0-9]{1,6})",
     re.ASCII,
 )
+"""A line of `guard status`, such as `20260131T154500-9f3a firewall armed 1769874300 42`. Only `armed` has time left."""
 
 
 def parse(text: str) -> tuple[GuardedChange, ...]:
@@ -376,14 +449,14 @@ def parse(text: str) -> tuple[GuardedChange, ...]:
 
 
 def unsettled(results: Mapping[str, GuardResult]) -> tuple[GuardResult, ...]:
-    """Return the results that must stop the next batch."""
-    return tuple(
-        result for result in results.values() if result.status not in (GuardVerdict.CONFIRMED, GuardVerdict.UNCHANGED)
-    )
+    """Return the results that must stop the next batch: all but the confirmed and the unchanged ones."""
+    return tuple(result for result in results.values() if result.status not in _SETTLED)
 
 
-_ARM_TASK, _ROLLBACK_TASKS = "Arm the guard", ("Roll back the change", "Take the change back now")
-"""Task names in `playbooks/roles/guard/tasks`. Users' copies of the role may have the last, older name."""
+# The names of tasks in `playbooks/roles/guard/tasks`.
+_ARM_TASK = "Arm the guard"
+_ROLLBACK_TASKS = ("Roll back the change", "Take the change back now")
+"""Users' copies of the role may have the second, older name."""
 _POLL_INTERVAL = 2.0
 """Seconds between checks for a manual confirmation."""
 
@@ -409,15 +482,19 @@ async def settle_batch(
 ) -> dict[str, PlaybookOutcome]:
     """Confirm on the nodes that succeeded and roll back on those that failed.
 
-    Returns the outcomes of the failed and the unconfirmed nodes. Never raises for a single node.
+    `nodes` has all nodes by name. Returns the outcomes of the failed and the unconfirmed nodes. Never raises for a
+    single node.
     """
-    broken = [nodes[name] for name in failed]
-    confirmed, rolled_back = await asyncio.gather(
+    failed_nodes = [nodes[name] for name in failed]
+    confirmations, rollbacks = await asyncio.gather(
         settle(succeeded, change, window, access, on_progress=on_progress),
-        _run_on_nodes(broken, "rollback", change, window + MARGIN, access, on_progress, again=True),
+        _run_on_nodes(failed_nodes, "rollback", change, window + MARGIN, access, on_progress, again=True),
     )
-    outcomes = {name: _unconfirmed_outcome(result) for name, result in confirmed.items() if unsettled({name: result})}
-    return outcomes | {name: _add_rollback_result(failed[name], result) for name, result in rolled_back.items()}
+
+    outcomes = {result.node: _unconfirmed_outcome(result) for result in unsettled(confirmations)}
+    for name, result in rollbacks.items():
+        outcomes[name] = _add_rollback_result(failed[name], result)
+    return outcomes
 
 
 async def wait_for_confirmation(
@@ -425,45 +502,63 @@ async def wait_for_confirmation(
 ) -> dict[str, PlaybookOutcome]:
     """Wait for a manual confirmation or the rollback. Return the outcomes of the unconfirmed nodes."""
     clock = asyncio.get_running_loop().time
-    end = clock() + window + MARGIN
+    deadline = clock() + window + MARGIN
     pending = {node.name: node for node in succeeded}
     outcomes: dict[str, PlaybookOutcome] = {}
     on_progress(PlaybookNotice(f"waiting up to {window:g} s for `gridtui playbook confirm {change}`"))
+
     while pending:
-        for name, history in (await status(list(pending.values()), access)).items():
-            state = next((entry.state for entry in history.changes if entry.run == change), None)
-            overdue = clock() > end
-            if history.error and overdue:
-                outcomes[name] = _unconfirmed_outcome(
-                    GuardResult(name, GuardVerdict.LOCKED_OUT, history.error, history.layer, cause=history.cause)
-                )
-            elif state in (ChangeState.ROLLED_BACK, ChangeState.ROLLING_BACK):
-                outcomes[name] = _unconfirmed_outcome(
-                    GuardResult(name, GuardVerdict.ROLLED_BACK, "no confirmation received")
-                )
-            elif not history.error and state is not ChangeState.ARMED:
-                del pending[name]
+        replies = await status(list(pending.values()), access)
+        for name, reply in replies.items():
+            result = _judge_status(reply, change, is_overdue=clock() > deadline)
+            if result is None:
                 continue
-            elif overdue:
-                outcomes[name] = _unconfirmed_outcome(GuardResult(name, GuardVerdict.FAILED, "the rollback is overdue"))
-            if name in outcomes:
-                del pending[name]
+            del pending[name]
+            if result.status is not GuardVerdict.CONFIRMED:
+                outcomes[name] = _unconfirmed_outcome(result)
         if pending:
             await asyncio.sleep(_POLL_INTERVAL)
     return outcomes
 
 
+def _judge_status(reply: GuardStatus, change: str, *, is_overdue: bool) -> GuardResult | None:
+    """Return how a change has ended according to a node's status, or None if we have to wait longer.
+
+    `is_overdue` means that the node should have rolled back by now. A change that the node does not know needs no
+    confirmation, and counts as confirmed.
+    """
+    if reply.error:
+        if is_overdue:
+            return GuardResult(reply.node, GuardVerdict.LOCKED_OUT, reply.error, reply.layer, cause=reply.cause)
+        return None
+
+    states = [entry.state for entry in reply.changes if entry.run == change]
+    state = states[0] if states else None
+    if state in (ChangeState.ROLLED_BACK, ChangeState.ROLLING_BACK):
+        return GuardResult(reply.node, GuardVerdict.ROLLED_BACK, "no confirmation received")
+    if state is not ChangeState.ARMED:
+        return GuardResult(reply.node, GuardVerdict.CONFIRMED)
+    if is_overdue:
+        return GuardResult(reply.node, GuardVerdict.FAILED, "the rollback is overdue")
+    return None
+
+
 async def confirm_or_roll_back(
     verb: str, nodes: Sequence[Node], changes: Sequence[str], access: GuardAccess, on_progress: PlaybookCallback | None
 ) -> dict[str, GuardResult]:
-    """`confirm` or `rollback` (newest first) all changes of a stored run. Return each node's worst result.
+    """Confirm or roll back all changes of a stored run, and return each node's worst result.
 
-    A node on which a rollback fails keeps the earlier changes, because the later one may depend on them.
+    `verb` is `confirm` or `rollback`. A rollback begins with the newest change. A node on which it fails keeps the
+    earlier changes, because the later one may depend on them.
     """
     action = confirm if verb == "confirm" else rollback
     results: dict[str, GuardResult] = {}
-    for change in reversed(changes) if verb == "rollback" else changes:
-        for name, result in (await action(nodes, change, access, on_progress=on_progress)).items():
+    if verb == "rollback":
+        changes = list(reversed(changes))
+
+    for change in changes:
+        new_results = await action(nodes, change, access, on_progress=on_progress)
+        for name, result in new_results.items():
             results[name] = _combine(results[name], result) if name in results else result
         if verb == "rollback":
             nodes = [node for node in nodes if results[node.name].cause is None]
@@ -477,10 +572,11 @@ _SEVERITY = (
     GuardVerdict.FAILED,
     GuardVerdict.LOCKED_OUT,
 )
+"""The verdicts, from the best to the worst."""
 
 
 def _combine(first: GuardResult, second: GuardResult) -> GuardResult:
-    """Return the worse of a node's results for two changes."""
+    """Return the worse of a node's results for two changes, with the backup directories of both."""
     worse = max(first, second, key=lambda result: _SEVERITY.index(result.status))
     backups = ", ".join(result.backup for result in (first, second) if result.backup)
     if first.status is GuardVerdict.ROLLED_BACK and second.status is GuardVerdict.FAILED:
@@ -489,6 +585,7 @@ def _combine(first: GuardResult, second: GuardResult) -> GuardResult:
 
 
 def _unconfirmed_outcome(result: GuardResult) -> PlaybookOutcome:
+    """Return the outcome of a node whose playbook succeeded, but whose change was not confirmed."""
     reason = f": {result.error}" if result.error else ""
     match result.status:
         case GuardVerdict.ROLLED_BACK:

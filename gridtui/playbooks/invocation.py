@@ -1,7 +1,10 @@
 """The command line, environment and `ssh` wrapper for ansible-playbook.
 
-The user's environment and ansible.cfg override gridtui's defaults, and the inventory overrides both. The exception is host key checking,
-which is always on.
+The user's environment and ansible.cfg override gridtui's defaults, and the inventory overrides both. The exception is
+host key checking, which is always on.
+
+The "scratch directory" is the private temporary directory of one run. A "master" is an open SSH connection that other
+ssh processes can use through a socket, its ControlPath (ssh_config(5)).
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from .._base import platform
+from .._base.scripts import read_script
 from ..errors import UsageError
 from ..inventory import ansible_cfg
 from ..inventory.ansible_cli import command, find
@@ -27,17 +31,32 @@ from . import pauses
 from .model import PlaybookPlan
 
 RUN_MARKER = "LC_GRIDTUI_RUN"
-"""Holds the run id, to find the run's processes on a node. The connection plugin adds it to each command. For tasks that bypass the plugin
-it is also sent at login: most sshd configurations accept `LC_*`."""
+"""The environment variable that holds the run id, by which the run's processes are found on a node.
+
+The connection plugin adds it to each command. For tasks that bypass the plugin, it is also sent at login: most sshd
+configurations accept `LC_*`.
+"""
+SSH_EXECUTABLE = "ANSIBLE_SSH_EXECUTABLE"
 SOCKET = "warm"
 """The warm connection's socket, in the scratch directory."""
-KEEPALIVE_INTERVAL, KEEPALIVE_COUNT = 5, 4
-"""Seconds between keepalives, and how many may go unanswered: a silent node is unreachable after 20 s."""
+KEEPALIVE_INTERVAL = 5
+"""Seconds between keepalives."""
+KEEPALIVE_COUNT = 4
+"""How many keepalives may go unanswered: a silent node is unreachable after 20 s."""
 FORKS_PER_CORE = 8
 """Each Ansible worker is a process of about 60 MB that mostly waits for its node."""
 MIN_FORKS = 16
 
 _SECRET_WORDS = ("PASS", "TOKEN", "SECRET", "VAULT", "KEY")
+"""A variable with one of these words in its name may hold a secret."""
+_DEFAULTS = (
+    ("ANSIBLE_PIPELINING", "pipelining", "True"),  # one ssh command per task
+    ("ANSIBLE_INTERNAL_POLL_INTERVAL", "internal_poll_interval", "0.005"),
+    ("ANSIBLE_PYTHON_INTERPRETER", "interpreter_python", "auto_silent"),
+    ("ANSIBLE_DEPRECATION_WARNINGS", "deprecation_warnings", "False"),
+    ("ANSIBLE_LOCALHOST_WARNING", "localhost_warning", "False"),
+)
+"""gridtui's defaults for Ansible: the environment variable, the same setting's key in ansible.cfg, and the value."""
 
 
 def find_ansible() -> str:
@@ -49,53 +68,56 @@ def find_ansible() -> str:
 
 
 def choose_forks(nodes: int, wanted: int = 0) -> int:
-    """Return `wanted`, or else the number of nodes, limited by the controller's cores."""
+    """Return how many nodes Ansible works on at once: `wanted` if it is set, or else all, up to a limit."""
     if wanted:
         return wanted
-    cores = platform.count_cores()
-    return max(1, min(nodes, max(MIN_FORKS, cores * FORKS_PER_CORE)))
+    limit = max(MIN_FORKS, platform.count_cores() * FORKS_PER_CORE)
+    return max(1, min(nodes, limit))
 
 
 def read_configured_keys() -> frozenset[str]:
     """Return the keys that the user's ansible.cfg sets. Environment variables would override them."""
     file = ansible_cfg.find()
-    parser = ansible_cfg.read(file) if file else None
-    return frozenset(key for section in parser.sections() for key in parser.options(section)) if parser else frozenset()
+    if not file:
+        return frozenset()
+    parser = ansible_cfg.read(file)
+    keys: set[str] = set()
+    for section in parser.sections():
+        keys.update(parser.options(section))
+    return frozenset(keys)
+
+
+def _read_setting(section: str, key: str, variable: str) -> str:
+    """Return the value of one of Ansible's settings, from the environment `variable` or ansible.cfg; "" if unset."""
+    value, _, _ = ansible_cfg.read_setting(section, key, variable)
+    return value
 
 
 def has_vault_password() -> bool:
     """Whether Ansible can decrypt values."""
     names = ("vault_password_file", "vault_identity_list")
-    return any(ansible_cfg.read_setting("defaults", name, f"ANSIBLE_{name.upper()}")[0] for name in names)
+    return any(_read_setting("defaults", name, "ANSIBLE_" + name.upper()) for name in names)
 
 
 def build_environment(folder: Path, run: str, ssh: SshSettings, *, strategy: str = "") -> dict[str, str]:
     """Return the variables to add to the user's environment for one run. `folder` is the scratch directory."""
-    user_config = read_configured_keys()
-    defaults = {
-        # One ssh command per task.
-        "ANSIBLE_PIPELINING": ("pipelining", "True"),
-        "ANSIBLE_INTERNAL_POLL_INTERVAL": ("internal_poll_interval", "0.005"),
-        "ANSIBLE_PYTHON_INTERPRETER": ("interpreter_python", "auto_silent"),
-        "ANSIBLE_DEPRECATION_WARNINGS": ("deprecation_warnings", "False"),
-        "ANSIBLE_LOCALHOST_WARNING": ("localhost_warning", "False"),
-    }
-    user = {name: value for name, value in os.environ.items() if name.startswith("ANSIBLE_")}
-    variables = {
-        **{name: value for name, (key, value) in defaults.items() if key not in user_config},
-        **user,
-        # Paths, host key checking and the output format cannot be overridden.
+    configured_keys = read_configured_keys()
+    defaults = {name: value for name, key, value in _DEFAULTS if key not in configured_keys}
+    from_user = {name: value for name, value in os.environ.items() if name.startswith("ANSIBLE_")}
+
+    user_ssh_args = _read_setting("ssh_connection", "ssh_args", "ANSIBLE_SSH_ARGS")
+    warm_socket = folder / SOCKET
+    # The user cannot override these: paths, host key checking and the output format.
+    enforced = {
         "ANSIBLE_SSH_CONTROL_PATH_DIR": str(folder / "s"),
         "ANSIBLE_LOCAL_TEMP": str(folder / "t"),
         "ANSIBLE_HOST_KEY_CHECKING": "True",
-        "ANSIBLE_SSH_ARGS": build_ssh_args(
-            ssh, ansible_cfg.read_setting("ssh_connection", "ssh_args", "ANSIBLE_SSH_ARGS")[0]
-        ),
+        "ANSIBLE_SSH_ARGS": build_ssh_args(ssh, user_ssh_args),
         "ANSIBLE_CONNECTION_PLUGINS": _plugin_path("connection", "warm/plugin"),
         "ANSIBLE_CALLBACK_PLUGINS": _plugin_path("callback", "plugin"),
         "GRIDTUI_PAUSE_SOCKET": str(folder / pauses.SOCKET),
         "GRIDTUI_RUN_MARK": f"{RUN_MARKER}={run}",
-        "GRIDTUI_RUN_SOCKET": str(folder / SOCKET) if (folder / SOCKET).exists() else "",
+        "GRIDTUI_RUN_SOCKET": str(warm_socket) if warm_socket.exists() else "",
         "ANSIBLE_NOCOLOR": "True",
         "ANSIBLE_FORCE_COLOR": "False",
         "ANSIBLE_STDOUT_CALLBACK": "default",
@@ -106,85 +128,117 @@ def build_environment(folder: Path, run: str, ssh: SshSettings, *, strategy: str
         RUN_MARKER: run,
     }
     if strategy:
-        variables["ANSIBLE_STRATEGY"] = strategy
-    return variables
+        enforced["ANSIBLE_STRATEGY"] = strategy
+    return defaults | from_user | enforced
 
 
-def _plugin_path(kind: str, own: str) -> str:
-    """Return the user's path for a kind of plugin, or Ansible's default, with gridtui's directory appended."""
-    user_config, _, base = ansible_cfg.read_setting("defaults", f"{kind}_plugins", f"ANSIBLE_{kind.upper()}_PLUGINS")
-    home = ansible_cfg.read_setting("defaults", "home", "ANSIBLE_HOME")[0] or "~/.ansible"
-    places = (user_config or f"{home}/plugins/{kind}:/usr/share/ansible/plugins/{kind}").split(":")
+def _plugin_path(kind: str, own_folder: str) -> str:
+    """Return the search path for a kind of plugin: the user's or Ansible's default, then gridtui's `own_folder`."""
+    configured, _, base = ansible_cfg.read_setting("defaults", f"{kind}_plugins", f"ANSIBLE_{kind.upper()}_PLUGINS")
+    home = _read_setting("defaults", "home", "ANSIBLE_HOME") or "~/.ansible"
+    default = f"{home}/plugins/{kind}:/usr/share/ansible/plugins/{kind}"
+
+    places = (configured or default).split(":")
     folders = [base / os.path.expanduser(os.path.expandvars(place)) for place in places]
-    return ":".join(map(str, [*folders, Path(__file__).parent / own]))
+    folders.append(Path(__file__).parent / own_folder)
+    return ":".join(map(str, folders))
+
+
+def _choose_host_key_checking(ssh: SshSettings) -> str:
+    """Return the value for ssh's StrictHostKeyChecking."""
+    return "accept-new" if ssh.host_keys == "accept-new" else "yes"
 
 
 def with_jump_hosts(folder: Path, ssh: SshSettings, masters: str = "") -> SshSettings:
-    """Move what jump hosts need into an ssh_config in `folder`: ssh passes `-F` on to them, but not `-o`. `masters` is a ControlPath."""
-    if not (ssh.known_hosts or ssh.host_keys == "accept-new" or masters or has_other_home()):
+    """Return settings that also apply to jump hosts.
+
+    ssh passes `-F` on to a jump host, but not `-o`. So if there are such options, this writes them to an ssh_config in
+    `folder`, and the returned settings use that file. `masters` is a ControlPath at which ssh can find masters.
+    """
+    needs_config = ssh.known_hosts or ssh.host_keys == "accept-new" or masters or has_other_home()
+    if not needs_config:
         return ssh
-    lines = [f"StrictHostKeyChecking {'accept-new' if ssh.host_keys == 'accept-new' else 'yes'}"]
+
+    lines = ["StrictHostKeyChecking " + _choose_host_key_checking(ssh)]
     if masters:
         lines += ["ControlMaster no", f"ControlPath {masters}"]
     if ssh.known_hosts:
-        lines.append(f"UserKnownHostsFile {quote_path(Path(ssh.known_hosts).expanduser())}")
+        lines.append("UserKnownHostsFile " + quote_path(Path(ssh.known_hosts).expanduser()))
+    # With `-F`, ssh reads no other file by itself.
     files = [ssh.config] if ssh.config else ["~/.ssh/config", str(SYSTEM)]
-    lines += [f'Include "{Path(file).expanduser()}"' for file in files if file != "none"]
+    included = [Path(file).expanduser() for file in files if file != "none"]
+    lines += [f'Include "{path}"' for path in included]
     lines += [f"{name} {value}" for name, value in system.list_home_options({})]
-    path = folder / "ssh_config"
-    path.write_text("\n".join(lines) + "\n")
-    path.chmod(0o600)
-    return replace(ssh, config=str(path))
+
+    config = folder / "ssh_config"
+    config.write_text("\n".join(lines) + "\n")
+    config.chmod(0o600)
+    return replace(ssh, config=str(config))
 
 
 def share_masters(
     folder: Path, nodes: Sequence[Node], ssh: SshSettings, links: Path
 ) -> tuple[SshSettings, dict[str, str]]:
-    """Let Ansible's ssh find the shared masters (`ssh.shared`) through links in a directory with a short path. Blocks.
+    """Let Ansible's ssh use the masters that are already open (`ssh.shared`), for nodes and jump hosts. Blocks.
 
-    Return the settings for `build_environment`, and further variables.
+    It finds their sockets through symbolic links in the directory `links`, whose path must be short. An ssh_config may
+    be written to `folder`. Return the settings for `build_environment`, and further environment variables.
     """
     masters = shared.list_for(nodes, ssh)
-    pattern = f"{links}/%C"
-    variables: dict[str, str] = {}
     if not masters:
-        return with_jump_hosts(folder, ssh), variables
-    for path, (node, _) in masters.items():
+        return with_jump_hosts(folder, ssh), {}
+
+    control_path = f"{links}/%C"
+    variables: dict[str, str] = {}
+    for socket, (login, is_node) in masters.items():
         with contextlib.suppress(FileExistsError):
-            os.symlink(path, query_control_path(node, ssh, pattern))
-    if any(is_node for _, is_node in masters.values()):
-        variables["ANSIBLE_SSH_CONTROL_PATH"] = pattern.replace("%", "%%")
-    files = {node.ssh_options.get("config", "") for node in nodes}
-    if len(files) > 1 or not (file := files.pop()):
-        return with_jump_hosts(folder, ssh, pattern), variables
-    # The inventory's `-F` would replace ours.
-    ssh = with_jump_hosts(folder, replace(ssh, config=ssh.config or file), pattern)
-    for name in ("ANSIBLE_SSH_EXTRA_ARGS", "ANSIBLE_SFTP_EXTRA_ARGS", "ANSIBLE_SCP_EXTRA_ARGS"):
-        given = ansible_cfg.read_setting("ssh_connection", name.removeprefix("ANSIBLE_").lower(), name)[0]
-        variables[name] = f"{given} -F {quote(ssh.config)}".strip()
+            os.symlink(socket, query_control_path(login, ssh, control_path))
+        if is_node:  # and not just a jump host
+            variables["ANSIBLE_SSH_CONTROL_PATH"] = control_path.replace("%", "%%")
+
+    inventory_configs = {node.ssh_options.get("config", "") for node in nodes}
+    common_config = inventory_configs.pop() if len(inventory_configs) == 1 else ""
+    if not common_config:
+        return with_jump_hosts(folder, ssh, control_path), variables
+
+    # The inventory gives all nodes the same `-F`, which would replace ours. Include that file in ours, and pass ours
+    # again among the extra arguments, which come last.
+    ssh = with_jump_hosts(folder, replace(ssh, config=ssh.config or common_config), control_path)
+    for key in ("ssh_extra_args", "sftp_extra_args", "scp_extra_args"):
+        name = "ANSIBLE_" + key.upper()
+        user_args = _read_setting("ssh_connection", key, name)
+        variables[name] = f"{user_args} -F {quote(ssh.config)}".strip()
     return ssh, variables
 
 
 def build_ssh_args(ssh: SshSettings, extra: str = "") -> str:
-    """Return ANSIBLE_SSH_ARGS. It precedes the inventory's options, and the first value of an option wins (ssh(1))."""
+    """Return the value of ANSIBLE_SSH_ARGS: gridtui's options, followed by the user's own (`extra`).
+
+    These come before the inventory's options, and the first value of an option wins (ssh(1)).
+    """
     options = {
         "ControlMaster": "auto",
         "ControlPersist": "60s",
-        "StrictHostKeyChecking": "accept-new" if ssh.host_keys == "accept-new" else "yes",
+        "StrictHostKeyChecking": _choose_host_key_checking(ssh),
         "UpdateHostKeys": "no",
         "ServerAliveInterval": str(KEEPALIVE_INTERVAL),
         "ServerAliveCountMax": str(KEEPALIVE_COUNT),
         "ConnectTimeout": str(math.ceil(ssh.connect_timeout)),
     }
-    words: list[str] = []
-    if ssh.config:
-        words += ["-F", "none" if ssh.config == "none" else str(Path(ssh.config).expanduser())]
     if ssh.known_hosts:
         options["UserKnownHostsFile"] = quote_path(Path(ssh.known_hosts).expanduser())
-    # Last: the relay reads the user's options after it. SetEnv would replace the user's, whereas SendEnv adds.
+    # This must be last: warm/relay.py takes all that follows it for the user's options.
+    # SetEnv would replace the user's own SetEnv, whereas SendEnv adds to the user's.
     options["SendEnv"] = RUN_MARKER
-    words += [part for name, value in options.items() for part in ("-o", f"{name}={value}")]
-    return " ".join([*(quote(word) for word in words), *([extra] if extra else [])])
+
+    words: list[str] = []
+    if ssh.config:
+        config = "none" if ssh.config == "none" else str(Path(ssh.config).expanduser())
+        words += ["-F", config]
+    for name, value in options.items():
+        words += ["-o", f"{name}={value}"]
+    own_args = quote(*words)
+    return f"{own_args} {extra}" if extra else own_args
 
 
 def build_arguments(
@@ -198,10 +252,18 @@ def build_arguments(
     forks: int,
     password: Path | None = None,
 ) -> list[str]:
-    """Return ansible-playbook's arguments. `limit` is a file of host patterns, `variables` are files, `password` is a pipe."""
-    arguments = [*command(ansible), *(part for source in sources for part in ("-i", source))]
+    """Return the command line of ansible-playbook, whose path is `ansible`.
+
+    `sources` are the inventories, `limit` is a file of host patterns, `variables` are files of extra variables, and
+    `password` is a named pipe that gives the sudo password.
+    """
+    arguments = list(command(ansible))
+    for source in sources:
+        arguments += ["-i", source]
     arguments += ["--limit", f"@{limit}", "--forks", str(forks)]
-    arguments += [part for path in variables for part in ("--extra-vars", f"@{path}")]
+    for path in variables:
+        arguments += ["--extra-vars", f"@{path}"]
+
     flags = {"--check": plan.check, "--diff": plan.diff, "--become": plan.become}
     options = {
         "--tags": ",".join(plan.tags),
@@ -222,61 +284,25 @@ def list_inventory_sources(paths: Sequence[Path]) -> list[str]:
 
 def strip_secrets(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the Ansible variables that are safe to store with a run."""
-    return {
-        name: value
-        for name, value in sorted(environment.items())
-        if name.startswith("ANSIBLE_")
-        and (name == "ANSIBLE_HOST_KEY_CHECKING" or not any(word in name for word in _SECRET_WORDS))
-    }
+    return {name: value for name, value in sorted(environment.items()) if _is_safe_to_store(name)}
 
 
-SSH_EXECUTABLE = "ANSIBLE_SSH_EXECUTABLE"
-
-# Strips whatever the login shell prints before a command's output. Ansible reads paths and file contents from that output, so a noisy
-# .bashrc would corrupt them. If the first command of a connection finds the shell silent, later ones go straight to ssh. If the marker
-# never appears, the output is passed on, because it explains why the account cannot run commands. A command of several words comes from
-# another program, such as Mitogen or rsync, and is left alone.
-_SSH_WRAPPER = f"""#!/bin/sh
-for word; do
-    case $word in
-    -O) exec ssh "$@" ;;
-    ControlPath=*) socket=${{word#*=}} ;;
-    esac
-done
-while getopts :B:b:c:D:E:e:F:I:i:J:L:l:m:o:P:p:Q:R:S:W:w: _; do :; done
-[ $(($# - OPTIND)) = 1 ] || exec ssh "$@"
-socket=${{socket#\\"}} socket=${{socket%\\"}}
-case $socket in *%*) socket= ;; esac
-[ -z "$socket" ] || [ ! -e "$socket.silent" ] || exec ssh "$@"
-left=$#
-for word; do
-    left=$((left - 1))
-    [ $left -gt 0 ] || word="/bin/sh -c 'echo {preamble.MARK}'
-$word"
-    set -- "$@" "$word"
-    shift
-done
-exec 3>&1
-status=$({{ {{ ssh "$@" 3>&- 4>&-; echo $? >&4; }} | {{
-    IFS= read -r line
-    case $line in {preamble.MARK}*) [ -z "$socket" ] || : >"$socket.silent" ;; esac
-    banner=$line
-    until case $line in *{preamble.MARK}*) ;; *) false ;; esac; do
-        IFS= read -r line || {{ printf '%s\\n' "$banner" "$line"; exit; }}
-        [ ${{#banner}} -gt 9999 ] || banner="$banner
-$line"
-    done
-    exec cat
-}} >&3 4>&-; }} 4>&1)
-exit "${{status:-255}}"
-"""
+def _is_safe_to_store(name: str) -> bool:
+    if name == "ANSIBLE_HOST_KEY_CHECKING":  # no secret, despite the word KEY
+        return True
+    return name.startswith("ANSIBLE_") and not any(word in name for word in _SECRET_WORDS)
 
 
 def install_ssh_wrapper(folder: Path, environment: Mapping[str, str]) -> dict[str, str]:
-    """Write the wrapper and return the variable that selects it; empty if the user chose a program or `folder` is noexec."""
+    """Write ssh_wrapper.sh to `folder`, and return the environment variable that makes Ansible use it.
+
+    The result is empty if the user has chosen a program in place of ssh, or if `folder` is mounted noexec.
+    """
     if SSH_EXECUTABLE in environment or "ssh_executable" in read_configured_keys():
         return {}
+
+    script = read_script(Path(__file__).with_name("ssh_wrapper.sh"))
     path = folder / "ssh"
-    path.write_text(_SSH_WRAPPER)
+    path.write_text(f"#!/bin/sh\noutput_mark={preamble.MARK}\n{script}")
     path.chmod(0o700)
     return {SSH_EXECUTABLE: str(path)} if os.access(path, os.X_OK) else {}

@@ -16,11 +16,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from .._base.causes import parse_cause
+from .._base.scripts import read_stripped_script
 from ..errors import Cause, SshError
 from ..inventory import become
 from ..model import Node, clean
 from ..ssh.connection import Completed, Connection
-from ..ssh.quote import portable
+from ..ssh.quote import portable, quote
 from .analysis import SSH_CONNECTIONS
 from .invocation import RUN_MARKER
 from .model import PlaybookOutcome, PlaybookStatus
@@ -30,7 +31,13 @@ if TYPE_CHECKING:
     from ..ssh import Pool
 
 _POLL_INTERVAL = 0.02
+"""Seconds between checks for a reader of the password pipe."""
 _SUDO_TIMEOUT = 20.0
+_TERMINATE_TIMEOUT = 15.0
+"""Seconds that terminate_tasks.sh may take after the grace period."""
+_TERMINATE_POLLS_PER_SECOND = 5
+"""terminate_tasks.sh counts time in steps of 0.2 s."""
+_FOLDER = Path(__file__).parent
 
 
 @asynccontextmanager
@@ -54,6 +61,7 @@ async def password_pipe(folder: Path, secret: str | None) -> AsyncIterator[Path 
 
 
 async def _feed_pipe(path: Path, content: bytes) -> None:
+    """Wait until a reader has opened the named pipe, and write `content` to it once. Give up on any error."""
     while True:
         try:
             handle = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -71,33 +79,36 @@ async def _feed_pipe(path: Path, content: bytes) -> None:
 async def verify_password(
     nodes: Sequence[Node], pool: Pool, ask: become.Ask | None
 ) -> tuple[str | None, dict[str, str]]:
-    """Ask once if a node's sudo wants a password. Return it if a node has accepted it, and the error of each node that has no right one.
+    """Test sudo on the nodes, and ask for the password once if any of them needs it.
 
-    The node that refused first comes first. Without an answer, Ansible reports the missing password where a task needs it.
+    Return two things: the typed password if a node has accepted it, or else None; and the error of each node that
+    has refused its password, beginning with the node that refused first.
     """
-    password = become.SudoPassword(ask)
-    secret = None
+    asked_password = become.SudoPassword(ask)
+    accepted = None
     refusals = {}
 
     async def verify(node: Node) -> None:
-        nonlocal secret
+        nonlocal accepted
 
         async def run(command: str, input: bytes) -> bytes:
-            return (await (await pool.connect(node)).run(command, input=input, timeout=_SUDO_TIMEOUT)).stdout
+            connection = await pool.connect(node)
+            done = await connection.run(command, input=input, timeout=_SUDO_TIMEOUT)
+            return done.stdout
 
         try:
-            taken = await password.verify(node, run, "/bin/sh -c true")  # a rule may exempt a plain `true`
-            if taken and password.for_node(node) is password:
-                secret = taken
-        except SshError:
-            pass
+            secret = await asked_password.verify(node, run, "/bin/sh -c true")  # a rule may exempt a plain `true`
         except become.WrongPasswordError as error:
             refusals[node.name] = str(error)
-        except become.NoPasswordError:
-            pass
+            return
+        except (SshError, become.NoPasswordError):
+            return  # Ansible reports these, and a missing password only where a task needs it
+        # A node with a password of its own in the inventory says nothing about the typed one.
+        if secret and asked_password.for_node(node) is asked_password:
+            accepted = secret
 
     await asyncio.gather(*(verify(node) for node in nodes if _uses_sudo(node)))
-    return secret, refusals
+    return accepted, refusals
 
 
 def _uses_sudo(node: Node) -> bool:
@@ -105,19 +116,29 @@ def _uses_sudo(node: Node) -> bool:
 
 
 def choose_password(node: Node, asked: str | None) -> str | None:
-    """The password for sudo on a node: as in Ansible, the inventory's wins."""
+    """Return the sudo password for a node. As in Ansible, one from the inventory wins over the typed one."""
     return become.find_password(node) or asked
 
 
 async def run_as_root(
     node: Node, connection: Connection, secret: str | None, script: str, *arguments: str, timeout: float = 60.0
 ) -> Completed:
-    """Run a shell script as root, with the password that Ansible gives to sudo. It sees `$SSH_CONNECTION`. Raises SshError."""
-    secret = choose_password(node, secret) if _uses_sudo(node) else None  # su's password would count as a failed login
-    sudo = "sudo -n" if secret is None else "sudo -S -p :"
-    start = f'as=; [ "$(id -u)" = 0 ] || as="{sudo}"; exec $as env "SSH_CONNECTION=$SSH_CONNECTION" /bin/sh -c "$@"'
-    command = portable(start, f"exec </dev/null\n{script}", "gridtui", *arguments)
-    return await connection.run(command, input=b"" if secret is None else f"{secret}\n".encode(), timeout=timeout)
+    """Run a shell script as root, with the password that Ansible would give to sudo. Raises SshError.
+
+    `secret` is the password that the user has typed. The script sees `$SSH_CONNECTION`, and has no standard input.
+    """
+    # If the node uses su, the password is root's, and sudo would count it as a failed login.
+    password = choose_password(node, secret) if _uses_sudo(node) else None
+    if password is None:
+        sudo_command = "sudo -n"
+        password_line = b""
+    else:
+        sudo_command = "sudo -S -p :"
+        password_line = f"{password}\n".encode()
+
+    launcher = f"sudo_command={quote(sudo_command)}\n" + read_stripped_script(_FOLDER / "run_as_root.sh")
+    command = portable(launcher, f"exec </dev/null\n{script}", "gridtui", *arguments)
+    return await connection.run(command, input=password_line, timeout=timeout)
 
 
 async def find_unreachable(nodes: Sequence[Node], pool: Pool) -> list[PlaybookOutcome]:
@@ -132,22 +153,14 @@ async def find_unreachable(nodes: Sequence[Node], pool: Pool) -> list[PlaybookOu
         try:
             await pool.connect(node)
         except SshError as error:
-            if error.retry:
+            if error.retry:  # false for a refused login or host key
                 return PlaybookOutcome(
                     node.name, PlaybookStatus.UNREACHABLE, error=error.message, layer=error.layer, cause=error.cause
                 )
         return None
 
-    return [outcome for outcome in await asyncio.gather(*map(probe, nodes)) if outcome]
-
-
-_CHECK_HOME = r"""
-export LC_ALL=C
-file=$HOME/.gridtui-test.$$
-said=$({ touch "$file" && head -c 262144 /dev/zero >"$file"; } 2>&1) || echo "cannot write to $HOME: ${said##*: }"
-rm -f "$file"
-case ,$(findmnt -no OPTIONS -T "$HOME" | tail -n 1), in *,noexec,*) [ "$said" ] || echo "$HOME is mounted noexec" ;; esac
-"""
+    outcomes = await asyncio.gather(*map(probe, nodes))
+    return [outcome for outcome in outcomes if outcome]
 
 
 class Diagnosis(NamedTuple):
@@ -158,55 +171,44 @@ class Diagnosis(NamedTuple):
 
 
 async def diagnose(node: Node, pool: Pool, secret: str | None, evidence: str) -> Diagnosis:
-    """If Ansible's output mentions the temporary directory or sudo, test that, with messages in English."""
+    """Look for the cause of a failure on the node, if Ansible's output (`evidence`) points to the home or to sudo.
 
-    async def run_test(script: str) -> str:
-        try:
-            done = await (await pool.connect(node)).run(portable(script), timeout=_SUDO_TIMEOUT)
-        except SshError:
-            return ""
-        return clean(done.stdout.strip(), 200)
-
+    Ansible may hide the node's own message, or show it in another language. These tests give it in English.
+    """
     if re.search(r"\.ansible/tmp|\.ansible_async", evidence):
-        output = await run_test(_CHECK_HOME)
-        if output:
-            return Diagnosis(
-                f"{output}; fix that, or set ansible_remote_tmp and ansible_async_dir", parse_cause(output)
-            )
-    elif re.search(r"^sudo(-rs)?\b", evidence, re.M):
-        script = "LC_ALL=C sudo -n true 2>&1"
-        if choose_password(node, secret):  # then it is not the missing password
-            script += " | grep -v -e password -e authentication"
-        output = await run_test(script)
-        hint = find_hint(output) if output.startswith("sudo") else output
-        return Diagnosis(hint, parse_cause(output))
+        return await _diagnose_home(node, pool)
+    if re.search(r"^sudo(-rs)?\b", evidence, re.M):
+        return await _diagnose_sudo(node, pool, secret)
     return Diagnosis()
 
 
-_TERMINATE_TIMEOUT = 15.0
+async def _diagnose_home(node: Node, pool: Pool) -> Diagnosis:
+    """Test whether Ansible can keep its temporary files in the login's home."""
+    problem = await _run_test(node, pool, read_stripped_script(_FOLDER / "check_home.sh"))
+    if not problem:
+        return Diagnosis()
+    return Diagnosis(f"{problem}; fix that, or set ansible_remote_tmp and ansible_async_dir", parse_cause(problem))
 
-_TERMINATE_SCRIPT = r"""
-mark=$1; grace=$2
-find() {
-    list=
-    for file in $(grep -l -s -a -e "$mark" /proc/[0-9]*/environ 2>/dev/null); do
-        id=${file#/proc/}; id=${id%/environ}
-        [ "$id" = $$ ] || [ ! -d "/proc/$id" ] || list="$list $id"
-    done
-}
-wait_for() {
-    count=$1
-    while find; [ -n "$list" ] && [ "$count" -gt 0 ]; do sleep 0.2; count=$((count - 1)); done
-}
-wait_for "$grace"
-for signal in INT TERM KILL; do
-    [ -n "$list" ] || break
-    kill -s "$signal" $list 2>/dev/null
-    wait_for 10
-done
-set -- $list
-echo "left $#"
-"""
+
+async def _diagnose_sudo(node: Node, pool: Pool, secret: str | None) -> Diagnosis:
+    """Run sudo without a password, to see why it fails."""
+    script = "LC_ALL=C sudo -n true 2>&1"
+    if choose_password(node, secret):
+        # Ansible had a password, so sudo's complaint that this test has none is not the cause.
+        script += " | grep -v -e password -e authentication"
+    output = await _run_test(node, pool, script)
+    hint = find_hint(output) if output.startswith("sudo") else output
+    return Diagnosis(hint, parse_cause(output))
+
+
+async def _run_test(node: Node, pool: Pool, script: str) -> str:
+    """Run a script as the login, and return its output as one line; "" if the node cannot be reached."""
+    try:
+        connection = await pool.connect(node)
+        done = await connection.run(portable(script), timeout=_SUDO_TIMEOUT)
+    except SshError:
+        return ""
+    return clean(done.stdout.strip(), 200)
 
 
 async def terminate_tasks(
@@ -216,25 +218,28 @@ async def terminate_tasks(
 
     Waits `grace` seconds, then sends SIGINT, SIGTERM and SIGKILL. Returns (node, reason) for each failure.
     """
-    arguments = f"{RUN_MARKER}={run}", str(round(grace * 5))
-
-    async def terminate(node: Node) -> str:
-        try:
-            connection = await pool.connect(node)
-            done = await run_as_root(
-                node, connection, password, _TERMINATE_SCRIPT, *arguments, timeout=grace + _TERMINATE_TIMEOUT
-            )
-            root = done.exit_status == 0
-            if not root:
-                done = await connection.run(
-                    f"exec {portable(_TERMINATE_SCRIPT, *arguments)}", timeout=grace + _TERMINATE_TIMEOUT
-                )
-        except SshError as error:
-            return f"cannot terminate the run's processes: {error.message}"
-        match = re.search(rb"left ([0-9]+)", done.stdout)
-        if not match or match[1] != b"0":
-            return "a process of the stopped run is still running"
-        return "" if root else "cannot use sudo: a task that runs as another user may still be running"
-
-    reasons = await asyncio.gather(*(terminate(node) for node in nodes))
+    reasons = await asyncio.gather(*(_terminate_on_node(node, pool, run, grace, password) for node in nodes))
     return [(node.name, reason) for node, reason in zip(nodes, reasons, strict=True) if reason]
+
+
+async def _terminate_on_node(node: Node, pool: Pool, run: str, grace: float, password: str | None) -> str:
+    """Run terminate_tasks.sh as root, or as the login if sudo fails. Return why a process may be left, or ""."""
+    script = read_stripped_script(_FOLDER / "terminate_tasks.sh")
+    grace_polls = round(grace * _TERMINATE_POLLS_PER_SECOND)
+    arguments = (f"{RUN_MARKER}={run}", str(grace_polls))
+    timeout = grace + _TERMINATE_TIMEOUT
+    try:
+        connection = await pool.connect(node)
+        done = await run_as_root(node, connection, password, script, *arguments, timeout=timeout)
+        ran_as_root = done.exit_status == 0
+        if not ran_as_root:
+            done = await connection.run("exec " + portable(script, *arguments), timeout=timeout)
+    except SshError as error:
+        return f"cannot terminate the run's processes: {error.message}"
+
+    survivors = re.search(rb"left ([0-9]+)", done.stdout)
+    if not survivors or survivors[1] != b"0":
+        return "a process of the stopped run is still running"
+    if not ran_as_root:
+        return "cannot use sudo: a task that runs as another user may still be running"
+    return ""

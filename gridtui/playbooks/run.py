@@ -1,6 +1,16 @@
 """Runs a plan on many nodes: batches, Ansible processes, confirmation, stopping and storing.
 
-A node's failure is reported in the result, never raised.
+The nodes are split into "batches", which run one after the other. Within a batch, the playbooks are split into
+"groups", and each group is one Ansible process. A node's failure is reported in the result, never raised.
+
+Other terms:
+
+    shipped    a playbook that comes with gridtui, as opposed to the user's own
+    matching   a playbook that would change nothing on a node, and is skipped there (drift.py, manifests.py)
+    loss       something that works on a node now, and that a playbook takes away (losses.py)
+    cuts       a playbook "cuts the link" if it could lock us out. Its change is "guarded": the node rolls it back
+               unless it is confirmed in time (guard.py)
+    touched    a node for which Ansible has reported the result of at least one task
 """
 
 from __future__ import annotations
@@ -15,7 +25,6 @@ import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from functools import partial
 from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -34,6 +43,7 @@ from ..ssh.keys import PassphrasePrompt
 from . import analysis, batches, drift, guard, invocation, losses, pauses, remote, summary
 from .artefacts import RunWriter, new_id, require_space
 from .events import AnsibleEventReader, find_startup_error
+from .manifests import Manifests
 from .model import (
     DECLINED,
     NO_PLAY,
@@ -63,16 +73,29 @@ STOP_GRACE = 10.0
 """Seconds that Ansible and its tasks get to exit after the first stop request."""
 _REBOOT_ACTIONS = ("reboot", "ansible.builtin.reboot", "ansible.legacy.reboot")
 _FAILURES = (PlaybookStatus.FAILED, PlaybookStatus.UNREACHABLE, PlaybookStatus.ROLLED_BACK, PlaybookStatus.LOCKED_OUT)
+_NORMAL_EXIT_STATUSES = (0, 2, 4)
+"""The exit statuses of Ansible after its last play: all went well, a host has failed, a host was unreachable."""
 
 
 @renamed_keywords(told="on_progress", ended="on_result")
 class PlaybookRun:
     """One playbook run. Call `finish` once.
 
-    `sources` are the inventory files for Ansible, and `hold` provides a connection pool. `on_progress` receives progress events and `on_result` each
-    outcome. `ask` prompts for the sudo password and `passphrase` for a key's passphrase. Shipped playbooks are skipped only if the whole
-    `inventory` is given. Without `confirm_losses`, losses are notices; without `confirm_pause`, a `pause` ends the run.
+    `sources` are the inventory files for Ansible, and `hold` provides a connection pool. `on_progress` receives
+    progress events, and `on_result` each outcome. `ask` prompts for the sudo password, and `passphrase` for a key's
+    passphrase. `around` wraps each batch if a playbook reboots nodes.
+
+    Shipped playbooks are skipped only if the whole `inventory` is given. Without `confirm_losses`, losses are only
+    notices. Without `confirm_pause`, a `pause` ends the run.
     """
+
+    # These are set while `finish` prepares the run.
+    _ansible: str
+    """The path of ansible-playbook."""
+    _scratch: Path
+    """The run's private temporary directory."""
+    _drift: drift.Drift
+    _manifests: Manifests
 
     def __init__(
         self,
@@ -93,40 +116,48 @@ class PlaybookRun:
         confirm_pause: pauses.ConfirmPause | None = None,
         find_losses: bool = True,
     ) -> None:
-        self._confirm_losses = confirm_losses
-        self._confirm_pause = confirm_pause
-        self._finds_losses = find_losses
-        self._losses: list[PlaybookLoss] = []
-        self._refusal: GridtuiError | None = None
-        """Why a question ended the current Ansible process."""
+        self.run = new_id()
         self._plan = plan
+        self._nodes = {node.name: node for node in nodes}
+        self._sources = invocation.list_inventory_sources(sources)
+        self._inventory = inventory
+        self._inventory_id = _identify_inventory(self._sources)
         self._settings = settings
         self._hold = hold
+        self._finds_losses = find_losses
+
+        self._on_progress = on_progress
         self._ask = ask
         self._passphrase = passphrase
-        self._nodes = {node.name: node for node in nodes}
+        self._confirm_losses = confirm_losses
+        self._confirm_pause = confirm_pause
+        reboots_nodes = any(playbook.reboots for playbook in plan.playbooks) and not plan.check
+        self._around = around if reboots_nodes else None
+
         self._mutes = MuteStore(self._nodes)
-        self._sources = invocation.list_inventory_sources(sources)
-        self._inventory_id = hashlib.sha256("\n".join(self._sources).encode("utf-8", "surrogateescape")).hexdigest()[
-            :16
-        ]
-        self._inventory = inventory
-        self._matching: dict[str, set[Playbook]] = {}
-        self._on_progress = on_progress
-        self.run = new_id()
         self._reader = AnsibleEventReader(self._nodes)
         self._fanout = FanOut(nodes, self._skipped_outcome, on_result=on_result, stop=stop)
         self._outcomes = self._fanout.results
+        """The outcomes of the nodes that have finished, by name."""
+        self._matching: dict[str, set[Playbook]] = {}
+        """The playbooks that can be skipped, by node."""
+        self._losses: list[PlaybookLoss] = []
         self._changes: list[str] = []
+        """The ids of the guarded changes so far."""
         self._error: GridtuiError | None = None
         """Why the whole run has ended early."""
+        self._refusal: GridtuiError | None = None
+        """Why a question ended the current Ansible process."""
         self._is_batched = False
         self._secret: str | None = None
-        self._warm = contextlib.AsyncExitStack()
+        """The sudo password that the user has typed."""
+        self._warm_relay = contextlib.AsyncExitStack()
+        """Holds the current batch's relay (see the package `warm`), so that a stop can close it early."""
         self._process: AnsibleProcess | None = None
         self._artefacts: RunWriter | None = None
-        self._around = around if any(playbook.reboots for playbook in plan.playbooks) and not plan.check else None
+
         self._stop = self._fanout.stop
+        """Counts the user's requests to stop. The first one is graceful, the second immediate."""
         self._stop.listen(self._on_stop)
 
     async def finish(self) -> PlaybookResult:
@@ -136,95 +167,132 @@ class PlaybookRun:
         """
         if not self._plan.playbooks:
             raise UsageError("no playbook to run")
-        ansible = invocation.find_ansible()
-        # An encrypted file may have the answers.
-        for playbook in () if self._plan.extra_files else self._plan.playbooks:
-            pauses.check_questions(
-                playbook, self._plan.extra, can_ask=bool(self._confirm_pause), has_tags=self._plan.is_partial
-            )
-        sizes = self._plan.batches
-        if self._around and not sizes:
-            sizes = batches.parse_value(self._plan.extra.get("reboot_batch", 1))  # same as the play's `serial`
-        elif self._cuts and not sizes and not self._plan.check:
-            sizes = batches.default(len(self._nodes))
+        self._ansible = invocation.find_ansible()
+        self._check_questions()
+        sizes = self._choose_batch_sizes()
         batches.split((), sizes)  # validate before prompting
         await asyncio.to_thread(require_space)
         await until_stopped(self._get_password(), self._stop)
+
+        runs_to_keep = self._settings.playbooks.keep
         with (
             self._locked(),
-            RunWriter(
-                self.run, self._settings.playbooks.keep, has_vault=invocation.has_vault_password()
-            ) as self._artefacts,
-            scratch_directory() as folder,
+            RunWriter(self.run, runs_to_keep, has_vault=invocation.has_vault_password()) as artefacts,
+            scratch_directory() as scratch,
         ):
+            self._artefacts = artefacts
+            self._scratch = scratch
             try:
                 if not self._error:
-                    await self._run(sizes, ansible, folder)
+                    await self._run(sizes)
             finally:
                 self._outcomes = self._fanout.finish()
-                if not self._artefacts.has_plan:
-                    self._artefacts.write_plan(self._plan, list(self._nodes), self._sources, (), (), {})
+                if not artefacts.has_plan:  # Ansible has never started
+                    artefacts.write_plan(self._plan, list(self._nodes), self._sources, changes=(), command=(), env={})
                 error = str(self._error or "")
-                self._artefacts.write_outcomes(self._outcomes.values(), error)
+                artefacts.write_outcomes(self._outcomes.values(), error)
+
         declined = self._error is not None and self._error.cause is Cause.DECLINED
-        return PlaybookResult(
-            self.run, self._artefacts.folder, self._outcomes, error, tuple(self._losses), declined=declined
-        )
+        return PlaybookResult(self.run, artefacts.folder, self._outcomes, error, tuple(self._losses), declined=declined)
 
-    @property
-    def _cuts(self) -> bool:
-        return any(playbook.cuts for playbook in self._plan.playbooks)
-
-    async def _run(self, sizes: Sequence[str], ansible: str, folder: Path) -> None:
+    def _check_questions(self) -> None:
+        """Raise UsageError if a playbook is certain to ask a question that nobody can answer."""
         plan = self._plan
-        inputs = ""
-        if self._inventory and not (plan.check or plan.undo) and any(playbook.shipped for playbook in plan.playbooks):
+        if plan.extra_files:
+            return  # an encrypted file may have the answers
+        for playbook in plan.playbooks:
+            pauses.check_questions(playbook, plan.extra, can_ask=bool(self._confirm_pause), has_tags=plan.is_partial)
+
+    def _choose_batch_sizes(self) -> tuple[str, ...]:
+        """Return the plan's batch sizes, or else the default. No sizes mean all nodes at once. Raises UsageError."""
+        plan = self._plan
+        if plan.batches:
+            return plan.batches
+        if self._around:  # nodes are rebooted
+            return batches.parse_value(plan.extra.get("reboot_batch", 1))  # same as the play's `serial`
+        if any(playbook.cuts for playbook in plan.playbooks) and not plan.check:
+            return batches.default(len(self._nodes))
+        return ()
+
+    async def _run(self, sizes: Sequence[str]) -> None:
+        """Finish the nodes that need no Ansible, and run the others in batches of these sizes."""
+        plan = self._plan
+        inputs = ""  # without a digest of the inputs, no shipped playbook is skipped
+        has_shipped = any(playbook.shipped for playbook in plan.playbooks)
+        if self._inventory and has_shipped and not plan.check and not plan.undo:
             inputs = await asyncio.to_thread(drift.digest_inputs, plan, self._inventory)
+
         async with self._hold() as pool:
-            self._drift = drift.Drift(state_folder() / f"drift-{self._inventory_id}.json", inputs, pool, self._secret)
-            self._manifests = drift.Manifests(plan, pool, self._secret)
+            digests_file = state_folder() / f"drift-{self._inventory_id}.json"
+            self._drift = drift.Drift(digests_file, inputs, pool, self._secret)
+            self._manifests = Manifests(plan, pool, self._secret)
             await until_stopped(self._precheck(pool), self._stop)
-            # Prefer a canary that skips the fewest guarded playbooks.
-            remaining = sorted(
-                (name for name in self._nodes if name not in self._outcomes), key=self._count_skipped_cuts
-            )
-            await self._run_batches(batches.split(remaining, sizes), ansible, folder)
+
+            # The first node tests the guarded changes for all others, so it should skip as few as possible.
+            names = [node.name for node in self._list_unfinished()]
+            names.sort(key=self._count_skipped_cuts)
+            await self._run_batches(batches.split(names, sizes))
+
+    def _list_unfinished(self) -> list[Node]:
+        return [node for name, node in self._nodes.items() if name not in self._outcomes]
 
     def _count_skipped_cuts(self, name: str) -> int:
+        """Return how many playbooks that cut the link are skipped on a node, because they match."""
         return sum(playbook.cuts for playbook in self._matching.get(name, ()))
 
+    # Before Ansible starts
+
     async def _precheck(self, pool: Pool) -> None:
-        """Finish the nodes that need no Ansible: unreachable ones, and those where all playbooks match."""
+        """Finish the nodes that are unreachable or where all playbooks match. Then report the others' losses."""
         playbooks = self._plan.playbooks
         if analysis.needs_reachable_nodes(playbooks[0]):
-            for outcome in await remote.find_unreachable(
-                [node for name, node in self._nodes.items() if name not in self._outcomes], pool
-            ):
+            for outcome in await remote.find_unreachable(self._list_unfinished(), pool):
                 self._fanout.record(outcome)
-        await self._find_matching([name for name in self._nodes if name not in self._outcomes], playbooks)
+
+        await self._update_matching(self._list_unfinished(), playbooks)
         for name, matching in self._matching.items():
             if matching.issuperset(playbooks):
                 self._fanout.record(PlaybookOutcome(name, PlaybookStatus.MATCHING))
+
         if self._finds_losses:
-            pending = [node for name, node in self._nodes.items() if name not in self._outcomes]
-            reports = await asyncio.gather(*(self._find_losses(node, pool) for node in pending))
-            self._losses = [loss for report in reports for loss in report]
-            for line in losses.format_losses(self._losses, fold):
-                self._emit(PlaybookNotice(line, alarm=True), show=not self._confirm_losses)
-            if self._losses and self._confirm_losses and not await self._confirm_losses(self._losses):
-                self._error = GridtuiError(DECLINED, cause=Cause.DECLINED)
+            await self._report_losses(pool)
+
+    async def _report_losses(self, pool: Pool) -> None:
+        """Find the losses on all unfinished nodes, and show them. If the user declines them, the run ends."""
+        losses_of_nodes = await asyncio.gather(*(self._find_losses(node, pool) for node in self._list_unfinished()))
+        for node_losses in losses_of_nodes:
+            self._losses += node_losses
+        if not self._losses:
+            return
+
+        for line in losses.format_losses(self._losses, fold):
+            # `confirm_losses` shows them itself.
+            self._emit(PlaybookNotice(line, alarm=True), show=not self._confirm_losses)
+        if self._confirm_losses and not await self._confirm_losses(self._losses):
+            self._error = GridtuiError(DECLINED, cause=Cause.DECLINED)
 
     async def _find_losses(self, node: Node, pool: Pool) -> list[PlaybookLoss]:
-        """Fail the node if one of the playbooks would refuse it after the others have changed it."""
-        variables = {**node.vars, **self._plan.extra} | ({"gridtui_undo": True} if self._plan.undo else {})
-        roles = losses.select_roles(self._plan.playbooks, variables)
+        """Return what the playbooks would take away from a node.
+
+        If one of them would refuse the node, the node fails now, before the other playbooks have changed it.
+        """
+        plan = self._plan
+        variables = self._merge_variables(node)
+        if plan.undo:
+            variables["gridtui_undo"] = True
+        roles = losses.select_roles(plan.playbooks, variables)
         if not roles:
             return []
-        if self._plan.extra_files or [playbook.shipped for playbook in self._plan.playbooks] != [True]:
-            variables["reboot_force"] = True  # it cannot be foreseen whether the node will reboot
+
+        # Only a single shipped playbook with known variables lets us foresee that the node will not reboot.
+        is_single_shipped = len(plan.playbooks) == 1 and plan.playbooks[0].shipped
+        if plan.extra_files or not is_single_shipped:
+            variables["reboot_force"] = True
+
         try:
             script = losses.build_script(roles, variables)
-            done = await remote.run_as_root(node, await pool.connect(node), self._secret, script)
+            connection = await pool.connect(node)
+            done = await remote.run_as_root(node, connection, self._secret, script)
             if done.exit_status:
                 reason = clean(done.stderr, 200) or f"exit status {done.exit_status}"
                 return [losses.describe_failure(node, roles, reason)]
@@ -236,160 +304,204 @@ class PlaybookRun:
             self._fanout.record(PlaybookOutcome(node.name, PlaybookStatus.FAILED, error=str(error)))
             return []
 
-    async def _find_matching(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> None:
-        async def find(node: Node) -> None:
+    def _merge_variables(self, node: Node) -> dict[str, Any]:
+        """Return a node's variables from the inventory, overridden by the plan's extra variables."""
+        return {**node.vars, **self._plan.extra}
+
+    async def _update_matching(self, nodes: Sequence[Node], playbooks: Sequence[Playbook]) -> None:
+        """Find out which playbooks can be skipped on these nodes, and note them in `_matching`."""
+        if self._plan.skip_matching is False or self._plan.undo:
+            return
+
+        async def update(node: Node) -> None:
             shipped = await self._drift.find_matching(node, playbooks)
-            self._matching[node.name] = shipped | await self._manifests.find_matching(node)
+            own = await self._manifests.find_matching(node)
+            self._matching[node.name] = shipped | own
 
-        if self._plan.skip_matching is not False and not self._plan.undo:
-            await asyncio.gather(*(find(self._nodes[name]) for name in names))
+        await asyncio.gather(*(update(node) for node in nodes))
 
-    async def _pending(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> tuple[list[str], list[Playbook]]:
-        """Drop the nodes and leading playbooks that match. Nodes that an earlier playbook touched are checked again."""
-        touched = [name for name in names if self._reader.counts[name].touched]
-        await until_stopped(self._find_matching(touched, playbooks), self._stop)
-        remaining = [name for name in names if not self._matching.get(name, set()).issuperset(playbooks)]
-        return remaining, list(
-            dropwhile(lambda playbook: all(playbook in self._matching.get(name, ()) for name in remaining), playbooks)
-        )
+    async def _drop_matching(
+        self, names: Sequence[str], playbooks: Sequence[Playbook]
+    ) -> tuple[list[str], list[Playbook]]:
+        """Return the nodes and the playbooks that have to run.
+
+        A node is dropped if all playbooks match there. Playbooks are dropped from the front of the list as long as
+        they match on all other nodes.
+        """
+        # An earlier playbook of this run may have changed what matches.
+        await until_stopped(self._update_matching(self._list_touched(names), playbooks), self._stop)
+        matching = {name: self._matching.get(name, set()) for name in names}
+        needed_names = [name for name in names if not matching[name].issuperset(playbooks)]
+
+        def matches_everywhere(playbook: Playbook) -> bool:
+            return all(playbook in matching[name] for name in needed_names)
+
+        return needed_names, list(dropwhile(matches_everywhere, playbooks))
 
     # Batches
 
-    async def _run_batches(self, parts: Sequence[tuple[str, ...]], ansible: str, folder: Path) -> None:
-        self._is_batched = len(parts) > 1
-        for number, batch in enumerate(parts, 1):
+    async def _run_batches(self, all_batches: Sequence[tuple[str, ...]]) -> None:
+        """Run the batches in order, until a node fails or the run is stopped."""
+        total = len(all_batches)
+        self._is_batched = total > 1
+        for number, batch in enumerate(all_batches, 1):
             if self._stop.count or self._error:
                 return
-            if len(parts) > 1:
-                self._emit(BatchStarted(number, len(parts), batch))
-            if not await self._run_wrapped_batch(batch, ansible, folder, number, last=number == len(parts)):
-                return
-            if len(parts) > 1 and any(
-                self._outcomes[name].status in _FAILURES for name in self._outcomes.keys() & batch
-            ):
+            if self._is_batched:
+                self._emit(BatchStarted(number, total, batch))
+
+            has_started = await self._run_wrapped_batch(batch, number, is_last=number == total)
+            if not has_started or self._has_failure(batch):
                 return
 
-    async def _run_wrapped_batch(
-        self, batch: Sequence[str], ansible: str, folder: Path, number: int, *, last: bool
-    ) -> bool:
-        """Run a batch inside its reboot and relay contexts. Return False if it was stopped before it started."""
+    def _has_failure(self, names: Sequence[str]) -> bool:
+        statuses = [self._outcomes[name].status for name in names if name in self._outcomes]
+        return any(status in _FAILURES for status in statuses)
+
+    async def _run_wrapped_batch(self, batch: Sequence[str], number: int, *, is_last: bool) -> bool:
+        """Run a batch inside the caller's `around`, and with the warm connection's relay if that is enabled.
+
+        Return False if the run was stopped before the batch started.
+        """
         async with contextlib.AsyncExitStack() as stack:
             if self._around:
-                await stack.enter_async_context(
-                    self._around(batch, lambda text: self._emit(PlaybookNotice(text)), self._stop)
-                )
+                await stack.enter_async_context(self._around(batch, self._emit_notice, self._stop))
             if self._stop.count:
                 return False
+
             if self._settings.playbooks.warm:
-                nodes = [self._nodes[name] for name in batch]
-                await stack.enter_async_context(self._warm)
-                await self._warm.enter_async_context(
-                    relay.serve(nodes, self._settings.ssh, self._passphrase, self.run, folder)
+                nodes = self._list_nodes(batch)
+                await stack.enter_async_context(self._warm_relay)
+                await self._warm_relay.enter_async_context(
+                    relay.serve(nodes, self._settings.ssh, self._passphrase, self.run, self._scratch)
                 )
-            await self._run_batch(batch, ansible, folder, number, last=last)
+            await self._run_batch(batch, number, is_last=is_last)
         return True
 
-    async def _run_batch(self, batch: Sequence[str], ansible: str, folder: Path, number: int, *, last: bool) -> None:
-        remaining = list(batch)
-        for part, group in enumerate(_group_playbooks(_order_playbooks(self._plan))):
-            names, playbooks = await self._pending(remaining, group)
+    async def _run_batch(self, batch: Sequence[str], number: int, *, is_last: bool) -> None:
+        """Run each group of playbooks on the nodes of one batch, and record their outcomes."""
+        remaining = list(batch)  # the nodes that have not failed so far
+        other_failure = ""  # the error of a host outside the run, such as localhost
+        groups = _group_playbooks(_order_playbooks(self._plan))
+        for part, group in enumerate(groups):
+            names, playbooks = await self._drop_matching(remaining, group)
             if self._stop.count:
-                for name in remaining:
-                    count = self._reader.counts[name]
-                    if count.touched:
-                        self._fanout.record(
-                            summary.explain_outcome(
-                                self._nodes[name],
-                                count,
-                                PlaybookStatus.CANCELLED,
-                                error="stopped between two playbooks",
-                            )
-                        )
+                self._record_stop_between_groups(remaining)
                 return
             if not names:
                 continue
-            if not self._plan.check:
-                await self._drift.forget([self._nodes[name] for name in names], playbooks)
-            change = f"{self.run}-{part}" if part else self.run
-            if playbooks[0].cuts and not self._plan.check and change not in self._changes:
-                self._changes.append(change)
-            reader = self._reader
-            reader.begin(part)
-            status = await self._run_ansible(names, playbooks, change, ansible, folder, f"{number}.{part}")
-            if status and not reader.started and not self._stop.count:
-                self._error = self._explain_exit(f"ansible-playbook exited with status {status} and no output")
+
+            failures = await self._run_group(names, playbooks, number, part, is_last_batch=is_last)
+            if failures is None:
                 return
-            failures = self._find_failures(names, status)
-            if change in self._changes:
-                failures |= await self._confirm_or_roll_back(names, failures, change, last=last)
             remaining = [name for name in remaining if name not in failures]
             await self._record_failures(failures.values())
-            error = reader.find_other_failure()
-            if error:
-                self._error = GridtuiError(error)
+
+            other_failure = self._reader.find_other_failure()
+            if other_failure:
+                self._error = GridtuiError(other_failure)
                 break
-            # Only trailing shipped playbooks: a later user playbook may have changed what the others manage.
-            shipped = list(takewhile(lambda playbook: playbook.shipped, reversed(playbooks)))
-            await until_stopped(self._drift.remember(self._touched(set(names) - set(failures)), shipped), self._stop)
-        else:
-            await until_stopped(self._manifests.update(self._touched(remaining), self.run), self._stop)
+            await self._remember_success([name for name in names if name not in failures], playbooks)
+
+        if not other_failure:
+            await until_stopped(self._manifests.update(self._list_touched(remaining), self.run), self._stop)
         for name in remaining:
             self._fanout.record(self._success_outcome(name))
 
-    def _touched(self, names: Iterable[str]) -> list[Node]:
+    async def _run_group(
+        self, names: Sequence[str], playbooks: Sequence[Playbook], batch_number: int, part: int, *, is_last_batch: bool
+    ) -> dict[str, PlaybookOutcome] | None:
+        """Run a group of playbooks in one Ansible process, and confirm or roll back its guarded change.
+
+        `part` counts the groups from 0. Return the outcomes of the nodes that have failed. If Ansible fails before its
+        first play, that ends the whole run, and the result is None.
+        """
+        # A guarded change has the same id in all batches.
+        change = f"{self.run}-{part}" if part else self.run
+        if not self._plan.check:
+            await self._drift.forget(self._list_nodes(names), playbooks)
+            if playbooks[0].cuts and change not in self._changes:
+                self._changes.append(change)
+
+        self._reader.begin(part)
+        status = await self._run_ansible(names, playbooks, change, f"{batch_number}.{part}")
+        if status and not self._reader.started and not self._stop.count:
+            self._error = self._explain_exit(f"ansible-playbook exited with status {status} and no output")
+            return None
+
+        failures = self._find_failures(names, status)
+        if change in self._changes:
+            outcomes = await self._confirm_or_roll_back(names, failures, change, is_last_batch=is_last_batch)
+            for name, outcome in outcomes.items():
+                failures[name] = summary.add_counts(outcome, self._reader.counts[name])
+        return failures
+
+    async def _remember_success(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> None:
+        """Store the state of these nodes, so that the next run can skip the shipped playbooks."""
+        # Only those after the user's last playbook count, because that may have changed what earlier ones manage.
+        trailing_shipped = list(takewhile(lambda playbook: playbook.shipped, reversed(playbooks)))
+        await until_stopped(self._drift.remember(self._list_touched(names), trailing_shipped), self._stop)
+
+    def _list_nodes(self, names: Iterable[str]) -> list[Node]:
+        return [self._nodes[name] for name in names]
+
+    def _list_touched(self, names: Iterable[str]) -> list[Node]:
+        """Return those of the nodes for which Ansible has reported a result in this run."""
         return [self._nodes[name] for name in names if self._reader.counts[name].touched]
 
+    # One Ansible process
+
     @contextlib.asynccontextmanager
-    async def _build_environment(
-        self, names: Sequence[str], folder: Path, work_directory: Path
-    ) -> AsyncIterator[dict[str, str]]:
-        """Yield Ansible's variables. They give its ssh the logins and keys that the user has already typed for."""
-        nodes = [self._nodes[name] for name in names]
+    async def _build_environment(self, names: Sequence[str], work_directory: Path) -> AsyncIterator[dict[str, str]]:
+        """Yield the environment variables for Ansible. They are valid during the block.
+
+        They let Ansible's ssh use the logins that are already open, and the keys that the user has already unlocked.
+        """
+        nodes = self._list_nodes(names)
         strategy = self._plan.strategy or self._settings.playbooks.strategy
         with tempfile.TemporaryDirectory(prefix="gridtui-", dir=platform.get_short_temporary_directory()) as links:
-            ssh, more = await asyncio.to_thread(
+            ssh, master_variables = await asyncio.to_thread(
                 invocation.share_masters, work_directory, nodes, self._settings.ssh, Path(links)
             )
-            env = invocation.build_environment(folder, self.run, ssh, strategy=strategy) | more
-            async with agent.serve(self._passphrase, os.environ.get("SSH_AUTH_SOCK")) as unlocked:
-                yield (
-                    env
-                    | invocation.install_ssh_wrapper(folder, env)
-                    | ({"SSH_AUTH_SOCK": unlocked} if unlocked else {})
-                )
+            env = invocation.build_environment(self._scratch, self.run, ssh, strategy=strategy)
+            env |= master_variables
+            async with agent.serve(self._passphrase, os.environ.get("SSH_AUTH_SOCK")) as agent_socket:
+                env |= invocation.install_ssh_wrapper(self._scratch, env)
+                if agent_socket:
+                    env["SSH_AUTH_SOCK"] = agent_socket
+                yield env
 
-    async def _run_ansible(
-        self, names: Sequence[str], playbooks: Sequence[Playbook], change: str, ansible: str, folder: Path, ident: str
-    ) -> int:
-        """Run ansible-playbook once and return its exit status."""
+    async def _run_ansible(self, names: Sequence[str], playbooks: Sequence[Playbook], change: str, ident: str) -> int:
+        """Run ansible-playbook once and return its exit status. `ident` names the directory for its files."""
         plan = self._plan
-        work_directory = folder / ident
+        work_directory = self._scratch / ident
         work_directory.mkdir(mode=0o700)
-        limit = work_directory / "limit"
-        limit.write_text("".join(f"{pattern}\n" for pattern in self._build_limit(names, playbooks)))
-        sources = [self._build_variables(playbooks, change), *(plan.extra_sources or [plan.extra])]
-        variables = [_to_file(source, work_directory / f"variables-{at}.json") for at, source in enumerate(sources)]
+        limit_file = work_directory / "limit"
+        limit_file.write_text("".join(f"{pattern}\n" for pattern in self._build_limit(names, playbooks)))
+        variable_files = self._write_variable_files(playbooks, change, work_directory)
+
         self._refusal = None
         async with (
-            self._build_environment(names, folder, work_directory) as env,
-            remote.password_pipe(work_directory, self._secret) as secret,
-            pauses.answer_questions(folder, self._confirm_pause, partial(setattr, self, "_refusal")),
+            self._build_environment(names, work_directory) as env,
+            remote.password_pipe(work_directory, self._secret) as password_pipe,
+            pauses.answer_questions(self._scratch, self._confirm_pause, self._on_refusal),
         ):
             arguments = invocation.build_arguments(
-                ansible,
+                self._ansible,
                 plan,
                 [playbook.path for playbook in playbooks],
                 self._sources,
-                limit,
-                variables,
+                limit_file,
+                variable_files,
                 forks=invocation.choose_forks(len(names), plan.forks or self._settings.playbooks.forks),
-                password=secret,
+                password=password_pipe,
             )
             assert self._artefacts
             self._artefacts.write_plan(
                 plan, list(self._nodes), self._sources, self._changes, arguments, invocation.strip_secrets(env)
             )
-            self._process = AnsibleProcess(arguments, env, folder, ident)
+
+            self._process = AnsibleProcess(arguments, env, self._scratch, ident)
             try:
                 return await self._process.finish(self._on_event)
             finally:
@@ -397,139 +509,176 @@ class PlaybookRun:
                 if self._stop.count and not plan.check:
                     await self._terminate_tasks(names)
 
-    async def _confirm_or_roll_back(
-        self, names: Sequence[str], failures: Mapping[str, PlaybookOutcome], change: str, *, last: bool
-    ) -> dict[str, PlaybookOutcome]:
-        """Confirm the change on successful nodes and roll it back on failed ones. Return the failures."""
-        counts = self._reader.counts
-        plan = self._plan
-        half_done = {name: outcome for name, outcome in failures.items() if counts[name].ok}
-        succeeded = [self._nodes[name] for name in names if name not in failures]
-        access = guard.GuardAccess(self._settings.ssh, self._secret, self._passphrase)
-        if self._stop.count > 1:
-            self._emit(PlaybookNotice(f"nodes will roll back unconfirmed changes within {plan.window:g} s"))
-            return {}
-        if plan.confirm or half_done:
-            to_confirm = succeeded if plan.confirm else []
-            outcomes = await guard.settle_batch(
-                to_confirm, half_done, self._nodes, change, plan.window, access, self._emit
-            )
-            if plan.confirm:
-                return self._add_counts(outcomes)
-        else:
-            outcomes = {}
-        if last or not succeeded:
-            self._emit(
-                PlaybookNotice(
-                    f"to keep the change, run `gridtui playbook confirm {self.run}` within {plan.window:g} s",
-                    alarm=True,
-                )
-            )
-            return self._add_counts(outcomes)
-        return self._add_counts(
-            outcomes | await guard.wait_for_confirmation(succeeded, change, plan.window, access, self._emit)
-        )
-
-    def _add_counts(self, outcomes: Mapping[str, PlaybookOutcome]) -> dict[str, PlaybookOutcome]:
-        return {name: summary.add_counts(outcome, self._reader.counts[name]) for name, outcome in outcomes.items()}
+    def _write_variable_files(self, playbooks: Sequence[Playbook], change: str, folder: Path) -> list[Path]:
+        """Return the files of extra variables: gridtui's, then the user's. Write those that are not files yet."""
+        user_sources = self._plan.extra_sources or [self._plan.extra]
+        sources: list[Path | Mapping[str, object]] = [self._build_variables(playbooks, change), *user_sources]
+        paths = []
+        for index, source in enumerate(sources):
+            if isinstance(source, Path):
+                path = source
+            else:
+                path = folder / f"variables-{index}.json"
+                path.write_text(json.dumps(dict(source), default=str))
+            paths.append(path)
+        return paths
 
     def _build_variables(self, playbooks: Sequence[Playbook], change: str) -> dict[str, object]:
         """Return gridtui's extra variables. The user's override them."""
         ours: dict[str, object] = {"gridtui_run": change}
         if any(playbook.cuts for playbook in playbooks):
+            # gridtui forms the batches and confirms the change, so the playbook must do neither.
             ours |= {"gridtui_window": round(self._plan.window), "gridtui_confirm": False, "gridtui_serial": "100%"}
         if self._plan.undo:
             ours["gridtui_undo"] = True
-        down = [name for name, outcome in self._outcomes.items() if outcome.status is PlaybookStatus.UNREACHABLE]
-        if down:
-            ours["gridtui_unreachable"] = down  # a role that delegates need not wait for them again
+        unreachable = [name for name, outcome in self._outcomes.items() if outcome.status is PlaybookStatus.UNREACHABLE]
+        if unreachable:
+            ours["gridtui_unreachable"] = unreachable  # a role that delegates need not wait for them again
         return ours
 
     def _build_limit(self, names: Sequence[str], playbooks: Sequence[Playbook]) -> list[str]:
-        """A run on the whole inventory also covers `localhost` and hosts from `add_host`, as without `--limit`."""
+        """Return the host patterns for Ansible's `--limit`, to run the playbooks on these nodes."""
         if self._is_batched or all(playbook.shipped for playbook in playbooks):
             return list(names)
+
         if self._inventory and self._inventory.nodes.keys() == self._nodes.keys():
-            return ["all", "localhost", *(f"!{name}" for name in self._nodes.keys() - names)]
-        return [*names, *["localhost"] * self._plan.with_localhost]
+            # A run on the whole inventory also covers `localhost` and hosts from `add_host`, as without `--limit`.
+            left_out = self._nodes.keys() - names
+            exclusions = [f"!{name}" for name in left_out]
+            return ["all", "localhost", *exclusions]
+        if self._plan.with_localhost:
+            return [*names, "localhost"]
+        return list(names)
 
     async def _terminate_tasks(self, names: Sequence[str]) -> None:
-        await self._warm.aclose()
+        """End the processes that a stopped Ansible has left on these nodes, and report where that fails."""
+        await self._warm_relay.aclose()
         async with self._hold() as pool:
-            nodes = [self._nodes[name] for name in names]
             grace = 0.0 if self._stop.count > 1 else STOP_GRACE
-            for node, remaining in await remote.terminate_tasks(nodes, pool, self.run, grace, self._secret):
-                self._emit(PlaybookNotice(remaining, node, alarm=True))
+            failures = await remote.terminate_tasks(self._list_nodes(names), pool, self.run, grace, self._secret)
+            for name, reason in failures:
+                self._emit(PlaybookNotice(reason, name, alarm=True))
+
+    # Guarded changes
+
+    async def _confirm_or_roll_back(
+        self, names: Sequence[str], failures: Mapping[str, PlaybookOutcome], change: str, *, is_last_batch: bool
+    ) -> dict[str, PlaybookOutcome]:
+        """Confirm a guarded change on the nodes that succeeded, and roll it back on those that failed.
+
+        Without `plan.confirm`, confirming is left to the user. Return new outcomes for the nodes where a rollback was
+        tried, and for those where the change was not confirmed.
+        """
+        plan = self._plan
+        if self._stop.count > 1:
+            self._emit_notice(f"nodes will roll back unconfirmed changes within {plan.window:g} s")
+            return {}
+
+        # A node that has completed no task has nothing to roll back.
+        half_done = {name: outcome for name, outcome in failures.items() if self._reader.counts[name].ok}
+        succeeded = [self._nodes[name] for name in names if name not in failures]
+        access = guard.GuardAccess(self._settings.ssh, self._secret, self._passphrase)
+        if plan.confirm:
+            return await guard.settle_batch(succeeded, half_done, self._nodes, change, plan.window, access, self._emit)
+
+        outcomes = {}
+        if half_done:
+            outcomes = await guard.settle_batch([], half_done, self._nodes, change, plan.window, access, self._emit)
+        if is_last_batch or not succeeded:
+            reminder = f"to keep the change, run `gridtui playbook confirm {self.run}` within {plan.window:g} s"
+            self._emit(PlaybookNotice(reminder, alarm=True))
+        else:
+            # The next batch must wait for the user's decision.
+            outcomes |= await guard.wait_for_confirmation(succeeded, change, plan.window, access, self._emit)
+        return outcomes
 
     # Outcomes
 
     def _find_failures(self, names: Sequence[str], status: int) -> dict[str, PlaybookOutcome]:
-        """Return the outcomes of the nodes that did not complete the last Ansible process."""
-        reader = self._reader
-        failures = {}
+        """Return the outcomes of the nodes that did not complete the last Ansible process, given its exit status."""
         crash = None
-        if status not in (0, 2, 4) and not self._stop.count:
+        if status not in _NORMAL_EXIT_STATUSES and not self._stop.count:
             crash = self._explain_exit(f"Ansible exited with status {status}")
+
+        failures = {}
         for name in names:
-            count = reader.counts[name]
-            stats = reader.stats
-            node_status = None
-            error = ""
-            cause = None
-            if count.unreachable if stats is None else stats.dark.get(name):
-                node_status = PlaybookStatus.UNREACHABLE
-            elif bool(count.failed) if stats is None else stats.failures.get(name):
-                node_status = PlaybookStatus.FAILED
-            elif stats is None and self._stop.count:
-                node_status = PlaybookStatus.CANCELLED
-                error = "stopped in the middle of the playbook"
-            elif name in reader.abandoned:
-                node_status = PlaybookStatus.CANCELLED
-                error = "stopped in the middle, because another node failed"
-                cause = Cause.OTHER_NODE_FAILED
-            elif crash:
-                node_status = PlaybookStatus.FAILED
-                error = str(crash)
-                cause = crash.cause
-            elif stats is None:
-                node_status = PlaybookStatus.FAILED
-                error = "Ansible exited in the middle of the playbook"
-            if node_status:
-                failures[name] = summary.explain_outcome(
-                    self._nodes[name], count, node_status, error=error, cause=cause
-                )
+            outcome = self._explain_failure(name, crash)
+            if outcome:
+                failures[name] = outcome
         return failures
+
+    def _explain_failure(self, name: str, crash: GridtuiError | None) -> PlaybookOutcome | None:
+        """Return a node's outcome if it did not complete the last Ansible process, and None if it did.
+
+        `crash` is why Ansible has ended abnormally, if it has.
+        """
+        count = self._reader.counts[name]
+        final_stats = self._reader.stats  # None if Ansible did not reach its end
+        if final_stats is None:
+            is_unreachable = count.unreachable
+            has_failed = bool(count.failed)
+        else:
+            is_unreachable = bool(final_stats.dark.get(name))
+            has_failed = bool(final_stats.failures.get(name))
+
+        if is_unreachable:
+            return self._build_outcome(name, PlaybookStatus.UNREACHABLE)
+        if has_failed:
+            return self._build_outcome(name, PlaybookStatus.FAILED)
+        if final_stats is None and self._stop.count:
+            return self._build_outcome(name, PlaybookStatus.CANCELLED, "stopped in the middle of the playbook")
+        if name in self._reader.abandoned:
+            error = "stopped in the middle, because another node failed"
+            return self._build_outcome(name, PlaybookStatus.CANCELLED, error, Cause.OTHER_NODE_FAILED)
+        if crash:
+            return self._build_outcome(name, PlaybookStatus.FAILED, str(crash), crash.cause)
+        if final_stats is None:
+            return self._build_outcome(name, PlaybookStatus.FAILED, "Ansible exited in the middle of the playbook")
+        return None
+
+    def _build_outcome(
+        self, name: str, status: PlaybookStatus, error: str = "", cause: Cause | None = None
+    ) -> PlaybookOutcome:
+        """Return an outcome with the node's task counts. Without `error`, its first failed task gives the reason."""
+        return summary.explain_outcome(self._nodes[name], self._reader.counts[name], status, error=error, cause=cause)
+
+    def _record_stop_between_groups(self, names: Sequence[str]) -> None:
+        """Record as cancelled those of the nodes that have run a part of the playbooks."""
+        for node in self._list_touched(names):
+            outcome = self._build_outcome(node.name, PlaybookStatus.CANCELLED, "stopped between two playbooks")
+            self._fanout.record(outcome)
 
     def _explain_exit(self, default: str) -> GridtuiError:
         """Return why the last Ansible process has exited by itself, before the end of its plays."""
         return self._refusal or GridtuiError(find_startup_error(self._reader.output) or default)
 
     async def _record_failures(self, outcomes: Collection[PlaybookOutcome]) -> None:
-        """Add the causes that Ansible's messages hide, or give in the node's language."""
-        diagnoses = [remote.Diagnosis()] * len(outcomes)
+        """Record failed outcomes. Test the nodes first, for causes that Ansible hides or gives in another language."""
+        diagnoses = [remote.Diagnosis() for _ in outcomes]
         if outcomes and not self._stop.count:
             async with self._hold() as pool:
-                diagnoses = await asyncio.gather(
-                    *(
-                        remote.diagnose(self._nodes[outcome.node], pool, self._secret, outcome.evidence)
-                        for outcome in outcomes
-                    )
-                )
+                tests = [
+                    remote.diagnose(self._nodes[outcome.node], pool, self._secret, outcome.evidence)
+                    for outcome in outcomes
+                ]
+                diagnoses = await asyncio.gather(*tests)
+
         for outcome, diagnosis in zip(outcomes, diagnoses, strict=True):
             explained = summary.add_hint(outcome, diagnosis.hint)
             self._fanout.record(replace(explained, cause=diagnosis.cause or outcome.cause))
 
     def _success_outcome(self, name: str) -> PlaybookOutcome:
+        """Return the outcome of a node that has not failed in its batch. It counts as skipped if it ran no task."""
         count = self._reader.counts[name]
         if not count.touched and self._error:
             return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error="nothing was run", cause=self._error.cause)
         if not count.touched:
             return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=NO_PLAY, cause=Cause.NOT_APPLICABLE)
-        return summary.explain_outcome(
-            self._nodes[name], count, PlaybookStatus.CHANGED if count.changed else PlaybookStatus.OK
-        )
+        status = PlaybookStatus.CHANGED if count.changed else PlaybookStatus.OK
+        return self._build_outcome(name, status)
 
     def _skipped_outcome(self, name: str, reason: str, cause: Cause) -> PlaybookOutcome:
+        """Return the outcome of a node that never started. `reason` and `cause` are those for a stopped run."""
         if self._error:
             reason = "nothing was run"
             cause = Cause.STOPPED if self._stop.count else self._error.cause
@@ -538,77 +687,112 @@ class PlaybookRun:
             cause = Cause.OTHER_NODE_FAILED
         return PlaybookOutcome(name, PlaybookStatus.SKIPPED, error=reason, cause=cause)
 
+    # Events
+
+    def _emit_notice(self, text: str) -> None:
+        self._emit(PlaybookNotice(text))
+
     def _emit(self, progress: PlaybookEvent, *, store: bool = True, show: bool = True) -> None:
+        """Store an event with the run, and pass it to the caller's `on_progress`."""
         if self._artefacts and store:
             self._artefacts.write_event(progress)
         if self._on_progress and show:
             self._on_progress(progress)
 
     def _on_event(self, event: dict[str, Any]) -> None:
+        """Handle one event of ansible-runner: store its output, report progress, and mute a node that reboots."""
         assert self._artefacts
         stdout = event.get("stdout")
         if isinstance(stdout, str):
             self._artefacts.write_output(stdout)
+
         for progress in self._reader.feed(event):
-            # Ansible's own warnings and errors quote values.
-            self._emit(progress, store=not (self._artefacts.has_vault and isinstance(progress, PlaybookNotice)))
-            guarded = guard.detect_guard_change(progress, self._plan.window)
-            if guarded:
-                self._emit(guarded)
+            # Ansible's own warnings and errors quote values, which may come from the vault.
+            may_hold_secret = self._artefacts.has_vault and isinstance(progress, PlaybookNotice)
+            self._emit(progress, store=not may_hold_secret)
+            guard_change = guard.detect_guard_change(progress, self._plan.window)
+            if guard_change:
+                self._emit(guard_change)
+
         data = event.get("event_data")
         if isinstance(data, dict) and data.get("task_action") in _REBOOT_ACTIONS and not self._plan.check:
             self._mute_reboot(str(data.get("host")), str(event.get("event")))
 
+    def _on_refusal(self, error: GridtuiError) -> None:
+        self._refusal = error
+
     def _mute_reboot(self, name: str, event: str) -> None:
-        """Mute a node while Ansible reboots it. After a stop request the reboot goes on, and monitors end the mute."""
+        """Silence the alerts for a node while Ansible reboots it. `event` is the kind of the reboot task's event."""
         node = self._nodes.get(name)
         if not node:
             return
         mutes = self._mutes
-        kind = MuteKind.REBOOTING
         try:
             if event == "runner_on_start":
-                limit = str({**node.vars, **self._plan.extra}.get("reboot_seconds"))
-                mutes.add(mutes.build_mutes([node], kind, int(limit) if limit.isdecimal() else REBOOT_TIMEOUT, ""))
+                configured = str(self._merge_variables(node).get("reboot_seconds"))
+                seconds = int(configured) if configured.isdecimal() else REBOOT_TIMEOUT
+                mutes.add(mutes.build_mutes([node], MuteKind.REBOOTING, seconds, ""))
             elif event in ("runner_on_ok", "runner_on_skipped"):
-                # Not removed: it covers this outage until each monitor has confirmed the recovery.
-                mutes.add([replace(mute, ended=time.time()) for mute in mutes.get(name) if mute.kind is kind])
+                # The mute is ended but not removed: it covers this outage until each monitor has seen the recovery.
+                reboot_mutes = [mute for mute in mutes.get(name) if mute.kind is MuteKind.REBOOTING]
+                mutes.add([replace(mute, ended=time.time()) for mute in reboot_mutes])
             elif event in ("runner_on_failed", "runner_on_unreachable") and not self._stop.count:
-                mutes.remove([name], [kind])
+                # After a stop request the mute stays instead: the reboot goes on, and the monitors end the mute.
+                mutes.remove([name], [MuteKind.REBOOTING])
         except (StateError, UsageError) as error:
             self._emit(PlaybookNotice(f"cannot mute the reboot: {error.message}", name, alarm=True))
 
     # Password, lock and stop
 
     async def _get_password(self) -> None:
-        """Prompt once if a node needs it, and verify on one node: a typo sent to the whole fleet could lock the account."""
-        ask = self._ask
+        """Ask for the sudo password once, if the plan says so or a node needs it. Raises UsageError."""
         plan = self._plan
+        ask = self._ask
         nodes = list(self._nodes.values())
         if plan.become_password:
-            self._secret = await ask(become.QUESTION) if ask else None
-            if self._secret is None:
-                reason = "none was given" if ask else "prompting is not possible"
-                raise UsageError(f"a sudo password is required, but {reason}", cause=Cause.NO_SUDO_PASSWORD)
+            self._secret = await self._require_password()
             ask = become.answer_with(self._secret)
-        elif not (ask or any(map(become.find_password, nodes))):
-            return
-        elif not (plan.become or await asyncio.to_thread(analysis.may_become, plan.playbooks)):
-            nodes = [node for node in nodes if {**node.vars, **plan.extra}.get("ansible_become")]
-        # Ansible prefers a password among the extra variables.
+        else:
+            has_stored_password = any(become.find_password(node) for node in nodes)
+            if not ask and not has_stored_password:
+                return
+            all_may_use_sudo = plan.become or await asyncio.to_thread(analysis.may_become, plan.playbooks)
+            if not all_may_use_sudo:
+                nodes = [node for node in nodes if self._merge_variables(node).get("ansible_become")]
+
+        # Ansible prefers a password among the extra variables, so then there is nothing to verify.
         nodes = [node for node in nodes if not become.find_password(replace(node, vars=plan.extra))]
+        await self._verify_password(nodes, ask)
+
+    async def _require_password(self) -> str:
+        """Prompt for the sudo password. Raises UsageError if there is no answer."""
+        secret = await self._ask(become.QUESTION) if self._ask else None
+        if secret is None:
+            reason = "none was given" if self._ask else "prompting is not possible"
+            raise UsageError(f"a sudo password is required, but {reason}", cause=Cause.NO_SUDO_PASSWORD)
+        return secret
+
+    async def _verify_password(self, nodes: Sequence[Node], ask: become.Ask | None) -> None:
+        """Test sudo on these nodes, and fail those that refuse their password.
+
+        A typed password is tried on one node first, because a typo sent to the whole fleet could lock the account.
+        If that node refuses it, the whole run ends.
+        """
         async with self._hold() as pool:
-            secret, refusals = await remote.verify_password(nodes, pool, ask)
-        self._secret = secret or self._secret
-        if secret is None and any(not become.find_password(self._nodes[name]) for name in refusals):
-            self._secret = None
-            message = f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes"
+            accepted, refusals = await remote.verify_password(nodes, pool, ask)
+        self._secret = accepted or self._secret
+
+        # A node without a password in the inventory has refused the typed one.
+        if accepted is None and any(not become.find_password(self._nodes[name]) for name in refusals):
+            first_node = next(iter(refusals))
+            message = f"sudo: the password was refused on {first_node}; not tried on other nodes"
             self._error = GridtuiError(message, cause=Cause.WRONG_SUDO_PASSWORD)
+            self._secret = None
             return
+
         for name, error in refusals.items():
-            self._fanout.record(
-                PlaybookOutcome(name, PlaybookStatus.FAILED, error=error, cause=Cause.WRONG_SUDO_PASSWORD)
-            )
+            outcome = PlaybookOutcome(name, PlaybookStatus.FAILED, error=error, cause=Cause.WRONG_SUDO_PASSWORD)
+            self._fanout.record(outcome)
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
@@ -626,6 +810,7 @@ class PlaybookRun:
             yield
 
     def _on_stop(self) -> None:
+        """Interrupt Ansible at the first request to stop. Terminate it at the second, or after `STOP_GRACE`."""
         process = self._process
         if process is None:
             return
@@ -636,24 +821,31 @@ class PlaybookRun:
             process.terminate()
 
 
-def _to_file(variables: Path | Mapping[str, object], path: Path) -> Path:
-    if isinstance(variables, Path):
-        return variables
-    path.write_text(json.dumps(dict(variables), default=str))
-    return path
+def _identify_inventory(sources: Sequence[str]) -> str:
+    """Return a short digest of the inventory's paths. It names the inventory's lock and its file of digests."""
+    paths = "\n".join(sources).encode("utf-8", "surrogateescape")
+    return hashlib.sha256(paths).hexdigest()[:16]
 
 
 def _order_playbooks(plan: PlaybookPlan) -> Sequence[Playbook]:
     """Keep the given order, but undo `base` last: the others need its user and packages."""
-    return sorted(plan.playbooks, key=lambda playbook: plan.undo and playbook.shipped and playbook.path.stem == "base")
+    if not plan.undo:
+        return plan.playbooks
+    base = [playbook for playbook in plan.playbooks if playbook.shipped and playbook.path.stem == "base"]
+    others = [playbook for playbook in plan.playbooks if playbook not in base]
+    return others + base
 
 
 def _group_playbooks(playbooks: Sequence[Playbook]) -> list[tuple[Playbook, ...]]:
-    """Group consecutive playbooks into one Ansible process. A guarded one runs alone, to be confirmed before the next."""
-    parts: list[list[Playbook]] = []
+    """Group consecutive playbooks that can share one Ansible process.
+
+    A playbook that cuts the link runs alone, so that its change is confirmed before the next one starts.
+    """
+    groups: list[list[Playbook]] = []
+    previous = None
     for playbook in playbooks:
-        if parts and not playbook.cuts and not parts[-1][-1].cuts:
-            parts[-1].append(playbook)
-        else:
-            parts.append([playbook])
-    return [tuple(part) for part in parts]
+        if previous is None or previous.cuts or playbook.cuts:
+            groups.append([])
+        groups[-1].append(playbook)
+        previous = playbook
+    return [tuple(group) for group in groups]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gridtui.playbooks import analysis, catalogue, drift
+from gridtui.playbooks import analysis, catalogue, manifests
 
 
 def test_files_and_manifest(tmp_path: Path) -> None:
@@ -24,7 +24,7 @@ def test_files_and_manifest(tmp_path: Path) -> None:
     other.write_text("- hosts: all\n")
     assert role / "files" / "x" in list(analysis.find_files([play]))
     assert list(analysis.find_files([other])) == [other]
-    assert drift.list_managed_files(play) == ["/etc/web.conf"]
+    assert manifests.list_managed_files(play) == ["/etc/web.conf"]
 
 
 @pytest.mark.parametrize(

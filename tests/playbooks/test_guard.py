@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import shlex
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -77,7 +76,7 @@ class FakeNode:
         words = shlex.split(preamble.remove_marker(process.command))
         script = words[2]
         call = words[4:]
-        given = await process.stdin.read() if re.search(r"sudo -S", script) else ""
+        given = await process.stdin.read() if "has_password=1" in script else ""
         self.calls.append(call)
         status, stdout, stderr = self.answer(call, given)
         process.stdout.write(f"{preamble.MARK}\n{stdout}")

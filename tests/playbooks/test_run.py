@@ -78,9 +78,12 @@ async def test_a_run_that_never_starts_ansible_is_listed(fleet: Fleet, play: Pla
 @pytest.mark.slow
 async def test_a_run(fleet: Fleet, play: Play, tmp_path: Path, clean: Clean) -> None:
     playbook = play(
-        f"    - name: A file\n      ansible.builtin.copy: {{content: hello, dest: '{tmp_path}/{{{{ inventory_hostname }}}}'}}\n"
-        "    - name: Secret\n      ansible.builtin.command: echo sesame\n      no_log: true\n      changed_when: false\n"
-        "    - name: One fails\n      ansible.builtin.command: 'false'\n      when: inventory_hostname == 'n2'\n      changed_when: false\n"
+        f"    - name: A file\n      ansible.builtin.copy: {{content: hello, dest: "
+        f"'{tmp_path}/{{{{ inventory_hostname }}}}'}}\n"
+        "    - name: Secret\n      ansible.builtin.command: echo sesame\n      no_log: true\n"
+        "      changed_when: false\n"
+        "    - name: One fails\n      ansible.builtin.command: 'false'\n"
+        "      when: inventory_hostname == 'n2'\n      changed_when: false\n"
     )
     events: list[playbooks.PlaybookEvent] = []
     ended: list[playbooks.PlaybookOutcome] = []
@@ -196,7 +199,10 @@ async def test_stopping(fleet: Fleet, play: Play, clean: Clean, times: int) -> N
             for _ in range(times):
                 stop.ask()
 
-    tasks = "    - ansible.builtin.command: 'true'\n      changed_when: false\n    - ansible.builtin.command: sleep 1234.5\n"
+    tasks = (
+        "    - ansible.builtin.command: 'true'\n      changed_when: false\n"
+        "    - ansible.builtin.command: sleep 1234.5\n"
+    )
     result = await fleet.playbook(playbooks.PlaybookPlan((play(tasks),)), names=["n1"], on_progress=events, stop=stop)
     assert began, result
     assert result.outcomes["n1"].status is PlaybookStatus.CANCELLED
@@ -231,9 +237,10 @@ async def test_a_password_without_a_prompt(fleet: Fleet, play: Play) -> None:
 @pytest.mark.slow
 async def test_messages_are_sanitised(fleet: Fleet, play: Play) -> None:
     events: list[playbooks.PlaybookEvent] = []
-    tasks = "    - ansible.builtin.fail: {msg: no}\n      failed_when: false\n      vars: {a: 1}\n    - ansible.builtin.debug: {msg: '\x1b[2J'}\n".replace(
-        "\x1b", "\\e"
-    )
+    tasks = (
+        "    - ansible.builtin.fail: {msg: no}\n      failed_when: false\n      vars: {a: 1}\n"
+        "    - ansible.builtin.debug: {msg: '\x1b[2J'}\n"
+    ).replace("\x1b", "\\e")
     await fleet.playbook(playbooks.PlaybookPlan((play(tasks),)), names=["n1"], on_progress=events.append)
     assert not any("\x1b" in repr(one) for one in events if isinstance(one, PlaybookNotice | TaskResult))
 
