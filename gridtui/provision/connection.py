@@ -1,4 +1,9 @@
-"""An authenticated paramiko connection that runs commands with time and size limits."""
+"""An authenticated paramiko connection that runs commands with time and size limits.
+
+paramiko reads through a "wire" (`LimitedStream`), which cuts the connection once the server has used up a "budget" of
+bytes. A command "floods" if it prints `FLOOD` times more than is kept. The "preamble" is what a login shell prints
+before a command starts; it is dropped.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,9 @@ if TYPE_CHECKING:
     from .keys import ControllerKey
 
 _CHUNK = 32768
+"""Bytes that are read at once."""
+_NO_STATUS = -1
+"""paramiko's exit status for a command that has not reported one."""
 _WINDOW = 8 << 20
 """Bytes that may be in flight when a command is cut off; larger than paramiko's window."""
 _POLL_INTERVAL = 0.5
@@ -48,16 +56,18 @@ def run_command(
 
     With `on_stderr`, standard input stays open until the handler closes it.
     """
-    until = time.monotonic() + timeout
+    deadline = time.monotonic() + timeout
     contact.wire.budget = limit * FLOOD + _WINDOW
     try:
         channel = contact.transport.open_session(timeout=min(CHANNEL_TIMEOUT, timeout))
     except TRANSPORT_ERRORS as error:
         if not contact.is_open:
             raise _connection_lost(contact.where, error) from None
-        raise ShellError(f"{contact.where}: cannot open a channel: {clean(str(error), 200)}") from None
+        reason = clean(str(error), 200)
+        raise ShellError(f"{contact.where}: cannot open a channel: {reason}") from None
+
     try:
-        return _RunningCommand(channel, contact, limit, on_stderr).finish(command, input, until, timeout)
+        return _RunningCommand(channel, contact, limit, on_stderr).finish(command, input, deadline, timeout)
     except TRANSPORT_ERRORS as error:
         raise _connection_lost(contact.where, error) from None
     finally:
@@ -71,10 +81,10 @@ def _connection_lost(where: str, error: Exception) -> ConnectionLost:
 
 
 class _OutputEvent(threading.Event):
-    """Set when a channel has output on either stream, or has ended.
+    """An event that is set when a channel has output on either stream, or has ended.
 
-    Replaces `Channel.fileno`, whose pipe paramiko's thread may write to just after `close`. That race breaks the connection, or writes a
-    byte to a reused file descriptor.
+    It replaces `Channel.fileno`, whose pipe paramiko's thread may write to just after `close`. That race breaks the
+    connection, or writes a byte to a reused file descriptor.
     """
 
     def __init__(self, channel: paramiko.Channel) -> None:
@@ -92,6 +102,8 @@ class _OutputEvent(threading.Event):
 
 
 class _RunningCommand:
+    """One command on an open channel. It keeps the first `limit` bytes of the output, and of the error output."""
+
     def __init__(
         self, channel: paramiko.Channel, contact: LoginConnection, limit: int, on_stderr: StderrHandler | None
     ) -> None:
@@ -99,12 +111,18 @@ class _RunningCommand:
         self._contact = contact
         self._limit = limit
         self._on_stderr = on_stderr
-        self._parts: dict[str, bytearray] = {"out": bytearray(), "err": bytearray()}
-        self._cuts = {"out": preamble.PreambleFilter(), "err": preamble.PreambleFilter()}
-        self._count = 0
+        self._stdout = bytearray()
+        self._stderr = bytearray()
+        self._stdout_filter = preamble.PreambleFilter()
+        self._stderr_filter = preamble.PreambleFilter()
+        self._bytes_received = 0
         self._truncated = False
 
-    def finish(self, command: str, input: bytes, until: float, timeout: float) -> Completed:
+    def finish(self, command: str, input: bytes, deadline: float, timeout: float) -> Completed:
+        """Start the command, and wait for its result. Raises ShellError, and paramiko's errors.
+
+        `deadline` is a time of `time.monotonic`. `timeout` is the same limit in seconds, for the error message.
+        """
         channel = self._channel
         channel.settimeout(CHANNEL_TIMEOUT)
         channel.exec_command(preamble.add_marker(command))
@@ -112,54 +130,64 @@ class _RunningCommand:
             channel.sendall(input)
         if self._on_stderr is None:
             channel.shutdown_write()
+
         event = _OutputEvent(channel)
         while not (channel.eof_received or channel.closed):
-            left = until - time.monotonic()
-            if left <= 0:
+            seconds_left = deadline - time.monotonic()
+            if seconds_left <= 0:
                 raise self._timeout_error(command, timeout)
-            event.wait_and_reset(min(left, _POLL_INTERVAL))
+            event.wait_and_reset(min(seconds_left, _POLL_INTERVAL))
             self._read()
             if self._flooded:
                 break
             if not self._contact.is_open:
                 raise EOFError("closed by the node, or no response")
+
         self._read()
-        for name, cut in self._cuts.items():
-            self._append(name, cut.end())
-        # A flooding command is still running, so do not wait for its status.
+        self._append(self._stdout, self._stdout_filter.end())
+        self._append(self._stderr, self._stderr_filter.end())
+        status = self._read_status(deadline)
+        return Completed(status, bytes(self._stdout), bytes(self._stderr), truncated=self._truncated)
+
+    def _read_status(self, deadline: float) -> int:
+        """Return the exit status after the output has ended, or -1 if there is none."""
         if self._flooded:
-            status = channel.exit_status
-        else:
-            status = _wait_for_status(channel, max(0.1, min(CHANNEL_TIMEOUT, until - time.monotonic())))
-        out = bytes(self._parts["out"])
-        err = bytes(self._parts["err"])
-        return Completed(status, out, err, truncated=self._truncated)
+            return self._channel.exit_status  # the command is still running, so do not wait
+        seconds = min(CHANNEL_TIMEOUT, deadline - time.monotonic())
+        return _wait_for_status(self._channel, max(0.1, seconds))
 
     @property
     def _flooded(self) -> bool:
-        return self._count > self._limit * FLOOD
+        return self._bytes_received > self._limit * FLOOD
 
     def _read(self) -> None:
-        """Read available output. Stop once it is a flood: each byte read lets the node use more of the stream's budget."""
+        """Read the output that has arrived.
+
+        Stop once it is a flood, because each byte that we read lets the node send more, which uses up the budget.
+        """
         channel = self._channel
         while channel.recv_ready() and not self._flooded:
-            self._append("out", self._cuts["out"].feed(channel.recv(_CHUNK)))
+            data = self._stdout_filter.feed(channel.recv(_CHUNK))
+            self._append(self._stdout, data)
         while channel.recv_stderr_ready() and not self._flooded:
-            data = self._cuts["err"].feed(channel.recv_stderr(_CHUNK))
+            data = self._stderr_filter.feed(channel.recv_stderr(_CHUNK))
             if self._on_stderr:
                 data = self._on_stderr(channel, data)
-            self._append("err", data)
+            self._append(self._stderr, data)
 
-    def _append(self, name: str, data: bytes) -> None:
-        self._count += len(data)
-        space = self._limit - len(self._parts[name])
-        self._parts[name] += data[:space]
-        self._truncated = self._truncated or len(data) > space
+    def _append(self, kept: bytearray, data: bytes) -> None:
+        """Add as much of `data` to the kept output of a stream as the limit allows."""
+        self._bytes_received += len(data)
+        space = self._limit - len(kept)
+        kept.extend(data[:space])
+        if len(data) > space:
+            self._truncated = True
 
     def _timeout_error(self, command: str, timeout: float) -> ShellError:
+        stderr_tail = bytes(self._stderr[-1000:])
         return ShellError(
             f"{self._contact.where}: command timed out after {timeout:g} s",
-            evidence=Evidence(command=clean(command, 200), stderr=clean(bytes(self._parts["err"][-1000:]))),
+            evidence=Evidence(command=clean(command, 200), stderr=clean(stderr_tail)),
             cause=Cause.TIMEOUT,
         )
 
@@ -170,7 +198,7 @@ def _wait_for_status(channel: paramiko.Channel, timeout: float) -> int:
     Raises EOFError if the connection ended; paramiko closes its channels before it reports that.
     """
     channel.status_event.wait(timeout)
-    if channel.exit_status == -1:
+    if channel.exit_status == _NO_STATUS:
         transport = channel.get_transport()
         transport.join(_POLL_INTERVAL)
         if not transport.is_active():
@@ -181,36 +209,43 @@ def _wait_for_status(channel: paramiko.Channel, timeout: float) -> int:
 def await_line(
     channel: paramiko.Channel, command: str, line: bytes, timeout: float, on_stderr: StderrHandler | None
 ) -> tuple[bool, bytes, int]:
-    """Start a long-running command and wait until it prints `line`.
+    """Start a long-running command, and wait until it prints `line`, ends, or times out. Raises paramiko's errors.
 
-    Returns (printed, standard error, exit status or -1). Raises paramiko's errors.
+    Return whether it has printed the line, the end of its error output, and its exit status (-1 if it still runs).
     """
-    until = time.monotonic() + timeout
+    deadline = time.monotonic() + timeout
     channel.settimeout(CHANNEL_TIMEOUT)
     channel.exec_command(preamble.add_marker(command))
     event = _OutputEvent(channel)
-    out = b""
-    err = b""
-    cut = preamble.PreambleFilter()
+    stderr_filter = preamble.PreambleFilter()
+    stdout_tail = b""
+    stderr_tail = b""
+
     while True:
-        while channel.recv_ready() and time.monotonic() < until:
-            out = (out + channel.recv(_CHUNK))[-_CHUNK:]
-        while channel.recv_stderr_ready() and time.monotonic() < until:
-            data = cut.feed(channel.recv_stderr(_CHUNK))
+        while channel.recv_ready() and time.monotonic() < deadline:
+            stdout_tail = (stdout_tail + channel.recv(_CHUNK))[-_CHUNK:]
+        while channel.recv_stderr_ready() and time.monotonic() < deadline:
+            data = stderr_filter.feed(channel.recv_stderr(_CHUNK))
             if on_stderr:
                 data = on_stderr(channel, data)
-            err = (err + data)[-_CHUNK:]
-        if line in out:
-            return True, err, -1
+            stderr_tail = (stderr_tail + data)[-_CHUNK:]
+
+        if line in stdout_tail:
+            return True, stderr_tail, _NO_STATUS
         if channel.eof_received or channel.closed:
-            return False, err, _wait_for_status(channel, CHANNEL_TIMEOUT)
-        if time.monotonic() > until:
-            return False, err or b"no response", -1
-        event.wait_and_reset(min(_POLL_INTERVAL, max(0.0, until - time.monotonic())))
+            return False, stderr_tail, _wait_for_status(channel, CHANNEL_TIMEOUT)
+        seconds_left = deadline - time.monotonic()
+        if seconds_left < 0:
+            return False, stderr_tail or b"no response", _NO_STATUS
+        event.wait_and_reset(min(_POLL_INTERVAL, seconds_left))
 
 
 class LoginConnection:
-    """An open connection to one node, returned by `connect`. A context manager. `shown` and `way` are older attribute names."""
+    """An open connection to one node, returned by `connect`. A context manager.
+
+    `shown` and `way` are older names for `host_key` and `auth_method`. `owned` are the connections to jump hosts that
+    only this connection uses.
+    """
 
     def __init__(
         self,
@@ -221,12 +256,14 @@ class LoginConnection:
         way: str,
         owned: Sequence[LoginConnection],
     ) -> None:
-        self.host_key = self.shown = shown
+        self.host_key = shown
+        self.shown = shown
         self.user = route.endpoint.user
         self.where = route.where
         self.node = route.name
-        self.auth_method = self.way = way
+        self.auth_method = way
         """`key`, `password`, `keyboard-interactive` or `none`."""
+        self.way = way
         self.pinned = ""
         """The fingerprint that this login wrote to known_hosts, or ''."""
         self.key: ControllerKey | None = None

@@ -5,7 +5,7 @@
     with connect("admin@198.51.100.7", password=getpass.getpass()) as node:
         print(node.run("uname -a").stdout.decode())
 
-A changed host key is refused, and an unknown one is pinned only on request.
+A changed host key is refused. An unknown one is "pinned", which means added to known_hosts, only on request.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ..errors import Cause, Evidence, HostKeyUnknown, ShellError, UsageError
 from ..model import Node, clean
 from ..settings import Settings, SshSettings, apply_read_only_variable
 from ..ssh import hostkeys, portable
-from ..ssh.route import RouteCache, build_jump_node
+from ..ssh.route import Route, RouteCache, build_jump_node
 from . import keys, scripts
 from .connection import LoginConnection
 from .keys import ControllerKey
@@ -41,8 +41,10 @@ def connect(
 ) -> LoginConnection:
     """Log in to a node or to `[user@]host[:port]`, following ssh_config.
 
-    Tries the key, then the password once: with the `password` method if the server offers it, else `keyboard-interactive`. `accept_new`
-    pins an unknown host key. `jumps` shares jump host connections between calls. Raises the SshError subclass of the layer that failed.
+    Tries the key, then the password once: with the `password` method if the server offers it, else
+    `keyboard-interactive`. `accept_new` pins an unknown host key. `jumps` shares jump host connections between calls.
+
+    Raises the SshError subclass of the layer that failed.
     """
     settings = settings or SshSettings()
     if accept_new:
@@ -61,16 +63,23 @@ def fetch_host_key(
     """Fetch a server's host key without logging in. Raises SshError."""
     settings = settings or SshSettings()
     node = _parse_target(target, user)
-    return FirstLoginAttempt(node, RouteCache(settings).route(node), settings, jumps).fetch_host_key()
+    route = RouteCache(settings).route(node)
+    return FirstLoginAttempt(node, route, settings, jumps).fetch_host_key()
 
 
 def is_host_known(target: Node | str, *, settings: SshSettings | None = None) -> bool:
     """Whether known_hosts has a key for the target. Raises SshError."""
-    route = RouteCache(settings or SshSettings()).route(_parse_target(target, None))
-    name = hostkeys.known_hosts_name(route.known_as, route.known_port)
-    files = [hosts for path in route.known_hosts if (hosts := hostkeys.read(path))]
-    names = {name, route.known_as}
-    return any(entry.key for file in files for name in names for entry in file.find(name) if not entry.marker)
+    route = _find_route(target, settings)
+    name_with_port = hostkeys.known_hosts_name(route.known_as, route.known_port)
+    files = [hostkeys.read(path) for path in route.known_hosts]
+    for file in files:
+        if not file:
+            continue
+        for name in {name_with_port, route.known_as}:
+            # An entry with a marker, @revoked or @cert-authority, is not the host's own key.
+            if any(entry.key and not entry.marker for entry in file.find(name)):
+                return True
+    return False
 
 
 def pin_host_key(shown: PresentedHostKey, target: Node | str, *, settings: SshSettings | None = None) -> Path:
@@ -78,7 +87,7 @@ def pin_host_key(shown: PresentedHostKey, target: Node | str, *, settings: SshSe
 
     Raises HostKeyChanged if a different key is known, or HostKeyUnknown if the file cannot be written.
     """
-    route = RouteCache(settings or SshSettings()).route(_parse_target(target, None))
+    route = _find_route(target, settings)
     if route.pins is None:
         raise HostKeyUnknown(
             f"{shown.where}: cannot pin the host key: no known_hosts file", hint="set UserKnownHostsFile"
@@ -93,31 +102,39 @@ def pin_host_key(shown: PresentedHostKey, target: Node | str, *, settings: SshSe
     return route.pins
 
 
+def _find_route(target: Node | str, settings: SshSettings | None) -> Route:
+    """Return how to reach a target according to ssh_config. Raises SshError."""
+    return RouteCache(settings or SshSettings()).route(_parse_target(target, None))
+
+
 def _parse_target(target: Node | str, user: str | None) -> Node:
+    """Convert a node or `[user@]host[:port]` to a node. If `user` is given, it replaces the target's own."""
     if isinstance(target, Node):
         return replace(target, user=user) if user else target
-    via = build_jump_node(target, (), Node(target, target))  # same syntax as ProxyJump: [user@]host[:port]
-    return replace(via, name=target.rpartition("@")[2], user=user or via.user)
+    node = build_jump_node(target, (), Node(target, target))  # ProxyJump has the same syntax
+    host_and_port = target.rpartition("@")[2]
+    return replace(node, name=host_and_port, user=user or node.user)
 
 
 def authorize(contact: LoginConnection, key: ControllerKey | None = None) -> bool:
     """Add `key` (default: the controller's) to the user's authorized_keys. Return False if it was already there.
 
-    Creates ~/.ssh if needed, and sets the permissions that sshd requires. Raises UsageError (no key, or `$GRIDTUI_READ_ONLY`),
-    ShellError, ConnectionLost.
+    Creates ~/.ssh if needed, and sets the permissions that sshd requires. Raises UsageError (no key, or
+    `$GRIDTUI_READ_ONLY`), ShellError, ConnectionLost.
     """
     apply_read_only_variable(Settings()).guard.allow_changes()
     key = key or contact.key
     if key is None:
         raise UsageError("no SSH key to install", hint="create one with `ssh-keygen -t ed25519`")
-    done = contact.run(
-        f"exec {portable(scripts.AUTHORIZE_SCRIPT)}", input=key.public.encode() + b"\n", timeout=30.0, limit=65536
-    )
+
+    command = "exec " + portable(scripts.AUTHORIZE_SCRIPT)
+    done = contact.run(command, input=key.public.encode() + b"\n", timeout=30.0, limit=scripts.MAX_REPLY_BYTES)
     if done.exit_status:
         reason = scripts.last_line(done.stderr) or f"exit status {done.exit_status}"
+        stderr_tail = clean(done.stderr[-2000:])
         raise ShellError(
             f"{contact.where}: cannot add the key to ~/.ssh/authorized_keys: {reason}",
-            evidence=Evidence(exit_status=done.exit_status, stderr=clean(done.stderr[-2000:])),
-            cause=parse_cause(clean(done.stderr[-2000:])) or Cause.FAILED,
+            evidence=Evidence(exit_status=done.exit_status, stderr=stderr_tail),
+            cause=parse_cause(stderr_tail) or Cause.FAILED,
         )
     return done.stdout.strip().endswith(b"added")

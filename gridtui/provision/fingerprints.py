@@ -1,7 +1,9 @@
 """Verifies unknown host keys against a fingerprint file or by asking the user. A changed key is always refused.
 
-Each line of the file starts with a node's name, address or `[host]:port`. It continues with `SHA256:...` fingerprints, or with a key as in
-a .pub file or known_hosts. Other words are ignored, and a node may have several lines.
+A verified key is "pinned": it is added to known_hosts.
+
+Each line of the file starts with a node's name, address or `[host]:port`. It continues with `SHA256:...` fingerprints,
+or with a key as in a .pub file or known_hosts. Other words are ignored, and a node may have several lines.
 """
 
 from __future__ import annotations
@@ -21,10 +23,11 @@ from ..settings import SshSettings
 from .contact import fetch_host_key, is_host_known, pin_host_key
 from .login import JumpHosts
 from .model import CONTACT, ConfirmHostKeys, PresentedHostKey
-from .state import NodeProvisioning
+from .progress import NodeProvisioning
 
 _FINGERPRINT = re.compile(r"SHA256:[A-Za-z0-9+/]{43}=?")
-_KIND = re.compile(r"(ssh|ecdsa|sk)-[A-Za-z0-9@.-]+")
+_KEY_TYPE = re.compile(r"(ssh|ecdsa|sk)-[A-Za-z0-9@.-]+")
+"""The word before a key's data, such as `ssh-ed25519`."""
 
 Fingerprints = Mapping[str, frozenset[str]]
 """Expected fingerprints by lower-case name or address."""
@@ -35,43 +38,57 @@ def load(path: Path) -> Fingerprints:
     try:
         text = inputs.read_file(path.expanduser()).decode()
     except (OSError, UnicodeDecodeError) as error:
-        raise UsageError(f"cannot read {path}: {getattr(error, 'strerror', '') or 'invalid UTF-8'}") from None
+        reason = getattr(error, "strerror", "") or "invalid UTF-8"
+        raise UsageError(f"cannot read {path}: {reason}") from None
     return parse(text, str(path))
 
 
 def parse(text: str, source: str) -> Fingerprints:
-    """Parse a fingerprint file. Raises UsageError."""
+    """Parse a fingerprint file, whose name in errors is `source`. Raises UsageError."""
     by_name: dict[str, set[str]] = {}
     for number, line in enumerate(text.splitlines(), 1):
         words = line.split()
         if not words or words[0].startswith("#"):
             continue
-        prints = {word.rstrip("=") for word in words[1:] if _FINGERPRINT.fullmatch(word)}
-        for kind, blob in itertools.pairwise(words):
-            if _KIND.fullmatch(kind):
-                prints.add(_fingerprint_of(blob, f"{source}:{number}:{line.index(blob) + 1}"))
-        if not prints:
-            column = line.index(words[0]) + len(words[0]) + 1
-            raise UsageError(
-                f"{source}:{number}:{column}: expected a fingerprint (SHA256:...) or a key after {clean(words[0], 80)!r}"
-            )
+        fingerprints = _parse_line(line, f"{source}:{number}")
         for name in words[0].lower().split(","):
-            by_name.setdefault(name, set()).update(prints)
-    return {name: frozenset(prints) for name, prints in by_name.items()}
+            by_name.setdefault(name, set()).update(fingerprints)
+    return {name: frozenset(fingerprints) for name, fingerprints in by_name.items()}
+
+
+def _parse_line(line: str, where: str) -> set[str]:
+    """Return the fingerprints in a line, and those of its keys. `where` is `FILE:LINE`. Raises UsageError if none."""
+    words = line.split()
+    fingerprints = {word.rstrip("=") for word in words[1:] if _FINGERPRINT.fullmatch(word)}
+    for key_type, key_data in itertools.pairwise(words):
+        if _KEY_TYPE.fullmatch(key_type):
+            column = line.index(key_data) + 1
+            fingerprints.add(_fingerprint_of(key_data, f"{where}:{column}"))
+
+    if not fingerprints:
+        names = words[0]
+        column = line.index(names) + len(names) + 1
+        shown_names = clean(names, 80)
+        raise UsageError(f"{where}:{column}: expected a fingerprint (SHA256:...) or a key after {shown_names!r}")
+    return fingerprints
 
 
 def find_expected(presented: PresentedHostKey, expected: Fingerprints, address: str) -> frozenset[str]:
-    """Return the fingerprints listed for the node, if any."""
-    names = (presented.node, presented.name, address)
-    return frozenset().union(*(expected.get(name.lower(), frozenset()) for name in names))
+    """Return the fingerprints that the file lists under any of the node's names, or under its address."""
+    listed: set[str] = set()
+    for name in (presented.node, presented.name, address):
+        listed.update(expected.get(name.lower(), ()))
+    return frozenset(listed)
 
 
-def _fingerprint_of(blob: str, where: str) -> str:
+def _fingerprint_of(key_data: str, where: str) -> str:
+    """Return the fingerprint of a key in base64, as ssh-keygen shows it. Raises UsageError, prefixed with `where`."""
     try:
-        data = base64.b64decode(blob, validate=True)
+        key = base64.b64decode(key_data, validate=True)
     except (binascii.Error, ValueError):
         raise UsageError(f"{where}: invalid key: not base64") from None
-    return "SHA256:" + base64.b64encode(hashlib.sha256(data).digest()).decode().rstrip("=")
+    digest = hashlib.sha256(key).digest()
+    return "SHA256:" + base64.b64encode(digest).decode().rstrip("=")
 
 
 ForEachNode = Callable[[Sequence[NodeProvisioning], Callable[[NodeProvisioning], None]], Awaitable[None]]
@@ -88,21 +105,18 @@ async def verify_host_keys(
 ) -> None:
     """Pin unknown keys that the file or the user confirms, and fail the nodes with wrong or rejected keys.
 
-    Without a file or a prompt, the login applies `ssh.host_keys`.
+    A key that the file does not list and that the user is not asked about is left to the login, which applies
+    `ssh.host_keys`.
     """
-    accept = ssh.host_keys == "accept-new"
-    if not expected and (accept or not confirm):
+    if ssh.host_keys == "accept-new":
+        confirm = None  # the login pins new keys without a question
+    if not expected and not confirm:
         return
-    presented: dict[str, PresentedHostKey] = {}
 
-    def fetch(node_run: NodeProvisioning) -> None:
-        if not is_host_known(node_run.node, settings=ssh):
-            presented[node_run.node.name] = fetch_host_key(node_run.node, settings=ssh, jumps=jumps)
-
-    await for_each(node_runs, fetch)
+    unknown_keys = await _fetch_unknown_keys(node_runs, ssh, jumps, for_each)
     by_name = {node_run.node.name: node_run for node_run in node_runs}
     unlisted: list[PresentedHostKey] = []
-    for name, host_key in presented.items():
+    for name, host_key in unknown_keys.items():
         node_run = by_name[name]
         listed = find_expected(host_key, expected, node_run.node.address)
         if not listed:
@@ -111,18 +125,35 @@ async def verify_host_keys(
             _pin(node_run, host_key, ssh)
         else:
             node_run.fail(CONTACT, _mismatch_error(host_key, listed))
-    if not unlisted or accept or not confirm:
+    if not unlisted or not confirm:
         return
-    confirmed = await confirm(unlisted)
+
+    is_confirmed = await confirm(unlisted)
     for host_key in unlisted:
-        if confirmed:
-            _pin(by_name[host_key.node], host_key, ssh)
+        node_run = by_name[host_key.node]
+        if is_confirmed:
+            _pin(node_run, host_key, ssh)
         else:
             text = f"{host_key.where}: the {host_key.kind} host key {host_key.fingerprint} was not confirmed"
-            by_name[host_key.node].fail(CONTACT, HostKeyUnknown(text, fingerprint=host_key.fingerprint))
+            node_run.fail(CONTACT, HostKeyUnknown(text, fingerprint=host_key.fingerprint))
+
+
+async def _fetch_unknown_keys(
+    node_runs: Sequence[NodeProvisioning], ssh: SshSettings, jumps: JumpHosts, for_each: ForEachNode
+) -> dict[str, PresentedHostKey]:
+    """Fetch the host key of each node that is not in known_hosts. Return the keys by the node's name."""
+    host_keys: dict[str, PresentedHostKey] = {}
+
+    def fetch(node_run: NodeProvisioning) -> None:
+        if not is_host_known(node_run.node, settings=ssh):
+            host_keys[node_run.node.name] = fetch_host_key(node_run.node, settings=ssh, jumps=jumps)
+
+    await for_each(node_runs, fetch)
+    return host_keys
 
 
 def _pin(node_run: NodeProvisioning, host_key: PresentedHostKey, ssh: SshSettings) -> None:
+    """Add a node's host key to known_hosts. The node fails if that is not possible."""
     try:
         pin_host_key(host_key, node_run.node, settings=ssh)
         node_run.fingerprint = host_key.fingerprint
@@ -131,8 +162,10 @@ def _pin(node_run: NodeProvisioning, host_key: PresentedHostKey, ssh: SshSetting
 
 
 def _mismatch_error(host_key: PresentedHostKey, listed: frozenset[str]) -> HostKeyUnknown:
+    expected = ", ".join(sorted(listed))
     return HostKeyUnknown(
-        f"ALARM: {host_key.where} presented the {host_key.kind} host key {host_key.fingerprint}, but the fingerprint file has {', '.join(sorted(listed))}",
+        f"ALARM: {host_key.where} presented the {host_key.kind} host key {host_key.fingerprint}, "
+        f"but the fingerprint file has {expected}",
         fingerprint=host_key.fingerprint,
         hint="check that this is the right machine and that the file lists this key type",
     )

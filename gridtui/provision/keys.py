@@ -28,12 +28,16 @@ AGENT_TIMEOUT = 20.0
 """In seconds. A forwarded agent whose connection died never replies."""
 
 _PUBLIC = re.compile(r"(?P<kind>[a-z0-9@.-]{4,64}) (?P<blob>[A-Za-z0-9+/=]{40,16384})(?: (?P<comment>.*))?")
+"""A public key, as in a .pub file: `ssh-ed25519 AAAAC3Nz... ann@laptop`."""
 
 
 @renamed_members(words="without_comment", opens="can_sign")
 @dataclass(frozen=True, slots=True)
 class ControllerKey:
-    """A key pair. `public` is a line for authorized_keys, with a sanitised comment."""
+    """The SSH key that gridtui installs on nodes and logs in with.
+
+    `public` is a line for authorized_keys, with a sanitised comment.
+    """
 
     public: str
     file: Path | None = None
@@ -44,7 +48,8 @@ class ControllerKey:
     @property
     def fingerprint(self) -> str:
         """`SHA256:...`, as ssh-keygen shows it."""
-        return str(paramiko.PKey.from_type_string(*self._parts()).fingerprint)
+        kind, blob = self._decode()
+        return str(paramiko.PKey.from_type_string(kind, blob).fingerprint)
 
     @property
     def without_comment(self) -> str:
@@ -54,7 +59,7 @@ class ControllerKey:
     @contextmanager
     def signer(self) -> Iterator[paramiko.PKey | None]:
         """Yield a key that signs without a prompt: from the agent, else from an unencrypted file, else None."""
-        _, blob = self._parts()
+        _, blob = self._decode()
         if self.agent:
             with _agent_keys(self.agent) as loaded:
                 for key in loaded:
@@ -64,17 +69,20 @@ class ControllerKey:
         yield self._load_private_key()
 
     def can_sign(self) -> bool:
+        """Whether the key can be used without a prompt for its passphrase."""
         with self.signer() as key:
             return key is not None
 
     def _load_private_key(self) -> paramiko.PKey | None:
+        """Return the private key, or None if its file is missing, encrypted or invalid."""
         if self.file:
             with suppress(OSError, ValueError, TypeError, paramiko.SSHException):
-                inputs.read_file(self.file)  # paramiko reads without a limit
+                inputs.read_file(self.file)  # this refuses a huge file, which paramiko would read without a limit
                 return paramiko.PKey.from_path(self.file)
         return None
 
-    def _parts(self) -> tuple[str, bytes]:
+    def _decode(self) -> tuple[str, bytes]:
+        """Return the key's type, and its public data."""
         kind, blob = self.public.split()[:2]
         return kind, base64.b64decode(blob)
 
@@ -86,11 +94,15 @@ def find_key(route: Route, named: Path | None = None) -> ControllerKey:
     """
     if named:
         return _load_key(named, route.agent)
-    for path in route.identities if route.identities is not None else _default_paths():
+
+    candidates = _default_paths() if route.identities is None else route.identities
+    for path in candidates:
         if path.exists() or _public_path(path).exists():
             return _load_key(path, route.agent)
-    if route.agent and (loaded := _first_agent_key(route.agent)):
-        return loaded
+
+    agent_key = _first_agent_key(route.agent) if route.agent else None
+    if agent_key:
+        return agent_key
     raise UsageError("no SSH key to install", hint="create one with `ssh-keygen -t ed25519`, or pass --key")
 
 
@@ -103,6 +115,7 @@ def _public_path(path: Path) -> Path:
 
 
 def _load_key(path: Path, agent: str | None) -> ControllerKey:
+    """Load a key pair, given the path of either of its files. `agent` is the agent's socket. Raises UsageError."""
     path = path.expanduser()
     private = path.with_suffix("") if path.suffix == ".pub" else path
     public_path = _public_path(path)
@@ -112,19 +125,20 @@ def _load_key(path: Path, agent: str | None) -> ControllerKey:
         return ControllerKey(_derive_public_key(private), private, agent)
     except OSError as error:
         raise UsageError(f"cannot read {public_path}: {error.strerror}") from None
+
     lines = [line for line in text.splitlines() if line.strip() and not line.startswith("#")]
-    if len(lines) != 1 or not (match := _PUBLIC.fullmatch(lines[0].strip())):
+    match = _PUBLIC.fullmatch(lines[0].strip()) if len(lines) == 1 else None
+    if not match:
         raise UsageError(f"{public_path}: invalid public key", hint="use a .pub file written by `ssh-keygen`")
     comment = clean(match["comment"] or "", 200)
-    return ControllerKey(
-        f"{match['kind']} {match['blob']} {comment}".rstrip(), private if private.exists() else None, agent
-    )
+    public = f"{match['kind']} {match['blob']} {comment}".rstrip()
+    return ControllerKey(public, private if private.exists() else None, agent)
 
 
 def _derive_public_key(private: Path) -> str:
     """Derive the public key when there is no .pub file."""
     try:
-        inputs.read_file(private)  # paramiko reads without a limit
+        inputs.read_file(private)  # this refuses a huge file, which paramiko would read without a limit
         pair = paramiko.PKey.from_path(private)
     except FileNotFoundError:
         raise UsageError(f"{private}: no such key file") from None
@@ -139,11 +153,13 @@ def _derive_public_key(private: Path) -> str:
 
 
 def _first_agent_key(agent: str) -> ControllerKey | None:
+    """Return the first valid key of the agent at this socket, or None."""
     with _agent_keys(agent) as loaded:
         for key in loaded:
             line = f"{key.get_name()} {key.get_base64()}"
             if _PUBLIC.fullmatch(line):
-                return ControllerKey(f"{line} {clean(getattr(key, 'comment', ''), 200)}".rstrip(), None, agent)
+                comment = clean(getattr(key, "comment", ""), 200)
+                return ControllerKey(f"{line} {comment}".rstrip(), None, agent)
     return None
 
 

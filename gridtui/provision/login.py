@@ -1,6 +1,9 @@
 """One paramiko login, from TCP through jump hosts to authentication.
 
 Every stage has a timeout, and the whole login a size limit. The password is sent once, and only to the node itself.
+
+A "route" is how ssh_config says to reach a node. The "wire" is the stream that paramiko reads through. It cuts the
+connection once the server has used up a "budget" of bytes.
 """
 
 from __future__ import annotations
@@ -35,6 +38,11 @@ from .transport import (
 )
 
 MAX_JUMPS = 8
+_PASSWORD_METHODS = ("password", "keyboard-interactive")
+"""The authentication methods that take a password, beginning with the preferred one."""
+_UNLIMITED_BUDGET = 1 << 62
+_POLL_INTERVAL = 0.02
+"""Seconds between checks of the handshake's progress."""
 
 _LOG = "gridtui.provision.paramiko"
 # paramiko logs text from servers, which Python prints to standard error unless logging is configured.
@@ -49,10 +57,16 @@ class JumpHosts:
         self._open: dict[str, LoginConnection] = {}
         self._failed: dict[str, SshError] = {}
         self._locks: dict[str, threading.Lock] = {}
+        """One for each jump host, so that only one thread logs in to it."""
         self._lock = threading.Lock()
+        """Protects `_locks`."""
 
     def to(self, via: Node, settings: SshSettings, chain: tuple[str, ...]) -> LoginConnection:
-        """Connect to a jump host with a key. It never receives the node's password."""
+        """Return the connection to the jump host `via`, and log in if there is none. Raises SshError.
+
+        The login uses a key: a jump host never receives the node's password. A login that has failed is not tried
+        again. `chain` names the hosts that are being reached through this one, to detect a loop.
+        """
         name = f"{via.name} {sorted(via.ssh_options.items())}"
         with self._lock:
             lock = self._locks.setdefault(name, threading.Lock())
@@ -63,9 +77,11 @@ class JumpHosts:
             error = self._failed.get(name)
             if error:
                 raise error.with_traceback(None)
+
             try:
                 route = RouteCache(settings).route(via)
-                self._open[name] = FirstLoginAttempt(via, route, settings, self, chain).login(None, Password())
+                attempt = FirstLoginAttempt(via, route, settings, self, chain)
+                self._open[name] = attempt.login(key=None, secret=Password())
             except SshError as error:
                 self._failed[name] = error
                 raise
@@ -91,15 +107,22 @@ class FirstLoginAttempt:
         self._route = route
         self._settings = settings
         self._jumps = jumps or JumpHosts()
-        self._owned = jumps is None
+        self._owns_jumps = jumps is None
         self._chain = (*chain, node.name)
+        """The final node, and all jump hosts on the way back from it to this server."""
         self._stage = LoginStage.CONNECT
         self._wire: LimitedStream | None = None
         self._transport: paramiko.Transport | None = None
-        self._until = time.monotonic() + settings.login_timeout
-        self._seconds = route.connect_timeout
+        self._login_deadline = time.monotonic() + settings.login_timeout
+        self._stage_timeout = route.connect_timeout
+        """The current stage's limit in seconds, for error messages."""
+        self._offered_methods: list[str] = []
+        """The authentication methods that the server accepts now."""
+        self._tried: list[str] = []
+        """The credentials that have not been enough, for error messages."""
 
     def fetch_host_key(self) -> PresentedHostKey:
+        """Connect just far enough to see the server's host key, and disconnect. Raises SshError."""
         try:
             self._handshake(self._route.algorithms.get("hostkeyalgorithms", ()))
             return self._read_host_key()
@@ -109,175 +132,241 @@ class FirstLoginAttempt:
             self._close()
 
     def login(self, key: keys.ControllerKey | None, secret: Password) -> LoginConnection:
-        route = self._route
+        """Connect, verify the host key, and authenticate. Without `key`, use the default one. Raises SshError."""
         try:
-            trust = hostkeys.HostKeyVerifier(
-                route.known_as,
-                route.known_port,
-                route.known_hosts,
-                pins=route.pins,
-                accept_new=route.accept_new,
-                hash_names=route.hash_names,
-            )
-            self._handshake(trust.algorithms(route.algorithms.get("hostkeyalgorithms")))
-            assert self._transport is not None
-            assert self._wire is not None
-            host_key = self._read_host_key()
-            if not trust.verify_key(asyncssh.import_public_key(host_key.key)):
-                assert trust.error is not None
-                raise trust.error
-            key = key or _find_default_key(route)
-            method = self._authenticate(key, secret)
-            self._wire.budget = LOGIN_BUDGET
-            owned = self._jumps.opened() if self._owned else []
-            contact = LoginConnection(self._transport, self._wire, route, host_key, method, owned)
-            contact.pinned = trust.pinned
-            contact.key = key
+            return self._login(key, secret)
         except Exception as error:
             self._close()
             raise self._translate_error(error) from error
         except BaseException:
             self._close()
             raise
-        return contact
+
+    def _login(self, key: keys.ControllerKey | None, secret: Password) -> LoginConnection:
+        """Do the work of `login`, which cleans up and translates paramiko's errors."""
+        route = self._route
+        verifier = hostkeys.HostKeyVerifier(
+            route.known_as,
+            route.known_port,
+            route.known_hosts,
+            pins=route.pins,
+            accept_new=route.accept_new,
+            hash_names=route.hash_names,
+        )
+        self._handshake(verifier.algorithms(route.algorithms.get("hostkeyalgorithms")))
+        assert self._transport is not None
+        assert self._wire is not None
+
+        host_key = self._read_host_key()
+        if not verifier.verify_key(asyncssh.import_public_key(host_key.key)):
+            assert verifier.error is not None
+            raise verifier.error
+
+        key = key or _find_default_key(route)
+        method = self._authenticate(key, secret)
+        self._wire.budget = LOGIN_BUDGET
+
+        own_jumps = self._jumps.opened() if self._owns_jumps else []
+        connection = LoginConnection(self._transport, self._wire, route, host_key, method, own_jumps)
+        connection.pinned = verifier.pinned
+        connection.key = key
+        return connection
 
     def _close(self) -> None:
         if self._transport and self._wire:
             close_transport(self._transport, self._wire)
         elif self._wire:
             self._wire.close()
-        if self._owned:
+        if self._owns_jumps:
             self._jumps.close()
 
     def _handshake(self, algorithms: Sequence[str]) -> None:
-        """TCP, banner and key exchange."""
+        """Connect, read the server's banner, and exchange keys. `algorithms` are the wanted types of host key."""
         route = self._route
-        begun = time.monotonic()
-        self._wire = wire = self._dial()
+        banner_deadline = time.monotonic() + max(route.connect_timeout, 0.1)
+        self._wire = self._dial()
         self._stage = LoginStage.BANNER
-        self._transport = transport = LoginTransport(wire)
+
+        transport = LoginTransport(self._wire)
+        self._transport = transport
         transport.set_log_channel(_LOG)
         transport.daemon = True
         transport.banner_timeout = route.connect_timeout
-        supported = [name for name in algorithms if name in transport.get_security_options().key_types]
+        security = transport.get_security_options()
+        supported = [name for name in algorithms if name in security.key_types]
         if supported:
-            transport.get_security_options().key_types = tuple(supported)
+            security.key_types = tuple(supported)
+
         done = threading.Event()
-        transport.start_client(event=done)
-        banner = begun + max(route.connect_timeout, 0.1)
-        while not done.wait(0.02):
+        transport.start_client(event=done)  # this runs in paramiko's thread
+        while not done.wait(_POLL_INTERVAL):
             now = time.monotonic()
-            if transport.remote_version:
-                self._stage, self._seconds = LoginStage.LOGIN, self._settings.login_timeout
-            if now > (self._until if self._stage is LoginStage.LOGIN else banner):
+            has_banner = self._note_banner()
+            deadline = self._login_deadline if has_banner else banner_deadline
+            if now > deadline:
                 raise TimeoutError
-        if transport.remote_version:
-            self._stage, self._seconds = LoginStage.LOGIN, self._settings.login_timeout
+        self._note_banner()
         if not transport.is_active():
             raise transport.get_exception() or EOFError()
 
+    def _note_banner(self) -> bool:
+        """Return whether the server's banner has arrived. If it has, move on to the stage of the login."""
+        assert self._transport is not None
+        if not self._transport.remote_version:
+            return False
+        self._stage = LoginStage.LOGIN
+        self._stage_timeout = self._settings.login_timeout
+        return True
+
     def _dial(self) -> LimitedStream:
+        """Open a stream to the server's SSH port: through a jump host, through a ProxyCommand, or directly."""
+        route = self._route
+        if route.jump:
+            return self._dial_through_jump_host()
+        if route.proxy_command:
+            return open_proxy_command(route.proxy_command)
+        return open_tcp(route.endpoint.host, route.endpoint.port, route.connect_timeout)
+
+    def _dial_through_jump_host(self) -> LimitedStream:
+        """Open a tunnel from the last jump host of the route. That host is reached through the earlier ones."""
         route = self._route
         host = route.endpoint.host
         port = route.endpoint.port
-        if route.jump:
-            if len(self._chain) > MAX_JUMPS:
-                raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
-            via = build_jump_node(route.jump[-1], route.jump[:-1], self._node)
-            control = shared.find_for(via, self._settings)
-            if control:
-                return open_proxy_command(shared.build_tunnel_command(control, host, port))
-            try:
-                jump_host = self._jumps.to(via, self._settings, self._chain)
-            except SshError as error:
-                raise type(error)(f"{via.name}: {error.message}", hint=error.hint, evidence=error.evidence) from error
-            stream = jump_host.transport.open_channel(
-                "direct-tcpip", (host, port), ("127.0.0.1", 0), timeout=route.connect_timeout
-            )
-            jump_host.wire.budget = 1 << 62  # each tunnelled connection has its own budget
-            return LimitedStream(stream)
-        if route.proxy_command:
-            return open_proxy_command(route.proxy_command)
-        return open_tcp(host, port, route.connect_timeout)
+        if len(self._chain) > MAX_JUMPS:
+            raise ResolveError(f"{route.where}: ProxyJump has a loop or more than {MAX_JUMPS} hosts")
+        via = build_jump_node(route.jump[-1], route.jump[:-1], self._node)
+
+        # If OpenSSH has an open connection to the jump host, tunnel through that.
+        control_socket = shared.find_for(via, self._settings)
+        if control_socket:
+            return open_proxy_command(shared.build_tunnel_command(control_socket, host, port))
+
+        try:
+            jump_host = self._jumps.to(via, self._settings, self._chain)
+        except SshError as error:
+            # The same error, with the jump host's name in front.
+            raise type(error)(f"{via.name}: {error.message}", hint=error.hint, evidence=error.evidence) from error
+        stream = jump_host.transport.open_channel(
+            "direct-tcpip", (host, port), ("127.0.0.1", 0), timeout=route.connect_timeout
+        )
+        jump_host.wire.budget = _UNLIMITED_BUDGET  # each tunnelled connection has its own budget
+        return LimitedStream(stream)
 
     def _read_host_key(self) -> PresentedHostKey:
         assert self._transport is not None
         host_key = self._transport.get_remote_server_key()
         route = self._route
+        # `ssh-ed25519` becomes ED25519, and `ecdsa-sha2-nistp256` becomes ECDSA.
+        key_type = clean(host_key.get_name(), 60).removeprefix("ssh-")
+        kind = key_type.partition("-")[0].upper()
         return PresentedHostKey(
             node=route.name,
             where=route.where,
             name=hostkeys.known_hosts_name(route.known_as, route.known_port),
-            kind=clean(host_key.get_name(), 60).removeprefix("ssh-").split("-")[0].upper(),
+            kind=kind,
             fingerprint=host_key.fingerprint,
             key=f"{host_key.get_name()} {host_key.get_base64()}",
         )
 
     def _authenticate(self, key: keys.ControllerKey | None, secret: Password) -> str:
-        transport = self._transport
-        user = self._route.endpoint.user
-        assert transport is not None
-        transport.auth_timeout = max(1.0, self._until - time.monotonic())
+        """Try no credentials, then the key, then the password. Return the name of the method that has worked."""
+        assert self._transport is not None
+        self._update_auth_timeout()
         try:
-            transport.auth_none(user)
-        except paramiko.BadAuthenticationType as refused:
-            methods = list(refused.allowed_types)
+            self._transport.auth_none(self._route.endpoint.user)
+        except paramiko.BadAuthenticationType as refusal:
+            self._offered_methods = list(refusal.allowed_types)
         else:
             return "none"
-        tried = []
-        if "publickey" in methods and key:
-            with key.signer() as signer:
-                try:
-                    more = transport.auth_publickey(user, signer) if signer else ["publickey"]
-                except paramiko.AuthenticationException as error:
-                    self._raise_if_disconnected(error)
-                    tried.append("key")
-                else:
-                    if not more:
-                        return "key"
-                    if signer:
-                        methods = list(more)
-                        tried.append("key (partial success)")
+
+        if key and "publickey" in self._offered_methods and self._try_key(key):
+            return "key"
+
+        password_methods = [name for name in _PASSWORD_METHODS if name in self._offered_methods]
+        if not password_methods or not secret.offered():
+            raise self._denied_error()
         # Use one method only: a second attempt with the same password would count against the account.
-        method = next((name for name in ("password", "keyboard-interactive") if name in methods), "")
-        if not method or not secret.offered():
-            raise self._denied_error(tried, methods)
-        # Waiting for the prompt, or for another node to verify the password, does not count towards the timeout.
-        waited = time.monotonic()
+        method = password_methods[0]
+        self._authenticate_with_password(method, secret)
+        return method
+
+    def _update_auth_timeout(self) -> None:
+        """Give paramiko the time that is left for the login, but at least a second."""
+        assert self._transport is not None
+        self._transport.auth_timeout = max(1.0, self._login_deadline - time.monotonic())
+
+    def _try_key(self, key: keys.ControllerKey) -> bool:
+        """Offer the key if it can sign without a prompt. Return whether that has completed the login."""
+        assert self._transport is not None
+        with key.signer() as signer:
+            if not signer:
+                return False
+            try:
+                further_methods = self._transport.auth_publickey(self._route.endpoint.user, signer)
+            except paramiko.AuthenticationException as error:
+                self._raise_if_disconnected(error)
+                self._tried.append("key")
+                return False
+
+        if further_methods:  # the server has accepted the key, but wants a second factor
+            self._offered_methods = list(further_methods)
+            self._tried.append("key (partial success)")
+            return False
+        return True
+
+    def _authenticate_with_password(self, method: str, secret: Password) -> None:
+        """Send the password once, and tell `secret` the result. Raises LoginError unless that completes the login."""
+        route = self._route
+        password = self._take_password(secret)
         try:
-            text = secret.take(self._route.name)
-        except PasswordUnavailable as error:
-            raise LoginError(f"{self._route.where}: {error}") from None
-        self._until += time.monotonic() - waited
-        transport.auth_timeout = max(1.0, self._until - time.monotonic())
-        try:
-            if method == "password":
-                more = transport.auth_password(user, text, fallback=False)
-            else:
-                more = transport.auth_interactive(user, PromptResponder(text).answer)
+            further_methods = self._send_password(method, password)
         except UnexpectedPrompt as error:
-            secret.abandon(self._route.name)
+            secret.abandon(route.name)
             if error.expired:
-                raise _expired_error(self._route) from None
-            raise LoginError(f"{self._route.where}: {error}") from None
+                raise _expired_error(route) from None
+            raise LoginError(f"{route.where}: {error}") from None
         except paramiko.AuthenticationException as error:
             if isinstance(error, paramiko.BadAuthenticationType) or self._is_disconnect(error):
-                secret.abandon(self._route.name)
+                secret.abandon(route.name)
                 self._raise_if_disconnected(error)
-            secret.refused(self._route.name)
+            secret.refused(route.name)
             if EXPIRED.search(self._banner()):
-                raise _expired_error(self._route) from None
-            raise self._denied_error([*tried, method], methods) from None
+                raise _expired_error(route) from None
+            self._tried.append(method)
+            raise self._denied_error() from None
         except BaseException:
-            secret.abandon(self._route.name)
+            secret.abandon(route.name)
             raise
-        secret.accepted(self._route.name)
-        if more:
+
+        secret.accepted(route.name)
+        if further_methods:
+            required = clean(", ".join(further_methods), 80)
             raise LoginError(
-                f"{self._route.where}: the password was accepted, but the server also requires: {clean(', '.join(more), 80)}",
+                f"{route.where}: the password was accepted, but the server also requires: {required}",
                 hint="log in manually once, or allow single-factor logins during provisioning",
             )
-        return method
+
+    def _take_password(self, secret: Password) -> str:
+        """Return the password for one attempt. Raises LoginError.
+
+        This may wait for the user, or for another node to verify the password. That does not count towards the timeout.
+        """
+        wait_started = time.monotonic()
+        try:
+            password = secret.take(self._route.name)
+        except PasswordUnavailable as error:
+            raise LoginError(f"{self._route.where}: {error}") from None
+        self._login_deadline += time.monotonic() - wait_started
+        self._update_auth_timeout()
+        return password
+
+    def _send_password(self, method: str, password: str) -> list[str]:
+        """Send the password. Return the methods of which the server wants one more; none after a complete login."""
+        assert self._transport is not None
+        user = self._route.endpoint.user
+        if method == "password":
+            return self._transport.auth_password(user, password, fallback=False)
+        return self._transport.auth_interactive(user, PromptResponder(password).answer)
 
     def _is_disconnect(self, error: paramiko.AuthenticationException) -> bool:
         """Whether the error means a lost connection instead of rejected credentials."""
@@ -285,26 +374,32 @@ class FirstLoginAttempt:
         return _is_timeout(error) or not self._transport.is_active()
 
     def _raise_if_disconnected(self, error: paramiko.AuthenticationException) -> None:
+        """Raise TimeoutError or EOFError if the error means a lost connection instead of rejected credentials."""
+        if _is_timeout(error):
+            raise TimeoutError
         if self._is_disconnect(error):
-            raise TimeoutError if _is_timeout(error) else EOFError
+            raise EOFError
 
     def _banner(self) -> str:
+        """Return the message that the server has shown during authentication, sanitised, or ""."""
         # `get_banner` returns nothing after a disconnect, which is when the banner matters.
         handler = self._transport.auth_handler if self._transport else None
         return clean(getattr(handler, "banner", None) or b"", 1000)
 
-    def _denied_error(self, tried: Sequence[str], methods: Sequence[str]) -> LoginError:
+    def _denied_error(self) -> LoginError:
+        """Build the error for a refused login: what we have tried, what the server accepts, and what to do."""
         route = self._route
-        text = f"permission denied for {route.where}: "
-        text += f"tried {', '.join(tried)}" if tried else "no credentials to try"
-        accepted = clean(", ".join(str(name) for name in methods), 100) or "nothing"
-        hint = f"the server accepts {accepted}"
-        if any(name in methods for name in ("password", "keyboard-interactive")):
-            if not {"password", "keyboard-interactive"}.intersection(tried):
-                hint += "; use --ask-password"
-        else:
+        attempts = "tried " + ", ".join(self._tried) if self._tried else "no credentials to try"
+
+        offered = clean(", ".join(str(name) for name in self._offered_methods), 100) or "nothing"
+        hint = f"the server accepts {offered}"
+        if not any(method in self._offered_methods for method in _PASSWORD_METHODS):
             hint += "; passwords are disabled, so install a key another way"
-        return LoginError(text, hint=hint, evidence=Evidence(node=route.name, stderr=self._banner()))
+        elif not any(method in self._tried for method in _PASSWORD_METHODS):
+            hint += "; use --ask-password"
+
+        evidence = Evidence(node=route.name, stderr=self._banner())
+        return LoginError(f"permission denied for {route.where}: {attempts}", hint=hint, evidence=evidence)
 
     def _translate_error(self, error: Exception) -> SshError:
         """Convert paramiko's errors to SshError."""
@@ -314,24 +409,24 @@ class FirstLoginAttempt:
         if isinstance(error, SshError):
             return error
         if wire and wire.flooded:
-            kind = BannerError if stage is LoginStage.BANNER else LoginTimeout
-            return kind(
-                f"{route.where}: invalid SSH server: it sent more than {LOGIN_BUDGET >> 10} kB before the login"
-            )
+            message = f"{route.where}: invalid SSH server: it sent more than {LOGIN_BUDGET // 1024} kB before the login"
+            return BannerError(message) if stage is LoginStage.BANNER else LoginTimeout(message)
         if isinstance(error, paramiko.ssh_exception.IncompatiblePeer):
+            reason = clean(str(error), 200)
             return LoginError(
-                f"{route.where}: no algorithm in common: {clean(str(error), 200)}",
+                f"{route.where}: no algorithm in common: {reason}",
                 hint="upgrade sshd on the node or paramiko on this machine",
             )
-        if isinstance(error, paramiko.ChannelException):
+        if isinstance(error, paramiko.ChannelException):  # a jump host cannot reach the server
             return failures.translate_login_error(
                 OSError(clean(error.text, 200)), LoginStage.CONNECT, route.where, route.name
             )
         if stage is LoginStage.BANNER and _is_banner_error(error):
             # paramiko reports EOF and an invalid banner alike; the byte count distinguishes them.
-            error = EOFError() if not wire or not wire.received else _NoBanner(str(error))
+            has_received_data = wire and wire.received
+            error = _NoBanner(str(error)) if has_received_data else EOFError()
         return failures.translate_login_error(
-            error, stage, route.where, route.name, seconds=self._seconds, detail=self._banner()
+            error, stage, route.where, route.name, seconds=self._stage_timeout, detail=self._banner()
         )
 
 
@@ -340,12 +435,12 @@ class _NoBanner(Exception):
 
 
 def _is_timeout(error: paramiko.AuthenticationException) -> bool:
-    """paramiko raises one class for a rejection and for a timeout. Only its text tells them apart."""
+    """Whether authentication has timed out. paramiko raises the same class for a rejection, so only the text tells."""
     return "timeout" in str(error).lower()
 
 
 def _is_banner_error(error: Exception) -> bool:
-    """paramiko has no class for this either."""
+    """Whether paramiko could not read the server's first line. It has no class for that, so only the text tells."""
     return isinstance(error, paramiko.SSHException) and "banner" in str(error)
 
 

@@ -21,7 +21,7 @@ ROOT = "root"
 PYTHON = "python"
 READY = "ready"
 PRECHECK = "precheck"
-"""Reported only if it fails."""
+"""The search for what the playbooks would take away or refuse. It is reported as a step only if it fails."""
 
 FANOUT = 16
 """Nodes in parallel during the steps before the playbooks, one thread each."""
@@ -80,6 +80,7 @@ class PresentedHostKey:
 
     node: str
     where: str
+    """The login and its address, for messages."""
     name: str
     """The name in known_hosts: `host` or `[host]:port`."""
     kind: str
@@ -120,8 +121,13 @@ class ProvisionPlan:
 
     @property
     def identity(self) -> str:
-        """`key` as ssh's IdentityFile, or ''. If only an agent has the private key, ssh reads the `.pub` file beside this path."""
-        return str(self.key.expanduser().absolute()).removesuffix(".pub") if self.key else ""
+        """The absolute path of the private `key`, for ssh's IdentityFile; '' without a key.
+
+        If only an agent has the private key, ssh reads the `.pub` file beside this path.
+        """
+        if not self.key:
+            return ""
+        return str(self.key.expanduser().absolute()).removesuffix(".pub")
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +154,7 @@ class ProvisionOutcome:
     """`sudo` or `su`, where that login needed a password to become root."""
     losses: tuple[PlaybookLoss, ...] = ()
     cause: Cause | None = field(default=None, kw_only=True, compare=False)
-    """None if the outcome is ok. The default follows from the status."""
+    """The kind of failure, or None if the outcome is ok. By default it follows from the status."""
 
     def __post_init__(self) -> None:
         if self.cause is None:

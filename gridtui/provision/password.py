@@ -1,7 +1,7 @@
 """A password that stays in memory and is verified on one node before the others receive it.
 
-With central accounts, one typo sent to 200 nodes would lock the account. So until a node accepts the password, only one node tries it at a
-time, and after `MAX_REFUSALS` refusals no other does. Each node gets one attempt.
+With central accounts, one typo sent to 200 nodes would lock the account. So until a node accepts the password, only one
+node tries it at a time, and after `MAX_REFUSALS` refusals no other does. Each node gets one attempt.
 """
 
 from __future__ import annotations
@@ -26,18 +26,31 @@ class Password:
     `source` is the text, or a function that is called on first use and may return None. `what` names it in errors.
     """
 
-    __slots__ = ("_accepted", "_asked", "_given", "_holder", "_refused", "_secret", "_source", "_turn", "what")
+    __slots__ = (
+        "_condition",
+        "_has_read_source",
+        "_is_accepted",
+        "_refused_by",
+        "_secret",
+        "_source",
+        "_tried_on",
+        "_verifying_node",
+        "what",
+    )
 
     def __init__(self, source: str | Callable[[], str | None] | None = None, what: str = "the password") -> None:
         self.what = what
         self._source: Callable[[], str | None] = source if callable(source) else lambda: source
         self._secret: str | None = None
-        self._asked = False
-        self._accepted = False
-        self._refused: list[str] = []
-        self._given: set[str] = set()
-        self._holder = ""
-        self._turn = threading.Condition()
+        self._has_read_source = False
+        self._is_accepted = False
+        """Whether any node has accepted the password."""
+        self._refused_by: list[str] = []
+        self._tried_on: set[str] = set()
+        """The nodes that have had their attempt, and have not accepted the password."""
+        self._verifying_node = ""
+        """The node that is trying the password while none has accepted it yet, or ""."""
+        self._condition = threading.Condition()
 
     def __repr__(self) -> str:
         return "<password>"
@@ -47,58 +60,63 @@ class Password:
 
     def offered(self) -> bool:
         """Whether a password is available. The first call may prompt."""
-        with self._turn:
-            self._ask()
+        with self._condition:
+            self._read_source()
             return self._secret is not None
 
     def take(self, node: str) -> str:
-        """Return the password for one attempt; then call `accepted`, `refused` or `abandon`. Raises PasswordUnavailable."""
-        with self._turn:
-            while self._holder and not self._accepted:
-                self._turn.wait()
-            self._ask()
+        """Return the password for one attempt on a node. Raises PasswordUnavailable.
+
+        After the attempt, call `accepted`, `refused` or `abandon`, because other nodes may be waiting.
+        """
+        with self._condition:
+            while self._verifying_node and not self._is_accepted:
+                self._condition.wait()
+            self._read_source()
             if self._secret is None:
                 raise PasswordUnavailable(f"{self.what} was not given")
-            if node in self._given:
+            if node in self._tried_on:
                 raise PasswordUnavailable(f"{self.what} was already tried on this node")
-            if not self._accepted:
-                if len(self._refused) >= MAX_REFUSALS:
-                    raise PasswordUnavailable(
-                        f"{self.what} was refused by {' and '.join(self._refused)}, so it was not tried here"
-                    )
-                self._holder = node
-            self._given.add(node)
+
+            if not self._is_accepted:
+                if len(self._refused_by) >= MAX_REFUSALS:
+                    nodes = " and ".join(self._refused_by)
+                    raise PasswordUnavailable(f"{self.what} was refused by {nodes}, so it was not tried here")
+                self._verifying_node = node
+            self._tried_on.add(node)
             return self._secret
 
     def proven(self) -> str | None:
         """Return the password if any node has accepted it, else None."""
-        with self._turn:
-            return self._secret if self._accepted else None
+        with self._condition:
+            return self._secret if self._is_accepted else None
 
     def accepted(self, node: str) -> None:
         """Record a success. The node may now receive the password again."""
-        with self._turn:
-            self._accepted = True
-            self._given.discard(node)
-            self._release(node)
+        with self._condition:
+            self._is_accepted = True
+            self._tried_on.discard(node)
+            self._end_attempt(node)
 
     def refused(self, node: str) -> None:
         """Record a refusal."""
-        with self._turn:
-            self._refused.append(node)
-            self._release(node)
+        with self._condition:
+            self._refused_by.append(node)
+            self._end_attempt(node)
 
     def abandon(self, node: str) -> None:
         """Record an attempt without a result. It may have counted as a failure, so the node gets no retry."""
-        with self._turn:
-            self._release(node)
+        with self._condition:
+            self._end_attempt(node)
 
-    def _ask(self) -> None:
-        if not self._asked:
-            self._asked = True
+    def _read_source(self) -> None:
+        """Get the password from its source, the first time only. An empty one counts as none."""
+        if not self._has_read_source:
+            self._has_read_source = True
             self._secret = self._source() or None
 
-    def _release(self, node: str) -> None:
-        if self._holder == node:
-            self._holder = ""
-        self._turn.notify_all()
+    def _end_attempt(self, node: str) -> None:
+        """Wake the nodes that wait in `take`. The caller holds the lock."""
+        if self._verifying_node == node:
+            self._verifying_node = ""
+        self._condition.notify_all()

@@ -1,6 +1,9 @@
 """Runs commands as root on a new node: directly, through sudo, or through su.
 
 The password is sent only to the standard input of sudo or su, when prompted, and is tried once per node.
+
+A "handshake" follows the error output of sudo or su until the command starts. Its stage goes from WAITING to ASKED at
+the prompt, and to ANSWERED when the password is sent. It ends as STARTED, or as WRONG if the password is refused.
 """
 
 from __future__ import annotations
@@ -22,9 +25,16 @@ from .connection import TRANSPORT_ERRORS, LoginConnection, StderrHandler
 from .password import Password, PasswordUnavailable
 
 _HELD = b"held\n"
+"""What a lock's script prints once it has the lock."""
 _MAX_PROMPT_BYTES = 1 << 16
 """Bytes of su's output that are searched for its prompt."""
 _LOCK_WAIT = 20.0
+_LOCK_BUDGET = 1 << 30
+"""Bytes that the node may send from the lock's start until the next command."""
+_NOT_FOUND = 127
+"""The exit status for a program that does not exist."""
+_NO_SUDO_RIGHTS = (b"sudoers", b"not allowed", b"I'm afraid I can't")
+"""Words with which sudo and sudo-rs refuse a user who has given the correct password."""
 
 
 class RootError(GridtuiError):
@@ -37,21 +47,25 @@ class SuHandshake(SudoHandshake):
     def __init__(self) -> None:
         super().__init__()
         self._mark = f"su-runs-{secrets.token_hex(12)}:".encode()
+        """The command prints this first, to show that su has let it start."""
 
     def script(self, text: str) -> str:
-        inner = portable(f"printf %s {self._mark.decode()} >&2\n{text}")
-        return f"exec env LC_ALL=C su root -c {quote(f'exec {inner}')}"
+        """Return the command that runs a shell script through su."""
+        marked_script = f"printf %s {self._mark.decode()} >&2\n{text}"
+        return "exec env LC_ALL=C su root -c " + quote("exec " + portable(marked_script))
 
     def feed(self, data: bytes) -> bytes:
+        """Read a chunk of error output and advance the stage. Return the part of it that is the command's own."""
         if self.stage is SudoStage.STARTED:
             return data
         self.stderr += data
-        before, started, after = self.stderr.partition(self._mark)
-        if started:
+        before, mark, after = self.stderr.partition(self._mark)
+        if mark:
             self.stderr = before
             self.stage = SudoStage.STARTED
             return after
-        if self.stage is SudoStage.WAITING and re.search(rb"assword", self.stderr):
+
+        if self.stage is SudoStage.WAITING and b"assword" in self.stderr:  # with a small or a capital P
             self.stage = SudoStage.ASKED
             self.stderr = b""
         elif self.stage is SudoStage.ANSWERED and re.search(rb"failure|incorrect|denied", self.stderr, re.I):
@@ -60,13 +74,15 @@ class SuHandshake(SudoHandshake):
         return b""
 
     def explain_failure(self, exit_status: int | None) -> GridtuiError:
+        """Return why the command has not started."""
         if self.stage is SudoStage.WRONG:
             return GridtuiError("su: the password was refused", cause=Cause.WRONG_SUDO_PASSWORD)
-        if exit_status == 127:
+        if exit_status == _NOT_FOUND:
             return GridtuiError("su is not installed", cause=Cause.SUDO_REFUSED)
         lines = [line for line in self.stderr.decode("utf-8", "replace").splitlines() if line.strip()]
-        message = f"su refused: {clean(lines[-1], 300)}" if lines else "su exited before the command started"
-        return GridtuiError(message, cause=Cause.SUDO_REFUSED)
+        if not lines:
+            return GridtuiError("su exited before the command started", cause=Cause.SUDO_REFUSED)
+        return GridtuiError("su refused: " + clean(lines[-1], 300), cause=Cause.SUDO_REFUSED)
 
 
 class RootShell:
@@ -76,17 +92,21 @@ class RootShell:
         self.contact = contact
         self.method = method
         self.asked = False
+        """Whether sudo or su has asked for the password, and has been given it."""
         self.secret = secret
-        self._refused = ""
-        self._held: paramiko.Channel | None = None
+        self._why_no_password = ""
+        """Why a prompt for the password could not be answered, if that has happened."""
+        self._lock_channel: paramiko.Channel | None = None
+        """Kept here so that the channel stays open, and with it the lock."""
 
     def run(self, text: str, *, input: bytes = b"", timeout: float = 60.0, limit: int = 1 << 20) -> Completed:
         """Run a POSIX shell script as root. Raises RootError, ConnectionLost, ShellError."""
         if not self.method:
             return self.contact.run(f"exec {portable(text)}", input=input, timeout=timeout, limit=limit)
-        handshake = SuHandshake() if self.method == "su" else SudoHandshake()
+
+        handshake = self._create_handshake()
         command = handshake.script(text)
-        on_stderr = self._make_handler(handshake, input, end=True)
+        on_stderr = self._make_handler(handshake, input, close_input=True)
         try:
             done = connection.run_command(self.contact, command, timeout=timeout, limit=limit, on_stderr=on_stderr)
         except GridtuiError:
@@ -95,26 +115,24 @@ class RootShell:
         self._check_started(handshake, done.exit_status)
         return done
 
-    def _make_handler(self, handshake: SudoHandshake, input: bytes, *, end: bool) -> StderrHandler:
-        """Return a handler that answers the password prompt and then sends `input`. With `end`, it then closes the input."""
+    def _create_handshake(self) -> SudoHandshake:
+        return SuHandshake() if self.method == "su" else SudoHandshake()
+
+    def _make_handler(self, handshake: SudoHandshake, input: bytes, *, close_input: bool) -> StderrHandler:
+        """Return a handler for error output that answers the password prompt, and sends `input` once the command runs.
+
+        With `close_input`, it then closes the command's input.
+        """
         is_finished = False
 
         def on_stderr(channel: paramiko.Channel, data: bytes) -> bytes:
             nonlocal is_finished
             if is_finished:
                 return data
-            rest = handshake.feed(data)
+
+            own_output = handshake.feed(data)
             if handshake.stage is SudoStage.ASKED:
-                try:
-                    text = self.secret.take(self.contact.node)
-                except PasswordUnavailable as error:
-                    self._refused = str(error)
-                    is_finished = True
-                    channel.shutdown_write()
-                else:
-                    handshake.stage = SudoStage.ANSWERED
-                    self.asked = True
-                    channel.sendall(text.encode() + b"\n")
+                is_finished = not self._answer_prompt(channel, handshake)
             elif handshake.stage is SudoStage.WRONG:
                 is_finished = True
                 channel.shutdown_write()
@@ -123,11 +141,24 @@ class RootShell:
                 if self.asked:
                     self.secret.accepted(self.contact.node)
                 channel.sendall(input)
-                if end:
+                if close_input:
                     channel.shutdown_write()
-            return rest
+            return own_output
 
         return on_stderr
+
+    def _answer_prompt(self, channel: paramiko.Channel, handshake: SudoHandshake) -> bool:
+        """Send the password and return True. If it must not be sent, close the input instead and return False."""
+        try:
+            password = self.secret.take(self.contact.node)
+        except PasswordUnavailable as error:
+            self._why_no_password = str(error)
+            channel.shutdown_write()
+            return False
+        handshake.stage = SudoStage.ANSWERED
+        self.asked = True
+        channel.sendall(password.encode() + b"\n")
+        return True
 
     def _check_started(self, handshake: SudoHandshake, exit_status: int) -> None:
         """If the command never started, record the password's result and raise RootError."""
@@ -135,18 +166,22 @@ class RootShell:
             return
         node = self.contact.node
         where = self.contact.where
-        if self._refused:
+        if self._why_no_password:
             raise RootError(
-                f"{where}: {self.method} requires a password: {self._refused}",
+                f"{where}: {self.method} requires a password: {self._why_no_password}",
                 hint="use --ask-password, --ask-become-pass for a different password, or --user root",
                 cause=Cause.WRONG_SUDO_PASSWORD if self.secret.offered() else Cause.NO_SUDO_PASSWORD,
             )
+
         if handshake.stage is SudoStage.WRONG:
             self.secret.refused(node)
         elif handshake.stage is SudoStage.ANSWERED:
             # sudo accepts the correct password of a user who has no sudo rights.
-            allowed = not any(text in handshake.stderr for text in (b"sudoers", b"not allowed", b"I'm afraid I can't"))
-            (self.secret.refused if allowed else self.secret.accepted)(node)
+            if any(words in handshake.stderr for words in _NO_SUDO_RIGHTS):
+                self.secret.accepted(node)
+            else:
+                self.secret.refused(node)
+
         failure = handshake.explain_failure(exit_status)
         raise RootError(
             f"{where}: {failure}",
@@ -155,25 +190,39 @@ class RootShell:
         )
 
     def lock(self, text: str) -> None:
-        """Hold a lock until the connection closes. The script must print `held`, then read its input. Raises ShellError, RootError."""
+        """Start a script as root that holds a lock until the connection closes. Raises ShellError, RootError.
+
+        The script must print `held` once it has the lock, and then read its input.
+        """
         contact = self.contact
-        handshake = (SuHandshake() if self.method == "su" else SudoHandshake()) if self.method else None
-        command = handshake.script(text) if handshake else f"exec {portable(text)}"
-        on_stderr = self._make_handler(handshake, b"", end=False) if handshake else None
-        contact.wire.budget = 1 << 30
+        if self.method:
+            handshake = self._create_handshake()
+            command = handshake.script(text)
+            on_stderr = self._make_handler(handshake, b"", close_input=False)
+        else:
+            handshake = None
+            command = f"exec {portable(text)}"
+            on_stderr = None
+
+        contact.wire.budget = _LOCK_BUDGET
         try:
-            self._held = held = contact.transport.open_session(timeout=connection.CHANNEL_TIMEOUT)
-            acquired, error, status = connection.await_line(held, command, _HELD, _LOCK_WAIT, on_stderr)
-        except TRANSPORT_ERRORS as problem:
+            channel = contact.transport.open_session(timeout=connection.CHANNEL_TIMEOUT)
+            self._lock_channel = channel
+            is_held, stderr, exit_status = connection.await_line(channel, command, _HELD, _LOCK_WAIT, on_stderr)
+        except TRANSPORT_ERRORS as error:
             self.secret.abandon(contact.node)
-            raise ShellError(f"{contact.where}: cannot open a channel: {clean(str(problem), 200)}") from None
-        if acquired:
-            if self.asked:  # the start marker is on the other stream and may arrive later
+            reason = clean(str(error), 200)
+            raise ShellError(f"{contact.where}: cannot open a channel: {reason}") from None
+
+        if is_held:
+            if self.asked:  # the handler may not have seen the start yet, because that is on the other stream
                 self.secret.accepted(contact.node)
             return
+
         with suppress(*TRANSPORT_ERRORS):
-            held.close()
+            channel.close()
         if handshake:
-            self._check_started(handshake, status)
-        reason = clean(error.strip(), 300)
-        raise RootError(f"{contact.where}: {reason or 'cannot acquire the lock'}", cause=parse_cause(reason))
+            self._check_started(handshake, exit_status)
+        reason = clean(stderr.strip(), 300)
+        message = reason or "cannot acquire the lock"
+        raise RootError(f"{contact.where}: {message}", cause=parse_cause(reason))

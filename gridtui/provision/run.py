@@ -1,6 +1,10 @@
 """Provisions many nodes: first logins in threads, then the playbooks, then a readiness check.
 
 A node's failure is reported in its outcome, and the other nodes continue.
+
+A "node run" is the state of one node during the run, and its "record" is what earlier runs have stored about it. The
+"grid user" is the account that runs jobs. A "loss" is something that works on a node now, and that a playbook takes
+away.
 """
 
 from __future__ import annotations
@@ -26,7 +30,7 @@ from ..ssh import Pool
 from ..ssh.keys import PassphrasePrompt
 from ..ssh.route import RouteCache
 from . import fingerprints, keys, scripts, state
-from .fingerprints import verify_host_keys
+from .fingerprints import ForEachNode, verify_host_keys
 from .login import JumpHosts
 from .model import (
     CONTACT,
@@ -42,7 +46,7 @@ from .model import (
 )
 from .playbook_steps import PlaybookSteps
 from .profile import load
-from .state import NodeProvisioning, ProvisionCallbacks, ProvisionStopped, StepFailed
+from .progress import NodeProvisioning, ProvisionCallbacks, ProvisionStopped, StepFailed
 from .steps import STEPS, BootstrapSession, StepResult, become_root, log_in
 
 _READY_TIMEOUT = 60.0
@@ -52,8 +56,8 @@ _READY_TIMEOUT = 60.0
 class ProvisionRun:
     """One provisioning run. Call `finish` once. Raises UsageError for an invalid profile or unknown playbook.
 
-    `sources` are the inventory files for Ansible. `on_progress` receives steps and `on_result` each outcome. `confirm_host_keys` confirms unknown host keys, and
-    `ask` prompts for a key's passphrase.
+    `sources` are the inventory files for Ansible. `on_progress` receives steps, and `on_result` each outcome.
+    `confirm_host_keys` confirms unknown host keys, and `ask` prompts for a key's passphrase.
     """
 
     def __init__(
@@ -76,65 +80,79 @@ class ProvisionRun:
         self._confirm_host_keys = confirm_host_keys
         self._ask = ask
         self._callbacks = ProvisionCallbacks(on_progress, on_result)
+
         profiles = load(plan.profile)
         catalogue = playbooks.read(settings.playbooks.paths)
         self._node_runs = {
             node.name: NodeProvisioning(node, profiles.select(node), _grid_user(node), self._callbacks, plan.dry_run)
             for node in nodes
         }
-        names = dict.fromkeys(name for node_run in self._node_runs.values() for name in node_run.profile.playbooks)
         self._fingerprints = fingerprints.load(plan.fingerprints) if plan.fingerprints else {}
         self._jumps = JumpHosts()
         self._stop = stop or Stop()
         self._stop.listen(self._on_stop)
-        self._playbooks = PlaybookSteps(
-            plan, {name: catalogue.find(name) for name in names}, sources, settings, ask, self._stop
-        )
+
+        needed_playbooks: dict[str, playbooks.Playbook] = {}
+        for node_run in self._node_runs.values():
+            for name in node_run.profile.playbooks:
+                if name not in needed_playbooks:
+                    needed_playbooks[name] = catalogue.find(name)
+        self._playbooks = PlaybookSteps(plan, needed_playbooks, sources, settings, ask, self._stop)
 
     async def finish(self) -> dict[str, ProvisionOutcome]:
         """Run all steps and return the outcomes in node order. Raises UsageError (no key), LockedError, StateError."""
         self._callbacks.loop = asyncio.get_running_loop()
-        workers = ThreadPoolExecutor(max(1, min(self._plan.fanout, len(self._node_runs))), "provision")
+        thread_count = max(1, min(self._plan.fanout, len(self._node_runs)))
+        workers = ThreadPoolExecutor(thread_count, thread_name_prefix="provision")
 
         async def for_each(node_runs: Sequence[NodeProvisioning], work: Callable[[NodeProvisioning], None]) -> None:
             await asyncio.gather(*(_in_thread(workers, node_run, work) for node_run in node_runs))
 
-        if not self._plan.dry_run:
-            await asyncio.to_thread(playbooks.artefacts.require_space)
-        # One run per controller. Each node's own lock excludes other controllers.
-        with contextlib.nullcontext() if self._plan.dry_run else lock("provision"):
+        with contextlib.ExitStack() as stack:
+            if not self._plan.dry_run:
+                await asyncio.to_thread(playbooks.artefacts.require_space)
+                # One run per controller. Each node's own lock excludes other controllers.
+                stack.enter_context(lock("provision"))
             try:
-                await asyncio.to_thread(self._find_keys)
-                for node_run in self._unfinished() if self._stop.count else ():
-                    node_run.cancel()
-                await self._open_jump_masters()
-                await verify_host_keys(
-                    self._unfinished(),
-                    self._settings.ssh,
-                    self._jumps,
-                    self._fingerprints,
-                    self._confirm_host_keys,
-                    for_each,
-                )
-                await for_each(self._unfinished(), self._inspect)
-                await self._confirm()
-                await for_each(self._unfinished(), self._bootstrap)
-                if not self._plan.dry_run:
-                    await self._playbooks.run(self._unfinished())
-                    await for_each(self._unfinished(), self._check_root)
-                    await asyncio.gather(*(self._check_grid(node_run) for node_run in self._unfinished()))
-                for node_run in self._unfinished():
-                    node_run.succeed()
+                await self._run_all_steps(for_each)
             finally:
                 self._close_sessions()
                 workers.shutdown(wait=False, cancel_futures=True)
                 await self._playbooks.close()
+
         return {
             name: node_run.outcome or ProvisionOutcome(name, ProvisionStatus.SKIPPED, error=STOPPED)
             for name, node_run in self._node_runs.items()
         }
 
+    async def _run_all_steps(self, for_each: ForEachNode) -> None:
+        """Take all nodes through each phase in turn. A node that has failed takes no part in the later ones."""
+        await asyncio.to_thread(self._prepare_logins)
+        if self._stop.count:
+            for node_run in self._unfinished():
+                node_run.cancel()
+
+        # Look at the nodes, without changing them.
+        await self._open_jump_masters()
+        await verify_host_keys(
+            self._unfinished(), self._settings.ssh, self._jumps, self._fingerprints, self._confirm_host_keys, for_each
+        )
+        await for_each(self._unfinished(), self._inspect)
+        await self._ask_about_losses()
+
+        # Change them, or in a dry run report what would change.
+        await for_each(self._unfinished(), self._bootstrap)
+        if not self._plan.dry_run:
+            await self._playbooks.run(self._unfinished())
+            await for_each(self._unfinished(), self._check_root)
+            await asyncio.gather(*(self._check_grid(node_run) for node_run in self._unfinished()))
+
+        for node_run in self._unfinished():
+            node_run.succeed()
+
     async def _open_jump_masters(self) -> None:
+        """Open shared OpenSSH connections to the jump hosts that need them, for paramiko and Ansible to use later."""
+
         async def prepare(node_run: NodeProvisioning) -> None:
             try:
                 await pool.open_jump_masters(node_run.node)
@@ -145,31 +163,38 @@ class ProvisionRun:
             await asyncio.gather(*map(prepare, self._unfinished()))
 
     def _unfinished(self) -> list[NodeProvisioning]:
-        """The nodes that have no outcome yet."""
+        """Return the nodes that have no outcome yet."""
         return [node_run for node_run in self._node_runs.values() if node_run.outcome is None]
 
-    def _find_keys(self) -> None:
+    def _prepare_logins(self) -> None:
+        """Load each node's record, and choose its first login and the key. Blocks. Raises UsageError without a key."""
         routes = RouteCache(self._settings.ssh)
         for node_run in self._unfinished():
             if node_run.node.local:
                 text = "cannot provision the controller itself"
                 node_run.fail(CONTACT, UsageError(text, hint="exclude it with -x"))
                 continue
-            node_run.node = override_login(node_run.node, node_run.profile.vars)
+
+            node = override_login(node_run.node, node_run.profile.vars)
+            node_run.node = node
             try:
-                route = routes.route(node_run.node)
+                route = routes.route(node)
             except SshError as error:
                 node_run.fail(CONTACT, error)
                 continue
+
             endpoint = route.endpoint
-            place = "<vault>" if node_run.node.is_login_encrypted else f"{endpoint.host}:{endpoint.port}"
-            node_run.record = state.load_record(node_run.node.name, place)
-            node_run.node = replace(node_run.node, user=self._first_user(node_run, endpoint.user) or node_run.node.user)
-            node_run.node = replace(node_run.node, identity=self._plan.identity or node_run.node.identity)
+            place = "<vault>" if node.is_login_encrypted else f"{endpoint.host}:{endpoint.port}"
+            node_run.record = state.load_record(node.name, place)
+            user = self._first_user(node_run, endpoint.user) or node.user
+            node_run.node = replace(node, user=user, identity=self._plan.identity or node.identity)
             node_run.key = keys.find_key(route, self._plan.key)
 
     def _first_user(self, node_run: NodeProvisioning, inventory_user: str) -> str:
-        """Return `--user`, or the previous run's login if the inventory names the grid user."""
+        """Return the user to log in as, or "" for the one that the inventory or ssh_config names.
+
+        `--user` wins. If the inventory names the grid user, use the previous run's login instead.
+        """
         if self._plan.user:
             return self._plan.user
         assert node_run.record
@@ -179,17 +204,19 @@ class ProvisionRun:
         """Log in, and check everything that can be checked without a change. Blocks."""
         assert node_run.key
         assert node_run.record
-        session = node_run.session = BootstrapSession(
-            node_run.node, node_run.key, self._plan, self._settings.ssh, self._jumps
-        )
+        session = BootstrapSession(node_run.node, node_run.key, self._plan, self._settings.ssh, self._jumps)
+        node_run.session = session
         session.python = _named_python(node_run)
-        if node_run.node.user in (None, node_run.record.user):
+        is_same_login_as_before = node_run.node.user in (None, node_run.record.user)
+        if is_same_login_as_before:
             session.method = node_run.record.method
+
         if self._stop.count:
             raise ProvisionStopped
         _run_step(node_run, session, CONTACT, log_in)
         if session.contact and session.contact.pinned:
             node_run.fingerprint = session.contact.pinned
+
         try:
             become_root(session)
         except GridtuiError:
@@ -199,13 +226,20 @@ class ProvisionRun:
         except GridtuiError as error:
             raise StepFailed(PRECHECK, error) from error
 
-    async def _confirm(self) -> None:
-        losses = [loss for node_run in self._unfinished() for loss in node_run.losses]
+    async def _ask_about_losses(self) -> None:
+        """Ask the user to accept what the playbooks take away. If the user declines, all nodes are skipped."""
+        losses: list[playbooks.PlaybookLoss] = []
+        for node_run in self._unfinished():
+            losses += node_run.losses
         is_stopped = self._stop.count > 0
-        if losses and not is_stopped and self._confirm_losses and not await self._confirm_losses(losses):
-            cause = Cause.STOPPED if self._stop.count else Cause.DECLINED  # Ctrl-C also ends the question
-            for node_run in self._unfinished():
-                node_run.finish(ProvisionStatus.SKIPPED, DECLINED, cause=cause)
+        if not losses or is_stopped or not self._confirm_losses:
+            return
+        if await self._confirm_losses(losses):
+            return
+
+        cause = Cause.STOPPED if self._stop.count else Cause.DECLINED  # Ctrl-C also ends the question
+        for node_run in self._unfinished():
+            node_run.finish(ProvisionStatus.SKIPPED, DECLINED, cause=cause)
 
     def _bootstrap(self, node_run: NodeProvisioning) -> None:
         """Run the steps before the playbooks. Blocks."""
@@ -223,31 +257,35 @@ class ProvisionRun:
             node_run.record.store_login(session.info.machine, user, session.root.method)
 
     def _check_root(self, node_run: NodeProvisioning) -> None:
-        """Run the checks that need root. Blocks."""
+        """Run the readiness checks that need root. Blocks. Raises StepFailed."""
         session = node_run.session
         assert session
         checks = scripts.select_checks(scripts.ROOT_CHECKS, node_run.playbooks)
+        command = scripts.build_check_command(checks)
         node_run.report_progress(READY)
         try:
             session.reconnect()
             assert session.root
-            done = session.root.run(scripts.build_check_command(checks), timeout=_READY_TIMEOUT, limit=65536)
+            done = session.root.run(command, timeout=_READY_TIMEOUT, limit=scripts.MAX_REPLY_BYTES)
         except GridtuiError as error:
             raise StepFailed(READY, error) from error
         _raise_if_failed(node_run, scripts.parse_failed_checks(checks, done.stdout))
 
     async def _check_grid(self, node_run: NodeProvisioning) -> None:
-        """Run the grid user's checks, with key authentication and strict host keys."""
-        if "base" not in node_run.profile.playbooks:
+        """Log in as the grid user, with the key and strict host keys, and run that user's readiness checks."""
+        if "base" not in node_run.profile.playbooks:  # the playbook that creates the grid user
             node_run.finish_step(READY, StepState.OK, "reachable; no grid user to check")
             return
+
         started = time.monotonic()
         checks = scripts.select_checks(scripts.GRID_CHECKS, node_run.profile.playbooks)
+        command = scripts.build_check_command(checks)
         node = replace(node_run.node, user=node_run.grid_user)
+        strict_settings = replace(self._settings.ssh, host_keys="strict")
         try:
-            async with Pool(replace(self._settings.ssh, host_keys="strict"), ask=self._ask, fresh=True) as pool:
+            async with Pool(strict_settings, ask=self._ask, fresh=True) as pool:
                 connection = await pool.connect(node)
-                done = await connection.run(scripts.build_check_command(checks), timeout=_READY_TIMEOUT, limit=65536)
+                done = await connection.run(command, timeout=_READY_TIMEOUT, limit=scripts.MAX_REPLY_BYTES)
             _raise_if_failed(node_run, scripts.parse_failed_checks(checks, done.stdout))
         except SshError as error:
             node_run.forget(["base"])
@@ -255,7 +293,8 @@ class ProvisionRun:
         except StepFailed as failure:
             node_run.fail(READY, failure.error, time.monotonic() - started)
         else:
-            text = f"{node_run.grid_user} can log in; checked {', '.join(check.name for check in checks)}"
+            check_names = ", ".join(check.name for check in checks)
+            text = f"{node_run.grid_user} can log in; checked {check_names}"
             node_run.finish_step(READY, StepState.OK, text, time.monotonic() - started)
 
     def _on_stop(self) -> None:
@@ -293,11 +332,17 @@ def _run_step(
     session.on_progress = lambda text: node_run.report_progress(name, text)
     node_run.report_progress(name)
     try:
-        done = work(session)
+        result = work(session)
     except GridtuiError as error:
         raise StepFailed(name, error, time.monotonic() - started) from error
-    changed = StepState.WOULD if node_run.dry_run else StepState.CHANGED
-    node_run.finish_step(name, changed if done.changed else StepState.OK, done.text, time.monotonic() - started)
+
+    if not result.changed:
+        step_state = StepState.OK
+    elif node_run.dry_run:
+        step_state = StepState.WOULD
+    else:
+        step_state = StepState.CHANGED
+    node_run.finish_step(name, step_state, result.text, time.monotonic() - started)
 
 
 def _raise_if_failed(node_run: NodeProvisioning, failed: Sequence[tuple[scripts.ReadinessCheck, str]]) -> None:
@@ -306,16 +351,22 @@ def _raise_if_failed(node_run: NodeProvisioning, failed: Sequence[tuple[scripts.
         return
     names = list(dict.fromkeys(check.playbook for check, _ in failed))
     node_run.forget(names)
-    text = "; ".join(reason for _, reason in failed)
-    hint = f"run provision again to reapply {', '.join(names)}"
-    raise StepFailed(READY, GridtuiError(f"not ready: {clean(text, 600)}", hint=hint))
+    reasons = clean("; ".join(reason for _, reason in failed), 600)
+    hint = "run provision again to reapply " + ", ".join(names)
+    raise StepFailed(READY, GridtuiError(f"not ready: {reasons}", hint=hint))
 
 
 def _grid_user(node: Node) -> str:
+    """Return the name of the account that runs jobs on a node."""
     user = node.vars.get("base_user") or node.vars.get("gridtui_grid_user") or GRID_USER
     return user if isinstance(user, str) else GRID_USER
 
 
 def _named_python(node_run: NodeProvisioning) -> str:
+    """Return the interpreter that `ansible_python_interpreter` names, or "" if only Ansible can tell which it is."""
     value = node_run.variables.get("ansible_python_interpreter")
-    return value if isinstance(value, str) and not value.startswith("auto") and "{" not in value else ""
+    if not isinstance(value, str):
+        return ""
+    is_discovered = value.startswith("auto")  # as in auto_silent
+    is_template = "{" in value
+    return "" if is_discovered or is_template else value

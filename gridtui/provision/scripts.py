@@ -1,11 +1,14 @@
-"""POSIX shell scripts for provisioning: inspect a node, add a key, install Python, and check readiness.
+"""Builds the shell commands for provisioning from the `.sh` files in this directory, and parses their output.
+
+They inspect a node, add a key, take a lock, install Python, confirm a change and check readiness. The "guard" is the
+script on a node that rolls back a playbook's change unless it is confirmed in time. The "grid user" is the account that
+runs jobs.
 
 Output from a node is untrusted: the parsers accept only lines of the expected form, and sanitise them.
 """
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -13,124 +16,98 @@ from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
+from .._base.scripts import read_stripped_script
 from ..model import clean
-from ..ssh import portable
+from ..ssh import portable, quote
 
-_INSTALL = r"""
-LC_ALL=C; export LC_ALL DEBIAN_FRONTEND=noninteractive; PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"; export PATH
-exec </dev/null >&2
-has() { command -v "$1" >/dev/null 2>&1; }
-apt() { apt-get -q -y -o DPkg::Lock::Timeout=120 --no-install-recommends install "$@"; }
-refresh() { dpkg --configure -a; apt-get -q update; }
-if has apt-get; then
-    # apt takes an unknown name with a dot for a regular expression.
-    add() { apt-cache pkgnames "$1" | grep -qxF "$1" && apt "$1"; }
-    if has python3; then refresh; else apt python3 python3-apt || { refresh && apt python3 python3-apt; } || exit; fi
-elif has dnf; then add() { dnf -q -y install "$1"; }
-elif has yum; then add() { yum -q -y install "$1"; }
-elif has zypper; then add() { zypper -n -q install "$1"; }
-elif has apk; then add() { apk add --quiet "$1"; }
-elif has pacman; then add() { pacman -Sy --noconfirm --quiet "$1"; }
-else echo "no apt-get, dnf, yum, zypper, apk or pacman"; exit 31; fi
-fits() { "$1" -c "import sys, json; sys.exit(sys.version_info < (3, $least))" 2>/dev/null; }
-fits python3 || add python3 || exit
-fits python3 && exit
-# EL8, SLES 15 and Ubuntu 20.04 have newer versions beside the system's: python3.12, python39.
-for minor in $minors; do
-    { add "python3.$minor" || add "python3$minor"; } && fits "python3.$minor" && exit
-done
-exit 0
-"""
+GUARD = "/var/lib/gridtui/guard"
+MAX_REPLY_BYTES = 64 << 10
+"""How much of a short script's output is read."""
+
+
+def _build_script(name: str, **variables: str) -> str:
+    """Return the text of a script in this directory, after lines that set the given shell variables."""
+    assignments = "".join(f"{variable}={quote(value)}\n" for variable, value in variables.items())
+    return assignments + read_stripped_script(Path(__file__).with_name(name))
+
+
+AUTHORIZE_SCRIPT = _build_script("authorize.sh")
+"""Adds the key on standard input to authorized_keys, unless the role `users` has revoked it."""
+
+
+def build_lock_script(holder: str) -> str:
+    """Return the script that holds the node's lock until the connection closes. Other controllers see `holder`."""
+    return _build_script("lock.sh", holder=holder)
+
+
+def build_writable_script() -> str:
+    """Return the script that fails if the node's system is read-only."""
+    return _build_script("check_writable.sh")
+
+
+def build_confirm_script(change: str) -> str:
+    """Return the script that tells the guard to keep the change with this id."""
+    return _build_script("confirm_change.sh", guard_path=GUARD, change=change)
 
 
 @dataclass(frozen=True, slots=True)
 class PythonRange:
-    """Minor versions of Python 3: the oldest that runs Ansible's modules, and the newest that Ansible looks for by name."""
+    """The versions of Python 3 that Ansible can use on a node, as minor version numbers."""
 
     least: int = 9
+    """The oldest that runs Ansible's modules."""
     newest: int = 12
+    """The newest that Ansible looks for by name."""
 
     @property
     def _minors(self) -> range:
+        """All minor versions, beginning with the newest."""
         return range(self.newest, self.least - 1, -1)
 
     @property
     def programs(self) -> list[str]:
-        """Interpreters in the order of Ansible's discovery."""
-        return [*(f"python3.{minor}" for minor in self._minors), "/usr/bin/python3", "python3"]
+        """The interpreters in the order in which Ansible looks for them."""
+        versioned = [f"python3.{minor}" for minor in self._minors]
+        return [*versioned, "/usr/bin/python3", "python3"]
 
     @property
     def install_script(self) -> str:
-        """Shell text for root. It also succeeds where the distribution has only older versions."""
-        return f"least={self.least} minors='{' '.join(map(str, self._minors))}'{_INSTALL}"
+        """The script for root that installs one of these versions. It also succeeds if there are only older ones."""
+        minors = " ".join(map(str, self._minors))
+        return _build_script("install_python.sh", oldest_minor=str(self.least), minors=minors)
 
 
 @cache
 def required_python() -> PythonRange:
-    """The range of the installed ansible-core."""
+    """Return the versions of Python that the installed ansible-core can use on a node."""
     spec = find_spec("ansible")
-    return read_python_range(Path(spec.origin).parent) if spec and spec.origin else PythonRange()
+    if not spec or not spec.origin:
+        return PythonRange()
+    return read_python_range(Path(spec.origin).parent)
 
 
 def read_python_range(package: Path) -> PythonRange:
-    """Read the range from Ansible's files, because no command prints it. The fallback suits ansible-core 2.17 to 2.22."""
-    with contextlib.suppress(OSError):
-        least = re.search(rb"^_PY_MIN = \(3, (\d+)\)", (package / "module_utils/basic.py").read_bytes(), re.M)
-        newest = re.search(rb"^ +- python3\.(\d+)$", (package / "config/base.yml").read_bytes(), re.M)
-        if least and newest:
-            return PythonRange(int(least[1]), int(newest[1]))
+    """Read the range from the files of Ansible's package, because no command prints it.
+
+    If they lack it, return the default range, which suits ansible-core 2.17 to 2.22.
+    """
+    try:
+        basic_module = (package / "module_utils/basic.py").read_bytes()
+        base_config = (package / "config/base.yml").read_bytes()
+    except OSError:
+        return PythonRange()
+
+    least = re.search(rb"^_PY_MIN = \(3, (\d+)\)", basic_module, re.M)
+    # The list of interpreters begins with the newest: `  - python3.14`.
+    newest = re.search(rb"^ +- python3\.(\d+)$", base_config, re.M)
+    if least and newest:
+        return PythonRange(int(least[1]), int(newest[1]))
     return PythonRange()
 
 
-INSPECT_SCRIPT = r"""
-LC_ALL=C; export LC_ALL; PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
-echo "uid=$(id -u)"; echo "user=$(id -un)"
-for t in sudo su apt-get dnf yum zypper apk pacman systemctl flock; do command -v "$t" >/dev/null 2>&1 && echo "has=$t"; done
-for p; do
-    command -v "${p%% *}" >/dev/null 2>&1 || continue
-    $p -c 'import sys, json; print("python=%d.%d" % sys.version_info[:2])' 2>/dev/null
-    break
-done
-[ -r /etc/machine-id ] && echo "machine=$(cat /etc/machine-id)"
-[ -r /etc/os-release ] && sed -n 's/^ID=/os=/p' /etc/os-release
-exit 0
-"""
-
-AUTHORIZE_SCRIPT = r"""
-LC_ALL=C; export LC_ALL; umask 077
-read -r key || exit 1
-words=$(printf '%s\n' "$key" | cut -d' ' -f1-2)
-d="$HOME/.ssh"; f="$d/authorized_keys"
-if { grep '^# Revoked by gridtui_users (leaver)' "$f"; cat /var/lib/gridtui/leavers-keys; } 2>/dev/null | grep -qF -- "${words#* }"; then
-    echo "it is a leaver's key; fix: use another, or list its owner as present in gridtui_users and run the playbook users" >&2
-    exit 1
-fi
-mkdir -p "$d" || exit 1
-[ -e "$f" ] || : >"$f" || exit 1
-if grep -v '^[[:space:]]*#' "$f" | grep -qF -- "$words"; then result=present; else
-    if [ -s "$f" ] && [ -n "$(tail -c 1 "$f")" ]; then printf '\n' >>"$f" || exit 1; fi
-    printf '%s\n' "$key" >>"$f" || exit 1
-    result=added
-fi
-chmod go-w "$d" "$f" || exit 1
-if command -v restorecon >/dev/null 2>&1; then restorecon -R "$d" >/dev/null 2>&1; fi
-echo "$result"
-"""
-"""Adds the key on standard input to authorized_keys, unless the role users has revoked it. sshd (StrictModes) ignores a file that others can write."""
-
-LOCK_SCRIPT = r"""
-umask 077; f=/run/gridtui-provision.lock
-command -v flock >/dev/null 2>&1 || { echo held; cat >/dev/null; exit 0; }
-exec 9>>"$f" || exit 1
-flock -n 9 || { echo "another controller is provisioning this node: $(head -c 200 "$f")" >&2; exit 75; }
-printf '%s\n' WHO >"$f"
-echo held; cat >/dev/null
-"""
-"""Holds the node's lock until the connection closes."""
-
-WRITABLE_SCRIPT = r'for d in /etc /var /usr; do [ -w "$d" ] || { echo "$d is read-only" >&2; exit 30; }; done'
-
 _INFO_LINE = re.compile(r"(uid|user|has|python|machine|os)=([\x20-\x7e]{1,200})")
+"""A line of inspect_node.sh: `NAME=VALUE`, with a value in printable ASCII."""
+_PYTHON_VERSION = re.compile(r"[0-9]{1,2}\.[0-9]{1,3}")
 _USER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@+\\-]{0,63}\$?")
 """Local and directory account names, without characters that are special in Ansible's templates."""
 
@@ -140,6 +117,7 @@ class NodeInfo:
     """Facts about a node, as seen by the login user."""
 
     uid: int = -1
+    """The login's uid, or -1 if the node did not run the script."""
     user: str = ""
     has: frozenset[str] = frozenset()
     """Names of installed programs."""
@@ -156,31 +134,32 @@ class NodeInfo:
 
 def build_inspect_command(python: str = "") -> str:
     """Return the command that reports `NodeInfo`, for `python` or the interpreter that Ansible would discover."""
-    return f"exec {portable(INSPECT_SCRIPT, *([python] if python else required_python().programs))}"
+    interpreters = [python] if python else required_python().programs
+    return "exec " + portable(_build_script("inspect_node.sh"), *interpreters)
 
 
 def parse_node_info(output: bytes) -> NodeInfo:
-    """Parse the output of `INSPECT_SCRIPT`, ignoring invalid lines."""
+    """Parse the output of inspect_node.sh, ignoring invalid lines."""
     uid = -1
     user = ""
     machine = ""
     os = ""
     python = None
     has: set[str] = set()
-    for line in output[:65536].decode("utf-8", "replace").splitlines():
+    for line in _split_lines(output):
         match = _INFO_LINE.fullmatch(line)
         if not match:
             continue
-        name = match[1]
-        value = match[2]
+        name, value = match.groups()
         if name == "uid" and re.fullmatch(r"[0-9]{1,10}", value, re.ASCII):
             uid = int(value)
         elif name == "user" and _USER.fullmatch(value):
             user = value
         elif name == "has" and re.fullmatch(r"[a-z-]{1,20}", value):
             has.add(value)
-        elif name == "python" and (parts := re.fullmatch(r"([0-9]{1,2})\.([0-9]{1,3})", value, re.ASCII)):
-            python = (int(parts[1]), int(parts[2]))
+        elif name == "python" and _PYTHON_VERSION.fullmatch(value):
+            major, minor = value.split(".")
+            python = (int(major), int(minor))
         elif name == "machine" and re.fullmatch(r"[0-9a-f]{32}", value):
             machine = value
         elif name == "os":
@@ -188,13 +167,18 @@ def parse_node_info(output: bytes) -> NodeInfo:
     return NodeInfo(uid, user, frozenset(has), python, machine, os)
 
 
+def _split_lines(output: bytes) -> list[str]:
+    return output[:MAX_REPLY_BYTES].decode("utf-8", "replace").splitlines()
+
+
 def last_line(data: bytes) -> str:
-    """Return the last non-blank line, sanitised, or ''."""
+    """Return the last non-blank line of a command's output, sanitised, or ''."""
     lines = data[-8192:].decode("utf-8", "replace").splitlines()
-    return next((text for line in reversed(lines) if (text := clean(line.strip(), 300))), "")
-
-
-GUARD = "/var/lib/gridtui/guard"
+    for line in reversed(lines):
+        text = clean(line.strip(), 300)
+        if text:
+            return text
+    return ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,9 +189,12 @@ class ReadinessCheck:
     playbook: str
     """The check applies if this playbook is in the profile. A failure makes it run again next time."""
     text: str
+    """The shell code."""
     failure: str
+    """What it means if the code fails."""
 
 
+# The grid user runs GRID_CHECKS, and root runs ROOT_CHECKS.
 GRID_CHECKS = (
     ReadinessCheck("python", "base", "python3 -c 'import json, subprocess'", "python3 does not run for the grid user"),
     ReadinessCheck("rsync", "base", "rsync --version", "rsync is missing"),
@@ -232,40 +219,34 @@ ROOT_CHECKS = (
     ),
 )
 
-_CHECK_LINE = re.compile(r"(ok|no)=([a-z]{1,20})(?: (.{0,300}))?")
+_CHECK_LINE = re.compile(r"(?P<verdict>ok|no)=(?P<name>[a-z]{1,20})(?: (?P<reason>.{0,300}))?")
+"""A line of check_readiness.sh: `ok=NAME`, or `no=NAME REASON`."""
 
 
 def select_checks(checks: Collection[ReadinessCheck], playbooks: Collection[str]) -> list[ReadinessCheck]:
+    """Return the checks that apply to a node with these playbooks."""
     return [check for check in checks if check.playbook in playbooks]
 
 
 def build_check_command(checks: Collection[ReadinessCheck]) -> str:
     """Return a command that runs all checks in any login shell."""
-    lines = [
-        "LC_ALL=C; export LC_ALL",
-        'PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"; export PATH',
-        *(_wrap_check(check) for check in checks),
-        "exit 0",
-    ]
-    return f"exec {portable(chr(10).join(lines))}"
-
-
-def _wrap_check(check: ReadinessCheck) -> str:
-    return (
-        f"if output=$( ( {check.text}\n) 2>&1 </dev/null); then echo ok={check.name}; else "
-        f'printf \'no={check.name} %s\\n\' "$(printf %s "$output" | tail -n 1 | cut -c1-200)"; fi'
-    )
+    calls = [quote("run_check", check.name, check.text) for check in checks]
+    script = _build_script("check_readiness.sh") + "\n".join([*calls, "exit 0"])
+    return "exec " + portable(script)
 
 
 def parse_failed_checks(checks: Collection[ReadinessCheck], output: bytes) -> list[tuple[ReadinessCheck, str]]:
     """Return the failed checks with their reasons. A missing result is a failure."""
     answers: dict[str, tuple[str, str]] = {}
-    for line in output[:65536].decode("utf-8", "replace").splitlines():
+    for line in _split_lines(output):
         if match := _CHECK_LINE.fullmatch(line):
-            answers[match[2]] = (match[1], clean((match[3] or "").strip(), 200))
+            reason = match["reason"] or ""
+            answers[match["name"]] = (match["verdict"], clean(reason.strip(), 200))
+
     failed = []
     for check in checks:
         verdict, reason = answers.get(check.name, ("no", "no result"))
         if verdict != "ok":
-            failed.append((check, f"{check.failure}: {reason}" if reason else check.failure))
+            message = f"{check.failure}: {reason}" if reason else check.failure
+            failed.append((check, message))
     return failed

@@ -1,6 +1,7 @@
 """The blocking, idempotent steps before a node's first playbook, and confirmation through su.
 
-Each step takes a `BootstrapSession` and returns a `StepResult` or raises GridtuiError. `STEPS` gives the order after `log_in`.
+Each step takes a `BootstrapSession`, and returns a `StepResult` or raises GridtuiError. `STEPS` gives the order after
+`log_in`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from .._base.causes import parse_cause
 from ..errors import Cause, Evidence, GridtuiError, LoginError, ShellError, UsageError
 from ..model import Node, clean
 from ..settings import SshSettings
-from ..ssh import quote, refusals
+from ..ssh import refusals
 from ..ssh.connection import Completed
 from . import scripts
 from .connection import LoginConnection
@@ -25,11 +26,13 @@ from .login import JumpHosts
 from .model import KEY, PYTHON, ROOT, ProvisionPlan
 from .password import Password
 from .root import RootError, RootShell
-from .scripts import GUARD
+from .scripts import MAX_REPLY_BYTES
 from .transport import EXPIRED
 
 INSTALL_TIMEOUT = 900.0
 """In seconds; allows for a slow mirror and a locked package manager."""
+_MAX_INSTALL_OUTPUT = 256 << 10
+"""Bytes of the package manager's output that are kept."""
 
 
 class StepError(ShellError):
@@ -40,6 +43,8 @@ class StepError(ShellError):
 
 @dataclass(frozen=True, slots=True)
 class StepResult:
+    """What a step has done: whether it changed the node (in a dry run, would change it), and a line for the user."""
+
     changed: bool = False
     text: str = ""
 
@@ -49,7 +54,7 @@ class BootstrapSession:
     """One node's connection and the facts found so far. Used by one thread at a time."""
 
     node: Node
-    """With the initial login as its user."""
+    """The node, with the initial login as its user."""
     key: ControllerKey
     plan: ProvisionPlan
     settings: SshSettings
@@ -62,7 +67,11 @@ class BootstrapSession:
     root: RootShell | None = None
     info: scripts.NodeInfo = field(default_factory=scripts.NodeInfo)
     root_result: StepResult | GridtuiError | None = None
-    """The precheck needs root before the step `root`. A refused password must not be tried twice."""
+    """How the first attempt to become root has ended.
+
+    The precheck needs root before the step `root` runs. That step repeats this result, because a refused password
+    must not be tried twice.
+    """
     python: str = ""
     """`ansible_python_interpreter`; empty where Ansible discovers it."""
 
@@ -73,7 +82,7 @@ class BootstrapSession:
     def inspect(self) -> Completed:
         """Update `info`, and return the node's reply. Raises SshError."""
         assert self.contact
-        done = self.contact.run(scripts.build_inspect_command(self.python), timeout=30.0, limit=65536)
+        done = self.contact.run(scripts.build_inspect_command(self.python), timeout=30.0, limit=MAX_REPLY_BYTES)
         self.info = scripts.parse_node_info(done.stdout)
         return done
 
@@ -95,22 +104,29 @@ class BootstrapSession:
 
 def log_in(session: BootstrapSession) -> StepResult:
     """Log in and inspect the node."""
-    contact = session.contact = session.connect(session.plan.password)
+    contact = session.connect(session.plan.password)
+    session.contact = contact
     done = session.inspect()
-    if session.info.uid < 0:
-        if EXPIRED.search(clean(done.stderr, 2000)):
-            raise LoginError(
-                f"{contact.where}: the password has expired",
-                hint="log in manually and change it",
-                evidence=_evidence(done),
-            )
-        refusal = refusals.explain_session(done.stdout, done.stderr, done.exit_status)
-        text = f"{contact.where}: {refusal.text}"
-        raise StepError(text, hint=refusal.hint, evidence=_evidence(done), cause=ShellError.cause)
-    how = f"as {session.info.user or contact.user} with the {contact.auth_method}"
+    if session.info.uid < 0:  # the script has not run
+        raise _explain_unusable_login(contact.where, done)
+
     if contact.auth_method == "none":
-        how = "without authentication"
-    return StepResult(text=f"{how}; pinned {contact.pinned}" if contact.pinned else how)
+        text = "without authentication"
+    else:
+        user = session.info.user or contact.user
+        text = f"as {user} with the {contact.auth_method}"
+    if contact.pinned:
+        text += f"; pinned {contact.pinned}"
+    return StepResult(text=text)
+
+
+def _explain_unusable_login(where: str, done: Completed) -> GridtuiError:
+    """Return why an account that has logged in cannot run commands, given the reply to its first one."""
+    evidence = _evidence(done)
+    if EXPIRED.search(clean(done.stderr, 2000)):
+        return LoginError(f"{where}: the password has expired", hint="log in manually and change it", evidence=evidence)
+    refusal = refusals.explain_session(done.stdout, done.stderr, done.exit_status)
+    return StepError(f"{where}: {refusal.text}", hint=refusal.hint, evidence=evidence, cause=ShellError.cause)
 
 
 def install_key(session: BootstrapSession) -> StepResult:
@@ -119,24 +135,24 @@ def install_key(session: BootstrapSession) -> StepResult:
     if session.contact.auth_method == "key":
         return StepResult(text="already installed")
     if session.plan.dry_run:
-        return StepResult(True, f"would install {session.key.fingerprint}")
+        return StepResult(changed=True, text=f"would install {session.key.fingerprint}")
     if not session.key.can_sign():
-        raise UsageError(
-            "cannot use the key: it is encrypted and not in an agent",
-            hint=f"ssh-add {session.key.file or ''}".strip(),
-        )
+        hint = f"ssh-add {session.key.file}".strip() if session.key.file else "ssh-add"
+        raise UsageError("cannot use the key: it is encrypted and not in an agent", hint=hint)
+
     try:
         added = authorize(session.contact, session.key)
     except ShellError as error:
         raise StepError(error.message, hint=error.hint, evidence=error.evidence, cause=error.cause) from None
+
     try:
-        session.connect().close()
+        session.connect().close()  # without the password, so only the key can work
     except LoginError as error:
         raise LoginError(
             f"{session.contact.where}: the key is in ~/.ssh/authorized_keys, but sshd rejects it: {error.message}",
             hint="check sshd's AuthorizedKeysFile, AllowUsers and StrictModes (permissions of the home directory)",
         ) from None
-    return StepResult(added, f"installed {session.key.fingerprint}")
+    return StepResult(changed=added, text=f"installed {session.key.fingerprint}")
 
 
 def become_root(session: BootstrapSession) -> StepResult:
@@ -152,30 +168,44 @@ def become_root(session: BootstrapSession) -> StepResult:
 
 
 def _become_root(session: BootstrapSession) -> StepResult:
+    """Do the work of `become_root`, and set `session.root`."""
     assert session.contact
-    has = session.info.has
-    wanted = session.plan.become_method
-    method = ""
-    if session.info.uid != 0:
-        # Keep using su: the playbooks install sudo, but give this login no sudo rights.
-        usual = "su" if session.method == "su" or "sudo" not in has else "sudo"
-        method = usual if wanted == "auto" else wanted
-        if method not in has:
-            raise RootError(
-                f"{session.contact.where}: {method} is not installed, so {session.info.user} cannot become root",
-                hint="use --user root, or --become-method su with root's password",
-                cause=Cause.SUDO_REFUSED,
-            )
-    secret = session.plan.become or session.plan.password
-    if method == "su" and session.plan.become is None:
-        secret = Password(what="root's password")
-    session.root = RootShell(session.contact, method, secret)
+    method = _choose_become_method(session)
+    if session.info.uid != 0 and method not in session.info.has:
+        raise RootError(
+            f"{session.contact.where}: {method} is not installed, so {session.info.user} cannot become root",
+            hint="use --user root, or --become-method su with root's password",
+            cause=Cause.SUDO_REFUSED,
+        )
+    session.root = RootShell(session.contact, method, _choose_become_password(session.plan, method))
+
     if not session.plan.dry_run:
-        who = f"{getpass.getuser()} at {platform.node()}, process {os.getpid()}"
-        session.root.lock(scripts.LOCK_SCRIPT.replace("WHO", quote(clean(who, 150))))
-    done = session.root.run(scripts.WRITABLE_SCRIPT, timeout=30.0, limit=65536)
+        holder = f"{getpass.getuser()} at {platform.node()}, process {os.getpid()}"
+        session.root.lock(scripts.build_lock_script(clean(holder, 150)))
+    done = session.root.run(scripts.build_writable_script(), timeout=30.0, limit=MAX_REPLY_BYTES)
     _raise_on_failure(done, session, "cannot modify the system")
     return StepResult(text=f"through {method}" if method else "logged in as root")
+
+
+def _choose_become_method(session: BootstrapSession) -> str:
+    """Return how the login is to become root: `sudo` or `su`, or "" if it is root."""
+    if session.info.uid == 0:
+        return ""
+    if session.plan.become_method != "auto":
+        return session.plan.become_method
+    # A login that has used su keeps using it: the playbooks install sudo, but give this login no sudo rights.
+    if session.method == "su" or "sudo" not in session.info.has:
+        return "su"
+    return "sudo"
+
+
+def _choose_become_password(plan: ProvisionPlan, method: str) -> Password:
+    """Return the password for sudo or su. Only sudo may get the login's own, because su needs that of root."""
+    if plan.become:
+        return plan.become
+    if method == "su":
+        return Password(what="root's password")  # it has no text, so using it reports that it was not given
+    return plan.password
 
 
 def install_python(session: BootstrapSession) -> StepResult:
@@ -183,19 +213,20 @@ def install_python(session: BootstrapSession) -> StepResult:
     assert session.root
     before = session.info
     if before.usable_python:
-        return StepResult(text=_version(before))
+        return StepResult(text=_describe_python(before))
     required = scripts.required_python()
-    if session.python and before.python:
+    if session.python and before.python:  # the user has chosen one that is too old, so installing cannot help
         raise _unusable_python(session, Evidence())
     if session.plan.dry_run:
-        return StepResult(True, f"would install python 3.{required.least} or newer")
+        return StepResult(changed=True, text=f"would install python 3.{required.least} or newer")
+
     session.on_progress("installing python3")
-    done = session.root.run(required.install_script, timeout=INSTALL_TIMEOUT, limit=1 << 18)
+    done = session.root.run(required.install_script, timeout=INSTALL_TIMEOUT, limit=_MAX_INSTALL_OUTPUT)
     _raise_on_failure(done, session, "cannot install python3")
     session.inspect()
     if not session.info.usable_python:
         raise _unusable_python(session, _evidence(done))
-    return StepResult(True, _version(session.info))
+    return StepResult(changed=True, text=_describe_python(session.info))
 
 
 STEPS: tuple[tuple[str, Callable[[BootstrapSession], StepResult]], ...] = (
@@ -206,20 +237,27 @@ STEPS: tuple[tuple[str, Callable[[BootstrapSession], StepResult]], ...] = (
 
 
 def _unusable_python(session: BootstrapSession, evidence: Evidence) -> StepError:
+    """Build the error for a node whose Python is missing or too old for Ansible."""
     least = f"3.{scripts.required_python().least}"
-    hint = f"install python{least} on the node, or an older ansible-core here"
+    if session.python:
+        hint = f"change or remove `ansible_python_interpreter: {session.python}`"
+    else:
+        hint = f"install python{least} on the node, or an older ansible-core here"
+    found = _describe_python(session.info)
     return StepError(
-        f"found {_version(session.info)}, but the installed ansible-core needs {least} or newer",
-        hint=f"change or remove `ansible_python_interpreter: {session.python}`" if session.python else hint,
-        evidence=evidence,
+        f"found {found}, but the installed ansible-core needs {least} or newer", hint=hint, evidence=evidence
     )
 
 
-def _version(info: scripts.NodeInfo) -> str:
-    return f"python {info.python[0]}.{info.python[1]}" if info.python else "no python3"
+def _describe_python(info: scripts.NodeInfo) -> str:
+    if not info.python:
+        return "no python3"
+    major, minor = info.python
+    return f"python {major}.{minor}"
 
 
 def _raise_on_failure(done: Completed, session: BootstrapSession, what: str) -> None:
+    """Raise StepError if a script has failed. `what` begins the message, and the script's last line ends it."""
     if done.exit_status == 0:
         return
     assert session.contact
@@ -236,20 +274,22 @@ _CONFIRM_TIMEOUT = 40.0
 
 
 def confirm_change(session: BootstrapSession, change: str) -> GridtuiError | None:
-    """Confirm an armed change over a new login, through su, which `gridtui.playbooks` does not support.
+    """Confirm a playbook's change over a new login, so that the node does not roll it back.
 
-    Returns the error, or None on success. After an error the node rolls back.
+    This is for logins that use su, which `gridtui.playbooks` does not support. Returns the error, or None on success.
+    After an error the node rolls back.
     """
     assert session.root
-    script = f"[ -x {GUARD} ] || exit 0; {GUARD} status | grep -qF {quote(f'{change} ')} || exit 0; exec {GUARD} confirm {quote(change)}"
+    script = scripts.build_confirm_script(change)
     try:
         with session.connect() as fresh:
             root = RootShell(fresh, session.root.method, session.root.secret)
-            done = root.run(script, timeout=_CONFIRM_TIMEOUT, limit=65536)
+            done = root.run(script, timeout=_CONFIRM_TIMEOUT, limit=MAX_REPLY_BYTES)
     except GridtuiError as error:
         return error
     if not done.exit_status:
         return None
+
     reason = scripts.last_line(done.stderr) or f"exit status {done.exit_status}"
     text = f"{fresh.where}: cannot confirm the change: {reason}"
     return StepError(text, hint="the node will roll back automatically", evidence=_evidence(done))

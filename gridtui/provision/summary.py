@@ -16,7 +16,7 @@ _LABELS = {
 
 
 def headline(outcomes: Sequence[ProvisionOutcome], seconds: float) -> str:
-    """`3 nodes in 41.2 s: 2 ready now, 1 failed`."""
+    """Return a run's summary in one line: `3 nodes in 41.2 s: 2 ready now, 1 failed`."""
     changing = {outcome.node for outcome in outcomes if _would_change(outcome)}
     if changing:
         return format_dry_run_headline(outcomes, seconds, changing, _LABELS)
@@ -39,9 +39,11 @@ def group_messages(outcomes: Iterable[ProvisionOutcome], fold: Fold) -> list[str
         for step in outcome.steps:
             if step.messages:
                 nodes_by_message.setdefault((step.name, step.messages), []).append(outcome.node)
+
     lines = []
     for (name, texts), nodes in nodes_by_message.items():
-        lines += [f"{name} on {fold(nodes)}:", *(f"  {text}" for text in texts)]
+        lines.append(f"{name} on {fold(nodes)}:")
+        lines += [f"  {text}" for text in texts]
     return lines
 
 
@@ -58,7 +60,8 @@ def suggest_inventory_changes(
 
 
 def _advice(outcome: ProvisionOutcome, node: Node, key: str) -> Iterator[str]:
-    if outcome.admin_user not in ("", node.public("user")):
+    """Yield what the user has to do so that later commands can use the logins and the key of this run."""
+    if outcome.admin_user and outcome.admin_user != node.public("user"):
         variable = "ansible_ssh_user" if "ansible_ssh_user" in node.vars else "ansible_user"
         yield f"to run playbooks, put `{variable}: {outcome.admin_user}` into the inventory"
     if outcome.user != outcome.admin_user and not node.job_user:

@@ -2,8 +2,9 @@
 
 paramiko reads an unlimited banner and unlimited packets before the login, so it reads through a `LimitedStream`.
 
-RFC 4252 expects one SSH_MSG_SERVICE_REQUEST per connection. paramiko's older transport sends one per attempt, which strict servers treat as
-an attack. Its newer one has no timeout and can miss an immediate reply. `LoginTransport` fixes both.
+RFC 4252 expects one SSH_MSG_SERVICE_REQUEST per connection. paramiko's older transport sends one per attempt, which
+strict servers treat as an attack. Its newer one has no timeout and can miss an immediate reply. `LoginTransport` fixes
+both.
 """
 
 from __future__ import annotations
@@ -32,10 +33,15 @@ _POLL_INTERVAL = 0.005
 
 
 class _AuthHandler(_Handler):  # type: ignore[misc]
+    """paramiko's handler for authentication, changed so that it cannot miss an immediate reply."""
+
     def send_auth_request(
         self, username: str, method: str, finish_message: Callable[[Message], None] | None = None
     ) -> Any:
-        """Send one request and wait. The event is created first, so that no reply is missed."""
+        """Send one authentication request (RFC 4252, section 5), and wait for the reply.
+
+        `finish_message` adds the fields that are specific to the method.
+        """
         self.auth_method = method
         self.username = username
         message = Message()
@@ -44,7 +50,10 @@ class _AuthHandler(_Handler):  # type: ignore[misc]
             message.add_string(text)
         if finish_message:
             finish_message(message)
-        self.auth_event = event = threading.Event()
+
+        # The event has to exist before the request is sent, or a quick reply would be missed.
+        event = threading.Event()
+        self.auth_event = event
         with self.transport.lock:
             self.transport._send_message(message)
         return self.wait_for_response(event)
@@ -67,11 +76,12 @@ class LoginTransport(_Base):  # type: ignore[misc]
         message.add_byte(common.cMSG_SERVICE_REQUEST)
         message.add_string("ssh-userauth")
         self._send_message(message)
-        until = time.monotonic() + self.auth_timeout
+
+        deadline = time.monotonic() + self.auth_timeout
         while not self._service_userauth_accepted:
             if not self.is_active():
                 raise self.get_exception() or EOFError()
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise TimeoutError
             time.sleep(_POLL_INTERVAL)
 
@@ -129,12 +139,19 @@ class LimitedStream:
         process = self._process
         if process:
             self._process = None
-            for number in (signal.SIGTERM, signal.SIGKILL):
-                with contextlib.suppress(ProcessLookupError):
-                    os.killpg(process.pid, number)
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(1.0)
-                    break
+            _terminate_group(process)
+
+
+def _terminate_group(process: subprocess.Popen[bytes]) -> None:
+    """End a process and its group: with SIGTERM, and with SIGKILL if it is still running after a second."""
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, number)
+        try:
+            process.wait(1.0)
+        except subprocess.TimeoutExpired:
+            continue
+        return
 
 
 def open_tcp(host: str, port: int, timeout: float) -> LimitedStream:
@@ -144,10 +161,11 @@ def open_tcp(host: str, port: int, timeout: float) -> LimitedStream:
 
 def open_proxy_command(command: str) -> LimitedStream:
     """Start a ProxyCommand (ssh_config(5)) in the user's shell. Raises OSError."""
+    shell = shutil.which(os.environ.get("SHELL", "")) or "/bin/sh"
     ours, theirs = socket.socketpair()
     try:
         process = subprocess.Popen(
-            [shutil.which(os.environ.get("SHELL", "")) or "/bin/sh", "-c", f"exec {command}"],
+            [shell, "-c", f"exec {command}"],
             stdin=theirs.fileno(),
             stdout=theirs.fileno(),
             stderr=subprocess.DEVNULL,
@@ -182,18 +200,24 @@ class PromptResponder:
     """Answers keyboard-interactive authentication: sends the password once, and only to a hidden prompt."""
 
     def __init__(self, text: str) -> None:
-        self._text: str | None = text
-        self._asked = 0
+        self._password: str | None = text
+        """None once it has been sent."""
+        self._prompt_count = 0
 
     def answer(self, title: str, instructions: str, prompts: Sequence[tuple[str, bool]]) -> list[str]:
-        """paramiko's handler for (prompt, echo) pairs. Raises UnexpectedPrompt."""
+        """Return an answer for each of the server's prompts. paramiko calls it. Raises UnexpectedPrompt.
+
+        A prompt is its text, and whether the typed answer would be shown.
+        """
         answers = []
-        for text, echo in prompts:
-            self._asked += 1
-            if self._text is None and EXPIRED.search(f"{title} {instructions} {text}"[:2000]):
+        for text, is_shown in prompts:
+            self._prompt_count += 1
+            whole_text = f"{title} {instructions} {text}"[:2000]
+            if self._password is None and EXPIRED.search(whole_text):
                 raise UnexpectedPrompt("the password has expired", expired=True)
-            if echo or self._text is None or self._asked > MAX_PROMPTS:
-                raise UnexpectedPrompt(f"unsupported prompt from the server: {clean(text, 100)!r}")
-            answers.append(self._text)
-            self._text = None
+            if is_shown or self._password is None or self._prompt_count > MAX_PROMPTS:
+                prompt = clean(text, 100)
+                raise UnexpectedPrompt(f"unsupported prompt from the server: {prompt!r}")
+            answers.append(self._password)
+            self._password = None
         return answers

@@ -373,9 +373,16 @@ def test_through_a_jump_host(make_sshd: MakeSshd, tmp_path: Path) -> None:
 
 def test_through_a_proxy_command(shared: Sshd, tmp_path: Path) -> None:
     config = tmp_path / "config"
-    program = f'{sys.executable} -c \'import socket,sys,threading,os; s=socket.create_connection(("127.0.0.1",{shared.port})); threading.Thread(target=lambda: [s.sendall(d) for d in iter(lambda: os.read(0,9999), b"")], daemon=True).start(); [os.write(1,d) for d in iter(lambda: s.recv(9999), b"")]\''
+    program = (
+        f"{sys.executable} -c 'import socket,sys,threading,os; "
+        f's=socket.create_connection(("127.0.0.1",{shared.port})); '
+        "threading.Thread(target=lambda: [s.sendall(d) for d in iter(lambda: "
+        'os.read(0,9999), b"")], daemon=True).start(); '
+        '[os.write(1,d) for d in iter(lambda: s.recv(9999), b"")]\''
+    )
     config.write_text(
-        f"Host new1\n  HostName 127.0.0.1\n  Port {shared.port}\n  ProxyCommand {program}\n  IdentityFile {shared.identity}\n"
+        f"Host new1\n  HostName 127.0.0.1\n  Port {shared.port}\n  ProxyCommand {program}\n"
+        f"  IdentityFile {shared.identity}\n"
     )
     with connect("new1", settings=SshSettings(config=str(config), known_hosts=str(shared.known_hosts))) as contact:
         assert contact.run("echo inside").stdout == b"inside\n"

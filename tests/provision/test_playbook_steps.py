@@ -19,8 +19,8 @@ from gridtui.provision.model import ProvisionPlan
 from gridtui.provision.password import Password
 from gridtui.provision.playbook_steps import PlaybookSteps, _choose_next
 from gridtui.provision.profile import ProvisionProfile
+from gridtui.provision.progress import NodeProvisioning, ProvisionCallbacks
 from gridtui.provision.root import RootShell
-from gridtui.provision.state import NodeProvisioning, ProvisionCallbacks
 from gridtui.provision.steps import BootstrapSession
 from gridtui.settings import Settings
 

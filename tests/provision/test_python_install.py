@@ -1,4 +1,4 @@
-"""The Python for Ansible: which one is needed, which one is found, and how it is installed (with fake package managers)."""
+"""The Python for Ansible: which one is needed, which one is found, and how fake package managers install it."""
 
 from __future__ import annotations
 

@@ -16,7 +16,8 @@ from gridtui.provision import scripts
     [
         (b"", scripts.NodeInfo()),
         (
-            b"Welcome!\nuid=0\nuser=root\nhas=apt-get\nhas=flock\npython=3.11\nmachine=0123456789abcdef0123456789abcdef\nos=debian\n",
+            b"Welcome!\nuid=0\nuser=root\nhas=apt-get\nhas=flock\npython=3.11\n"
+            b"machine=0123456789abcdef0123456789abcdef\nos=debian\n",
             scripts.NodeInfo(
                 0, "root", frozenset({"apt-get", "flock"}), (3, 11), "0123456789abcdef0123456789abcdef", "debian"
             ),
