@@ -1,4 +1,7 @@
-"""Containers as services: they share the units' screens and verbs, under the name `container:NAME`."""
+"""Present containers as services, so that they share the screens and the verbs of systemd units.
+
+As a service, a container has the name `container:NAME`.
+"""
 
 from __future__ import annotations
 
@@ -12,36 +15,53 @@ from ..monitor.probes.services import CONTAINER, Service
 from .model import ExecResult
 
 VERBS = ("start", "stop", "restart")
-_STOPPED = (0, 130, 137, 143)
-"""Exit statuses after `docker stop`."""
-_ACCESS = re.compile("tailscale|wireguard|wg-easy|openvpn|cloudflared|zerotier|netbird|sshd|openssh")
+_EXITS_AFTER_STOP = (0, 130, 137, 143)
+"""The exit statuses that a container may have after `docker stop`."""
+_EXITED = re.compile(r"exited \((-?\d{1,9})\)")
+"""Matches a status such as `exited (137) 2 hours ago`."""
+_REMOTE_ACCESS = re.compile("tailscale|wireguard|wg-easy|openvpn|cloudflared|zerotier|netbird|sshd|openssh")
+"""Programs through which administrators may reach the node."""
 
 
 async def add_root_containers(own: Containers, run_script: Callable[..., Awaitable[ExecResult]]) -> Containers:
-    """Complete a partial list, through a sudo that needs a password. `run_script` is `ScriptRunner.run` for one node."""
+    """Add the containers that only root can see to those that the login user sees. sudo may ask for a password.
+
+    `run_script` is `ScriptRunner.run` for one node. If it fails, the result is `own` with one more error.
+    """
     nonce = probes.new_nonce()[:16]
-    done = await run_script(probes.containers_command(nonce), root=True, timeout=50)
-    if not done.ok:
-        return replace(own, errors=(*own.errors, done.error))
-    roots = probes.parse_containers(nonce, done.stdout)
-    known = {container.id for container in own.found}
-    added = (replace(container, needs_root=True) for container in roots.found if container.id not in known)
-    merged = sorted((*own.found, *added), key=lambda container: not container.running)
-    errors = (*own.faults, *roots.errors)
-    return Containers(tuple(merged), tuple(dict.fromkeys((*own.engines, *roots.engines))), tuple(dict.fromkeys(errors)))
+    result = await run_script(probes.containers_command(nonce), root=True, timeout=50)
+    if not result.ok:
+        return replace(own, errors=(*own.errors, result.error))
+    seen_by_root = probes.parse_containers(nonce, result.stdout)
+
+    known_ids = {container.id for container in own.found}
+    new = [container for container in seen_by_root.found if container.id not in known_ids]
+    added = [replace(container, needs_root=True) for container in new]
+    running_first = sorted((*own.found, *added), key=lambda container: not container.running)
+
+    unique_engines = dict.fromkeys((*own.engines, *seen_by_root.engines))
+    unique_errors = dict.fromkeys((*own.faults, *seen_by_root.errors))
+    return Containers(tuple(running_first), tuple(unique_engines), tuple(unique_errors))
 
 
 def describe_containers(containers: Containers) -> dict[str, Service]:
-    """Return the containers by their names as services. If two have one name, root's goes by its id."""
+    """Return the containers as services, by service name.
+
+    If two containers have the same name, the one that needs root is named after its id.
+    """
     services: dict[str, Service] = {}
     for container in sorted(containers.found, key=lambda container: (container.needs_root, container.engine)):
-        name = CONTAINER + (container.id if CONTAINER + container.name in services else container.name)
+        name = CONTAINER + container.name
+        if name in services:
+            name = CONTAINER + container.id
+        state, detail = _read_state(container)
         services[name] = Service(
             name,
-            *_read_state(container),
+            state,
+            detail,
             boot="transient" if container.is_temporary else container.restart_policy,
             description=container.image,
-            affects_access=bool(_ACCESS.search(f"{container.name} {container.image}")),
+            affects_access=bool(_REMOTE_ACCESS.search(f"{container.name} {container.image}")),
             needs_sudo=container.needs_root,
             engine=container.engine,
         )
@@ -49,13 +69,18 @@ def describe_containers(containers: Containers) -> dict[str, Service]:
 
 
 def _read_state(container: Container) -> tuple[str, str]:
-    """Return the state in systemd's words, and its detail."""
+    """Return the container's state in systemd's words and a detail, such as ("failed", "exit 1")."""
     status = container.status.lower()
-    if "unhealthy" in status or "paused" in status:
-        return ("unhealthy" if "unhealthy" in status else "paused"), status
+    if "unhealthy" in status:
+        return "unhealthy", status
+    if "paused" in status:
+        return "paused", status
     if container.running:
         return "active", "running"
     if status.startswith("restarting"):
         return "activating", "auto-restart"
-    code = re.match(r"exited \((-?\d{1,9})\)", status)
-    return ("failed", f"exit {code[1]}") if code and int(code[1]) not in _STOPPED else ("inactive", status)
+    if match := _EXITED.match(status):
+        exit_status = match[1]
+        if int(exit_status) not in _EXITS_AFTER_STOP:
+            return "failed", f"exit {exit_status}"
+    return "inactive", status

@@ -1,11 +1,15 @@
-"""Run one task on one connection: input, output limits, sudo and termination. Node failures become results, not exceptions."""
+"""Run one task on one connection, with its input, output limits, sudo and termination.
+
+A failure on the node becomes a result, not an exception. The channel is the SSH session in which the command runs.
+The preamble is text that a login shell prints before the command starts.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from .._base.cancellation import time_limit
 from ..errors import GridtuiError, ShellError, SshError
@@ -30,6 +34,7 @@ GRACE_ROOT = 0.2
 FLOOD_FACTOR = 64
 """A command whose output is not streamed is terminated after writing this multiple of its limit."""
 _CHUNK = 1 << 16
+"""Bytes of input that are written at once."""
 
 
 class OutputBudget:
@@ -45,8 +50,36 @@ class OutputBudget:
         return granted
 
 
+class _Output:
+    """The state of the command's standard output or standard error."""
+
+    def __init__(self, stream: Stream, on_lines: OnLines | None, *, has_preamble: bool) -> None:
+        self.stream = stream
+        self.stored = bytearray()
+        self.preamble_filter = preamble.PreambleFilter() if has_preamble else None
+        self.splitter: LineSplitter | ChunkPassthrough | None = None
+        """Prepares the data for `on_lines`. None if there is no such callback."""
+        if on_lines:
+            wants_chunks = getattr(on_lines, "exact", False)
+            self.splitter = ChunkPassthrough() if wants_chunks else LineSplitter()
+
+    def remove_preamble(self, data: bytes) -> bytes:
+        """Return the part of the data that comes from the command, and not from the login shell."""
+        return self.preamble_filter.feed(data) if self.preamble_filter else data
+
+
+class _Interruption(NamedTuple):
+    """Why a command is being ended, and the status that its result gets."""
+
+    status: ExecStatus
+    reason: str
+
+
 class Execution:
-    """The `ssh.Receiver` of one command. Call `finish` once, and `interrupt` or `abandon` while it runs."""
+    """One command on one node. Call `finish` once, and `interrupt` or `abandon` while it runs.
+
+    It is also the channel's `ssh.Receiver`: the connection calls `received`, `received_stderr` and `closed`.
+    """
 
     def __init__(
         self,
@@ -68,30 +101,36 @@ class Execution:
         self._grace = grace
         self._loop = asyncio.get_running_loop()
         self._started = self._loop.time()
-        self._handshake = SudoHandshake() if task.sudo else None
+
+        self._channel: Channel | None = None
         self._opened = asyncio.Event()
         """Set once `_channel` exists. A fast sudo can prompt before `open` returns."""
-        self._stdout = bytearray()
-        self._stderr = bytearray()
-        split = ChunkPassthrough if getattr(on_lines, "exact", False) else LineSplitter
-        self._out = split() if on_lines else None
-        self._err = split() if on_lines else None
-        self._preambles = (preamble.PreambleFilter(), preamble.PreambleFilter()) if task.sudo else None
-        """Removes anything that root's login shell prints before the command."""
-        self._truncated = self._has_output = False
-        self._output_left = FLOOD_FACTOR * max(task.limit, _CHUNK) if on_lines is None else None
-        self._channel: Channel | None = None
         self._closed = False
-        self._lost: SshError | None = None
-        self._interruption: tuple[ExecStatus, str] | None = None
+        self._connection_error: SshError | None = None
+        """Why the channel has closed, if the command did not end by itself."""
+        self._interruption: _Interruption | None = None
         self._abandoned = False
         self._wake: asyncio.Future[None] = self._loop.create_future()
+        """Completed when the channel closes, or the command is interrupted or abandoned."""
         self._runner: asyncio.Task[object] | None = None
+        """The task that has called `finish`."""
         self._input_task: asyncio.Task[None] | None = None
-        self._verifying = False
-        self._answers = 0
-        self._sudo_error: GridtuiError | None = None
         self._timer: asyncio.TimerHandle | None = None
+
+        # With sudo, root's login shell may print text before the command.
+        self._stdout = _Output("stdout", on_lines, has_preamble=task.sudo)
+        self._stderr = _Output("stderr", on_lines, has_preamble=task.sudo)
+        self._has_output = False
+        self._truncated = False
+        self._flood_limit = FLOOD_FACTOR * max(task.limit, _CHUNK)
+        self._bytes_until_flood = self._flood_limit if on_lines is None else None
+        """None if the output is streamed, and so may have any length."""
+
+        self._handshake = SudoHandshake() if task.sudo else None
+        self._verifying = False
+        """Whether sudo has been given a password, and `_password` has not been told the outcome yet."""
+        self._passwords_sent = 0
+        self._sudo_error: GridtuiError | None = None
 
     async def finish(self) -> ExecResult:
         """Run the command and return its result."""
@@ -100,25 +139,36 @@ class Execution:
         try:
             return await self._run()
         finally:
-            if self._timer:
-                self._timer.cancel()
-            if self._input_task:
-                self._input_task.cancel()
-            if self._handshake and self._handshake.stage is SudoStage.WRONG:
-                self._report_password(accepted=False)
-            if self._verifying and self._password:
-                self._password.mark_unverified()
-            if self._channel and not self._closed:
-                self._channel.close()
+            self._clean_up()
+
+    def _clean_up(self) -> None:
+        """Stop the background work, release the nodes that wait for the password's outcome, and close the channel."""
+        if self._timer:
+            self._timer.cancel()
+        if self._input_task:
+            self._input_task.cancel()
+        if self._handshake and self._handshake.stage is SudoStage.WRONG:
+            self._report_password(accepted=False)
+        if self._verifying and self._password:
+            self._password.mark_unverified()
+        if self._channel and not self._closed:
+            self._channel.close()
 
     def interrupt(self, status: str, reason: str) -> None:
-        """Send SIGTERM and end of file, then close the channel after the grace period."""
-        if self._interruption is None and not self._closed:
-            self._interruption = (ExecStatus(status), reason)
-            if self._channel is None and self._runner and not self._has_output:
-                self._runner.cancel()  # still waiting for the channel; after output, `open` is about to return
-            else:
-                self._notify()
+        """Make `finish` end the command, and return a result with this status and reason. Only the first call counts.
+
+        The command gets SIGTERM and end of file. Its channel is closed after the grace period.
+        """
+        if self._interruption is not None or self._closed:
+            return
+        self._interruption = _Interruption(ExecStatus(status), reason)
+
+        # If output has arrived, `open` is about to return and need not be cancelled.
+        is_waiting_for_channel = self._channel is None and not self._has_output
+        if is_waiting_for_channel and self._runner:
+            self._runner.cancel()
+        else:
+            self._notify()
 
     def abandon(self) -> None:
         """Kill the command without waiting."""
@@ -133,51 +183,61 @@ class Execution:
     def received(self, data: bytes) -> None:
         """Handle standard output."""
         self._has_output = True
-        self._take_stdout(self._preambles[0].feed(data) if self._preambles else data)
+        self._take_output(self._stdout, self._stdout.remove_preamble(data))
 
     def received_stderr(self, data: bytes) -> None:
         """Handle standard error."""
         self._has_output = True
         if self._handshake and self._handshake.stage is not SudoStage.STARTED:
             data = self._handle_sudo(data)
-        self._take_stderr(self._preambles[1].feed(data) if self._preambles else data)
+        self._take_output(self._stderr, self._stderr.remove_preamble(data))
 
     def closed(self, error: SshError | None) -> None:
-        """Handle the end of the channel."""
+        """Handle the end of the channel, and pass on the output that was still held back."""
         self._closed = True
-        self._lost = error
-        if self._preambles:
-            self._take_stdout(self._preambles[0].end())
-            self._take_stderr(self._preambles[1].end())
-        if self._out and self._err:
-            self._emit("stdout", self._out.end())
-            self._emit("stderr", self._err.end())
+        self._connection_error = error
+
+        outputs = (self._stdout, self._stderr)
+        for output in outputs:
+            if output.preamble_filter:
+                self._take_output(output, output.preamble_filter.end())
+        for output in outputs:
+            if output.splitter:
+                self._emit(output.stream, output.splitter.end())
         self._notify()
 
     # running and terminating
 
     async def _run(self) -> ExecResult:
+        """Open the channel, and wait until the command ends or is interrupted."""
         command = self._task.command_for(self._node)
         if self._handshake:
             command = self._handshake.command(preamble.add_marker(command))
+
         try:
             self._channel = await self._connection.open(command, self)
         except asyncio.CancelledError:
             if self._interruption is None:
                 raise
+            # `interrupt` has cancelled the task. The command may have reached the node nevertheless.
             if self._runner:
                 self._runner.uncancel()
-            return self._build_result(left=not await self._reap())  # it may already have been sent
+            is_gone = await self._reap()
+            return self._build_result(left=not is_gone)
         except SshError as error:
             self._closed = True
             return self._unreachable(error)
+
         self._opened.set()
         if self._handshake is None or self._handshake.stage is SudoStage.STARTED:
             self._send_input()
+
         while not self._closed and self._interruption is None:
             await self._wait_for_event()
-        ended = True if self._closed else await self._terminate(self._channel)
-        return self._build_result(left=not ended)
+        if self._closed:
+            return self._build_result(left=False)
+        is_gone = await self._terminate(self._channel)
+        return self._build_result(left=not is_gone)
 
     async def _terminate(self, channel: Channel) -> bool:
         """Terminate the command. Return whether its exit was confirmed."""
@@ -194,10 +254,14 @@ class Execution:
 
     @property
     def _is_forceful(self) -> bool:
-        return self._interruption is not None and self._interruption[0] is not ExecStatus.CANCELLED
+        """Whether SIGKILL follows SIGTERM: after a timeout or too much output, but not after a request to stop."""
+        return self._interruption is not None and self._interruption.status is not ExecStatus.CANCELLED
 
     async def _reap(self) -> bool:
-        """Terminate the command after its channel was closed. Return whether it is confirmed gone."""
+        """Signal the command from outside, after its channel was closed. Return whether it is confirmed gone.
+
+        `abandon` ends the wait early.
+        """
         if self._abandoned or not self._connection.is_open:
             return False
         signals = ("TERM", "KILL") if self._is_forceful else ("TERM",)
@@ -216,19 +280,22 @@ class Execution:
             async with time_limit(seconds):
                 while not (self._closed or self._abandoned):
                     await self._wait_for_event()
-        return self._closed and self._lost is None
+        return self._closed and self._connection_error is None
 
     async def _wait_for_event(self) -> None:
+        """Wait until `_notify` is called."""
         try:
             await self._wake
         finally:
             self._wake = self._loop.create_future()  # a timeout cancels the awaited future
 
     def _notify(self) -> None:
+        """Wake `_wait_for_event` or `_reap`."""
         if not self._wake.done():
             self._wake.set_result(None)
 
     def _start_timer(self) -> None:
+        """Interrupt the command when the task's timeout, counted from now, expires."""
         seconds = self._task.timeout
         if seconds is not None:
             self._timer = self._loop.call_later(
@@ -247,6 +314,7 @@ class Execution:
             self._input_task = asyncio.create_task(self._stream_input(self._channel))
 
     async def _stream_input(self, channel: Channel) -> None:
+        """Send the task's input in chunks, as fast as the node reads it, and then end of file."""
         data = memoryview(self._task.stdin)
         while data and not self._closed:
             channel.write(bytes(data[:_CHUNK]))
@@ -259,53 +327,76 @@ class Execution:
     def _handle_sudo(self, data: bytes) -> bytes:
         """Advance the sudo handshake, and return the part of standard error that belongs to the command."""
         assert self._handshake is not None
-        rest = self._handshake.feed(data)
+        command_stderr = self._handshake.feed(data)
         if self._handshake.stage is SudoStage.STARTED:
             self._report_password(accepted=True)
             if self._channel:  # otherwise the input is sent when `open` returns
                 self._send_input()
         elif self._handshake.stage is SudoStage.ASKED:
-            self._handshake.stage = SudoStage.ANSWERED
-            self._input_task = asyncio.create_task(self._send_password())
-        elif (
-            self._handshake.stage is SudoStage.WRONG and self._verifying and self._password and self._password.may_retry
-        ):
-            if self._handshake.prompts > self._answers:  # else sudo has yet to ask again, or exits
-                self._handshake.stage = SudoStage.ANSWERED
-                self._handshake.stderr = b""
-                self._input_task = asyncio.create_task(self._send_password())
-        elif self._handshake.stage is SudoStage.WRONG and self._channel:
+            self._answer_prompt(self._handshake)
+        elif self._handshake.stage is SudoStage.WRONG:
+            self._handle_wrong_password(self._handshake)
+        return command_stderr
+
+    def _handle_wrong_password(self, handshake: SudoHandshake) -> None:
+        """Let the user type another password if that is allowed, or else make sudo give up."""
+        may_retry = self._verifying and self._password and self._password.may_retry
+        if may_retry:
+            # Without a new prompt, sudo has yet to ask again, or is about to exit.
+            has_new_prompt = handshake.prompts > self._passwords_sent
+            if has_new_prompt:
+                handshake.stderr = b""
+                self._answer_prompt(handshake)
+        elif self._channel:
             self._report_password(accepted=False)
             self._channel.write_eof()  # sudo exits, so no second attempt counts towards an account lockout
-        return rest
+
+    def _answer_prompt(self, handshake: SudoHandshake) -> None:
+        """Send the password in the background, because the user may have to type it first."""
+        handshake.stage = SudoStage.ANSWERED
+        self._input_task = asyncio.create_task(self._send_password())
 
     async def _send_password(self) -> None:
-        assert self._handshake is not None
+        """Get the password and write it to sudo. If there is none, make sudo give up."""
         if self._timer:
             self._timer.cancel()  # typing the password does not count towards the timeout
         try:
-            if self._password is None:
-                raise NoPasswordError("sudo needs a password, but none was given")
-            secret = await (self._password.retry if self._verifying else self._password.get)(self._node)
-            if secret is None:
-                raise WrongPasswordError()
-        except NoPasswordError as refused:
+            secret = await self._get_password()
+        except NoPasswordError as error:
             self._report_password(accepted=False)
             await self._opened.wait()
-            self._end_sudo(refused)
+            self._end_sudo(error)
             return
-        self._verifying, self._answers = True, self._answers + 1
+
+        self._verifying = True
+        self._passwords_sent += 1
         self._start_timer()
         await self._opened.wait()
         if self._channel:
             self._channel.write(f"{secret}\n".encode())
 
+    async def _get_password(self) -> str:
+        """Return the password, or a new one if sudo has just refused it. Raises NoPasswordError."""
+        if self._password is None:
+            raise NoPasswordError("sudo needs a password, but none was given")
+        if not self._verifying:
+            return await self._password.get(self._node)
+        secret = await self._password.retry(self._node)
+        if secret is None:
+            raise WrongPasswordError()
+        return secret
+
     def _end_sudo(self, error: GridtuiError) -> None:
+        """Make sudo exit by closing its input. `error` becomes the result's error."""
         self._sudo_error = error
         if self._channel:
             self._channel.write_eof()
 
     def _report_password(self, *, accepted: bool) -> None:
+        """Tell the shared password whether sudo has accepted it, unless that is already done or none was sent.
+
+        The other nodes wait for this before they use the password.
+        """
         if self._verifying and self._password:
             self._verifying = False
             if accepted:
@@ -315,31 +406,31 @@ class Execution:
 
     # output
 
-    def _take_stdout(self, data: bytes) -> None:
-        if data:
-            self._store(self._stdout, data)
-            if self._out:
-                self._emit("stdout", self._out.feed(data))
-
-    def _take_stderr(self, data: bytes) -> None:
-        if data:
-            self._store(self._stderr, data)
-            if self._err:
-                self._emit("stderr", self._err.feed(data))
+    def _take_output(self, output: _Output, data: bytes) -> None:
+        """Store a chunk of the command's output, and pass it on to `on_lines`."""
+        if not data:
+            return
+        self._store(output.stored, data)
+        self._check_for_flood(len(data))
+        if output.splitter:
+            self._emit(output.stream, output.splitter.feed(data))
 
     def _store(self, buffer: bytearray, data: bytes) -> None:
+        """Append as much of the data as the task's limit and the run's budget allow."""
         space = min(len(data), self._task.limit - len(buffer))
         granted = self._budget.take(space) if space > 0 else 0
-        if granted < len(data):
-            self._truncated = self._truncated or self._task.limit > 0
-        buffer += data[:granted] if granted < len(data) else data
-        if self._output_left is not None:
-            self._output_left -= len(data)
-            if self._output_left < 0 and self._interruption is None:
-                self.interrupt(
-                    ExecStatus.FAILED,
-                    f"terminated: output exceeded {size(FLOOD_FACTOR * max(self._task.limit, _CHUNK))}",
-                )
+        buffer += data[:granted]
+        # With a limit of 0, the caller wants nothing stored, so nothing is missing.
+        if granted < len(data) and self._task.limit > 0:
+            self._truncated = True
+
+    def _check_for_flood(self, count: int) -> None:
+        """Count bytes of output, and terminate a command that writes far more than can be stored."""
+        if self._bytes_until_flood is None:
+            return
+        self._bytes_until_flood -= count
+        if self._bytes_until_flood < 0 and self._interruption is None:
+            self.interrupt(ExecStatus.FAILED, f"terminated: output exceeded {size(self._flood_limit)}")
 
     def _emit(self, stream: Stream, lines: Sequence[bytes]) -> None:
         if lines and self._on_lines:
@@ -348,28 +439,42 @@ class Execution:
     # result
 
     def _build_result(self, *, left: bool) -> ExecResult:
-        channel = self._channel
-        code = channel.exit_status if channel else None
-        exit_status = code if code is not None and code >= 0 else None
+        """Return the result for the way in which the command has ended. `left` means that it may still be running."""
+        exit_status = self._get_exit_status()
         if self._interruption:
-            status, error = self._interruption
-            if status is ExecStatus.CANCELLED and exit_status == 0 and self._closed:
-                status, error = ExecStatus.OK, ""  # the command succeeded despite the stop
-            return self._make_result(status, exit_status, error, left=left)
-        if self._lost:
-            return self._unreachable(self._lost, left=True)
+            status, reason = self._interruption
+            succeeded_despite_stop = status is ExecStatus.CANCELLED and exit_status == 0 and self._closed
+            if succeeded_despite_stop:
+                return self._make_result(ExecStatus.OK, exit_status, "", left=left)
+            return self._make_result(status, exit_status, reason, left=left)
+
+        if self._connection_error:
+            return self._unreachable(self._connection_error, left=True)
+
         if self._handshake and self._handshake.stage is not SudoStage.STARTED:
             refusal = self._sudo_error or self._handshake.explain_failure(exit_status)
             return self._make_result(ExecStatus.FAILED, exit_status, str(refusal), source=refusal)
-        if channel and channel.signal:  # sshd has no name for some, such as SIGBUS
-            name = "an unknown signal" if exit_status is None else f"SIG{channel.signal}"
+
+        if self._channel and self._channel.signal:
+            # sshd has no name for some signals, such as SIGBUS.
+            name = "an unknown signal" if exit_status is None else f"SIG{self._channel.signal}"
             return self._make_result(ExecStatus.FAILED, exit_status, f"terminated by {name}")
+
         if exit_status is None:
             return self._make_result(ExecStatus.FAILED, None, "the node reported no exit status")
-        return self._make_result(ExecStatus.FAILED if exit_status else ExecStatus.OK, exit_status, "")
+        status = ExecStatus.OK if exit_status == 0 else ExecStatus.FAILED
+        return self._make_result(status, exit_status, "")
+
+    def _get_exit_status(self) -> int | None:
+        """Return the command's exit status, or None if the node has not reported a valid one."""
+        code = self._channel.exit_status if self._channel else None
+        if code is None or code < 0:
+            return None
+        return code
 
     def _unreachable(self, error: SshError, *, left: bool = False) -> ExecResult:
-        if isinstance(error, ShellError):
+        """Return the result for an SSH error. `left` means that the command may still be running."""
+        if isinstance(error, ShellError):  # the account may not run commands, so this one never started
             left = False
         return self._make_result(ExecStatus.UNREACHABLE, None, str(error), left=left, source=error)
 
@@ -382,16 +487,17 @@ class Execution:
         left: bool = False,
         source: GridtuiError | None = None,
     ) -> ExecResult:
+        """Return a result with the output and the run time so far. `source` is the exception behind `error`."""
         return ExecResult(
-            self._node,
-            status,
-            exit_status,
-            bytes(self._stdout),
-            bytes(self._stderr),
-            self._loop.time() - self._started,
-            source.layer if isinstance(source, SshError) else None,
-            error,
-            self._truncated,
-            left,
+            node=self._node,
+            status=status,
+            exit=exit_status,
+            stdout=bytes(self._stdout.stored),
+            stderr=bytes(self._stderr.stored),
+            seconds=self._loop.time() - self._started,
+            layer=source.layer if isinstance(source, SshError) else None,
+            error=error,
+            truncated=self._truncated,
+            left=left,
             cause=source.cause if source else None,
         )

@@ -23,7 +23,9 @@ CUT = " …".encode()
 """Appended to a truncated line."""
 
 _UNSAFE = re.compile(rb"[^\t\x20-\x7e]")
+"""Any byte but a tab and printable ASCII."""
 _UNSAFE_BLOCK = re.compile(rb"[^\t\n\x20-\x7e]")
+"""The same for a block of lines, in which a newline is safe too."""
 
 
 class LineSplitter:
@@ -31,8 +33,10 @@ class LineSplitter:
 
     def __init__(self, limit: int = LINE) -> None:
         self._limit = limit
-        self._part = b""
+        self._unfinished = b""
+        """The start of a line whose newline has not arrived yet."""
         self._dropping = False
+        """Whether that line has reached the limit, so that its rest is dropped."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that `data` completes, without newlines."""
@@ -40,27 +44,33 @@ class LineSplitter:
         self._add(first)
         if not rest:
             return []
-        lines = [self._part]
-        self._part = b""
+
+        lines = [self._unfinished]
+        self._unfinished = b""
         self._dropping = False
-        last = rest.pop()
-        lines += rest if len(data) <= self._limit else [self._truncate(line) for line in rest]
-        self._add(last)
+
+        after_last_newline = rest.pop()
+        if len(data) <= self._limit:  # then no line can be too long
+            lines += rest
+        else:
+            lines += [self._truncate(line) for line in rest]
+        self._add(after_last_newline)
         return lines
 
     def end(self) -> list[bytes]:
         """Return the last line if it had no newline."""
-        left = self._part
-        self._part = b""
+        last_line = self._unfinished
+        self._unfinished = b""
         self._dropping = False
-        return [left] if left else []
+        return [last_line] if last_line else []
 
     def _add(self, piece: bytes) -> None:
+        """Append a piece without newlines to the unfinished line, up to the limit."""
         if self._dropping or not piece:
             return
-        whole = self._part + piece if self._part else piece
+        whole = self._unfinished + piece
         self._dropping = len(whole) > self._limit
-        self._part = self._truncate(whole)
+        self._unfinished = self._truncate(whole)
 
     def _truncate(self, line: bytes) -> bytes:
         return line if len(line) <= self._limit else line[: self._limit] + CUT
@@ -77,7 +87,10 @@ class ChunkPassthrough:
 
 
 def sanitise_line(line: bytes) -> str:
-    """Sanitise a line like `model.clean`, but keep tabs and drop a trailing carriage return."""
+    """Make a line safe to print on a terminal.
+
+    This is like `model.clean`, but it keeps tabs and drops a trailing carriage return.
+    """
     line = line.removesuffix(b"\r")
     if not _UNSAFE.search(line):
         return line.decode("ascii")

@@ -1,6 +1,7 @@
 """The log of past runs: command, nodes and results, but no input, output or password.
 
-Each run has its own file in the state directory, `exec/<UTC time>-<random>.json` (mode 0600), so concurrent runs need no lock.
+Each run has its own file in the state directory, `exec/<UTC time>-<random>.json` (mode 0600), so concurrent runs need
+no lock.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ class LoggedRun:
     outcomes: tuple[ExecResult, ...]
     """In node order, without output."""
     _sources: tuple[str, ...] = ()
+    """The absolute paths of the inventory's files."""
 
     @property
     def failed(self) -> tuple[str, ...]:
@@ -47,10 +49,16 @@ class LoggedRun:
 
 
 def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Sequence[Path] = ()) -> Path:
-    """Store a run. Raises StateError."""
+    """Store a run, remove the oldest runs beyond `MAX_RUNS`, and return the path of the new file. Raises StateError.
+
+    `began` is in seconds since the epoch. `sources` are the inventory's files.
+    """
     directory = log_directory()
     stamp = time.strftime("%Y%m%dT%H%M%S", time.gmtime(began))
-    path = directory / f"{stamp}.{int(began % 1 * 1e6):06}Z-{os.urandom(3).hex()}.json"
+    microseconds = int(began % 1 * 1e6)
+    random_suffix = os.urandom(3).hex()
+    path = directory / f"{stamp}.{microseconds:06}Z-{random_suffix}.json"
+
     document = {
         "schema": SCHEMA,
         "time": began,
@@ -59,24 +67,26 @@ def write(task: Task, outcomes: Iterable[ExecResult], began: float, sources: Seq
         "timeout": task.timeout,
         "stdin": bool(task.stdin),
         "inventory": [str(source.absolute()) for source in sources],
-        "results": [
-            {
-                "node": result.node,
-                "status": result.status,
-                "exit": result.exit,
-                "seconds": round(result.seconds, 6),
-                "layer": result.layer,
-                "error": result.error or None,
-                "left": result.left,
-            }
-            for result in outcomes
-        ],
+        "results": [_encode_result(result) for result in outcomes],
     }
     store.write(path, json.dumps(document) + "\n")  # escaped to ASCII: a command may contain non-UTF-8 bytes
+
     for old in sorted(directory.glob("*.json"))[:-MAX_RUNS]:
         with contextlib.suppress(OSError):
             old.unlink()
     return path
+
+
+def _encode_result(result: ExecResult) -> dict[str, object]:
+    return {
+        "node": result.node,
+        "status": result.status,
+        "exit": result.exit,
+        "seconds": round(result.seconds, 6),
+        "layer": result.layer,
+        "error": result.error or None,
+        "left": result.left,
+    }
 
 
 def read_last() -> LoggedRun | None:
@@ -97,7 +107,7 @@ def read_all() -> list[LoggedRun]:
 
 
 def read(path: Path) -> LoggedRun | None:
-    """Read one run. Raises StateError."""
+    """Read one run, or return None if the file does not exist. Raises StateError."""
     document = store.read_json(path)
     if document is None:
         return None
@@ -108,22 +118,24 @@ def read(path: Path) -> LoggedRun | None:
 
 
 def _parse_run(path: Path, document: Any) -> LoggedRun:
+    """Build a run from the JSON of its file. Raises KeyError, TypeError or ValueError if that is invalid."""
     if document["schema"] != SCHEMA:  # the store has already rejected newer schemas
         raise ValueError(document["schema"])
     timeout = document["timeout"]
     return LoggedRun(
-        path,
-        float(document["time"]),
-        str(document["command"]),
-        bool(document["sudo"]),
-        None if timeout is None else float(timeout),
-        bool(document["stdin"]),
-        tuple(map(_parse_result, document["results"])),
-        tuple(map(str, document.get("inventory", ()))),
+        path=path,
+        time=float(document["time"]),
+        command=str(document["command"]),
+        sudo=bool(document["sudo"]),
+        timeout=None if timeout is None else float(timeout),
+        stdin=bool(document["stdin"]),
+        outcomes=tuple(map(_parse_result, document["results"])),
+        _sources=tuple(map(str, document.get("inventory", ()))),
     )
 
 
 def _parse_result(entry: Any) -> ExecResult:
+    """Build one node's result from its JSON. Optional fields that are missing get their defaults."""
     layer = entry.get("layer")
     return ExecResult(
         str(entry["node"]),

@@ -1,4 +1,8 @@
-"""Find a selection that was typed as part of a remote command, where it would select nothing and the command would reach all nodes."""
+"""Find a selection of nodes that was typed as part of a remote command.
+
+A selection is a text such as `web1` or `@db` that says which nodes a command is for. In `gridtui exec -- reboot -w
+web1`, it would select nothing, and the command would reach all nodes.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,13 @@ from ..errors import SelectionError
 from ..inventory import Inventory, select
 
 SELECTION_OPTIONS = {"-w": True, "--where": True, "-x": True, "--except": True}
+"""The options that select nodes. True means that the option takes a value."""
 _LIMITS = (*SELECTION_OPTIONS, "-i", "--inventory", "--batch", "--fanout", "--max-failures")
 """Options without which a command reaches more nodes."""
+_SELECTION_OPERATORS = re.compile(r"[,&!^() ]")
+_MAX_COMPARED_NAMES = 20
+_MIN_SIMILARITY = 0.75
+"""How similar a word must be to a node's name to count as a typo, from 0 to 1."""
 
 
 class Correction(NamedTuple):
@@ -25,62 +34,106 @@ class Correction(NamedTuple):
 def find_misplaced(
     words: Sequence[str], inventory: Inventory, options: Mapping[str, bool] = SELECTION_OPTIONS
 ) -> Correction | None:
-    """Return the correction if the words contain a selection. `options` tells whether each of ours takes a value."""
-    moved: list[str] = []
-    rest = list(words)
-    if rest and rest[0].split() and names_nodes(first := rest[0].split()[0], inventory, conditions=False):
-        moved = ["-w", first]
-        rest = [*rest[0].split(None, 1)[1:], *rest[1:]]
-        if rest[:1] == ["--"]:
-            return Correction(moved, rest[1:])
-    for at in range(1, rest.index("--") if "--" in rest else len(rest)):
-        end, values = _read_options(rest, at, options)
-        selections = [value for name, value in values if name in SELECTION_OPTIONS]
-        is_last = end == len(rest)
-        if (
-            any(names_nodes(text, inventory) or (is_last and _resembles_nodes(text, inventory)) for text in selections)
-            # After a command in quotes, nothing else is meant for the node.
-            or (at == 1 and is_last and " " in rest[0] and any(name in _LIMITS for name, _ in values))
-        ):
-            # Short options before the selection may be the command's own: `ls -t -w web1`.
-            if not rest[at].startswith(("--", "-w", "-x")) and " " not in rest[0]:
-                continue
-            return Correction([*moved, *rest[at:end]], [*rest[:at], *rest[end:]])
-    return Correction(moved, rest) if moved else None
+    """Return the corrected command if its words contain a selection, or else None.
+
+    `options` maps each of gridtui's own options to whether it takes a value.
+    """
+    moved, command = _move_leading_nodes(words, inventory)
+    if moved and command[:1] == ["--"]:
+        return Correction(moved, command[1:])
+
+    search_end = command.index("--") if "--" in command else len(command)
+    for start in range(1, search_end):
+        end, given = _read_options(command, start, options)
+        if _are_meant_for_gridtui(command, start, end, given, inventory):
+            return Correction([*moved, *command[start:end]], [*command[:start], *command[end:]])
+    return Correction(moved, command) if moved else None
+
+
+def _move_leading_nodes(words: Sequence[str], inventory: Inventory) -> tuple[list[str], list[str]]:
+    """Turn a command such as `web1 uptime` into the options `-w web1` and the command `uptime`.
+
+    If the command does not begin with nodes, return no options and the same words.
+    """
+    # The first word may be a whole command in quotes.
+    leading = words[0].split(maxsplit=1) if words else []
+    if leading and names_nodes(leading[0], inventory, conditions=False):
+        return ["-w", leading[0]], [*leading[1:], *words[1:]]
+    return [], list(words)
+
+
+def _are_meant_for_gridtui(
+    command: Sequence[str], start: int, end: int, given: Sequence[tuple[str, str]], inventory: Inventory
+) -> bool:
+    """Return whether the options in `command[start:end]` are misplaced. `given` has their names and values."""
+    are_last = end == len(command)
+    is_command_quoted = " " in command[0]
+
+    def is_selection(text: str) -> bool:
+        return names_nodes(text, inventory) or (are_last and _resembles_nodes(text, inventory))
+
+    if any(is_selection(value) for name, value in given if name in SELECTION_OPTIONS):
+        # Short options before the selection may be the command's own: `ls -t -w web1`.
+        return is_command_quoted or command[start].startswith(("--", "-w", "-x"))
+
+    # After a command in quotes, nothing else is meant for the node.
+    follow_quoted_command = is_command_quoted and start == 1 and are_last
+    return follow_quoted_command and any(name in _LIMITS for name, _ in given)
 
 
 def names_nodes(text: str, inventory: Inventory, *, conditions: bool = True) -> bool:
-    """Whether the text is a selection that may match nodes."""
+    """Return whether the text is a selection that may match nodes.
+
+    A selection can also test data that only the nodes know, such as their load. For those, `conditions` is the answer.
+    """
     try:
-        chosen = select(text, inventory)
-        return conditions if chosen.fields else bool(chosen.candidates(inventory))
+        selection = select(text, inventory)
+        if selection.fields:
+            return conditions
+        return bool(selection.candidates(inventory))
     except SelectionError:
         return False
 
 
 def _resembles_nodes(text: str, inventory: Inventory) -> bool:
-    """Whether the text is a selection with a mistake: a misspelt name, or a group without its `@`."""
-    parts = [part for part in re.split(r"[,&!^() ]", text) if len(part) > 2][:20]
-    return any(
-        part.startswith("@") or part in inventory.groups or difflib.get_close_matches(part, inventory.nodes, 1, 0.75)
-        for part in parts
-    )
+    """Return whether the text is a selection with a mistake: a misspelt name, or a group without its `@`."""
+    names = [name for name in _SELECTION_OPERATORS.split(text) if len(name) > 2]
+    for name in names[:_MAX_COMPARED_NAMES]:
+        if name.startswith("@") or name in inventory.groups:
+            return True
+        if difflib.get_close_matches(name, inventory.nodes, n=1, cutoff=_MIN_SIMILARITY):
+            return True
+    return False
 
 
-def _read_options(words: Sequence[str], at: int, options: Mapping[str, bool]) -> tuple[int, list[tuple[str, str]]]:
-    """Return where the run of our options that begins at `at` ends, and their names and values."""
+def _read_options(words: Sequence[str], start: int, options: Mapping[str, bool]) -> tuple[int, list[tuple[str, str]]]:
+    """Read gridtui's own options from `words[start]` on, until a word is not one of them.
+
+    Return the position of that word, and the name and value of each option. `options` maps each of gridtui's options to
+    whether it takes a value.
+    """
     given = []
-    while at < len(words):
-        word = words[at]
-        name, _, value = word.partition("=") if word.startswith("--") else (word[:2], "", word[2:])
-        if (
-            name not in options
-            or (value and not options[name])
-            or (options[name] and not value and at + 1 == len(words))
-        ):
+    position = start
+    while position < len(words):
+        name, value = _split_option(words[position])
+        if name not in options:
             break
-        if options[name] and not value:
-            value = words[at := at + 1]
+        takes_value = options[name]
+        if value and not takes_value:
+            break
+        if takes_value and not value:  # then the next word is the value
+            if position + 1 == len(words):
+                break
+            position += 1
+            value = words[position]
         given.append((name, value))
-        at += 1
-    return at, given
+        position += 1
+    return position, given
+
+
+def _split_option(word: str) -> tuple[str, str]:
+    """Return the name and the value in `--where=web1` or `-wweb1`. The value is "" if the word has none."""
+    if word.startswith("--"):
+        name, _, value = word.partition("=")
+        return name, value
+    return word[:2], word[2:]

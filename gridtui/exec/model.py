@@ -94,6 +94,7 @@ class ExecResult:
 
     def __post_init__(self) -> None:
         if self.cause is None:
+            # The class is frozen, so a plain assignment would fail.
             object.__setattr__(self, "cause", get_default_cause(self.status))
 
     @classmethod
@@ -107,7 +108,10 @@ class ExecResult:
 
 
 def join_command(words: Sequence[str]) -> str:
-    """Join arguments with spaces and without quoting, like ssh(1), so that both `uname -a` and `'ls | wc -l'` work."""
+    """Join arguments into a command, with spaces and without quoting.
+
+    ssh(1) does the same, so that both `uname -a` and `'ls | wc -l'` work.
+    """
     return " ".join(words)
 
 
@@ -123,7 +127,7 @@ class NodeCount:
     percent: bool = False
 
     def of(self, total: int) -> int:
-        """Return the number of nodes, rounded down."""
+        """Return the number of nodes if `total` nodes are selected. A percentage is rounded down."""
         return self.value * total // 100 if self.percent else self.value
 
     def __str__(self) -> str:

@@ -1,4 +1,7 @@
-"""Run the posture script through a sudo that needs a password. The script itself can only try `sudo -n`."""
+"""Run the posture scan through a sudo that needs a password.
+
+The posture scan is the script that reads a node's security settings. By itself, it can only try `sudo -n`.
+"""
 
 from __future__ import annotations
 
@@ -15,32 +18,40 @@ from .execution import Execution, OutputBudget
 from .model import ExecResult, Task
 from .sudo import SudoPassword
 
-# sshd's Match blocks are evaluated for this user and address, and sudo hides both.
-_LOGIN = portable('echo "$(id -u):$(id -un):${SSH_CONNECTION:-}"')
+_PRINT_LOGIN = portable('echo "$(id -u):$(id -un):${SSH_CONNECTION:-}"')
+"""Runs without sudo. The scan evaluates sshd's Match blocks for this user and address, and sudo would hide both."""
 
 
 class SudoPosture:
-    """One run with one password, which is verified on one node before the others get it."""
+    """Scans nodes as root with one password, which is verified on one node before the others get it.
+
+    `gate` limits how many scans run at the same time.
+    """
 
     def __init__(self, password: str, gate: asyncio.Semaphore) -> None:
         self._password = SudoPassword(answer_with(password))
         self._gate = gate
 
     async def ask(self, node: Node, pool: Pool) -> tuple[posture.Scan | None, ExecResult]:
-        """Return the node's reply and the command's result. Without a reply, the result has an `error`."""
+        """Scan a node, and return the scan and the command's result. If the scan is None, the result has an `error`."""
         try:
             connection = await pool.connect(node)
-            login = await connection.run(_LOGIN, timeout=posture.TIMEOUT, limit=1024)
+            login = await connection.run(_PRINT_LOGIN, timeout=posture.TIMEOUT, limit=1024)
         except SshError as error:
             return None, ExecResult.from_ssh_error(node.name, error)
+
         uid, _, rest = clean(login.stdout.strip()).partition(":")
         user, _, address = rest.partition(":")
         nonce = posture.new_nonce()
         script = f"U={quote(user)} C={quote(address)}\n".encode() + posture.script(nonce)
         task = Task(posture.COMMAND, script, sudo=uid != "0", timeout=posture.TIMEOUT, limit=posture.LIMIT)
+        budget = OutputBudget(posture.LIMIT)
         async with self._gate:
-            done = await Execution(
-                node.name, task, connection, OutputBudget(posture.LIMIT), password=self._password
-            ).finish()
-        answer = None if done.error else posture.parse(done.stdout, nonce, time.time(), None)
-        return answer, done if answer else replace(done, error=done.error or "unexpected reply from the node")
+            result = await Execution(node.name, task, connection, budget, password=self._password).finish()
+        if result.error:
+            return None, result
+
+        scan = posture.parse(result.stdout, nonce, time.time(), None)
+        if not scan:
+            return None, replace(result, error="unexpected reply from the node")
+        return scan, result

@@ -56,13 +56,15 @@ class ExecRun:
 
     async def finish(self) -> dict[str, ExecResult]:
         """Run the task and return the results in node order."""
-        nodes = iter(self._nodes)
+        remaining = iter(self._nodes)
         with self._fanout.deadline(self._plan.timeout):
             for size in self._plan.sizes(len(self._nodes)):
-                await self._fanout.run(islice(nodes, size), self._run_node, serial=self._plan.fanout == 1)
+                batch = islice(remaining, size)
+                await self._fanout.run(batch, self._run_node, serial=self._plan.fanout == 1)
         return self._fanout.finish()
 
     async def _run_node(self, node: Node) -> ExecResult:
+        """Log in, wait for one of the plan's concurrent slots, and run the task. An SSH error becomes a result."""
         try:
             async with self._fanout.interruptible():
                 await self._pool.connect(node)
@@ -75,16 +77,21 @@ class ExecRun:
             return ExecResult.from_ssh_error(node.name, error)
 
     async def _execute(self, node: Node) -> ExecResult:
+        """Run the task on a node that holds a slot. Raises SshError."""
         async with self._fanout.interruptible():
             connection = await self._pool.connect(node)  # reconnects if it was lost while waiting for a slot
-            is_root = not node.local and (await self._pool.locate(node)).user == "root"
+            is_root = False
+            if not node.local:
+                target = await self._pool.locate(node)
+                is_root = target.user == "root"
+
         execution = Execution(
             node.name,
             self._task,
             connection,
             self._budget,
             on_lines=self._on_lines,
-            password=self._password and self._password.for_node(node),
+            password=self._password.for_node(node) if self._password else None,
             grace=GRACE_ROOT if is_root else GRACE,
         )
         with self._fanout.running(execution):
@@ -92,4 +99,5 @@ class ExecRun:
 
 
 def _skipped(node: str, reason: str, cause: Cause) -> ExecResult:
+    """Return the result of a node on which the task never started."""
     return ExecResult(node, ExecStatus.SKIPPED, error=reason, cause=cause)

@@ -1,6 +1,7 @@
-"""Send a signal to a process on a node, safe against PID reuse.
+"""Send a signal to a process on a node, without hitting another process that has reused its PID.
 
-Immediately before sending, the node checks the boot ID and the start time, which together with the PID identify the process.
+The PID, the node's boot ID and the start time together identify a process. signals.sh checks them on the node,
+immediately before it sends the signal.
 """
 
 from __future__ import annotations
@@ -8,8 +9,10 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from enum import StrEnum
+from pathlib import Path
 
 from .._base.compat import renamed_members
+from .._base.scripts import read_stripped_script
 from ..errors import UsageError
 from ..model import clean
 from ..ssh import portable
@@ -29,20 +32,10 @@ TIMEOUT = 15.0
 TIMEOUT_SUDO = 120.0
 """Seconds, including the time to type a sudo password."""
 
-_BOOT = re.compile(r"[0-9a-f-]{36}|")
-
-# The name in /proc/PID/stat (proc(5)) may contain spaces, brackets and newlines, so fields are counted from the last bracket. The start
-# time is the 22nd field, the 20th after the name.
-_SCRIPT = """set -f; exec 2>&1
-if [ "$3" ]; then read -r b </proc/sys/kernel/random/boot_id && [ "$b" = "$3" ] || { echo rebooted; exit 0; }; fi
-l=$(cat "/proc/$2/stat" 2>/dev/null) && [ "$l" ] || { echo gone; exit 0; }
-p=$2 t=$4 g=$1
-set -- ${l##*) }
-[ "${20}" = "$t" ] || { echo other; exit 0; }
-[ "$1" != Z ] || { echo gone; exit 0; }
-o=$(kill -s "$g" "$p") && { echo sent; exit 0; }
-[ -d "/proc/$p" ] || { echo gone; exit 0; }
-echo denied"""
+_SCRIPT = Path(__file__).with_suffix(".sh")
+_BOOT_ID = re.compile(r"[0-9a-f-]{36}|")
+"""A UUID, or nothing if the boot ID is unknown."""
+_PID_LIMIT = 1 << 31
 
 
 class SignalStatus(StrEnum):
@@ -70,12 +63,17 @@ class SignalResult:
 
 
 def build_command(pid: int, started: int, boot: str, signal: str) -> str:
-    """Return shell text for any login shell. Raises UsageError for an unsupported signal or an invalid process."""
+    """Return the command that sends the signal, for any login shell.
+
+    `started` is the start time from /proc/PID/stat, and `boot` is the node's boot ID. Raises UsageError for an
+    unsupported signal or an invalid process. Process 1 is protected.
+    """
     if signal not in SIGNALS:
-        raise UsageError(f"unsupported signal {clean(signal, 20)}", hint=f"use one of {', '.join(SIGNALS)}")
-    if not 1 < pid < 1 << 31 or started < 0 or not _BOOT.fullmatch(boot):
+        supported = ", ".join(SIGNALS)
+        raise UsageError(f"unsupported signal {clean(signal, 20)}", hint=f"use one of {supported}")
+    if not 1 < pid < _PID_LIMIT or started < 0 or not _BOOT_ID.fullmatch(boot):
         raise UsageError(f"cannot signal process {pid}: invalid or protected process")
-    return f"exec {portable(_SCRIPT, signal, str(pid), boot, str(started))}"
+    return "exec " + portable(read_stripped_script(_SCRIPT), signal, str(pid), boot, str(started))
 
 
 _REPLIES = {
@@ -86,12 +84,17 @@ _REPLIES = {
     "denied": (SignalStatus.DENIED, "not sent: permission denied"),
     "simulated": (SignalStatus.DENIED, "not sent: simulated nodes accept no signals"),
 }
+"""The status and the description for each word that the node may print."""
 
 
 def parse_result(outcome: ExecResult) -> SignalResult:
     """Interpret the result of the command from `build_command`."""
-    last = outcome.stdout[-100:].strip().rpartition(b"\n")[2].decode("ascii", "replace")
-    if outcome.status is ExecStatus.OK and last in _REPLIES:
-        return SignalResult(*_REPLIES[last])
+    end_of_output = outcome.stdout[-100:].strip()
+    last_line = end_of_output.split(b"\n")[-1].decode("ascii", "replace")
+    if outcome.status is ExecStatus.OK and last_line in _REPLIES:
+        return SignalResult(*_REPLIES[last_line])
+
     reason = outcome.error or clean(outcome.stderr, 200) or "the node did not answer"
-    return SignalResult(SignalStatus.FAILED, f"{'result unknown' if outcome.left else 'not sent'}: {reason}")
+    if outcome.left:  # the command may still be running
+        return SignalResult(SignalStatus.FAILED, f"result unknown: {reason}")
+    return SignalResult(SignalStatus.FAILED, f"not sent: {reason}")
