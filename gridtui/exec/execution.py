@@ -474,7 +474,7 @@ class Execution:
 
     def _unreachable(self, error: SshError, *, left: bool = False) -> ExecResult:
         """Return the result for an SSH error. `left` means that the command may still be running."""
-        if isinstance(error, ShellError):  # the account may not run commands, so this one never started
+        if isinstance(error, ShellError):  # the node has refused the channel, so the command never started
             left = False
         return self._make_result(ExecStatus.UNREACHABLE, None, str(error), left=left, source=error)
 

@@ -1,4 +1,7 @@
-"""Check `--chown` before a transfer. rsync reports success for an unknown name, and for an owner that it may not set."""
+"""Check `--chown` before a transfer.
+
+rsync itself reports success for an unknown name, and for an owner that it may not set.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +20,20 @@ class OwnerIds(NamedTuple):
     """What the receiving machine knows about the wanted owner, and about the user who writes the files."""
 
     uid: str
-    """Empty if the name is unknown, like `gid`."""
+    """The number of the user in `--chown`. Empty if the name is unknown."""
     gid: str
+    """The same for the group."""
     writer_uid: str
+    """The user who writes the files."""
     writer_gids: Collection[str]
+    """All groups of that user."""
 
 
 def look_up_locally(chown: str) -> OwnerIds:
-    """Return the ids for a pull. Blocks, because the names may come from a directory service."""
+    """Look up `user:group` on this machine, which receives the files of a pull.
+
+    Blocks, because the names may come from a directory service.
+    """
     user, _, group = chown.partition(":")
     uid = ""
     gid = ""
@@ -32,11 +41,15 @@ def look_up_locally(chown: str) -> OwnerIds:
         uid = str(pwd.getpwnam(user).pw_uid)
     with contextlib.suppress(KeyError):
         gid = str(grp.getgrnam(group).gr_gid)
-    return OwnerIds(uid, gid, str(os.geteuid()), [str(own) for own in (os.getegid(), *os.getgroups())])
+    own_gids = [str(own_gid) for own_gid in (os.getegid(), *os.getgroups())]
+    return OwnerIds(uid, gid, writer_uid=str(os.geteuid()), writer_gids=own_gids)
 
 
 def choose_ids(chown: str, ids: OwnerIds) -> tuple[str, str]:
-    """Return the wanted uid and gid. Each is empty if it is not given, or unknown."""
+    """Return the uid and gid that `user:group` means. A number stands for itself, and `ids` has those of names.
+
+    Each is empty if it is not given, or if its name is unknown.
+    """
     user, _, group = chown.partition(":")
     uid = user if user.isdecimal() or not user else ids.uid
     gid = group if group.isdecimal() or not group else ids.gid
@@ -53,6 +66,7 @@ def explain_refusal(chown: str, ids: OwnerIds, direction: Direction) -> str:
         return f"{place} has no user {clean(user)}; fix: correct --chown, or create the user"
     if group and not gid:
         return f"{place} has no group {clean(group)}; fix: correct --chown, or create the group"
+
     is_other_user = bool(user) and uid != ids.writer_uid
     is_other_group = bool(group) and gid not in ids.writer_gids
     if ids.writer_uid != "0" and (is_other_user or is_other_group):

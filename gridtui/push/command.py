@@ -1,7 +1,10 @@
 """Build rsync's command line and environment for one node, and the command that installs rsync.
 
-File names travel inside rsync's protocol (`-s`, rsync(1) `--secluded-args`), never through a shell, so spaces, quotes, newlines, leading
-dashes and non-UTF-8 bytes arrive unchanged.
+File names travel inside rsync's protocol (`-s`, rsync(1) `--secluded-args`), never through a shell. So spaces, quotes,
+newlines, leading dashes and non-UTF-8 bytes arrive unchanged.
+
+A preamble is text that a node's login shell prints before a command starts. It would break rsync's protocol, so the
+node prints a marker after it, and a filter on this machine drops everything up to that marker.
 """
 
 from __future__ import annotations
@@ -12,8 +15,10 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cache
+from pathlib import Path
 
 from .._base import platform
+from .._base.scripts import read_stripped_script
 from ..model import Node
 from ..ssh import portable, preamble, system
 from .model import (
@@ -36,59 +41,61 @@ SUDO_FAILED = "gridtui-push-sudo-failed"
 """Printed after sudo's own message. Its status is 1, which rsync uses only for unknown options."""
 
 FILE_LIST = ("--from0", "--no-implied-dirs")
-"""With `--files-from`, rsync then leaves the directories above the listed names as they are, and follows those that are links."""
+"""Options for `--files-from`.
+
+With them, rsync leaves the directories above the listed names as they are, and follows those that are links.
+"""
 IN_PLACE = "--inplace"
 """Write into the existing file. rsync does not accept it together with `--partial-dir`."""
 KEEP_MODES = ("--no-perms", "--executability")
 """Existing files keep their mode, except for the execute bits. The umask applies to new ones."""
 COMPARE_NANOSECONDS = "--modify-window=-1"
-"""By default, rsync skips a file that has changed within one second and kept its size. The receiver needs rsync 3.1.3."""
+"""Compare times exactly. The receiver needs rsync 3.1.3.
+
+By default, rsync skips a file that has changed within one second and kept its size.
+"""
 _PULL_OPTIONS = ("--no-devices", "--chmod=Fug-s")
 """A node's device files and set-user-ID programs must give nobody rights on this machine."""
+_ONLY_DELETE = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
+"""With these options, rsync neither creates nor changes a file. It only deletes."""
+_MIN_VERSION = (3, 1)
 
-# The flock(1) file is in a directory private to the login user, because any user who can open a lock can hold it. After locking, the script
-# checks that the file still exists, since the previous holder removes it. Nothing is locked if the directory or file has an unexpected type
-# or owner, or if /proc is unavailable. There is no final exec: sudo closes inherited descriptors, so this shell holds the lock until rsync
-# exits, even after the connection breaks.
-_WITH_LOCK = (
-    'echo {mark} >&2; export LC_ALL=C; l=$1; shift; [ "$1" != sudo ] || command -v sudo >/dev/null 2>&1 || {{ echo {no_sudo} >&2; exit 127; }}; '
-    'command -v rsync >/dev/null 2>&1 || {{ i=; [ -r /etc/os-release ] && i=$(. /etc/os-release; echo "$ID"); '
-    'echo "{missing} $i" >&2; exit 127; }}; '
-    "d=/tmp/.gridtui-$(id -u); "
-    'if [ -n "$l" ] && command -v flock >/dev/null 2>&1; then l=$d/$l; n=0; while :; do n=$((n+1)); mkdir -m 700 "$d" 2>/dev/null; '
-    'if [ -L "$d" ] || {{ [ -e "$d" ] && [ ! -O "$d" ]; }}; then l=; break; fi; '
-    '[ -e "$l" ] || [ -L "$l" ] || (umask 022; set -C; : >"$l") 2>/dev/null; '
-    'if [ -L "$l" ] || [ "$n" -gt 50 ]; then l=; break; fi; '
-    'if [ -f "$l" ] && [ -r "$l" ]; then command exec 9<"$l" || continue; '
-    "flock -n 9 || {{ echo {busy} >&2; exit 75; }}; "
-    '[ -e /proc/self/fd/9 ] || break; [ "$l" -ef /proc/self/fd/9 ] && break; '
-    'elif [ -e "$l" ]; then l=; break; fi; done; else l=; fi; '
-    '{begin}"$@"; s=$?; [ "$1 $s" != "sudo 1" ] || echo {sudo_failed} >&2; '
-    '[ -z "$l" ] || {{ rm -f "$l"; rmdir "$d" 2>/dev/null; }}; exit $s'
-)
-# rsync's data follows the password through the pipe $0. In a pipeline, the shell would keep rsync's input open after ssh has exited.
-_PREFIX_INPUT = 'exec 3<&0; cat <&3 >"$0" 2>/dev/null & exec "$@" <"$0" 3<&-'
+_RUN_RSYNC_SCRIPT = Path(__file__).with_name("run_rsync.sh")
+_PREFIX_INPUT_SCRIPT = Path(__file__).with_name("prefix_input.sh")
 
 
 def lock_name(destination: str) -> str:
     """Return the name of a destination's lock file in `/tmp/.gridtui-<uid>` on the node."""
-    return "push-" + hashlib.sha256(os.fsencode(normalise_destination(destination))).hexdigest()[:24]
+    path = os.fsencode(normalise_destination(destination))
+    return "push-" + hashlib.sha256(path).hexdigest()[:24]
 
 
-def build_remote_command(plan: TransferPlan, prints: bool = False, has_password: bool = False) -> str:
+def build_remote_command(plan: TransferPlan, has_preamble: bool = False, has_password: bool = False) -> str:
     """Return the shell text for `--rsync-path`, which finds rsync, holds the lock and applies sudo.
 
-    A marker on standard error ends the login shell's own messages. If the login shell `prints` to standard output, it gets a marker too.
+    A marker on standard error ends the login shell's own messages. With `has_preamble`, standard output gets one too.
+    With `has_password`, sudo reads the password from the first line of the input.
     """
-    locked = plan.direction is Direction.PUSH and not plan.options.dry_run
-    begin = f"echo {preamble.MARK}; " if prints else ""
-    script = _WITH_LOCK.format(
-        mark=preamble.MARK, missing=MISSING, busy=BUSY, no_sudo=NO_SUDO, sudo_failed=SUDO_FAILED, begin=begin
-    )
-    # With -k, sudo reads the password even if it still remembers an earlier one.
-    root = ("sudo", "-k", "-S", "-p", "") if has_password else ("sudo", "-n") if plan.options.sudo else ()
-    words = [lock_name(plan.destination) if locked else "", *root, "rsync"]
-    return portable(script, *words)
+    variables = {
+        "begin_mark": preamble.MARK,
+        "mark_stdout": "yes" if has_preamble else "",
+        "busy_mark": BUSY,
+        "missing_mark": MISSING,
+        "no_sudo_mark": NO_SUDO,
+        "sudo_failed_mark": SUDO_FAILED,
+    }
+    assignments = "".join(f"{name}={value}\n" for name, value in variables.items())
+    script = assignments + read_stripped_script(_RUN_RSYNC_SCRIPT)
+
+    needs_lock = plan.direction is Direction.PUSH and not plan.options.dry_run
+    lock = lock_name(plan.destination) if needs_lock else ""
+
+    if has_password:
+        # With -k, sudo reads the password even if it still remembers an earlier one.
+        return portable(script, lock, "sudo", "-k", "-S", "-p", "", "rsync")
+    if plan.options.sudo:
+        return portable(script, lock, "sudo", "-n", "rsync")
+    return portable(script, lock, "rsync")
 
 
 def build_file_options(wanted: TransferOptions) -> list[str]:
@@ -97,21 +104,30 @@ def build_file_options(wanted: TransferOptions) -> list[str]:
     Owners and groups are not copied, because a name or number means someone else on another machine.
     """
     user, _, group = wanted.chown.partition(":")
-    flags = {
-        "--no-owner": not user,
-        "--no-group": not group,
-        "--sparse": wanted.sparse,
-        "--hard-links": wanted.hard_links,
-        "--checksum": wanted.checksum,
-        f"--chmod={wanted.chmod}": wanted.chmod,
-        f"--chown={wanted.chown}": wanted.chown,
-    }
-    return ["--archive", *(flag for flag, given in flags.items() if given)]
+    words = ["--archive"]
+    if not user:
+        words.append("--no-owner")
+    if not group:
+        words.append("--no-group")
+    if wanted.sparse:
+        words.append("--sparse")
+    if wanted.hard_links:
+        words.append("--hard-links")
+    if wanted.checksum:
+        words.append("--checksum")
+    if wanted.chmod:
+        words.append(f"--chmod={wanted.chmod}")
+    if wanted.chown:
+        words.append(f"--chown={wanted.chown}")
+    return words
 
 
 @cache
 def find_rsync_problem() -> str:
-    """Return why this machine's rsync cannot be used, or ''. That of macOS lacks `--info`, `--outbuf` and `-s`. Blocks."""
+    """Return why this machine's rsync cannot be used, or "" if it can. Blocks.
+
+    The rsync that comes with macOS lacks `--info`, `--outbuf` and `-s`.
+    """
     if platform.LINUX:
         return ""
     import subprocess
@@ -120,66 +136,106 @@ def find_rsync_problem() -> str:
         text = subprocess.run(["rsync", "--version"], capture_output=True, check=False).stdout
     except OSError:
         text = b""
-    version = re.match(rb"rsync +version v?(\d+)\.(\d+)", text)
-    is_usable = version and (int(version[1]), int(version[2])) >= (3, 1)
-    return "" if is_usable else "this machine needs rsync 3.1 or later: brew install rsync"
+    if match := re.match(rb"rsync +version v?(\d+)\.(\d+)", text):
+        version = (int(match[1]), int(match[2]))
+        if version >= _MIN_VERSION:
+            return ""
+    return "this machine needs rsync 3.1 or later: brew install rsync"
 
 
 def build_options(plan: TransferPlan, progress: bool = False) -> list[str]:
-    """Return rsync's options, except for the connection. With `progress`, rsync prints a line per file and per second."""
+    """Return rsync's options, except those for the connection.
+
+    With `progress`, rsync prints a line per file and per second.
+    """
     wanted = plan.options
-    words = [
-        *build_file_options(wanted),
-        *(_PULL_OPTIONS if plan.direction is Direction.PULL else ()),
-        "-s",  # the long name changed with 3.2.6
-        "--partial",
-        *(() if IN_PLACE in wanted.more else (f"--partial-dir={PARTIAL_DIRECTORY}",)),
-        "--no-human-readable",
-        "--outbuf=L",
-        f"--info={'stats2,progress2' if progress and not wanted.dry_run else 'stats2'}",
-        f"--timeout={wanted.timeout}",
-    ]
-    flags = {
-        "--delete": wanted.delete,
-        "--dry-run": wanted.dry_run,
-        "--compress": wanted.compress,
-        "--whole-file": wanted.whole_file,
-        "--out-format=%i %n%L": wanted.dry_run,
-    }
-    words += [flag for flag, given in flags.items() if given]
+    words = build_file_options(wanted)
+    if plan.direction is Direction.PULL:
+        words += _PULL_OPTIONS
+    words.append("-s")  # the long name changed with 3.2.6
+    words.append("--partial")
+    if IN_PLACE not in wanted.more:
+        words.append(f"--partial-dir={PARTIAL_DIRECTORY}")
+
+    info = "stats2,progress2" if progress and not wanted.dry_run else "stats2"
+    words += ["--no-human-readable", "--outbuf=L", f"--info={info}", f"--timeout={wanted.timeout}"]
+
+    if wanted.delete:
+        words.append("--delete")
+    if wanted.dry_run:
+        words.append("--dry-run")
+    if wanted.compress:
+        words.append("--compress")
+    if wanted.whole_file:
+        words.append("--whole-file")
+    if wanted.dry_run:
+        words.append("--out-format=%i %n%L")  # one line for each change
     if wanted.rate:
-        words.append(f"--bwlimit={max(1, wanted.rate // 1024)}")  # KiB per second
+        words.append(_format_rate_option(wanted.rate))
     return [*words, *wanted.filters, *wanted.more]
+
+
+def _format_rate_option(bytes_per_second: int) -> str:
+    kibibytes = max(1, bytes_per_second // 1024)  # for rsync, 0 would mean no limit
+    return f"--bwlimit={kibibytes}"
 
 
 def split_plan(
     plan: TransferPlan, is_listed: bool, replaced_directories: Sequence[str], replaced_files: Sequence[str]
 ) -> tuple[TransferPlan | None, TransferPlan]:
-    """Return the plans that delete and that copy, for a push with a file list: rsync deletes only in directories that it sends.
+    """Split a push with a file list into a plan that deletes (None without `--delete`) and a plan that copies.
 
-    If every file `is_listed`, the copy needs no filters and no recursion. The other arguments are those of a `Destination`.
+    One run cannot do both, because rsync deletes only in directories that it sends.
+
+    `is_listed` means that the list names every file, so that the copy needs no recursion. `replaced_directories` are
+    the node's directories in whose place the source has a file, and `replaced_files` are the opposite case.
     """
     wanted = plan.options
-    rules = [f"--exclude=/{_escape_rule(name)}" for name in replaced_files]  # the deletion would fail to look into them
-    force = []
-    if wanted.filters:
-        # Only the deletion knows which files the filters protect. It removes a directory if it does not see the file that replaces it.
-        rules += [f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories]
+    more = list(wanted.more)
     if wanted.delete and (wanted.dry_run or not wanted.filters):
-        # Lets a file replace a directory, as --delete would. In a dry run, the deletion has left that directory there.
-        force = ["--force"]
-    only_delete = ("--existing", "--ignore-existing", "--no-perms", "--no-owner", "--no-group", "--no-times")
-    deletion = replace(
-        wanted, chmod="", chown="", checksum=False, filters=(*rules, *wanted.filters), more=(*wanted.more, *only_delete)
+        # This lets a file replace a directory, as --delete would. In a dry run, the deletion leaves that directory.
+        more.append("--force")
+    if not is_listed:
+        more.append("--recursive")
+    # The filters have already been applied to the list.
+    copy = replace(plan, options=replace(wanted, delete=False, filters=(), more=tuple(more)))
+
+    if not wanted.delete:
+        return None, copy
+    return _build_deletion_plan(plan, replaced_directories, replaced_files), copy
+
+
+def _build_deletion_plan(
+    plan: TransferPlan, replaced_directories: Sequence[str], replaced_files: Sequence[str]
+) -> TransferPlan:
+    """Return a plan that makes the deletions of `plan`, and copies nothing. See `split_plan` for the arguments."""
+    wanted = plan.options
+    # rsync would take these files for directories, and fail to look into them.
+    rules = [f"--exclude=/{_escape_rule(name)}" for name in replaced_files]
+    if wanted.filters:
+        # Only this run knows which files the filters protect, so it must remove these directories. It does that if it
+        # does not see the files that replace them.
+        rules += [f"--filter=hide /{_escape_rule(name)}" for name in replaced_directories]
+
+    options = replace(
+        wanted,
+        chmod="",
+        chown="",
+        checksum=False,
+        filters=(*rules, *wanted.filters),
+        more=(*wanted.more, *_ONLY_DELETE),
     )
-    recursive = [] if is_listed else ["--recursive"]
-    copy = replace(wanted, delete=False, filters=(), more=(*wanted.more, *force, *recursive))
-    return replace(plan, options=deletion) if wanted.delete else None, replace(plan, options=copy)
+    return replace(plan, options=options)
 
 
 def _escape_rule(name: str) -> str:
-    """In a filter rule, a backslash is special only if there is also a wildcard (rsync(1), PATTERN MATCHING RULES)."""
-    return re.sub(r"[*?[\\]", r"\\\g<0>", name) if WILDCARD.search(name) else name
+    """Return a pattern for a filter rule that matches only this name.
+
+    In a rule, a backslash is special only if there is also a wildcard (rsync(1), PATTERN MATCHING RULES).
+    """
+    if not WILDCARD.search(name):
+        return name
+    return re.sub(r"[*?[\\]", r"\\\g<0>", name)  # puts a backslash before each wildcard and backslash
 
 
 def build_argv(
@@ -188,48 +244,56 @@ def build_argv(
     ssh: list[str],
     rate: int | None = None,
     progress: bool = False,
-    prints: bool = False,
+    has_preamble: bool = False,
     file_list: str = "",
     password_pipe: str = "",
 ) -> list[str]:
-    """Return the whole command line. `ssh` is the argument list up to the host, and `rate` is in bytes per second.
+    """Return rsync's whole command line for one node.
 
-    `file_list` is a file with absolute paths, which replace the sources. `password_pipe` is a named pipe that holds the line for sudo.
+    `ssh` is ssh's argument list up to the host, and `rate` is in bytes per second. `file_list` is a file with absolute
+    paths, which replace the sources. `password_pipe` is a named pipe that holds the line for sudo.
     """
-    ssh = preamble.wrap_with_filter(ssh) if prints else ssh
-    rsh = system.rsh(["/bin/sh", "-c", _PREFIX_INPUT, password_pipe, *ssh] if password_pipe else ssh)
-    argv = [
-        "rsync",
-        *build_options(plan, progress),
-        f"--rsh={rsh}",
-        f"--rsync-path=exec {build_remote_command(plan, prints, bool(password_pipe))}",
-    ]
-    if prints:
+    if has_preamble:
+        ssh = preamble.wrap_with_filter(ssh)
+    if password_pipe:
+        ssh = ["/bin/sh", "-c", read_stripped_script(_PREFIX_INPUT_SCRIPT), password_pipe, *ssh]
+    rsh = system.rsh(ssh)
+    remote_command = build_remote_command(plan, has_preamble, has_password=bool(password_pipe))
+    argv = ["rsync", *build_options(plan, progress), f"--rsh={rsh}", f"--rsync-path=exec {remote_command}"]
+    if has_preamble:
         argv.append(preamble.BLOCKING)
-    rate = min(filter(None, (rate, node.bwlimit)), default=None)
-    if rate and (not plan.options.rate or rate < plan.options.rate):
-        argv.append(f"--bwlimit={max(1, rate // 1024)}")
+
+    # The lowest limit counts. The plan's own limit is already among the options, and a later option overrides it.
+    limits = [limit for limit in (rate, node.bwlimit) if limit]
+    if limits:
+        lowest = min(limits)
+        if not plan.options.rate or lowest < plan.options.rate:
+            argv.append(_format_rate_option(lowest))
+
+    return argv + _build_path_arguments(plan, node, file_list)
+
+
+def _build_path_arguments(plan: TransferPlan, node: Node, file_list: str) -> list[str]:
+    """Return the end of rsync's command line: the sources and the destination."""
     if plan.direction is Direction.PUSH:
-        sources = ["--", *map(local_path, plan.sources)]
+        destination = system.rsync_path(node, remote_path(plan.destination))
         if file_list:
-            sources = [f"--files-from={file_list}", *FILE_LIST, "--", "/"]
-        return [*argv, *sources, system.rsync_path(node, remote_path(plan.destination))]
-    first, *more = (remote_path(source) for source in plan.sources)
-    return [
-        *argv,
-        "--",
-        system.rsync_path(node, first),
-        # An empty host repeats the first one (rsync(1), ADVANCED USAGE).
-        *(f":{source}" for source in more),
-        pull_directory(plan, node.name) + "/",
-    ]
+            return [f"--files-from={file_list}", *FILE_LIST, "--", "/", destination]
+        return ["--", *map(local_path, plan.sources), destination]
+
+    first, *others = [remote_path(source) for source in plan.sources]
+    # An empty host repeats the first one (rsync(1), ADVANCED USAGE).
+    sources = [system.rsync_path(node, first)] + [f":{source}" for source in others]
+    return ["--", *sources, pull_directory(plan, node.name) + "/"]
 
 
 def pull_directory(plan: TransferPlan, node: str) -> str:
     """Return the local directory for a pull from a node: `DEST/<node>`."""
-    # A node name with a slash, or only dots, would escape DEST.
+    # A node name with a slash, or only dots, would escape DEST. A slash becomes U+2215, which only looks like one.
     name = node.replace("/", "∕")
-    return os.path.join(local_path(plan.destination), f"_{name}" if name in (".", "..", "") else name)
+    if name in (".", "..", ""):
+        name = f"_{name}"
+    return os.path.join(local_path(plan.destination), name)
 
 
 def local_path(path: str) -> str:
@@ -268,7 +332,9 @@ def install_hint(distribution: str) -> str:
     name = _parse_id(distribution)
     if name in _COMMAND_BY_DISTRIBUTION:
         return f"run `{_COMMAND_BY_DISTRIBUTION[name]}`"
-    return f"install the package rsync ({name})" if _DISTRIBUTION_ID.fullmatch(name) else "install the package rsync"
+    if _DISTRIBUTION_ID.fullmatch(name):  # the name comes from the node, and must be safe to print
+        return f"install the package rsync ({name})"
+    return "install the package rsync"
 
 
 def get_install_script(distribution: str) -> str:
@@ -278,4 +344,5 @@ def get_install_script(distribution: str) -> str:
 
 
 def _parse_id(distribution: str) -> str:
+    """Return the `ID` of os-release(5) without quotes, in lower case."""
     return distribution.strip().strip("\"'").lower()

@@ -1,4 +1,7 @@
-"""Find files that a transfer would lose: two sources with one name, and a file in the place of another type of file."""
+"""Find files that a transfer would lose.
+
+That happens if two sources get the same name, or if a file takes the place of another type of file.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ class SentFile(NamedTuple):
     name: str
     """Its path below the destination."""
     mode: int
-    """Only the type's bits count."""
+    """As in stat(2). Only the bits for the file's type are used."""
 
 
 class Conflict(NamedTuple):
@@ -36,7 +39,8 @@ def find_same_names(files: Iterable[SentFile]) -> Iterator[Conflict]:
     first_by_name: dict[str, SentFile] = {}
     for file in files:
         first = first_by_name.setdefault(file.name, file)
-        if first is file or (stat.S_ISDIR(first.mode) and stat.S_ISDIR(file.mode)):
+        are_directories = stat.S_ISDIR(first.mode) and stat.S_ISDIR(file.mode)
+        if first is file or are_directories:
             continue
         if posixpath.normpath(first.path) != posixpath.normpath(file.path):
             yield Conflict(file, explain_same_name(first.path, file.path))

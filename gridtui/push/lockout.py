@@ -1,10 +1,14 @@
-"""Decide whether a pushed file would make a login fail. The rules are those of sshd(8), FILES, and sshd_config(5)."""
+"""Decide whether a pushed file would make a login fail, and so lock somebody out of the node.
+
+The rules are those of sshd(8), FILES, and sshd_config(5).
+"""
 
 from __future__ import annotations
 
 import fnmatch
 import posixpath
 import re
+import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -13,13 +17,28 @@ from ..model import clean
 
 _DEFAULT_KEY_FILES = (".ssh/authorized_keys", ".ssh/authorized_keys2")
 _ACCOUNT_FILES = ("/etc/passwd", "/etc/shadow")
+_PASSWD_FIELDS = 7
+_ACCESS_SETTINGS = (
+    "PermitRootLogin",
+    "PubkeyAuthentication",
+    "Port",
+    "AllowUsers",
+    "AllowGroups",
+    "DenyUsers",
+    "DenyGroups",
+)
+"""The settings of sshd_config that can refuse a login, in the order in which they are checked."""
 _KEY = re.compile(r"^(?!\s*#).*?\b(AAAA[A-Za-z0-9+/]{20,}=*)[ \t]*(.*)", re.M)
+"""Finds the key and its comment in each line of authorized_keys, such as `ssh-ed25519 AAAAC3Nz... ann@laptop`."""
 _SETTING = re.compile(r"^[ \t]*(\w+)[ \t=]+([^#\n]*)", re.M)
+"""Finds the name and the value in each line of sshd_config, such as `Port 22` or `Port=22`."""
 _SSHD_CONFIG = re.compile(r"/etc/ssh/sshd_config(\.d/[^/]*\.conf)?")
 _HOST_KEY = re.compile(r"/etc/ssh/ssh_host_\w+_key")
 
 
 class Account(NamedTuple):
+    """A user account on the node."""
+
     name: str
     uid: str
     home: str
@@ -32,7 +51,7 @@ class PushedFile(NamedTuple):
     owner: str
     mode: int
     text: str | None
-    """None for a link or any other special file."""
+    """The content. None for anything but a regular file."""
 
 
 @dataclass(slots=True)
@@ -40,97 +59,181 @@ class NodeLogins:
     """What logins on one node depend on."""
 
     own: Account
+    """The account that gridtui logs in to."""
     groups: Sequence[str]
+    """The names of that account's groups."""
     port: str
+    """The port of sshd that gridtui has connected to. Empty if it is unknown."""
     accounts: Mapping[str, Account]
+    """All accounts, by name."""
     key_files: dict[str, Account]
+    """Each path that sshd may read as authorized_keys, with the account that it is for."""
     other_files: Sequence[str]
     """Host keys and certificate authorities that sshd_config names."""
 
     @classmethod
     def parse(cls, own: Account, groups: Sequence[str], port: str, passwd: str, key_settings: str) -> NodeLogins:
-        rows = (line.split(":") for line in passwd.splitlines())
-        accounts = {row[0]: Account(row[0], row[2], posixpath.normpath(row[5])) for row in rows if len(row) == 7}
-        patterns = [*_DEFAULT_KEY_FILES]
-        others = list[str]()
+        """Read the text of /etc/passwd, and the lines of sshd_config that name files with keys."""
+        accounts = _parse_passwd(passwd)
+
+        key_patterns = list(_DEFAULT_KEY_FILES)
+        other_files = []
         for name, value in _SETTING.findall(key_settings):
-            (patterns if name.lower().startswith("authorized") else others).extend(value.replace('"', "").split())
+            paths = _split_value(value)
+            if name.lower().startswith("authorized"):  # such as AuthorizedKeysFile
+                key_patterns += paths
+            else:
+                other_files += [path for path in paths if path.startswith("/")]
+
         key_files = {}
         for account in (*accounts.values(), own):
-            for pattern in patterns:
-                path = pattern.replace("%h", account.home).replace("%u", account.name).replace("%U", account.uid)
-                key_files[posixpath.normpath(posixpath.join(account.home, path))] = account
-        other_files = [path for path in others if path.startswith("/")]
-        return cls(own, groups, port, {**accounts, own.name: own}, key_files, other_files)
+            for pattern in key_patterns:
+                key_files[_expand_key_pattern(pattern, account)] = account
+
+        accounts[own.name] = own
+        return cls(own, groups, port, accounts, key_files, other_files)
 
     def depend_on(self, path: str) -> bool:
-        """Whether `explain_lockout` has a rule for this file."""
-        named = path in self.key_files or path in (*_ACCOUNT_FILES, "/etc/nologin", "/etc/sudoers")
-        return named or is_sshd_config(path) or bool(_HOST_KEY.fullmatch(path))
+        """Whether logins depend on this file, so that `explain_lockout` has a rule for it."""
+        if path in self.key_files or path in (*_ACCOUNT_FILES, "/etc/nologin", "/etc/sudoers"):
+            return True
+        return is_sshd_config(path) or bool(_HOST_KEY.fullmatch(path))
 
     def explain_lockout(self, new: PushedFile, old: str | None) -> str:
-        """Return why logins would fail, or "". `old` is the present content: None without a file, "" if it is unreadable."""
+        """Return why logins would fail with the new file, or "". Call it only for a file that logins `depend_on`.
+
+        `old` is the present content. It is None if there is no such file, and "" if the file is unreadable.
+        """
         if new.path == "/etc/nologin":
             return "it refuses every login but root's"
         if is_sshd_config(new.path):
             return self._check_sshd_config(new.text or "")
         if old is None:
             return ""
+
         account = self.key_files.get(new.path)
         if account:
             return _check_keys(account, new, old)
         if new.path == "/etc/sudoers":
-            is_safe = new.owner == "root" and not new.mode & 0o002
+            is_safe = new.owner == "root" and not new.mode & stat.S_IWOTH
             return "" if is_safe else "sudo needs it to be root's alone; add --chown root"
         if new.path in _ACCOUNT_FILES:
-            before, after = ({line.partition(":")[0] for line in text.splitlines()} for text in (old, new.text or ""))
-            lost = before - after - {""}
-            return f"it lacks the account {clean(min(lost))}" if lost else ""
-        if new.text != old:
-            return "it replaces the host key"
-        return "sshd ignores a host key that others can read; add --chmod go-rwx" if new.mode & 0o077 else ""
+            return _check_accounts(new, old)
+        return _check_host_key(new, old)
 
     def _check_sshd_config(self, text: str) -> str:
+        """Return which setting in this sshd_config would refuse our own login, or ""."""
         settings: dict[str, list[str]] = {}
         for name, value in _SETTING.findall(text):
             if name.lower() == "match":
-                break
-            settings.setdefault(name.lower(), []).extend(value.replace('"', "").split())
+                break  # the rest applies only to some connections
+            settings.setdefault(name.lower(), []).extend(_split_value(value))
 
-        def lists(setting: str, names: Sequence[str]) -> bool:
-            return any(
-                fnmatch.fnmatchcase(name, pattern.partition("@")[0]) for pattern in settings[setting] for name in names
-            )
-
-        user = [self.own.name]
-        refuses = {
-            "PermitRootLogin": lambda words: self.own.uid == "0" and words[0] in ("no", "forced-commands-only"),
-            "PubkeyAuthentication": lambda words: words[0] == "no",
-            "Port": lambda words: self.port and self.port not in words,
-            "AllowUsers": lambda _: not lists("allowusers", user),
-            "AllowGroups": lambda _: not lists("allowgroups", self.groups),
-            "DenyUsers": lambda _: lists("denyusers", user),
-            "DenyGroups": lambda _: lists("denygroups", self.groups),
-        }
-        for name, test in refuses.items():
+        for name in _ACCESS_SETTINGS:
             words = settings.get(name.lower())
-            if words and test(words):  # type: ignore[no-untyped-call]
-                return clean(f"`{name} {' '.join(words)}` shuts out {self.own.name}")
+            if words and self._refuses_own_login(name, words):
+                value = " ".join(words)
+                return clean(f"`{name} {value}` shuts out {self.own.name}")
         return ""
+
+    def _refuses_own_login(self, setting: str, words: Sequence[str]) -> bool:
+        """Whether one of the `_ACCESS_SETTINGS`, with these words as its value, refuses our own login."""
+        match setting:
+            case "PermitRootLogin":
+                return self.own.uid == "0" and words[0] in ("no", "forced-commands-only")
+            case "PubkeyAuthentication":
+                return words[0] == "no"
+            case "Port":
+                return bool(self.port) and self.port not in words
+            case "AllowUsers":
+                return not _matches_any([self.own.name], words)
+            case "AllowGroups":
+                return not _matches_any(self.groups, words)
+            case "DenyUsers":
+                return _matches_any([self.own.name], words)
+            case "DenyGroups":
+                return _matches_any(self.groups, words)
+        return False
 
 
 def is_sshd_config(path: str) -> bool:
     return bool(_SSHD_CONFIG.fullmatch(path))
 
 
+def _parse_passwd(text: str) -> dict[str, Account]:
+    """Return the accounts in the text of /etc/passwd, by name."""
+    accounts = {}
+    for line in text.splitlines():
+        fields = line.split(":")
+        if len(fields) == _PASSWD_FIELDS:
+            name, _password, uid, _gid, _comment, home, _shell = fields
+            accounts[name] = Account(name, uid, posixpath.normpath(home))
+    return accounts
+
+
+def _split_value(value: str) -> list[str]:
+    """Split the value of a setting in sshd_config into words, without quotes."""
+    return value.replace('"', "").split()
+
+
+def _expand_key_pattern(pattern: str, account: Account) -> str:
+    """Return the path that a value of AuthorizedKeysFile, such as `/etc/ssh/keys/%u`, means for an account."""
+    path = pattern.replace("%h", account.home).replace("%u", account.name).replace("%U", account.uid)
+    return posixpath.normpath(posixpath.join(account.home, path))
+
+
+def _matches_any(names: Sequence[str], patterns: Sequence[str]) -> bool:
+    """Whether one of the names matches one of the patterns. In a pattern `USER@HOST`, the host is ignored."""
+    for pattern in patterns:
+        name_pattern, _, _host = pattern.partition("@")
+        if any(fnmatch.fnmatchcase(name, name_pattern) for name in names):
+            return True
+    return False
+
+
 def _check_keys(account: Account, new: PushedFile, old: str) -> str:
+    """Return why a new authorized_keys would lock out somebody whom the `old` text lets in, or ""."""
     if new.text is None:
         return "it replaces the keys with a link or directory"
-    kept = dict(_KEY.findall(new.text))
-    lost = [comment.strip() or f"…{key[-12:]}" for key, comment in _KEY.findall(old) if key not in kept]
+
+    new_keys = {key for key, _comment in _KEY.findall(new.text)}
+    lost = []
+    for key, comment in _KEY.findall(old):
+        if key not in new_keys:
+            lost.append(comment.strip() or f"…{key[-12:]}")
     if lost:
-        return f"it lacks the key{'s' * (len(lost) > 1)} {clean(', '.join(lost), 200)}"
-    readable = new.mode & (0o400 if new.owner == account.name else 0o044) or account.uid == "0"
-    if new.owner not in (account.name, "root") or not readable:
+        noun = "keys" if len(lost) > 1 else "key"
+        labels = clean(", ".join(lost), 200)
+        return f"it lacks the {noun} {labels}"
+
+    # sshd reads the file with the rights of the account, and accepts only the account or root as its owner.
+    read_bits = stat.S_IRUSR if new.owner == account.name else stat.S_IRGRP | stat.S_IROTH
+    is_readable = new.mode & read_bits or account.uid == "0"
+    if new.owner not in (account.name, "root") or not is_readable:
         return clean(f"it would belong to {new.owner}, not to {account.name}; add --chown {account.name}")
-    return "others could write to it; add --chmod go-w" if new.mode & 0o022 else ""
+    if new.mode & (stat.S_IWGRP | stat.S_IWOTH):
+        return "others could write to it; add --chmod go-w"
+    return ""
+
+
+def _check_accounts(new: PushedFile, old: str) -> str:
+    """Return which account of the `old` text a new /etc/passwd or /etc/shadow lacks, or ""."""
+    lost = _list_account_names(old) - _list_account_names(new.text or "")
+    if not lost:
+        return ""
+    first = min(lost)
+    return f"it lacks the account {clean(first)}"
+
+
+def _list_account_names(text: str) -> set[str]:
+    names = {line.split(":")[0] for line in text.splitlines()}
+    return names - {""}
+
+
+def _check_host_key(new: PushedFile, old: str) -> str:
+    """Return why logins would fail with a new private host key, or ""."""
+    if new.text != old:
+        return "it replaces the host key"
+    if new.mode & (stat.S_IRWXG | stat.S_IRWXO):
+        return "sshd ignores a host key that others can read; add --chmod go-rwx"
+    return ""

@@ -20,7 +20,10 @@ FANOUT = 16
 TIMEOUT = 60
 """Seconds without data after which rsync gives up, on both sides."""
 WAIT = 90.0
-"""Seconds to wait for the destination's lock. Longer than TIMEOUT, so that a transfer with a broken link has released it."""
+"""Seconds to wait for the destination's lock.
+
+This is longer than TIMEOUT, so that a transfer with a broken link has released the lock by then.
+"""
 PARTIAL_DIRECTORY = ".gridtui-partial"
 """The directory, next to a file, that stores its partial data for the next transfer."""
 
@@ -107,22 +110,31 @@ class TransferPlan:
     """The sources and destination of a transfer. Raises UsageError if they are invalid."""
 
     sources: tuple[str, ...]
-    """Local paths for a push, remote paths for a pull. A trailing slash means the directory's contents (rsync(1), USAGE)."""
+    """Local paths for a push, remote paths for a pull.
+
+    A trailing slash means the directory's contents (rsync(1), USAGE).
+    """
     destination: str
     """A remote path for a push. For a pull, the local directory that gets one subdirectory per node."""
     direction: Direction = Direction.PUSH
     options: TransferOptions = field(default_factory=TransferOptions)
 
     def __post_init__(self) -> None:
+        """Validate the paths. Raises UsageError."""
+        # Accept a single path too. Otherwise each of its characters would be a source, and the first may be `/`.
         sources = cast(object, self.sources)
-        if isinstance(sources, str | os.PathLike):  # its first character may be /
+        if isinstance(sources, str | os.PathLike):
             object.__setattr__(self, "sources", (os.fspath(sources),))
+
         if not self.sources or not all(self.sources) or not self.destination:
             raise UsageError("source and destination must not be empty")
         if any("\0" in text for text in (*self.sources, self.destination)):
             raise UsageError("invalid file name: contains a NUL character")
-        for text in [self.destination] if self.direction is Direction.PUSH else self.sources:
-            if text.startswith("~") and text[1:2] not in ("", "/"):
+
+        remote_paths = [self.destination] if self.direction is Direction.PUSH else self.sources
+        for text in remote_paths:
+            is_own_home = text == "~" or text.startswith("~/")
+            if text.startswith("~") and not is_own_home:
                 raise UsageError(
                     f"invalid path {text!r}: ~user is not supported",
                     hint="use the full path, or ./~ for a name that starts with ~",
@@ -135,8 +147,10 @@ def remote_path(path: str) -> str:
         return "./"
     if path.startswith("~/"):
         path = path[2:].lstrip("/") or "./"
+    if path.startswith(("/", "./", "../")) or path in (".", ".."):
+        return path
     # Without `./`, rsync would read `name:` as a host and `-name` as an option.
-    return path if path.startswith(("/", "./", "../")) or path in (".", "..") else f"./{path}"
+    return f"./{path}"
 
 
 WILDCARD = re.compile(r"[*?[]")
@@ -144,7 +158,10 @@ WILDCARD = re.compile(r"[*?[]")
 
 
 def escape_wildcards(path: str) -> str:
-    """Return a pattern that matches only this path, if it exists. rsync has no reliable escape for a backslash."""
+    """Return a pattern for rsync that matches only this path, if it exists: `a*b` becomes `a[*]b`.
+
+    A backslash stays as it is, because rsync has no reliable escape for it.
+    """
     return WILDCARD.sub(r"[\g<0>]", path)
 
 
@@ -225,6 +242,7 @@ class TransferResult:
 
     def __post_init__(self) -> None:
         if self.cause is None:
+            # The class is frozen, so a plain assignment would fail.
             object.__setattr__(self, "cause", get_default_cause(self.status))
 
     @classmethod

@@ -22,10 +22,13 @@ _MAX_LINE = 1 << 16
 """Maximum bytes per line, enough for an escaped 4,096-byte name."""
 _ERROR_LINES = 12
 """Lines stored from the start of standard error, and from its end."""
+_MAX_CHANGE_LENGTH = 2000
 
 _PROGRESS = re.compile(
-    rb" *(\d{1,19}) +(\d{1,3})% +[\d.]{1,15}[kMGT]?B/s +[\d:?]{1,15}(?: \(xfr#(\d{1,12}), (?:ir-chk|to-chk)=(\d{1,12})/(\d{1,12})\))?\s*"
+    rb" *(?P<bytes>\d{1,19}) +(?P<percent>\d{1,3})% +[\d.]{1,15}[kMGT]?B/s +[\d:?]{1,15}"
+    rb"(?: \(xfr#(?P<files>\d{1,12}), (?:ir-chk|to-chk)=(?P<left>\d{1,12})/\d{1,12}\))?\s*"
 )
+"""Matches `  1048576  42%  10.00MB/s  0:00:01 (xfr#3, to-chk=5/9)`. The part in brackets follows a complete file."""
 _STATS = {
     b"Number of regular files transferred": "files",
     b"Number of deleted files": "deleted",
@@ -34,14 +37,20 @@ _STATS = {
     b"Total bytes sent": "sent",
     b"Total bytes received": "received",
 }
-_STAT = re.compile(rb"([A-Z][A-Za-z ]{5,40}): (\d{1,19})(?: bytes)?(?: \(.*\))?")
+"""The key in `RsyncStdout.stats` for each label in rsync's statistics."""
+_STAT = re.compile(rb"(?P<label>[A-Z][A-Za-z ]{5,40}): (?P<number>\d{1,19})(?: bytes)?(?: \(.*\))?")
+"""Matches `Literal data: 100 bytes` and `Number of deleted files: 2 (reg: 2)`."""
 _ITEM = re.compile(rb"(?:[<>ch.][fdLDS][^ ]{9}|\*deleting {2,3}) .+", re.DOTALL)
+"""Matches an itemised change, such as `>f+++++++++ a.txt` or `*deleting   old/`."""
 _FAILED = re.compile(
     r'rsync: (?:\[[\w ]+\] )?[^"]{1,80}?(?:"(?P<name>.*)"[^"]{0,80})?: (?P<why>[^:"]{1,100}) \((?P<number>\d+)\)'
 )
+"""Matches `rsync: [receiver] mkstemp "/ro/.a.Xy12Za" failed: Permission denied (13)`."""
 _IN_THE_WAY = re.compile(r"could not make way for new [a-z ]+: (?P<name>.*)")
 _TEMPORARY = re.compile(r"(^|/)\.([^/]+)\.[A-Za-z0-9]{6}$")
+"""Matches the name under which rsync writes a file: `/.a.txt.Xy12Za` for `/a.txt`."""
 _CODE = re.compile(r"rsync (?:error|warning): (?P<why>.*) \(code (?P<code>\d+)\) at ")
+"""Matches rsync's last line, such as `rsync error: error in file IO (code 11) at receiver.c(380)`."""
 
 _EXIT_MESSAGES = {
     1: "rsync usage error",
@@ -76,7 +85,9 @@ class RsyncProgress:
     bytes: int
     percent: int
     files: int | None = None
+    """Files transferred. None if the line has no counts."""
     left: int | None = None
+    """Known files that have not been checked yet."""
 
     @property
     def total(self) -> int | None:
@@ -93,7 +104,9 @@ class RsyncStdout:
     omitted: int = 0
     """The number of changes that were not stored."""
     _rest: bytes = b""
+    """The start of a line whose end has not arrived yet."""
     _skipping: bool = False
+    """Whether that line is too long, and is being dropped."""
 
     def feed(self, data: bytes) -> RsyncProgress | None:
         """Consume output and return its newest progress line, if any."""
@@ -105,8 +118,10 @@ class RsyncStdout:
         for line in lines:
             if self._skipping:
                 self._skipping = False
-            elif step := self._parse_line(line):
-                newest = step
+                continue
+            progress = self._parse_line(line)
+            if progress:
+                newest = progress
         return newest
 
     def end(self) -> None:
@@ -116,18 +131,31 @@ class RsyncStdout:
         self._rest = b""
 
     def _parse_line(self, line: bytes) -> RsyncProgress | None:
+        """Return the progress if this is a progress line. Otherwise store its statistic or change, and return None."""
         if match := _PROGRESS.fullmatch(line):
-            files, left = (None if part is None else int(part) for part in match.group(3, 4))
-            return RsyncProgress(int(match[1]), min(int(match[2]), 100), files, left)
+            return RsyncProgress(
+                bytes=int(match["bytes"]),
+                percent=min(int(match["percent"]), 100),
+                files=int(match["files"]) if match["files"] else None,
+                left=int(match["left"]) if match["left"] else None,
+            )
+
         match = _STAT.fullmatch(line)
-        if match and match[1] in _STATS:
-            self.stats[_STATS[match[1]]] = int(match[2])
+        if match and match["label"] in _STATS:
+            key = _STATS[match["label"]]
+            self.stats[key] = int(match["number"])
         elif _ITEM.fullmatch(line):
-            if len(self.changes) < MAX_CHANGES:
-                self.changes.append(clean(line, 2000).replace("   ", " ", 1) if line[:1] == b"*" else clean(line, 2000))
-            else:
-                self.omitted += 1
+            self._add_change(line)
         return None
+
+    def _add_change(self, line: bytes) -> None:
+        if len(self.changes) >= MAX_CHANGES:
+            self.omitted += 1
+            return
+        change = clean(line, _MAX_CHANGE_LENGTH)
+        if line.startswith(b"*"):
+            change = change.replace("   ", " ", 1)  # rsync pads `*deleting` with spaces
+        self.changes.append(change)
 
 
 class RsyncStderr:
@@ -137,6 +165,7 @@ class RsyncStderr:
         self.first: list[str] = []
         self.last: deque[str] = deque(maxlen=_ERROR_LINES)
         self.count = 0
+        """The number of all lines, including those that were not stored."""
         self._rest = b""
 
     def feed(self, data: bytes) -> None:
@@ -153,10 +182,11 @@ class RsyncStderr:
         self._rest = b""
 
     def _parse_line(self, line: bytes) -> None:
+        """Store a line, unless it is empty or the marker that ends the messages of the login shell."""
         text = clean(line.rstrip(b"\r"), 600).strip()
         if not text:
             return
-        if text.endswith(preamble.MARK):
+        if text.endswith(preamble.MARK):  # everything so far came from the login shell
             self.first.clear()
             self.last.clear()
             self.count = 0
@@ -184,54 +214,77 @@ def parse_sudo_failure(stderr: RsyncStderr) -> GridtuiError | None:
     if NO_SUDO in stderr.lines:
         message = "sudo is not installed; fix: install it, or push as root (doas is not supported)"
         return GridtuiError(message, cause=Cause.SUDO_REFUSED)
+
+    # sudo's own message is the line before the marker.
     if SUDO_FAILED not in stderr.lines[1:]:
         return None
-    line = stderr.lines[stderr.lines.index(SUDO_FAILED, 1) - 1]
+    marker_position = stderr.lines.index(SUDO_FAILED, 1)
+    line = stderr.lines[marker_position - 1]
     if line.startswith("rsync"):  # sudo has started rsync, which then exited with the same status
         return None
+
+    reason = explain_refusal(line.removeprefix("sudo: "))
     fix = "; fix: add `Defaults:LOGIN !requiretty` to sudoers" if " tty" in line else ""
     cause = parse_cause(line)
     if not (cause and cause.is_sudo):
         cause = Cause.SUDO_REFUSED
-    return GridtuiError(f"sudo refused ({explain_refusal(line.removeprefix('sudo: '))}){fix}", cause=cause)
+    return GridtuiError(f"sudo refused ({reason}){fix}", cause=cause)
 
 
 def parse_file_cause(stderr: RsyncStderr) -> Cause | None:
     """Return the cause in rsync's errors about files, such as a full disk. The names of the files do not count."""
-    matches = filter(None, map(_FAILED.fullmatch, stderr.lines))
-    return parse_cause("\n".join(match["why"] for match in matches))
+    matches = [_FAILED.fullmatch(line) for line in stderr.lines]
+    reasons = [match["why"] for match in matches if match]
+    return parse_cause("\n".join(reasons))
 
 
 def explain_failure(code: int, stderr: RsyncStderr) -> str:
-    """Return the first file error and the number of others, or else the meaning of the exit status.
+    """Return the first file error and the number of others, or else the meaning of the exit status `code`."""
+    failures = _list_file_failures(stderr)
+    if not failures:
+        return _explain_exit_status(code, stderr)
+    if len(failures) == 1:
+        return failures[0]
+    # A long output may not have been stored completely. Then each of its lines counts as a failure.
+    total = stderr.count if stderr.count > _ERROR_LINES else len(failures)
+    return f"{failures[0]} (and {total - 1} more)"
 
-    rsync's temporary names are replaced by the real names, so that equal errors of many nodes can be grouped.
-    """
+
+def _list_file_failures(stderr: RsyncStderr) -> list[str]:
+    """Return a message for each error about a file."""
     failures: list[str] = []
     for line in stderr.lines:
         if match := _IN_THE_WAY.fullmatch(line):
             failures.append(f"cannot replace the directory {match['name']}: it is not empty; fix: move it away first")
-        match = _FAILED.fullmatch(line)
-        if match and (text := _format_failure(match)) not in failures:
-            failures.append(text)
-    if failures:
-        more = stderr.count - 1 if stderr.count > _ERROR_LINES else len(failures) - 1
-        return f"{failures[0]} (and {more} more)" if len(failures) > 1 else failures[0]
+        if match := _FAILED.fullmatch(line):
+            message = _format_failure(match)
+            if message not in failures:
+                failures.append(message)
+    return failures
+
+
+def _explain_exit_status(code: int, stderr: RsyncStderr) -> str:
+    """Return the meaning of rsync's exit status, followed by the last message that says more than that status."""
     meaning = _EXIT_MESSAGES.get(code, f"rsync exited with status {code}")
-    others = [
-        line
-        for line in stderr.lines
-        if not _CODE.match(line) and not line.startswith("rsync: connection unexpectedly closed")
-    ]
-    if others:
-        return f"{meaning}: {others[-1].removeprefix('rsync: ')}"
-    for line in stderr.lines:
-        if code not in _EXIT_MESSAGES and (match := _CODE.match(line)):
-            return match["why"]
+    for line in reversed(stderr.lines):
+        is_generic = _CODE.match(line) or line.startswith("rsync: connection unexpectedly closed")
+        if not is_generic:
+            detail = line.removeprefix("rsync: ")
+            return f"{meaning}: {detail}"
+
+    if code not in _EXIT_MESSAGES:
+        for line in stderr.lines:
+            if match := _CODE.match(line):
+                return match["why"]
     return meaning
 
 
 def _format_failure(match: re.Match[str]) -> str:
-    message = match["why"]
+    """Turn a match of `_FAILED` into a message such as `permission denied: /ro/a`.
+
+    rsync's temporary name is replaced by the real name, so that equal errors of many nodes can be grouped.
+    """
+    why = match["why"]
+    reason = why[:1].lower() + why[1:]
     name = _TEMPORARY.sub(r"\1\2", match["name"] or "")
-    return f"{message[:1].lower()}{message[1:]}: {name}" if name else f"{message[:1].lower()}{message[1:]}"
+    return f"{reason}: {name}" if name else reason

@@ -1,4 +1,8 @@
-"""Make the dry run of a push predict the real one. rsync's own dry run never tries to write or delete."""
+"""Make the dry run of a push predict the real one. rsync's own dry run never tries to write or delete.
+
+The login is the account on the node that gridtui logs in to. A name is a path below the destination, and "." is the
+destination itself. A pass is one of the runs of rsync that make up a push.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,10 @@ from .output import MAX_CHANGES
 
 _DELETION = "*deleting "
 _WRITE = re.compile(r"(?:\*deleting|[<ch]\S{10}) (?P<name>.+?)/?(?: [-=]> .*)?")
-"""An itemised change that creates, replaces or deletes something (rsync(1), `--itemize-changes`)."""
+"""An itemised change that creates, replaces or deletes something (rsync(1), `--itemize-changes`).
+
+Examples are `<f+++++++++ a.txt`, `cL+++++++++ link -> target` and `*deleting old/`.
+"""
 
 
 async def check_write_access(
@@ -30,17 +37,21 @@ async def check_write_access(
     """
     if plan.options.sudo:  # sudoers may allow only rsync, and then the answers would be those for the login
         return result
+
     directory = remote_path(plan.destination)
     names = sorted(set(_find_written(result.changes, destination)))
     if names and destination.parent:
+        # The destination is a file, or does not exist yet. So the push writes to that file, or to the directory above.
         names = [posixpath.basename(directory) if destination.in_place else "."]
         directory = destination.parent
-    for name, file in (await precheck.find_unwritable(plan, run, directory, names)).items():
+
+    unwritable = await precheck.find_unwritable(plan, run, directory, names)
+    for name, file in unwritable.items():
         is_ours = destination.may_change(file.uid)
         if is_ours and _is_unlocked_by_rsync(plan, destination, name, file):
             continue
         path = clean(posixpath.normpath(posixpath.join(directory, name)))
-        if is_ours and file.mode & stat.S_IWUSR:
+        if is_ours and file.mode & stat.S_IWUSR:  # the mode allows it, so the file system must forbid it
             return _fail(result, f"cannot write to {path}: it is read-only", Cause.FAILED)
         return _fail(result, f"cannot write to {path}: permission denied", Cause.PERMISSION_DENIED)
     return result
@@ -51,27 +62,36 @@ def _find_written(changes: Iterable[str], destination: Destination) -> Iterator[
     for change in changes:
         if match := _WRITE.fullmatch(change):
             name = match["name"]
-            yield name if name in destination.in_place else posixpath.dirname(name) or "."
+            if name in destination.in_place:
+                yield name
+            else:
+                yield posixpath.dirname(name) or "."
 
 
 def _is_unlocked_by_rsync(plan: TransferPlan, destination: Destination, name: str, file: ExistingFile) -> bool:
-    """rsync gives the owner write permission for a while, in the directories that it sends or deletes."""
+    """Whether rsync can write to this directory of ours, although its mode forbids that.
+
+    rsync gives the owner write permission for a while, in the directories that it sends or deletes. It does not send
+    the directories in `destination.kept`.
+    """
     if file.mode & stat.S_IWUSR or destination.parent:
         return False
     if name == ".":
-        return "" not in destination.kept and any(map(means_contents, plan.sources))
+        # Only a source such as `site/` sends the destination itself. In `kept`, its name is "".
+        return "" not in destination.kept and any(means_contents(source) for source in plan.sources)
     return name not in destination.kept
 
 
 def drop_forced_deletions(earlier: TransferResult, copy: TransferResult) -> TransferResult:
-    """Correct a copying pass of a dry run with filters. `earlier` includes the pass that deletes.
+    """Correct the result of a copying pass in a dry run with filters. `earlier` includes the pass that deletes.
 
-    Where a file replaces a directory, the copy lists all of its contents as deleted. The real run removes only what the
-    earlier pass has listed, and fails if the filters protect anything else.
+    Where a file replaces a directory, the copy lists all of the directory's contents as deleted. The real run removes
+    only what the earlier pass has listed, and fails if the filters protect anything else.
     """
     forced = [change for change in copy.changes if change.startswith(_DELETION)]
     others = tuple(change for change in copy.changes if not change.startswith(_DELETION))
     result = replace(copy, changes=others, deleted=0)
+
     protected = set(forced).difference(earlier.changes)
     is_list_complete = earlier.deleted <= MAX_CHANGES
     if protected and is_list_complete and result.ok:

@@ -1,4 +1,8 @@
-"""Run and supervise one rsync process over an existing SSH master connection."""
+"""Run and supervise one rsync process over an existing SSH master connection.
+
+The master is an ssh process that stays logged in to the node. rsync's own ssh uses that login, which is called the
+link here. A preamble is text that the node's login shell prints before a command starts.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +39,9 @@ _EXIT_PROTOCOL = 2
 _EXITS_NO_SHELL = (2, 5, 12, 254, 255)
 """Exit statuses that can also mean that the account may not run commands."""
 _EXITS_DISCONNECTED = (10, 12, 20, 30, 255)
+"""Exit statuses that a lost connection can cause."""
+_EXITS_TIMEOUT = (30, 35)
+_EXIT_SSH_FAILED = 255
 
 OnTransferProgress = Callable[[TransferProgress], None]
 
@@ -57,7 +64,11 @@ class _Ending(NamedTuple):
 
 
 class Rsync:
-    """One transfer. Call `finish` once, and `interrupt` or `abandon` at any time."""
+    """One transfer to or from one node. Call `finish` once, and `interrupt` or `abandon` at any time.
+
+    `rate` is in bytes per second. `file_list` is the path of a list for `--files-from`. `password` is for sudo on the
+    node, and `umask` is for the local rsync process.
+    """
 
     def __init__(
         self,
@@ -80,7 +91,8 @@ class Rsync:
         self._node = link.node.name
         self._process: children.ChildProcess | None = None
         self._stopped: tuple[TransferStatus, str] | None = None
-        self._wake = asyncio.Event()
+        """The status and the reason of the first `interrupt`."""
+        self._interrupted = asyncio.Event()
         self._meter = RateMeter()
         self._timed_out = False
         self._files = 0
@@ -89,7 +101,7 @@ class Rsync:
     def interrupt(self, status: str, reason: str) -> None:
         """Terminate rsync. Partial data remains for the next transfer."""
         self._stopped = self._stopped or (TransferStatus(status), reason)
-        self._wake.set()
+        self._interrupted.set()
         process = self._process
         if process:
             children.signal_group(process)
@@ -103,44 +115,57 @@ class Rsync:
             children.signal_group(self._process, signal.SIGKILL)
 
     async def finish(self) -> TransferResult:
-        """Run the transfer, waiting for the destination's lock. Raises RsyncMissingError."""
+        """Run the transfer, and repeat it while the destination is locked. Raises RsyncMissingError."""
         problem = command.find_rsync_problem()
         if problem:
             return TransferResult(self._node, TransferStatus.FAILED, error=problem)
+
         started = time.monotonic()
-        until = started + self._plan.options.wait
+        deadline = started + self._plan.options.wait
         while True:
             with _open_password_pipe(self._password) as pipe:
                 result, stderr = await self._run_once(started, pipe)
-            if result.exit == _EXIT_PROTOCOL and not self._link.has_preamble and not self._stopped:
+            if self._stopped:
+                return result
+
+            if result.exit == _EXIT_PROTOCOL and not self._link.has_preamble:
+                # The login shell has probably printed text. Try again with a filter that removes it.
                 self._link.has_preamble = True
                 continue
-            if self._stopped or stderr.find_marker(command.BUSY) is None:
-                break
-            if time.monotonic() >= until:
+
+            is_locked = stderr.find_marker(command.BUSY) is not None
+            if not is_locked:
+                return await self._diagnose(result, stderr)
+            if time.monotonic() >= deadline:
                 message = "another transfer to the same destination is running"
-                return TransferResult(
-                    self._node, TransferStatus.FAILED, seconds=time.monotonic() - started, error=message
-                )
+                seconds = time.monotonic() - started
+                return TransferResult(self._node, TransferStatus.FAILED, seconds=seconds, error=message)
+
             self._report(TransferProgress(self._node, TransferStage.LOCKED))
-            try:
+            with contextlib.suppress(TimeoutError):
                 async with time_limit(LOCK_RETRY):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
-        if not self._stopped and (distribution := stderr.find_marker(command.MISSING)) is not None:
+                    await self._interrupted.wait()
+
+    async def _diagnose(self, result: TransferResult, stderr: RsyncStderr) -> TransferResult:
+        """Return the result, corrected if the account may not run commands. Raises RsyncMissingError."""
+        distribution = stderr.find_marker(command.MISSING)
+        if distribution is not None:
             raise RsyncMissingError(distribution)
-        if result.exit in _EXITS_NO_SHELL and not self._stopped and (refusal := await self._check_shell()):
-            message = str(refusal).removeprefix(f"{self._node}: ")
-            return replace(
-                result, status=TransferStatus.UNREACHABLE, error=message, layer=refusal.layer, cause=refusal.cause
-            )
-        return result
+        if result.exit not in _EXITS_NO_SHELL:
+            return result
+
+        refusal = await self._check_shell()
+        if not refusal:
+            return result
+        message = str(refusal).removeprefix(f"{self._node}: ")
+        return replace(
+            result, status=TransferStatus.UNREACHABLE, error=message, layer=refusal.layer, cause=refusal.cause
+        )
 
     async def _check_shell(self) -> ShellError | None:
-        """Return an error if the real cause is an account that may not run commands."""
+        """Return an error if the account may not run commands. Return None if it may, or after `interrupt`."""
         check = asyncio.ensure_future(self._link.check_refusal())
-        stopped = asyncio.ensure_future(self._wake.wait())
+        stopped = asyncio.ensure_future(self._interrupted.wait())
         try:
             await asyncio.wait((check, stopped), return_when=asyncio.FIRST_COMPLETED)
             return check.result() if check.done() else None
@@ -150,51 +175,59 @@ class Rsync:
             await asyncio.wait((check, stopped))
 
     async def _run_once(self, started: float, password_pipe: str) -> tuple[TransferResult, RsyncStderr]:
-        report = RsyncStdout()
+        """Run one rsync process, and return its result and its standard error. `started` is a monotonic time."""
+        stdout = RsyncStdout()
         stderr = RsyncStderr()
-        link = self._link
         argv = command.build_argv(
             self._plan,
-            link.node,
-            link.argv,
-            self._rate,
-            self._on_progress is not None,
-            link.has_preamble,
-            self._file_list,
-            password_pipe,
+            self._link.node,
+            ssh=self._link.argv,
+            rate=self._rate,
+            progress=self._on_progress is not None,
+            has_preamble=self._link.has_preamble,
+            file_list=self._file_list,
+            password_pipe=password_pipe,
         )
         try:
-            process = self._process = await children.start(argv, command.build_environment(), umask=self._umask)
+            self._process = await children.start(argv, command.build_environment(), umask=self._umask)
         except OSError as error:
             stderr.feed(f"cannot run rsync on this machine: {error.strerror}\n".encode())
-            return self._build_result(None, report, stderr, started), stderr
-        readers = asyncio.gather(self._read_stdout(process, report), self._read_stderr(process, stderr))
+            return self._build_result(None, stdout, stderr, started), stderr
+
+        code = await self._wait_for_exit(self._process, stdout, stderr)
+        if code in _EXITS_DISCONNECTED and not self._stopped:
+            await self._wait_for_master()
+        return self._build_result(code, stdout, stderr, started), stderr
+
+    async def _wait_for_exit(self, process: children.ChildProcess, stdout: RsyncStdout, stderr: RsyncStderr) -> int:
+        """Feed rsync's output to the parsers until it exits, and return its exit status. No process is left behind."""
+        readers = asyncio.gather(self._read_stdout(process, stdout), self._read_stderr(process, stderr))
         try:
-            if self._stopped:
+            if self._stopped:  # `interrupt` was called before the process existed
                 children.signal_group(process)
             code = await process.wait()
-            # ssh may still deliver the node's last messages. On a dead link the stream never ends, because the master holds it open.
+            # ssh may still deliver the node's last messages. On a dead link the stream never ends, because the master
+            # holds it open.
             await asyncio.wait([readers], timeout=_DRAIN_TIMEOUT)
         finally:
             await children.terminate(process)
             readers.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await readers
-            report.end()
+            stdout.end()
             stderr.end()
             self._process = None
-        if code in _EXITS_DISCONNECTED and not self._stopped:
-            await self._wait_for_master()
-        return self._build_result(code, report, stderr, started), stderr
+        return code
 
-    async def _read_stdout(self, process: children.ChildProcess, report: RsyncStdout) -> None:
+    async def _read_stdout(self, process: children.ChildProcess, stdout: RsyncStdout) -> None:
         assert process.stdout
         while data := await process.stdout.read(1 << 16):
-            step = report.feed(data)
+            step = stdout.feed(data)
             if step:
                 self._handle_progress(step)
 
     async def _read_stderr(self, process: children.ChildProcess, stderr: RsyncStderr) -> None:
+        """Feed standard error to its parser, and end rsync soon after it has reported a timeout."""
         assert process.stderr
         while data := await process.stderr.read(1 << 14):
             stderr.feed(data)
@@ -204,9 +237,12 @@ class Rsync:
                 children.signal_later(process, _MASTER_TIMEOUT)
 
     def _handle_progress(self, step: RsyncProgress) -> None:
+        """Report a progress line of rsync, with the current rate and the newest file counts."""
         # rsync reports file counts only when a file is complete.
-        self._files = step.files if step.files is not None else self._files
-        self._left = step.left if step.left is not None else self._left
+        if step.files is not None:
+            self._files = step.files
+        if step.left is not None:
+            self._left = step.left
         rate = self._meter.update(time.monotonic(), step.bytes)
         self._report(
             TransferProgress(self._node, TransferStage.SENDING, step.bytes, step.total, rate, self._files, self._left)
@@ -217,7 +253,10 @@ class Rsync:
             self._on_progress(progress)
 
     async def _wait_for_master(self) -> None:
-        """rsync notices a lost connection shortly before the master, which knows the reason, exits."""
+        """Give the master a moment to exit.
+
+        rsync notices a lost connection shortly before the master does, but only the master knows the reason.
+        """
         process = self._link.process
         if process is not None and process.returncode is None:
             with contextlib.suppress(TimeoutError):
@@ -225,17 +264,22 @@ class Rsync:
                     await process.wait()
 
     def _build_result(
-        self, code: int | None, report: RsyncStdout, stderr: RsyncStderr, started: float
+        self, code: int | None, stdout: RsyncStdout, stderr: RsyncStderr, started: float
     ) -> TransferResult:
+        """Return the result of a run. `code` is rsync's exit status, or None if rsync could not start."""
         status, error, layer, cause = self._classify(code, stderr)
-        stats = report.stats
-        changes = tuple(report.changes)
-        if report.omitted:
-            changes += (f"… and {report.omitted} more",)
+        stats = stdout.stats
+        changes = tuple(stdout.changes)
+        if stdout.omitted:
+            changes += (f"… and {stdout.omitted} more",)
+        exit_status = code
+        if code is not None and code < 0:
+            exit_status = 128 - code  # Python reports signal n as -n, and a shell as 128 + n
+
         return TransferResult(
             self._node,
             status,
-            exit=code if code is None or code >= 0 else 128 - code,
+            exit=exit_status,
             bytes=stats.get("sent", 0) + stats.get("received", 0),
             size=stats.get("size", 0),
             literal=stats.get("literal", 0),
@@ -250,6 +294,7 @@ class Rsync:
         )
 
     def _classify(self, code: int | None, stderr: RsyncStderr) -> _Ending:
+        """Decide how the transfer has ended. `code` is rsync's exit status, or None if rsync could not start."""
         timeout = _Ending(TransferStatus.TIMEOUT, f"no data received for {self._plan.options.timeout} s")
         if code == 0:
             return _Ending(TransferStatus.OK)
@@ -263,39 +308,59 @@ class Rsync:
         if lost:
             reason = lost.message.removeprefix(f"{self._node}: ")
             return _Ending(TransferStatus.UNREACHABLE, reason, lost.layer, lost.cause)
-        if code in (30, 35):
+        if code in _EXITS_TIMEOUT:
             return timeout
-        if self._plan.options.sudo and (refusal := parse_sudo_failure(stderr)):
+        refusal = parse_sudo_failure(stderr) if self._plan.options.sudo else None
+        if refusal:
             return _Ending(TransferStatus.FAILED, str(refusal), cause=refusal.cause)
-        if code == 255 and not self._link.node.local:
-            return _Ending(TransferStatus.UNREACHABLE, explain_failure(code, stderr), "shell")
+        if code == _EXIT_SSH_FAILED and not self._link.node.local:
+            return _Ending(TransferStatus.UNREACHABLE, explain_failure(code, stderr), layer="shell")
         return _Ending(TransferStatus.FAILED, explain_failure(code, stderr), cause=parse_file_cause(stderr))
 
 
 @contextlib.contextmanager
 def _open_password_pipe(password: str | None) -> Iterator[str]:
-    """Yield a named pipe whose buffer holds the password, or "". That keeps it off the disk, the arguments and the environment."""
+    """Yield the path of a named pipe whose buffer holds the password, or "" if there is no password.
+
+    That keeps the password off the disk, and out of the arguments and the environment.
+    """
     if password is None:
         yield ""
         return
     with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
-        os.mkfifo(path := os.path.join(folder, "input"), 0o600)
+        path = os.path.join(folder, "input")
+        os.mkfifo(path, 0o600)
+        # Opening it for reading too means that `open` does not wait for a reader.
         with open(path, "r+b", buffering=0) as pipe:
             pipe.write(f"{password}\n".encode())
             yield path
+
+
+class _RateSample(NamedTuple):
+    """The total bytes that had been transferred at some time."""
+
+    time: float
+    total: int
 
 
 class RateMeter:
     """Measures bytes per second over the last few seconds."""
 
     def __init__(self) -> None:
-        self._samples: list[tuple[float, int]] = []
+        self._samples: list[_RateSample] = []
 
     def update(self, now: float, count: int) -> float:
-        """Record a total of `count` bytes at `now`, and return the rate."""
-        self._samples.append((now, count))
-        while len(self._samples) > 2 and self._samples[1][0] <= now - _RATE_WINDOW:
+        """Record a total of `count` bytes at the time `now`, and return the bytes per second."""
+        newest = _RateSample(now, count)
+        self._samples.append(newest)
+
+        # Keep one sample from before the window, so that the samples span all of it.
+        window_start = now - _RATE_WINDOW
+        while len(self._samples) > 2 and self._samples[1].time <= window_start:
             del self._samples[0]
-        then, before = self._samples[0]
-        last, after = self._samples[-1]
-        return max(0.0, (after - before) / (last - then)) if last > then else 0.0
+
+        oldest = self._samples[0]
+        seconds = newest.time - oldest.time
+        if seconds <= 0:
+            return 0.0
+        return max(0.0, (newest.total - oldest.total) / seconds)

@@ -1,4 +1,8 @@
-"""Transfer files directly between the controller and many nodes (`--via star`)."""
+"""Transfer files directly between the controller (this machine) and many nodes (`--via star`).
+
+For each node, a master (an ssh process) logs in and stays connected. That connection is called the link. The precheck
+then looks at the node, and may refuse the transfer. Last, rsync runs once or several times. Each run is called a pass.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from .._base.causes import find_cause
 from .._base.compat import renamed_keywords
 from .._base.fanout import FanOut, HaltedError, Stop
 from ..errors import Cause, InputError, SshError
-from ..inventory.become import Ask, NoPasswordError, SudoPassword
+from ..inventory.become import Ask, NoPasswordError, RunCommand, SudoPassword
 from ..model import Node, clean
 from ..settings import SshSettings
 from ..ssh.agent import PassphrasePrompt
@@ -51,7 +55,10 @@ class SftpMode(StrEnum):
 
 
 def create_masters(plan: TransferPlan, settings: SshSettings, ask: PassphrasePrompt | None) -> ControlMasters:
-    """The logins of a transfer. Only a push prefers AES, because only its precheck asks whether the node has it."""
+    """Return the object that opens the SSH logins of a transfer.
+
+    Only a push prefers the AES cipher, because only its precheck asks whether the node has AES instructions.
+    """
     return ControlMasters(settings, ask, aes=plan.direction is Direction.PUSH)
 
 
@@ -59,8 +66,9 @@ def create_masters(plan: TransferPlan, settings: SshSettings, ask: PassphrasePro
 class TransferRun:
     """One plan on many nodes. Call `finish` once.
 
-    `on_progress` receives progress several times a second, and `on_result` receives each result. `pool` is used only for SFTP and may be a factory,
-    because asyncssh takes 0.4 s to load. `rate` is in bytes per second and is divided among the concurrent transfers.
+    `on_progress` receives progress several times a second, and `on_result` receives each result. `pool` is used only
+    for SFTP and may be a factory, because asyncssh takes 0.4 s to load. `rate` is in bytes per second and is divided
+    among the concurrent transfers.
     """
 
     def __init__(
@@ -83,6 +91,7 @@ class TransferRun:
     ) -> None:
         self._sudo = SudoPassword(ask_sudo)
         self._passwords: dict[str, str | None] = {}
+        """The verified sudo password of each node. None if its sudo needs none."""
         self._first_pulls: set[str] = set()
         """Nodes whose local directory is new. It has no mode to keep, and gets that of the source."""
         self._plan = plan
@@ -91,9 +100,12 @@ class TransferRun:
         self._sftp = sftp
         self._masters = _masters or create_masters(plan, settings, ask)
         self._own_masters = contextlib.nullcontext() if _masters else self._masters
+        """Closes the logins at the end, unless they belong to the caller."""
         self._sources = PushSources(plan)
         self._width = max(1, min(fanout, len(nodes)))
-        self._logins, self._slots = SlotLimiter(self._width + _EXTRA_LOGINS), asyncio.Semaphore(self._width)
+        """The number of concurrent transfers."""
+        self._login_slots = SlotLimiter(self._width + _EXTRA_LOGINS)
+        self._transfer_slots = asyncio.Semaphore(self._width)
         self._timeout = timeout
         self._rate = max(1, rate // self._width) if rate else None
         self._on_progress = on_progress
@@ -110,17 +122,19 @@ class TransferRun:
         return self._fanout.finish()
 
     async def _run_node(self, node: Node) -> TransferResult:
-        async with self._logins.acquire(_SLOW_LOGIN) as turn:
+        """Wait until another login is allowed, run the transfer of one node, and add the time that it took."""
+        async with self._login_slots.acquire(_SLOW_LOGIN) as login_slot:
             self._fanout.raise_if_halted()
             started = time.monotonic()
             self._report(TransferProgress(node.name, TransferStage.CONNECTING))
             if self._plan.direction is Direction.PUSH or self._plan.options.dry_run:
-                result = await self._transfer(node, turn)
+                result = await self._transfer(node, login_slot)
             else:
-                result = await self._pull_with_lock(node, turn)
+                result = await self._pull_with_lock(node, login_slot)
             return replace(result, seconds=time.monotonic() - started)
 
-    async def _pull_with_lock(self, node: Node, turn: HeldSlot) -> TransferResult:
+    async def _pull_with_lock(self, node: Node, login_slot: HeldSlot) -> TransferResult:
+        """Create the node's local directory, lock it against other pulls, and run the transfer."""
         directory = command.pull_directory(self._plan, node.name)
         try:
             if not os.path.lexists(directory):  # noqa: ASYNC240
@@ -128,35 +142,43 @@ class TransferRun:
             os.makedirs(directory, mode=0o755, exist_ok=True)
             handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         except OSError as error:
-            return _failed(node, f"{clean(directory)}: {(error.strerror or '').lower()}", cause=find_cause(error))
+            reason = (error.strerror or "").lower()
+            return _failed(node, f"{clean(directory)}: {reason}", cause=find_cause(error))
+
         try:
             async with self._fanout.interruptible():
                 if not await _lock_directory(handle, self._plan.options.wait):
                     return _failed(node, f"another transfer to {clean(directory)} is running")
-            return await self._transfer(node, turn)
+            return await self._transfer(node, login_slot)
         finally:
             os.close(handle)
             with contextlib.suppress(OSError):
                 os.rmdir(directory)  # only if empty, as after a failed login
 
-    async def _transfer(self, node: Node, turn: HeldSlot) -> TransferResult:
+    async def _transfer(self, node: Node, login_slot: HeldSlot) -> TransferResult:
+        """Choose between SFTP and rsync, wait for a transfer slot, and run the transfer."""
         if node.problem:
             return TransferResult(node.name, TransferStatus.UNREACHABLE, layer="icmp", error=node.problem)
+
         # rsync's ssh would show an encrypted address or user among its arguments.
-        if (self._sftp is SftpMode.ONLY or node.is_login_encrypted) and not node.local:
-            async with self._slots:
+        needs_sftp = self._sftp is SftpMode.ONLY or node.is_login_encrypted
+        if needs_sftp and not node.local:
+            async with self._transfer_slots:
                 return await self._run_sftp(node)
-        problem = command.find_rsync_problem()
-        if problem and self._sftp is SftpMode.AUTO and self._pool and not node.local:
-            async with self._slots:
+
+        local_rsync_problem = command.find_rsync_problem()
+        can_fall_back = self._sftp is SftpMode.AUTO and self._pool is not None and not node.local
+        if local_rsync_problem and can_fall_back:
+            async with self._transfer_slots:
                 result = await self._run_sftp(node)
-            return result if result.ok else replace(result, error=f"{result.error}; {problem}")
+            return result if result.ok else replace(result, error=f"{result.error}; {local_rsync_problem}")
+
         try:
             await self._login(node)
-            turn.keep()
-            async with self._slots:
-                # Reconnects if the connection was lost while waiting for a slot.
-                return await self._run_rsync(node, await self._login(node))
+            login_slot.keep()  # only a slow login loses its slot early
+            async with self._transfer_slots:
+                link = await self._login(node)  # reconnects if the connection was lost while waiting for a slot
+                return await self._run_rsync(node, link)
         except SshError as error:
             return TransferResult.from_ssh_error(node.name, error)
 
@@ -165,42 +187,62 @@ class TransferRun:
             return await self._masters.open(node)
 
     async def _run_rsync(self, node: Node, link: MasterConnection) -> TransferResult:
-        async def run_command(text: str, input: bytes) -> bytes:
-            return (await link.run(text, input, timeout=self._plan.options.timeout, limit=precheck.MAX_OUTPUT))[1]
-
-        destination = None
+        """Transfer with rsync, and turn timeouts and refusals into results. Raises SshError."""
         try:
-            async with self._fanout.interruptible():
-                if self._plan.options.sudo:
-                    self._passwords[node.name] = await self._sudo.verify(node, run_command, "rsync --version")
-                password = self._passwords.get(node.name)
-                if self._plan.direction is Direction.PUSH:
-                    avoid_aes = partial(self._masters.avoid_aes, link)
-                    destination = await precheck.inspect_destination(
-                        self._sources, run_command, password=password, on_no_aes=avoid_aes
-                    )
-                    link = await self._masters.open(node)
-                    passes = await plan_passes(self._sources, destination)
-                    warning = destination.warning
-                else:
-                    warning = await precheck.check_pull(self._plan, node.name, run_command, password)
-                    passes = [RsyncPass(self._plan)]
-            result = replace(await self._run_passes(passes, link), warning=warning)
-            if destination and result.ok and self._plan.options.dry_run:
-                async with self._fanout.interruptible():
-                    return await preview.check_write_access(self._plan, destination, result, run_command)
-            return result
+            if self._plan.direction is Direction.PUSH:
+                return await self._push(node, link)
+            return await self._pull(node, link)
         except TimeoutError:
-            return TransferResult(
-                node.name, TransferStatus.TIMEOUT, error=f"no data received for {self._plan.options.timeout} s"
-            )
+            message = f"no data received for {self._plan.options.timeout} s"
+            return TransferResult(node.name, TransferStatus.TIMEOUT, error=message)
         except (precheck.RefusedError, NoPasswordError, InputError, OSError) as error:
             return _failed(node, str(error), cause=find_cause(error))
         except RsyncMissingError as missing:
             return await self._run_without_rsync(node, missing.distribution)
 
+    async def _push(self, node: Node, link: MasterConnection) -> TransferResult:
+        """Inspect the destination, and run the passes that it needs. After a dry run, also check the permissions."""
+        run_command = partial(self._run_command, link)
+        avoid_aes = partial(self._masters.avoid_aes, link)
+        async with self._fanout.interruptible():
+            password = await self._verify_sudo(node, run_command)
+            destination = await precheck.inspect_destination(
+                self._sources, run_command, password=password, on_no_aes=avoid_aes
+            )
+            link = await self._masters.open(node)  # after `avoid_aes`, this is a new login with another cipher
+            passes = await plan_passes(self._sources, destination)
+
+        result = await self._run_passes(passes, link)
+        result = replace(result, warning=destination.warning)
+        if result.ok and self._plan.options.dry_run:
+            run_command = partial(self._run_command, link)
+            async with self._fanout.interruptible():
+                return await preview.check_write_access(self._plan, destination, result, run_command)
+        return result
+
+    async def _pull(self, node: Node, link: MasterConnection) -> TransferResult:
+        """Check the sources on the node, and run rsync once."""
+        run_command = partial(self._run_command, link)
+        async with self._fanout.interruptible():
+            password = await self._verify_sudo(node, run_command)
+            warning = await precheck.check_pull(self._plan, node.name, run_command, password)
+
+        result = await self._run_pass(RsyncPass(self._plan), link)
+        return replace(result, warning=warning)
+
+    async def _run_command(self, link: MasterConnection, text: str, input: bytes) -> bytes:
+        """Run a command on the node, and return its standard output."""
+        _, stdout, _ = await link.run(text, input, timeout=self._plan.options.timeout, limit=precheck.MAX_OUTPUT)
+        return stdout
+
+    async def _verify_sudo(self, node: Node, run_command: RunCommand) -> str | None:
+        """Return and remember the password that the node's sudo accepts. None means that the transfer needs none."""
+        if self._plan.options.sudo:
+            self._passwords[node.name] = await self._sudo.verify(node, run_command, "rsync --version")
+        return self._passwords.get(node.name)
+
     async def _run_without_rsync(self, node: Node, distribution: str) -> TransferResult:
-        """Use SFTP if that is allowed. A failure says how to install rsync."""
+        """Use SFTP for a node that has no rsync, if that is allowed. A failure says how to install rsync."""
         hint = install_hint(distribution)
         script = command.get_install_script(distribution)
         if self._sftp is SftpMode.NEVER or node.local or self._pool is None:
@@ -227,6 +269,7 @@ class TransferRun:
         return total
 
     async def _run_pass(self, rsync_pass: RsyncPass, link: MasterConnection) -> TransferResult:
+        """Run rsync once. If the pass has a list of files, rsync gets it in a temporary file."""
         if rsync_pass.names is None:
             return await self._supervise(rsync_pass.plan, link)
         try:
@@ -238,16 +281,12 @@ class TransferRun:
             return _failed(link.node, f"cannot write the file list: {error.strerror}", cause=find_cause(error))
 
     async def _supervise(self, plan: TransferPlan, link: MasterConnection, file_list: str = "") -> TransferResult:
+        """Run rsync so that a stop request or the deadline reaches it. `file_list` is a path for `--files-from`."""
         password = self._passwords.get(link.node.name)
         umask = None
         if plan.direction is Direction.PULL and not plan.options.more:
-            more: list[str] = []
-            if not plan.options.chmod and link.node.name not in self._first_pulls:
-                more += command.KEEP_MODES
-                umask = 0  # new files get the node's mode
-            if await asyncio.to_thread(_stores_nanoseconds, command.pull_directory(plan, link.node.name)):
-                more.append(command.COMPARE_NANOSECONDS)
-            plan = replace(plan, options=replace(plan.options, more=tuple(more)))
+            plan, umask = await self._adapt_pull(plan, link.node)
+
         rsync = Rsync(
             plan,
             link,
@@ -259,12 +298,31 @@ class TransferRun:
         )
         with self._fanout.running(rsync):
             result = await rsync.finish()
+
         writes_in_place = command.IN_PLACE in plan.options.more and not plan.options.dry_run
         if writes_in_place and not result.ok:
             return replace(result, error=f"{result.error}; {MAY_BE_INCOMPLETE}")
         return result
 
+    async def _adapt_pull(self, plan: TransferPlan, node: Node) -> tuple[TransferPlan, int | None]:
+        """Add options so that local files keep their modes, and times are compared exactly where that is possible.
+
+        Return the new plan, and the umask for rsync. None leaves the umask as it is.
+        """
+        more: list[str] = []
+        umask = None
+        if not plan.options.chmod and node.name not in self._first_pulls:
+            more += command.KEEP_MODES
+            umask = 0  # new files get the node's mode
+
+        directory = command.pull_directory(plan, node.name)
+        if await asyncio.to_thread(_stores_nanoseconds, directory):
+            more.append(command.COMPARE_NANOSECONDS)
+        options = replace(plan.options, more=tuple(more))
+        return replace(plan, options=options), umask
+
     async def _run_sftp(self, node: Node) -> TransferResult:
+        """Transfer over SFTP, on a connection of the pool. A stop request or the deadline becomes a result."""
         from .sftp import transfer_files  # loads asyncssh
 
         if self._pool is None:
@@ -285,6 +343,7 @@ class TransferRun:
 
 
 def _add_results(earlier: TransferResult, last: TransferResult) -> TransferResult:
+    """Return the result of the last pass, with the counts and changes of the earlier passes added."""
     return replace(
         last,
         bytes=earlier.bytes + last.bytes,
@@ -301,12 +360,13 @@ def _failed(node: Node, reason: str, exit: int | None = None, cause: Cause = Cau
 
 
 def _skipped(node: str, reason: str, cause: Cause) -> TransferResult:
+    """Return the result of a node on which the transfer never started."""
     return TransferResult(node, TransferStatus.SKIPPED, error=reason, cause=cause)
 
 
 def _stores_nanoseconds(directory: str) -> bool:
     """Whether files in a local directory keep their exact times. On exFAT or NTFS, they would always seem changed."""
-    exact = 1_600_000_000_123_456_789
+    exact = 1_600_000_000_123_456_789  # any time in nanoseconds that uses all digits
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
             os.utime(file.fileno(), ns=(exact, exact))
@@ -316,13 +376,16 @@ def _stores_nanoseconds(directory: str) -> bool:
 
 
 async def _lock_directory(handle: int, wait: float) -> bool:
-    """Lock a directory against other pulls, waiting up to `wait` seconds. flock(2) locks end with the process."""
-    until = time.monotonic() + wait
+    """Lock an open directory against other pulls. Return False if it is still locked after `wait` seconds.
+
+    A lock of flock(2) ends with the process, so a crash leaves none behind.
+    """
+    deadline = time.monotonic() + wait
     while True:
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if time.monotonic() >= until:
+            if time.monotonic() >= deadline:
                 return False
             await asyncio.sleep(LOCK_RETRY)
         else:

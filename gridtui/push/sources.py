@@ -16,15 +16,24 @@ from . import command
 from .model import TransferPlan, means_contents
 
 _ESCAPED = re.compile(rb"\\#([0-7]{3})")
+"""rsync prints an unprintable byte in a name as a backslash, `#` and three octal digits."""
+
+
+def build_read_error(path: str, error: OSError) -> InputError:
+    """Return the error for a local file that cannot be read."""
+    reason = (error.strerror or "").lower()
+    return InputError(f"cannot read {clean(path)}: {reason}")
 
 
 class SourceEntry(NamedTuple):
-    """A file or directory. The name "" is the destination itself."""
+    """A local file or directory that a push sends."""
 
     source: int
     """The position in the plan's sources."""
     parent: str
+    """The local directory that corresponds to the destination."""
     name: str
+    """The path below `parent`, and so below the destination. "" is the destination itself."""
 
     @property
     def path(self) -> str:
@@ -40,33 +49,42 @@ class PushSources:
 
     def __init__(self, plan: TransferPlan) -> None:
         self.plan = plan
-        self.roots = [
-            SourceEntry(at, source, "") if means_contents(source) else SourceEntry(at, *os.path.split(source))
-            for at, source in enumerate(plan.sources)
-        ]
+        self.roots = [_build_root(position, source) for position, source in enumerate(plan.sources)]
+        """One entry for each source of the plan."""
         self.is_filtered = bool(plan.options.filters or plan.options.more)
+        """Whether options may leave out files, so that only rsync can list them."""
         self._all: list[SourceEntry] | None = None
         self._listing = asyncio.Lock()
         self._statuses: dict[SourceEntry, os.stat_result] | None = None
         self._reading_statuses = asyncio.Lock()
 
     def walk(self, enters: Callable[[str], bool]) -> Iterator[SourceEntry]:
-        """Yield the entries without filters, and those inside the directories whose names `enters` accepts. Raises InputError."""
-        pending = self.roots[::-1]
-        while pending:
-            yield (entry := pending.pop())
-            if (not entry.name or enters(entry.name)) and entry.is_directory:
+        """Yield the entries depth first, and ignore the filters. Raises InputError.
+
+        `enters` gets the name of a directory, and says whether to yield its contents too.
+        """
+        stack = list(reversed(self.roots))
+        while stack:
+            entry = stack.pop()
+            yield entry
+
+            is_wanted = not entry.name or enters(entry.name)
+            if is_wanted and entry.is_directory:
                 try:
                     names = sorted(os.listdir(entry.path), reverse=True)
                 except OSError as error:
-                    raise InputError(f"cannot read {clean(entry.path)}: {(error.strerror or '').lower()}") from None
-                pending += [entry._replace(name=os.path.join(entry.name, name)) for name in names]
+                    raise build_read_error(entry.path, error) from None
+                stack += [entry._replace(name=os.path.join(entry.name, name)) for name in names]
 
     async def list_all(self) -> list[SourceEntry]:
         """Return the entries that pass the filters. Raises InputError."""
         async with self._listing:
             if self._all is None:
-                self._all = [root._replace(name=name) for root in self.roots for name in await self._list_names(root)]
+                entries = []
+                for root in self.roots:
+                    names = await self._list_names(root)
+                    entries += [root._replace(name=name) for name in names]
+                self._all = entries
             return self._all
 
     async def stat_all(self) -> dict[SourceEntry, os.stat_result]:
@@ -78,22 +96,34 @@ class PushSources:
             return self._statuses
 
     async def build_file_list(self, kept: Container[str]) -> bytes:
-        """Return rsync's `--files-from` list without the `kept` directories. If it `is_filtered`, the list is complete."""
-        entries = await self.list_all() if self.is_filtered else self.walk(kept.__contains__)
-        return await self.format_file_list(
-            entry for entry in entries if not (entry.name in kept and entry.is_directory)
-        )
+        """Return rsync's `--files-from` list, without the directories whose names are in `kept`.
+
+        With filters, the list names every file. Otherwise it descends only into the kept directories, and rsync must
+        find the contents of the others itself.
+        """
+
+        def is_kept_directory(entry: SourceEntry) -> bool:
+            return entry.name in kept and entry.is_directory
+
+        entries = await self.list_all() if self.is_filtered else self.walk(lambda name: name in kept)
+        return await self.format_file_list(entry for entry in entries if not is_kept_directory(entry))
 
     async def format_file_list(self, entries: Iterable[SourceEntry]) -> bytes:
         """Return rsync's `--files-from` list of these entries."""
 
         def build() -> bytes:
             parents = {root.parent: os.path.realpath(root.parent).rstrip("/") for root in self.roots}
-            return os.fsencode("".join(f"{parents[entry.parent]}/./{entry.name}\0" for entry in entries if entry.name))
+            # rsync gives a file the part of its path that follows `/./` (rsync(1), `--relative`).
+            records = [f"{parents[entry.parent]}/./{entry.name}\0" for entry in entries if entry.name]
+            return os.fsencode("".join(records))
 
         return await asyncio.to_thread(build)
 
     async def _list_names(self, root: SourceEntry) -> list[str]:
+        """Return the names in one source that pass the filters. Raises InputError.
+
+        The local rsync lists them, in a dry run into an empty directory.
+        """
         options = self.plan.options
         source = command.local_path(self.plan.sources[root.source])
         argv = ["rsync", "--archive", *options.filters, *options.more, "--dry-run", "--out-format=%n", "--", source]
@@ -106,15 +136,38 @@ class PushSources:
                 stdout, stderr = await process.communicate()
             finally:
                 await children.terminate(process, 0)
+
         if process.returncode:
-            reason = clean(stderr.strip().partition(b"\n")[0])
-            raise InputError(f"rsync cannot read the source: {reason}")
-        lines = (_ESCAPED.sub(lambda match: bytes([int(match[1], 8) & 255]), line) for line in stdout.split(b"\n"))
-        names = [os.fsdecode(line).rstrip("/") for line in lines if line not in (b"", b"./")]
+            first_line, _, _ = stderr.strip().partition(b"\n")
+            raise InputError(f"rsync cannot read the source: {clean(first_line)}")
+        names = _parse_names(stdout)
         return names if root.name else ["", *names]
 
 
+def _build_root(position: int, source: str) -> SourceEntry:
+    """Return the entry for a source: `a/site` gets the name "site", and `a/site/` the empty name."""
+    if means_contents(source):
+        return SourceEntry(position, parent=source, name="")
+    parent, name = os.path.split(source)
+    return SourceEntry(position, parent, name)
+
+
+def _parse_names(output: bytes) -> list[str]:
+    """Return the names that rsync has printed with `--out-format=%n`, except the top directory `./`."""
+    names = []
+    for escaped in output.split(b"\n"):
+        line = _ESCAPED.sub(_decode_octal, escaped)
+        if line not in (b"", b"./"):
+            names.append(os.fsdecode(line).rstrip("/"))
+    return names
+
+
+def _decode_octal(match: re.Match[bytes]) -> bytes:
+    return bytes([int(match[1], 8) & 255])
+
+
 def _stat_entries(entries: Iterable[SourceEntry]) -> dict[SourceEntry, os.stat_result]:
+    """Return the lstat(2) of each entry that still exists. Raises InputError."""
     statuses = {}
     for entry in entries:
         try:
@@ -122,5 +175,5 @@ def _stat_entries(entries: Iterable[SourceEntry]) -> dict[SourceEntry, os.stat_r
         except FileNotFoundError:
             continue  # such as an editor's temporary file
         except OSError as error:
-            raise InputError(f"cannot read {clean(entry.path)}: {(error.strerror or '').lower()}") from None
+            raise build_read_error(entry.path, error) from None
     return statuses

@@ -10,34 +10,46 @@ from .model import TransferProgress, TransferResult, TransferStage, TransferStat
 
 
 def format_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
-    """Return `3 nodes in 1.2 s: 2 ok, 1 failed; 40 files, 1.2 MB, 1.1 MB over the wire; 1 partial transfer not counted`.
+    """Return a summary such as `3 nodes in 1.2 s: 3 ok; 40 files, 1.2 MB, 1.1 MB over the wire`.
 
-    rsync counts files that it could not write, and nothing after a signal, so only complete transfers are added up.
+    Only complete transfers are added up, because rsync counts files that it could not write, and counts nothing after a
+    signal. If there are others, the line ends like `; 1 partial transfer not counted`.
     """
     parts = [fanout.format_headline(outcomes, seconds)]
+
     complete = [outcome for outcome in outcomes if outcome.ok]
     if complete:
-        files = sum(outcome.files for outcome in complete)
+        files = _format_count(sum(outcome.files for outcome in complete), "file")
         content = sum(outcome.size for outcome in complete)
         wire = sum(outcome.bytes for outcome in complete)
-        parts.append(f"{files} file{'s' * (files != 1)}, {size(content)}, {size(wire)} over the wire")
+        parts.append(f"{files}, {size(content)}, {size(wire)} over the wire")
         deleted = sum(outcome.deleted for outcome in complete)
         if deleted:
-            parts.append("1 deletion" if deleted == 1 else f"{deleted} deletions")
-    partial = sum(not outcome.ok and bool(outcome.exit or outcome.bytes) for outcome in outcomes)
+            parts.append(_format_count(deleted, "deletion"))
+
+    failed = [outcome for outcome in outcomes if not outcome.ok]
+    partial = [outcome for outcome in failed if outcome.exit or outcome.bytes]
     if partial:
-        parts.append(f"{partial} partial transfer{'s' * (partial != 1)} not counted")
+        parts.append(_format_count(len(partial), "partial transfer") + " not counted")
     return "; ".join(parts)
 
 
+def _format_count(count: int, noun: str) -> str:
+    return f"1 {noun}" if count == 1 else f"{count} {noun}s"
+
+
 def format_dry_run_headline(outcomes: Sequence[TransferResult], seconds: float) -> str:
-    """Return `3 nodes in 1.2 s: 2 would change, 1 ok; would copy 40 files, 1.2 MB; would delete 2`."""
+    """Return a line like `3 nodes in 1.2 s: 2 would change, 1 ok; would copy 40 files, 1.2 MB; would delete 2`."""
     changing = [outcome for outcome in outcomes if outcome.ok and outcome.changes]
-    parts = [fanout.format_dry_run_headline(outcomes, seconds, {outcome.node for outcome in changing})]
+    changing_nodes = {outcome.node for outcome in changing}
+    parts = [fanout.format_dry_run_headline(outcomes, seconds, changing_nodes)]
+
     files = sum(outcome.files for outcome in changing)
     if files:
         content = size(sum(outcome.size for outcome in changing))
-        parts.append(f"would copy 1 file, {content}" if files == 1 else f"would copy {files} files, {content}")
+        file_count = _format_count(files, "file")
+        parts.append(f"would copy {file_count}, {content}")
+
     deleted = sum(outcome.deleted for outcome in changing)
     if deleted:
         parts.append(f"would delete {deleted}")
@@ -45,7 +57,10 @@ def format_dry_run_headline(outcomes: Sequence[TransferResult], seconds: float) 
 
 
 def format_failures(outcomes: Iterable[TransferResult], fold: fanout.Fold) -> list[tuple[TransferStatus, str]]:
-    """Return one line per distinct failure: `failed: web[01-02]: no space left on device: /srv/a`."""
+    """Return the status and a line for each distinct failure: `failed: web[01-02]: no space left on device: /srv/a`.
+
+    `fold` shortens a list of node names to a text such as `web[01-02]`.
+    """
     return fanout.format_failures(outcomes, fold)
 
 
@@ -64,19 +79,26 @@ def group_changes(outcomes: Iterable[TransferResult]) -> list[tuple[tuple[str, .
     for outcome in outcomes:
         if outcome.ok or outcome.changes:
             nodes_by_changes.setdefault(outcome.changes, []).append(outcome.node)
-    return sorted(((tuple(nodes), lines) for lines, nodes in nodes_by_changes.items()), key=lambda pair: -len(pair[0]))
+    largest_first = sorted(nodes_by_changes, key=lambda changes: len(nodes_by_changes[changes]), reverse=True)
+    return [(tuple(nodes_by_changes[changes]), changes) for changes in largest_first]
 
 
 def sum_progress(progress: Mapping[str, TransferProgress], nodes: int) -> TransferProgress:
-    """Sum the progress of all nodes. A node whose size is still unknown counts as the average."""
-    known = [transfer_progress.total for transfer_progress in progress.values() if transfer_progress.total is not None]
-    expected = sum(known) * nodes // len(known) if known else None
-    count = sum(transfer_progress.bytes for transfer_progress in progress.values())
+    """Add up the progress of a run with `nodes` nodes. A node whose size is still unknown counts as the average."""
+    transfers = progress.values()
+    transferred = sum(transfer.bytes for transfer in transfers)
+
+    total = None
+    known_totals = [transfer.total for transfer in transfers if transfer.total is not None]
+    if known_totals:
+        estimate = sum(known_totals) * nodes // len(known_totals)
+        total = max(estimate, transferred)
+
     return TransferProgress(
-        "",
-        TransferStage.SENDING,
-        count,
-        None if expected is None else max(expected, count),
-        sum(transfer_progress.rate for transfer_progress in progress.values()),
-        sum(transfer_progress.files for transfer_progress in progress.values()),
+        node="",
+        stage=TransferStage.SENDING,
+        bytes=transferred,
+        total=total,
+        rate=sum(transfer.rate for transfer in transfers),
+        files=sum(transfer.files for transfer in transfers),
     )

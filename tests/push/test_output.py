@@ -77,7 +77,8 @@ def test_a_total_is_guessed_from_the_share() -> None:
 def test_itemised_changes_are_sanitised() -> None:
     report = RsyncStdout()
     report.feed(
-        b">f+++++++++ a\x1b[31mb\n*deleting   old/\ncd+++++++++ d/\nskipping non-regular file\n.f...p..... x\nhL+++++++++ l -> x\n"
+        b">f+++++++++ a\x1b[31mb\n*deleting   old/\ncd+++++++++ d/\n"
+        b"skipping non-regular file\n.f...p..... x\nhL+++++++++ l -> x\n"
     )
     assert report.changes == [
         ">f+++++++++ a·[31mb",
@@ -140,7 +141,8 @@ def test_chunk_boundaries_do_not_change_statistics(first: int, second: int) -> N
             23,
             'rsync: [receiver] mkstemp "/ro/.a b.Xy12Za" failed: Permission denied (13)\n'
             'rsync: [receiver] mkstemp "/ro/.c.Xy12Zb" failed: Permission denied (13)\n'
-            "rsync error: some files/attrs were not transferred (see previous errors) (code 23) at main.c(1338) [sender=3.2.7]\n",
+            "rsync error: some files/attrs were not transferred (see previous errors) (code 23) "
+            "at main.c(1338) [sender=3.2.7]\n",
             "permission denied: /ro/a b (and 1 more)",
         ),
         (
@@ -165,7 +167,8 @@ def test_chunk_boundaries_do_not_change_statistics(first: int, second: int) -> N
         ),
         (
             12,
-            "rsync: connection unexpectedly closed (0 bytes received so far) [sender]\nrsync error: error in rsync protocol data stream (code 12) at io.c(231) [sender=3.2.7]\n",
+            "rsync: connection unexpectedly closed (0 bytes received so far) [sender]\n"
+            "rsync error: error in rsync protocol data stream (code 12) at io.c(231) [sender=3.2.7]\n",
             "connection lost",
         ),
         (99, "", "rsync exited with status 99"),

@@ -7,7 +7,10 @@ from functools import partial
 
 import pytest
 
-from gridtui.push import Direction, SftpMode, TransferOptions, TransferPlan, TransferRun, existing, precheck
+from gridtui.push import Direction, SftpMode, TransferOptions, TransferPlan, TransferRun, existing
+from gridtui.push.precheck import push as push_precheck
+from gridtui.push.precheck import script as precheck_script
+from gridtui.push.precheck import survey
 from gridtui.ssh import Pool
 
 from .conftest import needs_rsync
@@ -192,7 +195,7 @@ async def test_root_reads_through_no_link_of_another_user(transfer, tmp_path, pa
 
 @pytest.mark.parametrize(("compared_bytes", "milliseconds"), [(existing.COMPARED_BYTES, 100), (0, 900)])
 async def test_a_change_with_the_same_size_and_second(transfer, tmp_path, monkeypatch, compared_bytes, milliseconds):
-    monkeypatch.setattr(precheck, "COMPARED_BYTES", compared_bytes)
+    monkeypatch.setattr(push_precheck, "COMPARED_BYTES", compared_bytes)
     new = create(tmp_path / "new", text="new")
     old = create(tmp_path / "old", text="old")
     os.utime(old, (5.1, 5.1005))
@@ -233,8 +236,8 @@ def test_an_acl_is_seen_without_getfattr(tmp_path, missing):
     os.setxattr(path := create(tmp_path / "acl"), "system.posix_acl_access", ACL)
     create(tmp_path / "plain")
     stubs = "command() { false; }\n" + "".join(f"{name}() {{ false; }}\n" for name in missing.split())
-    call = ("find_attributes", str(tmp_path), precheck._KEPT_ATTRIBUTES, "./acl", "./plain")
-    script = stubs.encode() + precheck._build_script([call])
+    call = ("find_attributes", str(tmp_path), survey._KEPT_ATTRIBUTES, "./acl", "./plain")
+    script = stubs.encode() + precheck_script._build_script([call])
     assert subprocess.check_output(["sh"], input=script) == b"%d\n\0" % path.stat().st_ino
 
 

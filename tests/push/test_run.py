@@ -41,9 +41,9 @@ NAME = st.binary(min_size=1, max_size=40).filter(
     lambda name: b"/" not in name and b"\0" not in name and name not in (b".", b"..")
 )
 HOSTILE = [
-    b"with blank", b" lead", b"trail ", b"new\nline", b"cr\r", b"tab\t", b"'", b'"', b"`id`", b"$(id)", b"$HOME", b"-n", b"--delete", b"~", b"~root",
-    b"host:path", b"a;b", b"a&b", b"a|b", b"*", b"?", b"[a]", b"{a,b}", b"\\", b"\\n", b"#", b"!", b"\xff\xfe", "é".encode(), b"\x1b[31m", b"%h", b"\\#012",
-    b".gridtui", b"a" * 255,
+    b"with blank", b" lead", b"trail ", b"new\nline", b"cr\r", b"tab\t", b"'", b'"', b"`id`", b"$(id)", b"$HOME", b"-n",
+    b"--delete", b"~", b"~root", b"host:path", b"a;b", b"a&b", b"a|b", b"*", b"?", b"[a]", b"{a,b}", b"\\", b"\\n",
+    b"#", b"!", b"\xff\xfe", "é".encode(), b"\x1b[31m", b"%h", b"\\#012", b".gridtui", b"a" * 255,
 ]  # fmt: skip
 
 
@@ -406,8 +406,8 @@ async def test_aes_is_preferred_if_both_ends_have_it(fresh, tmp_path, monkeypatc
     server = fresh("LogLevel DEBUG1")
     cpuinfo = tmp_path / "cpuinfo"
     cpuinfo.write_text(f"Features\t: fp asimd evtstrm {'aes ' * there}crc32 cpuid\n")
-    script = precheck._load_script().replace("/proc/cpuinfo", str(cpuinfo))
-    monkeypatch.setattr(precheck, "_load_script", lambda: script)
+    script = precheck.script._load_script().replace("/proc/cpuinfo", str(cpuinfo))
+    monkeypatch.setattr(precheck.script, "_load_script", lambda: script)
     monkeypatch.setattr(platform, "has_aes", lambda: here)
     node = server.node("n")
     node = replace(node, ssh_options={**node.ssh_options, **({"ciphers": chosen} if chosen else {})})

@@ -1,0 +1,172 @@
+"""Refuse pushed files that would make logins fail, and find the directories that a push must leave as they are.
+
+An entry is a file or directory of the sources. Its name is its path below the destination. An entry is critical if
+logins or the system depend on the path that it gets on the node. A kept directory is one on the node that keeps its
+owner and mode, although the sources contain a directory of that name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from ...model import clean
+from ..existing import ExistingFile, apply_chmod
+from ..lockout import PushedFile, is_sshd_config
+from ..sources import PushSources, SourceEntry, build_read_error
+from .layout import NodeLayout
+from .script import Call, NodeScript, Place, RefusedError
+
+_MAX_TEXT = 4 << 20
+"""Bytes of a file that are compared. `show_file` in questions.sh has the same limit."""
+
+
+class _CriticalEntry(NamedTuple):
+    """A critical entry, and the absolute path that it gets on the node."""
+
+    entry: SourceEntry
+    path: str
+
+
+class EntryCheck:
+    """Checks the critical entries of a push on one node. `existing` has the node's files, by entry name."""
+
+    def __init__(
+        self, sources: PushSources, script: NodeScript, layout: NodeLayout, existing: Mapping[str, ExistingFile]
+    ) -> None:
+        self._sources = sources
+        self._options = sources.plan.options
+        self._script = script
+        self._layout = layout
+        self._logins = layout.logins
+        self._existing = existing
+
+    async def finish(self) -> set[str]:
+        """Return the names of the kept directories. Raises RefusedError if an entry would make logins fail."""
+        critical = await self._list_critical()
+        if not critical:
+            return set()
+
+        new_files = {}
+        for entry, path in reversed(critical):  # of two entries with one path, the first counts
+            if self._logins.depend_on(path):
+                new_files[path] = self._predict_file(entry, path)
+        replies, places = await self._ask_node(list(new_files.values()), critical)
+
+        kept = set()
+        for (entry, path), place in zip(critical, places, strict=True):
+            if path in new_files:
+                self._check_login_file(new_files[path], place, replies[path])
+            elif entry.is_directory:
+                if place.may_be_directory:
+                    kept.add(entry.name)
+            elif place.is_directory and not _is_same_link(entry, place):
+                self._refuse_lockout(path, "it would replace a directory")
+        return kept
+
+    async def _list_critical(self) -> list[_CriticalEntry]:
+        """Return the critical entries that pass the filters."""
+        critical = await asyncio.to_thread(self._walk_critical)
+        if critical and self._sources.is_filtered:
+            sent = set(await self._sources.list_all())
+            critical = [candidate for candidate in critical if candidate.entry in sent]
+        return critical
+
+    def _walk_critical(self) -> list[_CriticalEntry]:
+        """Find the critical entries, without regard to filters. Only protected directories can contain any. Blocks."""
+        critical = []
+        for entry in self._sources.walk(enters=self._is_protected):
+            if not entry.name:  # the destination itself
+                continue
+            path = self._layout.locate("" if self._layout.is_renamed else entry.name)
+            is_protected_directory = self._is_protected(entry.name) and entry.is_directory
+            if is_protected_directory or self._logins.depend_on(path) or self._layout.is_vital(path):
+                critical.append(_CriticalEntry(entry, path))
+        return critical
+
+    def _is_protected(self, name: str) -> bool:
+        return self._layout.is_protected(self._layout.locate(name))
+
+    async def _ask_node(
+        self, new_files: Sequence[PushedFile], critical: Sequence[_CriticalEntry]
+    ) -> tuple[dict[str, str], list[Place]]:
+        """Return the node's reply about each new file by path, and what is now in the place of each critical entry.
+
+        For an sshd_config, the reply has sshd's errors about the new text. For other files, it is the present content.
+        """
+        file_calls: list[Call] = []
+        for new in new_files:
+            if is_sshd_config(new.path):
+                file_calls.append(("test_sshd_config", new.text or ""))
+            else:
+                file_calls.append(("show_file", new.path))
+        place_calls = [("describe_place", path) for _, path in critical]
+
+        answers = await self._script.ask([*file_calls, *place_calls])
+        file_answers = answers[: len(file_calls)]
+        place_answers = answers[len(file_calls) :]
+
+        replies = {new.path: reply for new, [reply] in zip(new_files, file_answers, strict=True)}
+        return replies, [Place(*answer) for answer in place_answers]
+
+    def _check_login_file(self, new: PushedFile, place: Place, reply: str) -> None:
+        """Refuse a file that logins depend on, if it would make them fail. `reply` comes from `_ask_node`."""
+        if is_sshd_config(new.path) and reply:
+            first_line = reply.splitlines()[0]
+            error = first_line.removeprefix("/dev/stdin").strip(": ")
+            reason = f"sshd rejects it: {clean(error)}"
+        else:
+            old_text = None if place.is_missing else reply
+            reason = self._logins.explain_lockout(new, old_text)
+        if reason:
+            self._refuse_lockout(new.path, reason)
+
+    def _refuse_lockout(self, path: str, reason: str) -> None:
+        """Raise RefusedError, unless the user has given `--allow-lockout`."""
+        if not self._options.allow_lockout:
+            raise RefusedError(
+                f"nothing was copied, because {clean(path)} would make logins fail: {reason}; "
+                "--allow-lockout copies it anyway"
+            )
+
+    def _predict_file(self, entry: SourceEntry, path: str) -> PushedFile:
+        """Return the owner, mode and text that an entry would have at `path` on the node. Raises InputError."""
+        text = None
+        try:
+            info = os.lstat(entry.path)
+            if stat.S_ISREG(info.st_mode):
+                with open(entry.path, "rb") as file:
+                    content = file.read(_MAX_TEXT)
+                text = os.fsdecode(content.replace(b"\0", b""))  # the node's answers have no NULs either
+        except OSError as error:
+            raise build_read_error(entry.path, error) from None
+
+        # A file that replaces another keeps the old mode. If root writes it, it keeps the old owner too.
+        mode = stat.S_IMODE(info.st_mode)
+        uid = "0"
+        replaced = self._existing.get(entry.name)
+        if replaced and stat.S_ISREG(replaced.mode):
+            mode = stat.S_IMODE(replaced.mode)
+            uid = str(replaced.uid)
+
+        if self._script.is_root:
+            wanted_user, _, _ = self._options.chown.partition(":")
+            owner = self._get_user_name(wanted_user or uid)
+        else:
+            owner = self._logins.own.name
+        return PushedFile(path, owner, apply_chmod(mode, self._options.chmod), text)
+
+    def _get_user_name(self, user: str) -> str:
+        """Return the name for a uid on the node. A name, or an unknown uid, is returned as it is."""
+        for account in self._logins.accounts.values():
+            if account.uid == user:
+                return account.name
+        return user
+
+
+def _is_same_link(entry: SourceEntry, place: Place) -> bool:
+    """Whether the entry is a link with the same text as the link on the node, so that nothing would change."""
+    return os.path.islink(entry.path) and os.readlink(entry.path) == place.link
