@@ -1,4 +1,7 @@
-"""Run a broadcast: relay the data between nodes, then transfer it directly to the nodes that could not take part."""
+"""Run a broadcast: relay the data between nodes, then send it directly to the nodes that could not take part.
+
+A node's feeder is the machine that sends it the data. A node falls back if it gets a direct transfer instead.
+"""
 
 from __future__ import annotations
 
@@ -34,77 +37,129 @@ async def broadcast(
 ) -> list[TransferResult]:
     """Push to all nodes, through their neighbours where possible, and return the results in node order.
 
-    `on_progress` receives progress, `on_result` each result, and `on_notice` a line whenever a node's feeder changes or a node falls back.
-    `timeout` limits the whole run, in seconds. Raises UsageError if a source is missing.
+    `on_progress` receives progress, and `on_result` each result. `on_notice` receives a line whenever a node's feeder
+    changes or a node falls back. `timeout` limits the whole run, in seconds. Raises UsageError if a source is missing.
     """
     guard.check_sources(plan)
+    run = _Broadcast(plan, nodes, pool, settings, on_progress, on_result, on_notice, stop, timeout)
+    return await run.finish()
 
-    def unfinished(node: str, _reason: str, _cause: Cause) -> TransferResult:
-        status, reason = fanout.halted or ("failed", "stopped")
-        return TransferResult(node, TransferStatus(status), bytes=received.get(node, 0), error=reason, via="peers")
 
-    def on_relayed(progress: TransferProgress) -> None:
-        received[progress.node] = progress.bytes
-        if on_progress:
-            on_progress(progress)
+class _Broadcast:
+    """The three phases of one broadcast. It takes the arguments of `broadcast`."""
 
-    def time_left() -> float | None:
-        return max(0.1, timeout - relay.elapsed) if timeout else None
+    def __init__(
+        self,
+        plan: TransferPlan,
+        nodes: Sequence[Node],
+        pool: Pool,
+        settings: SshSettings,
+        on_progress: OnTransferProgress | None,
+        on_result: Callable[[TransferResult], None] | None,
+        on_notice: Callable[[str], None] | None,
+        stop: Stop | None,
+        timeout: float | None,
+    ) -> None:
+        self._plan = plan
+        self._nodes = nodes
+        self._pool = pool
+        self._settings = settings
+        self._on_progress = on_progress
+        self._on_notice = on_notice or (lambda _: None)
+        self._stop = stop
+        self._timeout = timeout or None
+        self._relayed_bytes: dict[str, int] = {}
+        self._fanout: FanOut[TransferResult] = FanOut(nodes, self._build_unfinished, on_result=on_result, stop=stop)
+        self._relay = Relay(plan, pool, settings, self._fanout, self._on_relay_progress, self._on_notice)
 
-    received: dict[str, int] = {}
-    on_note = on_notice or (lambda _: None)
-    fanout: FanOut[TransferResult] = FanOut(nodes, unfinished, on_result=on_result, stop=stop)
-    relay = Relay(plan, pool, settings, fanout, on_relayed, on_note)
-    with fanout.deadline(timeout or None), contextlib.suppress(HaltedError):
+    async def finish(self) -> list[TransferResult]:
+        """Run the phases until a stop request or the timeout, and return the results in node order."""
+        with self._fanout.deadline(self._timeout), contextlib.suppress(HaltedError):
+            await self._run_relay()
+            self._fanout.raise_if_halted()
+            await self._send_directly()
+            self._fanout.raise_if_halted()
+            await self._delete_on_relayed_nodes()
+        return list(self._fanout.finish().values())
+
+    async def _run_relay(self) -> None:
+        """Relay the data. If that is impossible, all nodes fall back."""
         try:
-            _check_plan(plan, nodes)
-            async with fanout.interruptible():
-                await relay.run()
+            _check_plan(self._plan, self._nodes)
+            async with self._fanout.interruptible():
+                await self._relay.run()
         except RelayError as error:
-            relay.fallbacks = {node.name: str(error) for node in nodes} | relay.fallbacks
+            for node in self._nodes:
+                self._relay.fallbacks.setdefault(node.name, str(error))
         finally:
-            await relay.close()
+            await self._relay.close()
 
-        fanout.raise_if_halted()
-        direct = [node for node in nodes if node.name in relay.fallbacks and node.name not in fanout.results]
-        if direct:
-            for reason in dict.fromkeys(relay.fallbacks[node.name] for node in direct):
-                names = ", ".join(node.name for node in direct if relay.fallbacks[node.name] == reason)
-                on_note(f"{names}: sending directly: {reason}")
-            await TransferRun(
-                plan,
-                direct,
-                settings,
-                pool=pool,
-                ask=pool.keys.ask,
-                timeout=time_left(),
-                on_progress=on_progress,
-                on_result=fanout.record,
-                stop=stop,
-            ).finish()
+    async def _send_directly(self) -> None:
+        """Push from this machine to the nodes that have fallen back, and tell the user why."""
+        fallbacks = self._relay.fallbacks
+        nodes = [node for node in self._nodes if node.name in fallbacks and node.name not in self._fanout.results]
+        if not nodes:
+            return
 
-        fanout.raise_if_halted()
-        relayed = {name: result for name, result in fanout.results.items() if result.ok and result.via == "peers"}
-        if relayed and plan.options.delete:
-            # A direct push now sends no data, but deletes with all filters applied.
-            cleanup = TransferRun(
-                plan,
-                [node for node in nodes if node.name in relayed],
-                settings,
-                timeout=time_left(),
-                stop=stop,
-                ask=pool.keys.ask,
-            )
-            for name, result in (await cleanup.finish()).items():
-                fanout.results[name] = replace(relayed[name], deleted=result.deleted) if result.ok else result
-    return list(fanout.finish().values())
+        names_by_reason: dict[str, list[str]] = {}
+        for node in nodes:
+            names_by_reason.setdefault(fallbacks[node.name], []).append(node.name)
+        for reason, names in names_by_reason.items():
+            self._on_notice(", ".join(names) + f": sending directly: {reason}")
+
+        await TransferRun(
+            self._plan,
+            nodes,
+            self._settings,
+            pool=self._pool,
+            ask=self._pool.keys.ask,
+            timeout=self._get_time_left(),
+            on_progress=self._on_progress,
+            on_result=self._fanout.record,
+            stop=self._stop,
+        ).finish()
+
+    async def _delete_on_relayed_nodes(self) -> None:
+        """Apply `--delete`, which the relay does not do, and update the results of those nodes."""
+        results = self._fanout.results
+        relayed = {name: result for name, result in results.items() if result.ok and result.via == "peers"}
+        if not relayed or not self._plan.options.delete:
+            return
+
+        # A direct push now sends no data, but deletes with all filters applied.
+        nodes = [node for node in self._nodes if node.name in relayed]
+        deletions = await TransferRun(
+            self._plan, nodes, self._settings, timeout=self._get_time_left(), stop=self._stop, ask=self._pool.keys.ask
+        ).finish()
+        for name, deletion in deletions.items():
+            results[name] = replace(relayed[name], deleted=deletion.deleted) if deletion.ok else deletion
+
+    def _get_time_left(self) -> float | None:
+        """Return the seconds until the timeout, or None if there is no timeout."""
+        if not self._timeout:
+            return None
+        return max(0.1, self._timeout - self._relay.elapsed)
+
+    def _on_relay_progress(self, progress: TransferProgress) -> None:
+        self._relayed_bytes[progress.node] = progress.bytes
+        if self._on_progress:
+            self._on_progress(progress)
+
+    def _build_unfinished(self, node: str, _reason: str, _cause: Cause) -> TransferResult:
+        """Return the result of a node that has none when the broadcast ends, as after a stop request."""
+        status, reason = self._fanout.halted or ("failed", "stopped")
+        received = self._relayed_bytes.get(node, 0)
+        return TransferResult(node, TransferStatus(status), bytes=received, error=reason, via="peers")
 
 
 def _check_plan(plan: TransferPlan, nodes: Sequence[Node]) -> None:
+    """Raise RelayError if the plan or the nodes need something that only a direct transfer can do."""
     problem = find_rsync_problem()
     if problem:
         raise RelayError(problem)
-    # The deletion would follow the copy, and so obey the new version of a file of rules, unlike its dry run.
+
+    # A filter can read its rules from a file on the node. The deletion comes after the copy, so it would obey the new
+    # version of that file, while its dry run has obeyed the old one.
     deletes_by_rules = plan.options.delete and any(word.startswith("--filter") for word in plan.options.filters)
     for feature, used in (
         ("--delete with --filter", deletes_by_rules),

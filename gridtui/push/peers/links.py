@@ -1,15 +1,16 @@
-"""Measure, open and close the links from feeders to receivers.
+"""Open and close the links over which the parts of a broadcast travel.
 
-For a link between nodes, the receiver adds a grant: a line in authorized_keys for one key, one address, one command and one minute. The
-feeder logs in with the controller's agent, and the grant is removed. All parts then use that login.
+A part is a numbered piece of the archive. A link leads from a feeder, which is the controller (this machine) or a node,
+to a receiver. Members are the nodes that take part; each runs onnode.sh, which takes the commands that are sent here.
+
+For a link between nodes, the receiver adds a grant: a line in authorized_keys for one key, one address, one command and
+one minute. The feeder logs in with the controller's agent, and the grant is removed. All parts then use that login.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import ipaddress
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 
 from ..._base.cancellation import time_limit
@@ -18,9 +19,9 @@ from ...model import clean
 from ...ssh import children, preamble, system
 from ...ssh.masters import ControlMasters, MasterConnection
 from .. import command
-from .member import RelayMember
+from .member import RelayMember, is_digits
 from .payload import ArchivePacker, ArchivePart, RelayError
-from .swarm import CONTROLLER, Attach, Detach, Drop, Instruction, Latencies, Swarm
+from .swarm import CONTROLLER, Attach, Detach, Drop, Instruction, Swarm
 
 _FEED_SLOTS = 2
 """Parts sent concurrently, so that the link stays busy while one is being finished."""
@@ -30,7 +31,10 @@ OnPartSent = Callable[[str, int, str], None]
 
 
 class ControllerFeed:
-    """Sends parts in order from the controller to one node, with rsync over one login."""
+    """Sends parts in order from the controller to one node, with rsync over one login.
+
+    `parts` is the local directory with the parts. The node needs those from `first` on, except the ones in `skip`.
+    """
 
     def __init__(
         self, masters: ControlMasters, member: RelayMember, parts: Path, first: int, skip: frozenset[int]
@@ -62,6 +66,7 @@ class ControllerFeed:
             await asyncio.wait([self._task])
 
     async def _run(self, on_link: Callable[[str], None], on_sent: OnPartSent) -> None:
+        """Log in, tell `on_link` the outcome, and send queued parts until the task is cancelled."""
         try:
             link = await self._masters.open(self._node)
         except SshError as error:
@@ -73,44 +78,53 @@ class ControllerFeed:
                 group.create_task(self._work(link, on_sent))
 
     async def _work(self, link: MasterConnection, on_sent: OnPartSent) -> None:
+        """Send one queued part after another, and tell `on_sent` the outcome of each."""
         while True:
             part = await self._queue.get()
             if not (self._parts / str(part)).exists():
                 continue  # all nodes have this part by now
-            on_sent(self._node.name, part, await self._send(link, part))
+            error = await self._send(link, part)
+            on_sent(self._node.name, part, error)
 
     async def _send(self, link: MasterConnection, part: int) -> str:
+        """Send one part with rsync. Return the error, or "" on success."""
+        argv = self._build_argv(link, part)
+        try:
+            process = await children.start(argv, command.build_environment())
+        except OSError as error:
+            return f"cannot run rsync on this machine: {error.strerror}"
+
+        try:
+            stdout, stderr = await process.communicate()
+            if process.returncode == 0:
+                return ""
+            last_words = (stdout + stderr).split()[-60:]
+            return clean(b" ".join(last_words), 300) or f"rsync exited with status {process.returncode}"
+        finally:
+            await children.terminate(process, 0)
+
+    def _build_argv(self, link: MasterConnection, part: int) -> list[str]:
+        """Return the rsync command that delivers one part."""
         ssh = link.argv
-        begin = ""
-        more = []
+        print_marker = ""
+        more_options = []
         if self._prints:
+            # The node's login shell prints text. So the node prints a marker, and a filter drops all text up to it.
             ssh = preamble.wrap_with_filter(ssh)
-            begin = f"{preamble.BEGIN};"
-            more = [preamble.BLOCKING]
-        argv = [
+            print_marker = f"{preamble.BEGIN};"
+            more_options = [preamble.BLOCKING]
+        return [
             "rsync",
             "-W",
             "--timeout=30",
             f"--rsh={system.rsh(ssh)}",
             # `take` runs rsync and then notifies the node's script.
-            f"--rsync-path={begin} cd {self._directory} && /bin/sh ./take",
-            *more,
+            f"--rsync-path={print_marker} cd {self._directory} && /bin/sh ./take",
+            *more_options,
             "--",
             f"{self._parts}/{part}",
             system.rsync_path(self._node, f"{self._directory}/in/"),
         ]
-        try:
-            process = await children.start(argv, command.build_environment())
-        except OSError as error:
-            return f"cannot run rsync on this machine: {error.strerror}"
-        try:
-            out, stderr = await process.communicate()
-            if process.returncode == 0:
-                return ""
-            text = clean(b" ".join((out + stderr).split()[-60:]), 300)
-            return text or f"rsync exited with status {process.returncode}"
-        finally:
-            await children.terminate(process, 0)
 
 
 _GRANT_TIMEOUT = 10.0
@@ -125,7 +139,7 @@ OnPartFailed = Callable[[str, str, int, str], None]
 
 
 class RelayLinks:
-    """All links of one broadcast."""
+    """All links of one broadcast. The swarm decides which links exist, and this class carries that out."""
 
     def __init__(
         self,
@@ -145,24 +159,22 @@ class RelayLinks:
         self._feeds: dict[str, ControllerFeed] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting: dict[tuple[str, int, int], asyncio.Future[str]] = {}
+        """The replies that `_wait_for_reply` is waiting for, by its first three arguments."""
         self._parts: dict[int, ArchivePart] = {}
+        """The parts that some node still needs, by number."""
         self._grants = 0
+        """The number of the latest grant."""
 
     def apply(self, instructions: list[Instruction]) -> None:
         """Carry out the swarm's instructions in the background."""
         for instruction in instructions:
             match instruction:
                 case Attach(feeder=feeder, receiver=receiver):
-                    self._start(
-                        self._link_controller(receiver) if feeder == CONTROLLER else self._link_nodes(feeder, receiver)
-                    )
+                    self._attach(feeder, receiver)
                 case Detach(feeder=feeder, receiver=receiver):
                     self._detach(feeder, receiver)
                 case Drop(part=number):
-                    self._parts.pop(number, None)
-                    self._packer.drop(number)
-                    for member in self._members.values():
-                        member.send("drop", str(number))
+                    self._drop_part(number)
 
     def add_part(self, part: ArchivePart) -> None:
         """Offer a new part to the nodes that the controller feeds."""
@@ -171,27 +183,31 @@ class RelayLinks:
             feed.offer(part.number)
 
     def resend(self, feeder: str, receiver: str, part: int) -> None:
+        """Make a feeder send a part once more."""
         if feeder == CONTROLLER:
             feed = self._feeds.get(receiver)
             if feed:
                 feed.offer(part)
-        elif (member := self._members.get(feeder)) and (to := self._members.get(receiver)):
-            member.send("again", str(to.number), str(part))
+        else:
+            self._instruct_feeder(feeder, "again", receiver, str(part))
 
     def handle_reply(self, member: RelayMember, fields: list[str]) -> bool:
         """Handle a message if it is a reply about a grant or a link. Return whether it was."""
         match fields:
-            case ["allowed" | "notallowed" as verb, grant] if grant.isascii() and grant.isdigit():
+            case ["allowed" | "notallowed" as verb, grant] if is_digits(grant):
                 key = ("grant", member.number, int(grant))
-                answer = "" if verb == "allowed" else "cannot write authorized_keys"
-            case ["linked" | "nolink" as verb, child, *reason] if child.isascii() and child.isdigit():
-                key = ("link", member.number, int(child))
-                answer = "" if verb == "linked" else " ".join(reason) or "cannot connect"
+                error = "" if verb == "allowed" else "cannot write authorized_keys"
+            case ["linked", receiver, *_] if is_digits(receiver):
+                key = ("link", member.number, int(receiver))
+                error = ""
+            case ["nolink", receiver, *reason] if is_digits(receiver):
+                key = ("link", member.number, int(receiver))
+                error = " ".join(reason) or "cannot connect"
             case _:
                 return False
         future = self._waiting.get(key)
         if future and not future.done():
-            future.set_result(answer)
+            future.set_result(error)
         return True
 
     async def close(self) -> None:
@@ -201,19 +217,43 @@ class RelayLinks:
         await asyncio.gather(*self._tasks, *(feed.stop() for feed in self._feeds.values()), return_exceptions=True)
 
     def _start(self, work: Coroutine[None, None, None]) -> None:
+        """Run a coroutine in the background, until it ends or `close` cancels it."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
+    def _attach(self, feeder: str, receiver: str) -> None:
+        """Open a link in the background."""
+        if feeder == CONTROLLER:
+            self._start(self._link_controller(receiver))
+        else:
+            self._start(self._link_nodes(feeder, receiver))
+
     def _detach(self, feeder: str, receiver: str) -> None:
+        """Close a link, without waiting for that."""
         if feeder == CONTROLLER:
             feed = self._feeds.pop(receiver, None)
             if feed:
                 self._start(feed.stop())
-        elif (member := self._members.get(feeder)) and (to := self._members.get(receiver)):
-            member.send("stop", str(to.number))
+        else:
+            self._instruct_feeder(feeder, "stop", receiver)
+
+    def _drop_part(self, number: int) -> None:
+        """Delete a part that all nodes have, here and on the nodes."""
+        self._parts.pop(number, None)
+        self._packer.drop(number)
+        for member in self._members.values():
+            member.send("drop", str(number))
+
+    def _instruct_feeder(self, feeder: str, verb: str, receiver: str, *arguments: str) -> None:
+        """Send a feeding node a command about its receiver, unless one of the two has left the broadcast."""
+        source = self._members.get(feeder)
+        target = self._members.get(receiver)
+        if source and target:
+            source.send(verb, str(target.number), *arguments)
 
     async def _link_controller(self, receiver: str) -> None:
+        """Start sending parts from this machine to a node, unless the node has got another feeder meanwhile."""
         member = self._members[receiver]
         assert member.ready
         attach = self._swarm.build_attach(receiver)
@@ -223,12 +263,18 @@ class RelayLinks:
         self._feeds[receiver] = feed
         for number in sorted(self._parts):
             feed.offer(number)
-        feed.start(
-            lambda reason: self._on_link(CONTROLLER, receiver, reason),
-            lambda name, part, reason: self._on_part_failed(CONTROLLER, name, part, reason) if reason else None,
-        )
+
+        def on_link(error: str) -> None:
+            self._on_link(CONTROLLER, receiver, error)
+
+        def on_sent(name: str, part: int, error: str) -> None:
+            if error:
+                self._on_part_failed(CONTROLLER, name, part, error)
+
+        feed.start(on_link, on_sent)
 
     async def _link_nodes(self, feeder: str, receiver: str) -> None:
+        """Make one node log in to another and feed it, and tell `on_link` the outcome. The grant is always removed."""
         source = self._members[feeder]
         target = self._members[receiver]
         assert source.ready
@@ -237,98 +283,62 @@ class RelayLinks:
         grant = self._grants
         try:
             await source.forward_agent()
-            algorithms, known, blob = target.host_key()
-            source.agent.hosts.add(blob)
-            begin = f"{preamble.BEGIN};" if target.prints else ""
-            target.send(
-                "allow", str(grant), source.ready.address, source.agent.public, begin, source.ready.server_command
-            )
-            reason = await self._wait_for_reply("grant", target.number, grant, _GRANT_TIMEOUT)
-            if reason:
-                raise RelayError(reason)
+            algorithms, known_hosts_text, host_key = target.host_key()
+            source.agent.hosts.add(host_key)
+            await self._request_grant(source, target, grant)
+
             attach = self._swarm.build_attach(receiver)
-            if attach.feeder != feeder:
+            if attach.feeder != feeder:  # the swarm has chosen another feeder meanwhile
                 return
-            source.send("key", str(target.number), known)
-            if target.prints:
-                source.send("prints", str(target.number))
-            skip = ",".join(map(str, attach.skip)) or "-"
-            at = (target.ready.user, target.ready.address, str(target.ready.port))
-            source.send("feed", str(target.number), *at, algorithms, str(attach.first), skip)
-            reason = await self._wait_for_reply("link", source.number, target.number, _LOGIN_TIMEOUT)
-            if reason:
-                raise RelayError(reason)
+            source.send("key", str(target.number), known_hosts_text)
+            await self._request_login(source, target, algorithms, attach)
             self._on_link(feeder, receiver, "")
-        except (RelayError, KeyError) as error:
+        except (RelayError, KeyError) as error:  # KeyError: the swarm has removed the receiver
             source.send("stop", str(target.number))
             self._on_link(feeder, receiver, str(error) or "the node was lost")
         finally:
             target.send("forbid", str(grant))
 
-    async def _wait_for_reply(self, kind: str, number: int, which: int, seconds: float) -> str:
+    async def _request_grant(self, source: RelayMember, target: RelayMember, grant: int) -> None:
+        """Make the target add the grant with this number, so that the source can log in. Raises RelayError."""
+        assert source.ready
+        # If the target's login shell prints text, a marker shows the source where that text ends.
+        print_marker = f"{preamble.BEGIN};" if target.prints else ""
+        target.send(
+            "allow", str(grant), source.ready.address, source.agent.public, print_marker, source.ready.server_command
+        )
+        error = await self._wait_for_reply("grant", target.number, grant, _GRANT_TIMEOUT)
+        if error:
+            raise RelayError(error)
+
+    async def _request_login(self, source: RelayMember, target: RelayMember, algorithms: str, attach: Attach) -> None:
+        """Make the source log in to the target, and start sending the parts in `attach`. Raises RelayError.
+
+        `algorithms` are those of the target's host key.
+        """
+        assert target.ready
+        if target.prints:
+            source.send("prints", str(target.number))
+        login = (target.ready.user, target.ready.address, str(target.ready.port))
+        skipped_parts = ",".join(map(str, attach.skip)) or "-"  # a field must not be empty
+        source.send("feed", str(target.number), *login, algorithms, str(attach.first), skipped_parts)
+        error = await self._wait_for_reply("link", source.number, target.number, _LOGIN_TIMEOUT)
+        if error:
+            raise RelayError(error)
+
+    async def _wait_for_reply(self, kind: str, member_number: int, subject: int, seconds: float) -> str:
+        """Wait until `handle_reply` gets a member's reply. Return its error, or "" on success.
+
+        `kind` is "grant" or "link", and `subject` is the number of the grant or of the receiver.
+        """
+        key = (kind, member_number, subject)
         future: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self._waiting[kind, number, which] = future
+        self._waiting[key] = future
         try:
             async with time_limit(seconds):
                 return await future
         except TimeoutError:
             return f"no answer within {seconds:g} s"
         finally:
-            if self._waiting.get((kind, number, which)) is future:
-                del self._waiting[kind, number, which]
-
-
-_MEASURE_TIMEOUT = 4.0
-"""Seconds for all latency measurements. Pairs without a result count as unmeasured."""
-_NEIGHBOURS = 2
-"""Neighbours measured on each side, in address order."""
-_FULL_MESH = 4
-"""Up to this many nodes, all pairs are measured. Each probe costs the server more than the client."""
-
-
-async def measure_latencies(
-    members: Sequence[RelayMember],
-    events: asyncio.Queue[tuple[RelayMember, list[str]]],
-    on_lost: Callable[[RelayMember, str], None],
-) -> Latencies:
-    """Measure the time that neighbours need to connect to each other's SSH port. `events` delivers the nodes' messages."""
-    latencies: dict[tuple[str, str], float | None] = {}
-    by_number = {str(member.number): member for member in members}
-    pending = set()
-    for member, other in _choose_pairs(sorted(members, key=_address_key)):
-        assert other.ready
-        member.send("reach", str(other.number), other.ready.address, str(other.ready.port))
-        pending.add((member.name, other.name))
-    with contextlib.suppress(TimeoutError):
-        async with time_limit(_MEASURE_TIMEOUT):
-            while pending:
-                member, fields = await events.get()
-                match fields:
-                    case ["trip", number, microseconds] if to := by_number.get(number):
-                        pair = (member.name, to.name)
-                        if pair in pending:
-                            pending.discard(pair)
-                            if microseconds == "none":
-                                latencies[pair] = None
-                            elif microseconds.isascii() and microseconds.isdigit() and len(microseconds) < 10:
-                                latencies[pair] = int(microseconds) / 1e6
-                    case ["lost", *reason]:
-                        pending = {pair for pair in pending if pair[0] != member.name}
-                        on_lost(member, " ".join(reason))
-    return latencies
-
-
-def _choose_pairs(members: Sequence[RelayMember]) -> list[tuple[RelayMember, RelayMember]]:
-    if len(members) <= _FULL_MESH:
-        return [(member, other) for member in members for other in members if member is not other]
-    steps = [step for step in range(-_NEIGHBOURS, _NEIGHBOURS + 1) if step]
-    around = [
-        (member, members[(index + step) % len(members)]) for index, member in enumerate(members) for step in steps
-    ]
-    return [(member, other) for member, other in dict.fromkeys(around) if member is not other]
-
-
-def _address_key(member: RelayMember) -> tuple[int, bytes]:
-    assert member.ready
-    address = ipaddress.ip_address(member.ready.address)
-    return address.version, address.packed
+            if self._waiting.get(key) is future:  # a newer attempt may have taken the key
+                del self._waiting[key]

@@ -1,8 +1,11 @@
-"""Pack the sources into a tar archive, split it into hashed parts, and build the command that installs it on a node.
+"""Pack the sources of a broadcast into a tar archive, and split it into parts, each with its own hash.
 
-rsync lists the files, so its filters apply. The archive's last member holds every file's SHA-256 in sha256sum(1) format. With small files
-the archive is a multi-member gzip (RFC 1952, 2.2): headers and padding are compressed, contents only on request. 10,000 files of 4 kB would
-otherwise be a fifth larger. For large files, gzip(1) would cost the nodes more than hashing does.
+rsync lists the files, so its filters apply. The files of source number N are below `t/N/` in the archive. Its last
+member, `sums`, holds every file's SHA-256 in the format of sha256sum(1).
+
+With small files, the archive is a multi-member gzip (RFC 1952, 2.2). Headers and padding are compressed, and contents
+only on request. 10,000 files of 4 kB would otherwise be a fifth larger. For large files, gzip(1) would cost the nodes
+more than hashing does.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import math
 import os
 import shutil
 import stat
@@ -19,28 +23,33 @@ import threading
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from ...errors import InputError
 from ...model import clean
-from ...ssh import quote
-from .. import command
-from ..existing import Destination
-from ..model import TransferPlan, means_contents, remote_path
+from ..model import TransferPlan
 from ..sources import PushSources, SourceEntry
 
 MIN_PART_SIZE = 1 << 20
 MAX_PART_SIZE = 32 << 20
-"""Bytes. Each part costs a process at both ends of every link, and each link adds one part's transfer time to the total."""
+"""The limits of a part's size in bytes.
+
+Small parts are costly, because each needs a process at both ends of every link. Large parts are slow, because each link
+adds one part's transfer time to the total.
+"""
 MAX_PENDING_PARTS = 64
 """Parts stored on the controller until every node has them."""
 _STALE_AFTER = 86400
 """Seconds after which an unmodified directory of parts is stale. A stuck broadcast ends within hours."""
 _TAR_BLOCK = 512
 CHUNK = 1 << 20
+"""Bytes that are read or collected at once."""
+_GZIP_FORMAT = 31
+"""The value of zlib's `wbits` that produces the gzip format."""
 
 _MAX_TOP_NAMES = 200
+"""These names go into a command line, so their number is limited."""
 _SMALL_FILE = 64 << 10
 """The mean file size in bytes below which headers are worth compressing."""
 
@@ -79,6 +88,7 @@ class ArchiveManifest:
     """The top-level names at the destination."""
 
     def uses_gzip(self, plan: TransferPlan) -> bool:
+        """Whether the archive is compressed: on request, or because its files are small on average."""
         return plan.options.compress or self.size < _SMALL_FILE * len(self.entries)
 
 
@@ -91,32 +101,50 @@ async def build_manifest(sources: PushSources) -> ArchiveManifest:
 
 
 def _build_manifest(entries: Sequence[SourceEntry]) -> ArchiveManifest:
-    result = ArchiveManifest([], 0, 0)
+    """Count the entries' files and bytes, and give each entry its name in the archive. Blocks. Raises RelayError."""
+    manifest = ArchiveManifest(entries=[], size=0, files=0)
     for entry in entries:
         path = os.path.join(entry.parent, entry.name or ".")
         try:
             status = os.lstat(path)
         except OSError as error:
-            raise RelayError(f"{clean(path)}: {(error.strerror or '').lower()}") from None
+            raise _build_file_error(path, error) from None
+
         kind = stat.S_IFMT(status.st_mode)
         if kind not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
             raise RelayError(f"{clean(path)} is not a file, directory or link")
         if kind == stat.S_IFREG:
-            result.files += 1
-            result.size += status.st_size
-        if entry.name and "/" not in entry.name and len(result.top_names) < _MAX_TOP_NAMES:
-            result.top_names.append(entry.name)
-        result.entries.append(ArchiveEntry(os.fsencode(path), os.fsencode(f"t/{entry.source}/{entry.name}")))
-    return result
+            manifest.files += 1
+            manifest.size += status.st_size
+
+        is_top_level = entry.name and "/" not in entry.name
+        if is_top_level and len(manifest.top_names) < _MAX_TOP_NAMES:
+            manifest.top_names.append(entry.name)
+        name_in_archive = f"t/{entry.source}/{entry.name}"
+        manifest.entries.append(ArchiveEntry(os.fsencode(path), os.fsencode(name_in_archive)))
+    return manifest
+
+
+def _build_file_error(path: str, error: OSError) -> RelayError:
+    reason = (error.strerror or "").lower()
+    return RelayError(f"{clean(path)}: {reason}")
 
 
 def part_size(size: int, nodes: int) -> int:
-    """Return the part size in bytes. A chain of n nodes takes n - 1 parts longer than one transfer, so 3n parts add a third."""
-    return max(MIN_PART_SIZE, min(MAX_PART_SIZE, -(-size // max(12, 3 * nodes))))
+    """Return the bytes per part, for `size` bytes of data and this number of nodes.
+
+    A chain of n nodes takes the time of n - 1 parts longer than one transfer. With 3n parts, that adds a third.
+    """
+    wanted_parts = max(12, 3 * nodes)
+    wanted_size = math.ceil(size / wanted_parts)
+    return max(MIN_PART_SIZE, min(MAX_PART_SIZE, wanted_size))
 
 
 class ArchivePacker:
-    """Writes parts to a private directory in a thread. Leaving the context removes the directory."""
+    """Writes the archive in parts of `size` bytes to a private directory in `parent`, in a thread.
+
+    Leaving the context removes the directory.
+    """
 
     def __init__(self, plan: TransferPlan, manifest: ArchiveManifest, size: int, parent: Path | None = None) -> None:
         self._plan = plan
@@ -124,6 +152,7 @@ class ArchivePacker:
         self.size = size
         self._gzip = manifest.uses_gzip(plan)
         self._slots = threading.Semaphore(MAX_PENDING_PARTS)
+        """Each stored part holds a slot, so the thread waits while the nodes lag behind."""
         self._stopped = threading.Event()
         _remove_stale(parent or Path(tempfile.gettempdir()))
         self.directory = Path(tempfile.mkdtemp(prefix="gridtui-peers-", dir=parent))
@@ -138,7 +167,7 @@ class ArchivePacker:
     def stop(self) -> None:
         """Ask the thread to exit."""
         self._stopped.set()
-        self._slots.release()
+        self._slots.release()  # it may be waiting for a slot
 
     def drop(self, number: int) -> None:
         """Delete a part that all nodes have."""
@@ -149,84 +178,93 @@ class ArchivePacker:
         """Pack everything and return the number of parts. `on_part` is called in the event loop. Raises RelayError."""
         loop = asyncio.get_running_loop()
 
-        def work() -> int:
-            def report(part: ArchivePart) -> None:
-                loop.call_soon_threadsafe(on_part, part)
+        def report_from_thread(part: ArchivePart) -> None:
+            loop.call_soon_threadsafe(on_part, part)
 
-            writer = _PartWriter(self.directory, self.size, report, self._wait_for_slot)
-            try:
-                for data in self._stream():
-                    writer.write(data)
-                return writer.close()
-            except OSError as error:
-                raise RelayError(
-                    f"{clean(str(error.filename or self.directory))}: {(error.strerror or '').lower()}"
-                ) from None
-
-        task = asyncio.ensure_future(asyncio.to_thread(work))
+        task = asyncio.ensure_future(asyncio.to_thread(self._write_parts, report_from_thread))
         try:
             return await asyncio.shield(task)
         except asyncio.CancelledError:
+            # A thread cannot be cancelled. Wait for it, so that it no longer writes when the directory is removed.
             self.stop()
             await asyncio.wait([task])
             if not task.cancelled():
-                task.exception()
+                task.exception()  # asyncio would log an exception that nobody has fetched
             raise
 
+    def _write_parts(self, on_part: Callable[[ArchivePart], None]) -> int:
+        """Write the whole archive, and return the number of parts. Runs in the thread. Raises RelayError."""
+        writer = _PartWriter(self.directory, self.size, on_part, self._wait_for_slot)
+        try:
+            for data in self._stream():
+                writer.write(data)
+            return writer.close()
+        except OSError as error:
+            raise _build_file_error(str(error.filename or self.directory), error) from None
+
     def _wait_for_slot(self) -> None:
+        """Block until another part may be stored. Raises RelayError after `stop`."""
         self._slots.acquire()
         if self._stopped.is_set():
             raise RelayError("stopped")
 
     def _stream(self) -> Iterator[bytes]:
         """Yield the archive. Files may change meanwhile, so the hashes cover exactly the bytes that were read."""
-        first: dict[tuple[int, int], bytes] = {}
-        sums: list[bytes] = []
-        pad = b""
+        name_by_inode: dict[tuple[int, int], bytes] = {}
+        checksums: list[bytes] = []
+        pending = b""  # padding and headers that are compressed together with the next file's header
+
         for entry in self._manifest.entries:
             path = entry.path.rstrip(b"/") or b"/"
             status = os.lstat(path)
-            info = _build_header(entry, path, status)
-            if stat.S_ISREG(status.st_mode):
-                linked = self._plan.options.hard_links and status.st_nlink > 1
-                other = first.setdefault((status.st_dev, status.st_ino), entry.name) if linked else entry.name
-                if other != entry.name:
-                    info.type, info.linkname, info.size = tarfile.LNKTYPE, os.fsdecode(other), 0
-                    yield self._pack(pad + _encode_header(info))
-                    pad = b""
-                    continue
-                hashed = hashlib.sha256()
-                yield self._pack(pad + _encode_exact_time(status.st_mtime_ns) + _encode_header(info))
-                yield from self._content(path, info.size, hashed)
-                pad = bytes(-info.size % _TAR_BLOCK)
-                sums.append(_format_checksum(hashed.hexdigest(), entry.name))
-            else:
-                pad += _encode_header(info)
-                if len(pad) > CHUNK:
-                    yield self._pack(pad)
-                    pad = b""
-        text = b"".join(sums)
-        info = tarfile.TarInfo("sums")
-        info.size = len(text)
-        info.mode = 0o600
-        yield self._pack(pad + _encode_header(info) + text + bytes(-len(text) % _TAR_BLOCK + 2 * _TAR_BLOCK))
+            header = _build_header(entry, path, status)
+
+            if not stat.S_ISREG(status.st_mode):  # a directory or a symbolic link has no content
+                pending += _encode_header(header)
+                if len(pending) > CHUNK:
+                    yield self._pack(pending)
+                    pending = b""
+                continue
+
+            first_name = entry.name
+            if self._plan.options.hard_links and status.st_nlink > 1:
+                first_name = name_by_inode.setdefault((status.st_dev, status.st_ino), entry.name)
+            if first_name != entry.name:
+                yield self._pack(pending + _encode_hard_link(header, first_name))
+                pending = b""
+                continue
+
+            digest = hashlib.sha256()
+            yield self._pack(pending + _encode_exact_time(status.st_mtime_ns) + _encode_header(header))
+            yield from self._read_content(path, header.size, digest)
+            pending = _build_padding(header.size)
+            checksums.append(_format_checksum(digest.hexdigest(), entry.name))
+
+        yield self._pack(pending + _encode_ending(b"".join(checksums)))
 
     def _pack(self, data: bytes) -> bytes:
-        return zlib.compress(data, 1, 31) if self._gzip else data
+        """Return the data as one gzip member if the archive is compressed, and otherwise as it is."""
+        if not self._gzip:
+            return data
+        return zlib.compress(data, zlib.Z_BEST_SPEED, _GZIP_FORMAT)
 
-    def _content(self, path: bytes, size: int, hashed: hashlib._Hash) -> Iterator[bytes]:
+    def _read_content(self, path: bytes, size: int, digest: hashlib._Hash) -> Iterator[bytes]:
+        """Yield `size` bytes of a file in the archive's format, and add them to `digest`. Raises RelayError."""
         if not size:
             return
-        level = 1 if self._plan.options.compress else 0
-        compressor = zlib.compressobj(level, zlib.DEFLATED, 31) if self._gzip else None
-        left = size
+        compressor = None
+        if self._gzip:
+            level = zlib.Z_BEST_SPEED if self._plan.options.compress else zlib.Z_NO_COMPRESSION
+            compressor = zlib.compressobj(level, zlib.DEFLATED, _GZIP_FORMAT)
+
+        remaining = size
         with open(path, "rb", buffering=0) as file:
-            while left:
-                data = file.read(min(left, CHUNK))
+            while remaining:
+                data = file.read(min(remaining, CHUNK))
                 if not data:
                     raise RelayError(f"{clean(path)} became shorter while it was read")
-                left -= len(data)
-                hashed.update(data)
+                remaining -= len(data)
+                digest.update(data)
                 yield compressor.compress(data) if compressor else data
         if compressor:
             yield compressor.flush()
@@ -243,7 +281,7 @@ def _remove_stale(parent: Path) -> None:
 
 
 class _PartWriter:
-    """Splits a stream into part files."""
+    """Splits a stream into files of `size` bytes, which are named 0, 1, 2 and so on."""
 
     def __init__(
         self, directory: Path, size: int, on_part: Callable[[ArchivePart], None], wait_for_slot: Callable[[], None]
@@ -257,6 +295,7 @@ class _PartWriter:
         self._buffered = 0
 
     def write(self, data: bytes) -> None:
+        """Add data, and write every part that it completes."""
         self._buffer.append(data)
         self._buffered += len(data)
         while self._buffered >= self._size:
@@ -266,26 +305,31 @@ class _PartWriter:
             self._buffered -= self._size
 
     def close(self) -> int:
+        """Write the last part, and return the number of parts. There is always at least one."""
         if self._buffered or not self._count:
             self._put(b"".join(self._buffer))
         return self._count
 
     def _put(self, data: bytes) -> None:
+        """Write the next part as soon as there is room for it, and report it."""
         self._wait_for_slot()
         path = self._directory / str(self._count)
         path.write_bytes(data)
-        self._on_part(ArchivePart(self._count, path, len(data), hashlib.sha256(data).hexdigest()))
+        digest = hashlib.sha256(data).hexdigest()
+        self._on_part(ArchivePart(self._count, path, len(data), digest))
         self._count += 1
 
 
 def _build_header(entry: ArchiveEntry, path: bytes, status: os.stat_result) -> tarfile.TarInfo:
+    """Return the tar header for a directory, symbolic link or regular file. It names no owner."""
     info = tarfile.TarInfo(os.fsdecode(entry.name.rstrip(b"/")))
     info.mode = stat.S_IMODE(status.st_mode)
     info.mtime = int(status.st_mtime)
     if stat.S_ISDIR(status.st_mode):
         info.type = tarfile.DIRTYPE
     elif stat.S_ISLNK(status.st_mode):
-        info.type, info.linkname = tarfile.SYMTYPE, os.fsdecode(os.readlink(path))
+        info.type = tarfile.SYMTYPE
+        info.linkname = os.fsdecode(os.readlink(path))
     else:
         info.size = status.st_size
     return info
@@ -293,6 +337,27 @@ def _build_header(entry: ArchiveEntry, path: bytes, status: os.stat_result) -> t
 
 def _encode_header(info: tarfile.TarInfo) -> bytes:
     return info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape")
+
+
+def _encode_hard_link(info: tarfile.TarInfo, first_name: bytes) -> bytes:
+    """Turn a file's header into that of a hard link to an earlier member, and encode it."""
+    info.type = tarfile.LNKTYPE
+    info.linkname = os.fsdecode(first_name)
+    info.size = 0
+    return _encode_header(info)
+
+
+def _encode_ending(checksums: bytes) -> bytes:
+    """Return the last member, `sums`, and the two empty blocks that end a tar archive."""
+    info = tarfile.TarInfo("sums")
+    info.size = len(checksums)
+    info.mode = 0o600
+    return _encode_header(info) + checksums + _build_padding(info.size) + bytes(2 * _TAR_BLOCK)
+
+
+def _build_padding(size: int) -> bytes:
+    """Return the zeros that fill the last tar block of a content with this size."""
+    return bytes(-size % _TAR_BLOCK)
 
 
 def _encode_exact_time(nanoseconds: int) -> bytes:
@@ -314,66 +379,5 @@ def _encode_exact_time(nanoseconds: int) -> bytes:
 def _format_checksum(digest: str, name: bytes) -> bytes:
     """Format a sha256sum(1) line. A leading backslash marks a name with escapes."""
     escaped = name.replace(b"\\", b"\\\\").replace(b"\n", b"\\n").replace(b"\r", b"\\r")
-    return (b"\\" if escaped != name else b"") + digest.encode() + b"  " + escaped + b"\n"
-
-
-_MAX_LINK_DESTS = 20
-"""rsync's limit on `--link-dest` directories (rsync(1))."""
-_APPLY_UMASK = 'chmod -R go-w "$stage"/out/t && find "$stage"/out/t -type f -perm /6000 -exec chmod ug-s {} +'
-"""Root's new files get the modes that cp(1) would give them. rsync cannot do that, because it only links them."""
-
-
-def build_install_command(
-    plan: TransferPlan, manifest: ArchiveManifest, found: Destination | None = None
-) -> tuple[str, str]:
-    """Return the destination, and shell text that moves `$stage/out` there with the same result as a direct push.
-
-    With `--link-dest` pointing at the source, rsync links instead of copying: each file appears atomically and is written only once.
-    Existing files that differ are replaced by a rename. rsync holds the same lock as in a direct push.
-    """
-    found = found or Destination()
-    text = _build_copy_command(plan, manifest, found)
-    if found.is_root and not plan.options.chmod:
-        text = f"{_APPLY_UMASK} && {{ {text}; }}"
-    return remote_path(plan.destination), text
-
-
-def _build_copy_command(plan: TransferPlan, manifest: ArchiveManifest, found: Destination) -> str:
-    wanted = found.adapt_options(replace(plan.options, more=()))
-    text = [command.build_remote_command(plan), quote(*command.build_file_options(wanted), *wanted.more)]
-    sources = []
-    for index, source in enumerate(plan.sources):
-        name = "" if means_contents(source) else quote(os.path.basename(source))
-        sources.append(f'"$stage"/out/t/{index}/{name}')
-        if index < _MAX_LINK_DESTS and not wanted.sparse:
-            text.append(f'--link-dest="$stage"/out/t/{index}')
-    destination = remote_path(plan.destination)
-    if found.kept:
-        # Relative names, because rsync splits each at its first `/./`, and $stage may contain one.
-        tops = " ".join(f"{index}/." for index in range(len(sources)))
-        names = f'(cd "$stage"/out/t && find {tops} -mindepth 1 -maxdepth 1 -print0 2>/dev/null)'
-        options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--")
-        return f'{names} | {" ".join(text)} {options} "$stage"/out/t/ {quote(destination)}'
-    copied = " ".join([*text, "--", *sources, quote(destination)])
-    moved = _build_rename_command(plan, sources[0], destination) if len(sources) == 1 and manifest.entries else ""
-    can_rename = moved and not (wanted.chmod or wanted.chown or wanted.sparse)
-    return f"{moved} || {copied}" if can_rename else copied
-
-
-def _build_rename_command(plan: TransferPlan, source: str, destination: str) -> str:
-    """Return shell text that renames a single source into place, and fails if the target exists.
-
-    As with rsync, a directory's contents become DEST, and anything else goes into the directory DEST.
-    """
-    bare = destination.rstrip("/")
-    if not bare or bare in (".", ".."):
-        return ""
-    name = plan.sources[0].rstrip("/").rsplit("/", 1)[-1]
-    if source.endswith("/"):
-        directory = "true"
-        to = quote(bare)
-    else:
-        directory = f"[ -d {quote(bare)} ]"
-        to = quote(f"{bare}/{name}")
-    source = source.rstrip("/")
-    return f"{{ {directory} && [ ! -e {to} ] && [ ! -L {to} ] && mv -nT -- {source} {to} && [ ! -e {source} ] && [ ! -L {source} ]; }} 2>/dev/null"
+    prefix = b"\\" if escaped != name else b""
+    return prefix + digest.encode() + b"  " + escaped + b"\n"

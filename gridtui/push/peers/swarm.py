@@ -1,8 +1,13 @@
-"""Choose each node's feeder, and reroute when a feeder dies, stalls or cannot reach its receiver. No I/O: events in, instructions out.
+"""Choose each node's feeder in a broadcast, and reroute when a feeder dies, stalls or cannot reach its receiver.
 
-A feeder is another node or the controller. Nodes forward each part as soon as it is verified. A node that does not deliver is demoted to
-the end of its chain, where it delays no other node. The first node of a chain is not demoted for receiving slowly, because there is no rate
-to compare it with.
+This module does no I/O: it takes events, and returns instructions.
+
+The data is split into numbered parts. A node's feeder sends it these parts, and is another node or the controller (this
+machine). Nodes forward each part as soon as it is verified, so they form chains that begin at the controller. A
+feeder's lead is the number of parts that it has more than its receiver.
+
+A node that does not deliver is demoted to the end of its chain, where it delays no other node. The first node of a
+chain is not demoted for receiving slowly, because there is no rate to compare it with.
 """
 
 from __future__ import annotations
@@ -10,9 +15,13 @@ from __future__ import annotations
 import statistics
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 Latencies = Mapping[tuple[str, str], float | None]
-"""Seconds from one node to another's SSH port. None means unreachable. A missing pair was not measured and may work."""
+"""Seconds from one node to another's SSH port.
+
+None means unreachable. A missing pair was not measured, and may work.
+"""
 
 UNMEASURED = 10.0
 """The cost of an unmeasured pair, high enough that measured pairs are preferred."""
@@ -26,48 +35,81 @@ def link_cost(latencies: Latencies, feeder: str, receiver: str) -> float | None:
 def build_chains(nodes: Sequence[str], latencies: Latencies) -> list[list[str]]:
     """Arrange the nodes in as few chains as reachability allows, because the chains share the controller's uplink.
 
-    A chain is extended with the nearest reachable node. Remaining nodes are inserted where they fit, or start a new chain.
+    A chain is extended with the nearest reachable node. The remaining nodes are inserted where they fit, or start a
+    new chain.
     """
-    left = sorted(nodes)
-    result: list[list[str]] = []
-    while left:
-        # Start with the node that reaches the most others: one behind a firewall would end the chain at once.
-        first = max(
-            left, key=lambda name: sum(link_cost(latencies, name, other) is not None for other in left if other != name)
-        )
-        chain = [first]
-        left.remove(first)
-        while nearest := _find_nearest(chain[-1], left, latencies):
-            chain.append(nearest)
-            left.remove(nearest)
-        result.append(chain)
-        for name in list(left):
-            if _insert_node(result, name, latencies):
-                left.remove(name)
-    for chain in [chain for chain in result if len(chain) == 1 and len(result) > 1]:
-        result.remove(chain)
-        if not _insert_node(result, chain[0], latencies):
-            result.append(chain)
-    return result
+    remaining = sorted(nodes)
+    chains: list[list[str]] = []
+    while remaining:
+        chains.append(_take_chain(remaining, latencies))
+        for name in list(remaining):
+            if _insert_node(chains, name, latencies):
+                remaining.remove(name)
+
+    # A node that is alone in its chain may fit into a chain that was built after it.
+    if len(chains) > 1:
+        short_chains = [chain for chain in chains if len(chain) == 1]
+        for chain in short_chains:
+            chains.remove(chain)
+            if not _insert_node(chains, chain[0], latencies):
+                chains.append(chain)
+    return chains
 
 
-def _find_nearest(name: str, left: Sequence[str], latencies: Latencies) -> str | None:
-    candidates = [(latency, other) for other in left if (latency := link_cost(latencies, name, other)) is not None]
-    return min(candidates)[1] if candidates else None
+def _take_chain(remaining: list[str], latencies: Latencies) -> list[str]:
+    """Build one chain by always adding the nearest reachable node, and remove its nodes from `remaining`."""
+
+    def count_reachable(name: str) -> int:
+        others = [other for other in remaining if other != name]
+        return sum(link_cost(latencies, name, other) is not None for other in others)
+
+    # Start with the node that reaches the most others: one behind a firewall would end the chain at once.
+    first = max(remaining, key=count_reachable)
+    chain = [first]
+    remaining.remove(first)
+    while True:
+        nearest = _find_nearest(chain[-1], remaining, latencies)
+        if not nearest:
+            return chain
+        chain.append(nearest)
+        remaining.remove(nearest)
 
 
-def _insert_node(result: list[list[str]], name: str, latencies: Latencies) -> bool:
-    """Insert a node at the cheapest position. Return False if it fits nowhere."""
-    best: tuple[float, list[str], int] | None = None
-    for chain in result:
-        for index in range(len(chain) + 1):
-            before = link_cost(latencies, chain[index - 1], name) if index else 0.0
-            after = link_cost(latencies, name, chain[index]) if index < len(chain) else 0.0
-            if before is not None and after is not None and (best is None or before + after < best[0]):
-                best = (before + after, chain, index)
-    if best is None:
+def _find_nearest(name: str, candidates: Sequence[str], latencies: Latencies) -> str | None:
+    """Return the candidate that this node reaches at the lowest cost, or None if it reaches none."""
+    reachable = []
+    for candidate in candidates:
+        cost = link_cost(latencies, name, candidate)
+        if cost is not None:
+            reachable.append((cost, candidate))
+    if not reachable:
+        return None
+    _, nearest = min(reachable)
+    return nearest
+
+
+class _Insertion(NamedTuple):
+    """A place in a chain where a node fits, and the cost of its links there."""
+
+    cost: float
+    chain: list[str]
+    position: int
+
+
+def _insert_node(chains: list[list[str]], name: str, latencies: Latencies) -> bool:
+    """Insert a node at the cheapest position in any chain. Return False if it fits nowhere."""
+    insertions = []
+    for chain in chains:
+        for position in range(len(chain) + 1):
+            # At the start of a chain, the controller feeds the node. At the end, the node feeds nobody.
+            cost_in = link_cost(latencies, chain[position - 1], name) if position > 0 else 0.0
+            cost_out = link_cost(latencies, name, chain[position]) if position < len(chain) else 0.0
+            if cost_in is not None and cost_out is not None:
+                insertions.append(_Insertion(cost_in + cost_out, chain, position))
+    if not insertions:
         return False
-    best[1].insert(best[2], name)
+    best = min(insertions, key=lambda insertion: insertion.cost)
+    best.chain.insert(best.position, name)
     return True
 
 
@@ -79,11 +121,14 @@ STALL_FACTOR = 6.0
 """The stall timeout as a multiple of the median time between parts."""
 MAX_LAG = 8
 """Parts that a feeder may be ahead of its receiver; in a healthy chain it is one or two."""
+_GAPS_OF_ALL_NODES = 64
+_GAPS_PER_NODE = 6
+"""How many of the latest times between parts are remembered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Attach:
-    """`feeder` starts sending the parts from `first` on, except `skip`."""
+    """The instruction that `feeder` starts sending the parts from `first` on, except those in `skip`."""
 
     feeder: str
     receiver: str
@@ -93,7 +138,7 @@ class Attach:
 
 @dataclass(frozen=True, slots=True)
 class Detach:
-    """`feeder` stops sending to `receiver`."""
+    """The instruction that `feeder` stops sending to `receiver`."""
 
     feeder: str
     receiver: str
@@ -101,7 +146,7 @@ class Detach:
 
 @dataclass(frozen=True, slots=True)
 class Drop:
-    """Every node has this part, so it can be deleted."""
+    """The instruction to delete a part, because every node has it."""
 
     part: int
 
@@ -111,6 +156,8 @@ Instruction = Attach | Detach | Drop
 
 @dataclass(slots=True)
 class _SwarmNode:
+    """What the swarm knows about one node and the link from its feeder."""
+
     name: str
     feeder: str
     parts: set[int] = field(default_factory=set)
@@ -125,22 +172,31 @@ class _SwarmNode:
     usual_gap: float | None = None
     """The usual seconds between parts upstream, recorded when a slow feeder was replaced."""
     strikes: int = 0
+    """How often the link to this node was found to be slow."""
     is_demoted: bool = False
     """Moved to the end of the chain and no longer checked for speed."""
     linked: bool = False
+    """Whether the link from the current feeder is open."""
 
 
 class Swarm:
-    """The topology of one broadcast. Times are seconds on any single clock."""
+    """Who feeds whom in one broadcast. The methods for events return the instructions that follow from them.
+
+    Times are seconds on any single clock.
+    """
 
     def __init__(self, chains: Sequence[Sequence[str]], latencies: Latencies, now: float = 0.0) -> None:
         self._latencies = dict(latencies)
         self._members: dict[str, _SwarmNode] = {}
         self._failed_links: set[tuple[str, str]] = set()
         self._gaps: list[float] = []
+        """Seconds between the most recent parts, over all nodes."""
         self._dropped = 0
+        """The number of parts that were deleted because all nodes have them. They are deleted in order."""
         self.produced = 0
+        """The number of parts that the controller has packed so far."""
         self.total: int | None = None
+        """The number of all parts. None until the last one is packed."""
         self.failed: dict[str, str] = {}
         """Nodes that no feeder can reach, with the last error."""
         for chain in chains:
@@ -167,6 +223,7 @@ class Swarm:
         return name in self._members and part in self._members[name].parts
 
     def is_done(self, name: str) -> bool:
+        """Whether the node has all parts."""
         return self.total is not None and self.count_parts(name) == self.total
 
     def is_demoted(self, name: str) -> bool:
@@ -201,9 +258,9 @@ class Swarm:
         if member is None or part in member.parts:
             return []
         if member.parts and member.linked:
-            for gaps, limit in ((self._gaps, 64), (member.gaps, 6)):
-                gaps.append(now - member.last_arrival)
-                del gaps[:-limit]
+            gap = now - member.last_arrival
+            self._gaps = [*self._gaps, gap][-_GAPS_OF_ALL_NODES:]
+            member.gaps = [*member.gaps, gap][-_GAPS_PER_NODE:]
         member.parts.add(part)
         member.last_arrival = now
         member.waiting_since = None
@@ -225,20 +282,24 @@ class Swarm:
         instructions: list[Instruction] = []
         if gone.feeder in self._members or gone.feeder == CONTROLLER:
             instructions.append(Detach(gone.feeder, name))
-        return [*instructions, *self._move_receivers_up(gone, now), *self._drop_shared_parts()]
+        instructions += self._move_receivers_up(gone, now)
+        instructions += self._drop_shared_parts()
+        return instructions
 
     def tick(self, now: float) -> list[Instruction]:
-        """Reroute around stalled and slow nodes. Call about once a second."""
-        stalled = [member for member in self._members.values() if self._is_stalled(member, now)]
+        """Reroute around a stalled or slow node. Call it about once a second; each call handles at most one node."""
+        stalled = [member for member in self._members.values() if self._check_for_stall(member, now)]
         for member in stalled:
             if any(other.feeder == member.name for other in stalled):
                 return self._demote(member, now)  # it neither receives nor delivers
-        for member in stalled:
-            return self._handle_slow_link(member, now)
+        if stalled:
+            return self._handle_slow_link(stalled[0], now)
+
         for member in self._members.values():
-            if self.is_done(member.name) or member.is_demoted or not member.linked:
+            if not self._is_watched(member):
                 continue
-            if member.feeder != CONTROLLER and self._lead(member) >= member.initial_lag + MAX_LAG:
+            is_falling_behind = self._lead(member) >= member.initial_lag + MAX_LAG
+            if is_falling_behind and member.feeder != CONTROLLER:
                 return self._handle_slow_link(member, now)
             if member.usual_gap is not None and self._is_still_slow(member, member.usual_gap, now):
                 return self._demote(member, now)
@@ -247,108 +308,136 @@ class Swarm:
     # decisions
 
     def _stall_timeout(self) -> float:
+        """Return the seconds without a part after which a link counts as stalled. It is longer at the start."""
         if not self._gaps:
             return 4 * MIN_STALL_TIMEOUT
         return max(MIN_STALL_TIMEOUT, STALL_FACTOR * statistics.median(self._gaps))
 
     def _lead(self, member: _SwarmNode) -> int:
+        """Return how many more parts the node's feeder has than the node."""
         ahead = self.produced if member.feeder == CONTROLLER else self.count_parts(member.feeder)
         return ahead - len(member.parts)
 
-    def _is_stalled(self, member: _SwarmNode, now: float) -> bool:
-        if self.is_done(member.name) or member.is_demoted or not member.linked or self._lead(member) <= 0:
+    def _is_watched(self, member: _SwarmNode) -> bool:
+        """Whether the node's speed matters: it still needs parts, has an open link, and is not demoted yet."""
+        return member.linked and not member.is_demoted and not self.is_done(member.name)
+
+    def _check_for_stall(self, member: _SwarmNode, now: float) -> bool:
+        """Update `waiting_since`, and return whether the node has waited too long for a part that its feeder has."""
+        if not self._is_watched(member) or self._lead(member) <= 0:
             member.waiting_since = None
             return False
-        member.waiting_since = now if member.waiting_since is None else member.waiting_since
+        if member.waiting_since is None:
+            member.waiting_since = now
         return now - member.waiting_since > self._stall_timeout()
 
-    def _is_still_slow(self, member: _SwarmNode, usual: float, now: float) -> bool:
-        """Return whether a new feeder did not help, which means that the receiver is slow."""
+    def _is_still_slow(self, member: _SwarmNode, usual_gap: float, now: float) -> bool:
+        """Return whether a new feeder did not help, which means that the receiver itself is slow.
+
+        `usual_gap` is the normal number of seconds between parts.
+        """
         if len(member.gaps) >= 3:
-            return statistics.median(member.gaps) > 2 * usual
-        return member.waiting_since is not None and now - member.waiting_since > max(MIN_STALL_TIMEOUT, 4 * usual)
+            return statistics.median(member.gaps) > 2 * usual_gap
+        # Too few parts have arrived for a median, so judge by the present wait.
+        if member.waiting_since is None:
+            return False
+        return now - member.waiting_since > max(MIN_STALL_TIMEOUT, 4 * usual_gap)
 
     def _handle_slow_link(self, member: _SwarmNode, now: float) -> list[Instruction]:
-        """Either end may be the cause: replace the feeder first, and demote the receiver if that does not help."""
+        """Reroute around the slow link from a node's feeder to the node.
+
+        Either end may be the cause. So replace the feeder first, and demote the receiver if that does not help.
+        """
         member.strikes += 1
         if member.strikes > 1 or member.feeder == CONTROLLER:
             return self._demote(member, now)
-        above = self._members[member.feeder]
-        member.usual_gap = statistics.median(above.gaps) if above.gaps else None
+        feeder = self._members[member.feeder]
+        member.usual_gap = statistics.median(feeder.gaps) if feeder.gaps else None
         return self._swap(member, now)
 
     def _demote(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Move a node to the end of its chain."""
-        children = self.receivers(member.name)
+        receivers = self.receivers(member.name)
         member.is_demoted = True
         instructions = self._move_receivers_up(member, now)
-        if children:
-            instructions += self._move_behind(member, self._tail(self._members[children[0]]), now)
+        if receivers:  # otherwise it is already at the end
+            tail = self._find_tail(self._members[receivers[0]])
+            instructions += self._move_behind(member, tail, now)
         return instructions
 
     def _swap(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Move a receiver up to its feeder's feeder, and the feeder to the end of the chain."""
         feeder = self._members[member.feeder]
         feeder.is_demoted = True
-        return [*self._move_receivers_up(feeder, now), *self._move_behind(feeder, self._tail(member), now)]
+        instructions = self._move_receivers_up(feeder, now)
+        instructions += self._move_behind(feeder, self._find_tail(member), now)
+        return instructions
 
     def _move_receivers_up(self, member: _SwarmNode, now: float) -> list[Instruction]:
         """Give a node's receivers another feeder, preferably its own."""
         instructions: list[Instruction] = []
         for name in self.receivers(member.name):
-            child = self._members[name]
-            instructions += self._attach(child, self._choose_feeder(child, member.feeder), now)
+            receiver = self._members[name]
+            new_feeder = self._choose_feeder(receiver, preferred=member.feeder)
+            instructions += self._attach(receiver, new_feeder, now)
         return instructions
 
     def _move_behind(self, member: _SwarmNode, tail: str, now: float) -> list[Instruction]:
+        """Let `tail`, the last node of a chain, feed this node. Nothing changes if it cannot reach the node."""
         if tail == member.name or not self._can_reach(tail, member.name):
             return []
         return self._attach(member, tail, now)
 
     def _reroute(self, member: _SwarmNode, now: float, reason: str) -> list[Instruction]:
-        """Find another feeder after a link failure."""
-        feeder = self._members.get(member.feeder)
-        above = feeder.feeder if feeder else CONTROLLER
-        if feeder and self._can_reach(above, member.name):
-            tail = self._tail(member)
-            if self._can_reach(tail, feeder.name):
+        """Find another feeder for a node whose link has failed. If there is none, the node fails with `reason`."""
+        old_feeder = self._members.get(member.feeder)  # None for the controller
+        above = old_feeder.feeder if old_feeder else CONTROLLER
+
+        # Try to keep one chain: `above -> old -> node -> tail` becomes `above -> node -> tail -> old`.
+        if old_feeder and self._can_reach(above, member.name):
+            tail = self._find_tail(member)
+            if self._can_reach(tail, old_feeder.name):
                 instructions = self._attach(member, above, now)
-                return instructions if self.receivers(feeder.name) else instructions + self._attach(feeder, tail, now)
-        chosen = self._choose_feeder(member, above)
-        if not self._can_reach(chosen, member.name):
+                if not self.receivers(old_feeder.name):  # it stays where it is if it feeds others
+                    instructions += self._attach(old_feeder, tail, now)
+                return instructions
+
+        new_feeder = self._choose_feeder(member, preferred=above)
+        if not self._can_reach(new_feeder, member.name):
             self.failed[member.name] = reason
             return self.remove(member.name, now)
-        return self._attach(member, chosen, now)
+        return self._attach(member, new_feeder, now)
 
-    def _choose_feeder(self, member: _SwarmNode, first: str) -> str:
-        """Prefer `first`, then the reachable node with the fewest receivers and lowest latency, then the controller."""
-        if self._can_reach(first, member.name) and first not in self._downstream(member.name):
-            return first
-        below = self._downstream(member.name)
-        others = [
-            other
-            for other in self._members.values()
-            if other.name not in below and not other.is_demoted and self._can_reach(other.name, member.name)
-        ]
-        best = min(
-            others,
-            key=lambda other: (
-                len(self.receivers(other.name)),
-                link_cost(self._latencies, other.name, member.name) or UNMEASURED,
-                -len(other.parts),
-            ),
-            default=None,
-        )
-        return best.name if best else CONTROLLER
+    def _choose_feeder(self, member: _SwarmNode, preferred: str) -> str:
+        """Return a feeder for the node: the `preferred` one if possible, else the best other node, else the controller.
+
+        The best node has the fewest receivers, then the lowest latency, and then the most parts.
+        """
+        downstream = self._find_downstream(member.name)  # as feeders, these would form a loop
+        if preferred not in downstream and self._can_reach(preferred, member.name):
+            return preferred
+
+        def can_feed(other: _SwarmNode) -> bool:
+            return other.name not in downstream and not other.is_demoted and self._can_reach(other.name, member.name)
+
+        def rank(other: _SwarmNode) -> tuple[int, float, int]:
+            latency = link_cost(self._latencies, other.name, member.name) or UNMEASURED
+            return len(self.receivers(other.name)), latency, -len(other.parts)
+
+        candidates = [other for other in self._members.values() if can_feed(other)]
+        if not candidates:
+            return CONTROLLER
+        return min(candidates, key=rank).name
 
     def _can_reach(self, feeder: str, receiver: str) -> bool:
+        """Whether a link is worth trying: it has not failed before, and was not measured as unreachable."""
         if (feeder, receiver) in self._failed_links or feeder == receiver:
             return False
-        return feeder == CONTROLLER or (
-            feeder in self._members and link_cost(self._latencies, feeder, receiver) is not None
-        )
+        if feeder == CONTROLLER:
+            return True
+        return feeder in self._members and link_cost(self._latencies, feeder, receiver) is not None
 
-    def _downstream(self, name: str) -> set[str]:
+    def _find_downstream(self, name: str) -> set[str]:
         """Return the node and all nodes fed through it."""
         reached = {name}
         queue = [name]
@@ -359,15 +448,19 @@ class Swarm:
                     queue.append(child)
         return reached
 
-    def _tail(self, member: _SwarmNode) -> str:
+    def _find_tail(self, member: _SwarmNode) -> str:
+        """Return the last node of the chain below this one. Where the chain branches, follow the first receiver."""
         name = member.name
-        seen = {member.name}
-        while children := [child for child in self.receivers(name) if child not in seen]:
-            name = children[0]
+        seen = {name}
+        while True:
+            receivers = [receiver for receiver in self.receivers(name) if receiver not in seen]
+            if not receivers:
+                return name
+            name = receivers[0]
             seen.add(name)
-        return name
 
     def _attach(self, member: _SwarmNode, feeder: str, now: float) -> list[Instruction]:
+        """Give a node another feeder, and return the instructions that close the old link and open the new one."""
         if feeder == member.feeder:
             return []
         instructions: list[Instruction] = []
@@ -386,9 +479,11 @@ class Swarm:
         first = 0
         while first in member.parts:
             first += 1
-        return Attach(member.feeder, name, first, tuple(sorted(part for part in member.parts if part > first)))
+        later_parts = sorted(part for part in member.parts if part > first)
+        return Attach(member.feeder, name, first, skip=tuple(later_parts))
 
     def _drop_shared_parts(self) -> list[Instruction]:
+        """Return instructions to delete the oldest parts, up to the first one that some node still needs."""
         instructions: list[Instruction] = []
         while self._members and all(self._dropped in member.parts for member in self._members.values()):
             instructions.append(Drop(self._dropped))

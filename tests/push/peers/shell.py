@@ -10,10 +10,10 @@ from gridtui.push.peers.member import load_script
 
 
 def keys(home: Path, commands: str, shell: str = "sh") -> subprocess.CompletedProcess[bytes]:
-    """Run shell text that sees the functions around authorized_keys."""
+    """Run shell text that sees the script's functions."""
     text = load_script()
-    functions = text[text.index("lock_keys()") : text.index("main=$$")]
-    full = f"umask 077\nLC_ALL=C\nexport LC_ALL\nkeys=$HOME/.ssh/authorized_keys\n{functions}\n{commands}\n"
+    functions = text[: text.index('main "$@"')]
+    full = f"umask 077\nLC_ALL=C\nexport LC_ALL\nauthorized_keys=$HOME/.ssh/authorized_keys\n{functions}\n{commands}\n"
     return subprocess.run(
         [shell, "-c", full], env={**os.environ, "HOME": str(home)}, capture_output=True, timeout=60, check=False
     )

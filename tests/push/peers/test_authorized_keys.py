@@ -110,7 +110,8 @@ def test_expired_lines_are_removed(home: Path) -> None:
     old = LINE.replace("2099", "2020")
     new = LINE
     file.write_text(
-        f"ssh-rsa AAAA me\n{old} gridtui-peers:dead.1+\n{new} gridtui-peers:live.1\n{old} somebody-else\nssh-rsa AAAA last\n"
+        f"ssh-rsa AAAA me\n{old} gridtui-peers:dead.1+\n{new} gridtui-peers:live.1\n"
+        f"{old} somebody-else\nssh-rsa AAAA last\n"
     )
     keys(home, "sweep_keys")
     assert file.read_text() == f"ssh-rsa AAAA me\n{new} gridtui-peers:live.1\n{old} somebody-else\nssh-rsa AAAA last\n"
@@ -121,7 +122,8 @@ def test_a_run_removes_all_its_lines(home: Path) -> None:
     file.write_text("ssh-rsa AAAA me\n")
     keys(
         home,
-        f"add_key '{LINE}' gridtui-peers:abc.1; add_key '{LINE}' gridtui-peers:abc.12; add_key '{LINE}' gridtui-peers:xyz.1;"
+        f"add_key '{LINE}' gridtui-peers:abc.1; add_key '{LINE}' gridtui-peers:abc.12;"
+        f" add_key '{LINE}' gridtui-peers:xyz.1;"
         " remove_key 'gridtui-peers:abc\\.[0-9]*'",
     )
     assert file.read_text() == f"ssh-rsa AAAA me\n{LINE} gridtui-peers:xyz.1\n"
@@ -151,7 +153,7 @@ def test_only_stale_broadcast_directories_are_removed(home: Path) -> None:
     (base / ".gridtui-peers-fresh123").mkdir()
     (base / ".gridtui-peers-a-file00").write_text("")
     os.utime(base / ".gridtui-peers-a-file00", (1_600_000_000, 1_600_000_000))
-    done = keys(home, f"base='{base}'; sweep_directories")
+    done = keys(home, f"stage_parent='{base}'; sweep_directories")
     assert done.returncode == 0, done.stderr
     assert sorted(os.listdir(base)) == [
         ".gridtui-peers-a-file00",

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from gridtui.push import TransferOptions, TransferPlan, command
+from gridtui.push.peers.install import build_install_command
 from gridtui.push.peers.payload import (
     MAX_PENDING_PARTS,
     ArchiveManifest,
     ArchivePacker,
     ArchivePart,
     RelayError,
-    build_install_command,
     build_manifest,
     part_size,
 )

@@ -1,0 +1,94 @@
+"""Build the shell command with which a node moves the files of a broadcast to their destination.
+
+The command runs in onnode.sh, after source number N has been unpacked into `$stage/out/t/N`. It can use the functions
+in install.sh.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from ..._base.scripts import read_stripped_script
+from ...ssh import quote
+from .. import command
+from ..existing import Destination
+from ..model import TransferOptions, TransferPlan, means_contents, remote_path
+from .payload import ArchiveManifest
+
+_FUNCTIONS = Path(__file__).with_name("install.sh")
+_UNPACKED = '"$stage"/out/t'
+"""Shell text for the directory with the unpacked sources."""
+_MAX_LINK_DESTS = 20
+"""rsync's limit on `--link-dest` directories (rsync(1))."""
+
+
+def build_install_command(
+    plan: TransferPlan, manifest: ArchiveManifest, destination: Destination | None = None
+) -> tuple[str, str]:
+    """Return the destination's path, and shell text that moves the files there with the result of a direct push.
+
+    `destination` is what the check before the transfer has found on the node.
+    """
+    destination = destination or Destination()
+    text = _build_move_command(plan, manifest, destination)
+    if destination.is_root and not plan.options.chmod:
+        text = f"restrict_modes && {{ {text}; }}"
+    return remote_path(plan.destination), read_stripped_script(_FUNCTIONS) + text
+
+
+def _build_move_command(plan: TransferPlan, manifest: ArchiveManifest, destination: Destination) -> str:
+    """Return shell text that moves the unpacked files: with one rename where that is possible, or else with rsync."""
+    options = destination.adapt_options(replace(plan.options, more=()))
+    rsync = _build_rsync_command(plan, options)
+    path = quote(remote_path(plan.destination))
+
+    if destination.kept:
+        # The destination directory must keep its owner and mode, so rsync gets only a list of what goes into it.
+        source_directories = " ".join(f"{number}/." for number in range(len(plan.sources)))
+        list_options = quote("--recursive", "--files-from=-", *command.FILE_LIST, "--")
+        return f"list_top_names {source_directories} | {rsync} {list_options} {_UNPACKED}/ {path}"
+
+    sources = [_locate_unpacked(number, source) for number, source in enumerate(plan.sources)]
+    copy = " ".join([rsync, "--", *sources, path])
+    needs_rsync = len(sources) > 1 or options.chmod or options.chown or options.sparse
+    if needs_rsync or not manifest.entries:
+        return copy
+    rename = _build_rename_command(plan)
+    return f"{rename} || {copy}" if rename else copy
+
+
+def _build_rsync_command(plan: TransferPlan, options: TransferOptions) -> str:
+    """Return shell text for rsync and its options, without the paths. It holds the same lock as in a direct push.
+
+    With `--link-dest` pointing at the source, rsync links instead of copying. So each file appears atomically, and is
+    written only once. Existing files that differ are replaced by a rename.
+    """
+    words = [command.build_remote_command(plan), quote(*command.build_file_options(options), *options.more)]
+    if not options.sparse:  # only a real copy can have holes
+        linked_sources = min(len(plan.sources), _MAX_LINK_DESTS)
+        words += [f"--link-dest={_UNPACKED}/{number}" for number in range(linked_sources)]
+    return " ".join(words)
+
+
+def _locate_unpacked(number: int, source: str) -> str:
+    """Return shell text for the unpacked copy of a source. It ends with a slash if the source means its contents."""
+    name = "" if means_contents(source) else quote(os.path.basename(source))
+    return f"{_UNPACKED}/{number}/{name}"
+
+
+def _build_rename_command(plan: TransferPlan) -> str:
+    """Return shell text that renames the plan's only source into place, and fails if the target exists.
+
+    As with rsync, a directory's contents become the destination, and anything else goes into the destination
+    directory. The result is "" for a destination that is never new, such as `/` or `.`.
+    """
+    destination = remote_path(plan.destination).rstrip("/")
+    if destination in ("", ".", ".."):
+        return ""
+    [source] = plan.sources
+    if means_contents(source):
+        return f"rename_to_new {_UNPACKED}/0 {quote(destination)}"
+    name = quote(os.path.basename(source))
+    return f"rename_into {_UNPACKED}/0/{name} {quote(destination)} {name}"

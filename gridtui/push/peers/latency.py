@@ -1,0 +1,85 @@
+"""Measure which nodes of a broadcast can reach each other, and how fast.
+
+The members are the nodes that take part. Each runs onnode.sh, which answers the command `reach` with a message `trip`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+from collections.abc import Callable, Sequence
+from itertools import permutations
+
+from ..._base.cancellation import time_limit
+from .member import RelayMember, is_small_number
+from .swarm import Latencies
+
+_MEASURE_TIMEOUT = 4.0
+"""Seconds for all latency measurements. Pairs without a result count as unmeasured."""
+_NEIGHBOUR_OFFSETS = (-2, -1, 1, 2)
+"""Each node measures the two nodes before it and the two after it, in address order."""
+_FULL_MESH = 4
+"""Up to this many nodes, all pairs are measured. Each probe costs the server more than the client."""
+
+
+async def measure_latencies(
+    members: Sequence[RelayMember],
+    events: asyncio.Queue[tuple[RelayMember, list[str]]],
+    on_lost: Callable[[RelayMember, str], None],
+) -> Latencies:
+    """Measure the time that neighbours need to connect to each other's SSH port.
+
+    `events` delivers the fields of the nodes' messages. `on_lost` receives a node whose channel ends, and the reason.
+    """
+    pending = set()
+    for member, other in _choose_pairs(sorted(members, key=_address_key)):
+        assert other.ready
+        member.send("reach", str(other.number), other.ready.address, str(other.ready.port))
+        pending.add((member.name, other.name))
+
+    name_by_number = {str(member.number): member.name for member in members}
+    replies: dict[tuple[str, str], str] = {}
+    with contextlib.suppress(TimeoutError):
+        async with time_limit(_MEASURE_TIMEOUT):
+            while pending:
+                member, fields = await events.get()
+                match fields:
+                    case ["trip", number, reply] if (member.name, name_by_number.get(number)) in pending:
+                        pair = (member.name, name_by_number[number])
+                        pending.remove(pair)
+                        replies[pair] = reply
+                    case ["lost", *reason]:
+                        pending = {(source, target) for source, target in pending if source != member.name}
+                        on_lost(member, " ".join(reason))
+    return _parse_replies(replies)
+
+
+def _parse_replies(replies: dict[tuple[str, str], str]) -> Latencies:
+    """Convert each reply to seconds. "none" means unreachable, and any other word that the node could not measure."""
+    latencies: dict[tuple[str, str], float | None] = {}
+    for pair, reply in replies.items():
+        if reply == "none":
+            latencies[pair] = None
+        elif is_small_number(reply):
+            latencies[pair] = int(reply) / 1e6  # from microseconds
+    return latencies
+
+
+def _choose_pairs(members: Sequence[RelayMember]) -> list[tuple[RelayMember, RelayMember]]:
+    """Return the pairs in which the first node measures the second. The members count as a ring."""
+    if len(members) <= _FULL_MESH:
+        return list(permutations(members, 2))
+    pairs = []
+    for position, member in enumerate(members):
+        for offset in _NEIGHBOUR_OFFSETS:
+            neighbour = members[(position + offset) % len(members)]
+            pairs.append((member, neighbour))
+    return pairs
+
+
+def _address_key(member: RelayMember) -> tuple[int, bytes]:
+    """Return a key that sorts nodes by their IP addresses, with IPv4 first."""
+    assert member.ready
+    address = ipaddress.ip_address(member.ready.address)
+    return address.version, address.packed
