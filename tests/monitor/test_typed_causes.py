@@ -8,7 +8,7 @@ import pytest
 
 from gridtui._base.lookup import NO_REPLY, get_tcp_failure
 from gridtui.model import Layer, MuteKind, Node, Reach, Reading, Reason, ReasonPhase, State, TcpFailure, Verdict
-from gridtui.monitor.health import HealthState, Observation, evaluate, evaluation, mutes, rules_for
+from gridtui.monitor.health import HealthState, Observation, evaluate, mutes, rules_for, triggers
 from gridtui.monitor.health.messages import describe_outage
 from gridtui.monitor.notify.alerts import Line
 from gridtui.monitor.notify.outbox import NotifyState
@@ -36,8 +36,8 @@ def through_json(document):
     ],
 )
 def test_the_phase_of_a_reason_does_not_depend_on_its_text(monkeypatch, samples, phase):
-    monkeypatch.setattr(evaluation, "NOT_MEASURED", "reworded")
-    monkeypatch.setattr(evaluation, "describe_recovery", lambda *_: "reworded")
+    monkeypatch.setattr(triggers, "NOT_MEASURED", "reworded")
+    monkeypatch.setattr(triggers, "describe_recovery", lambda *_: "reworded")
     rules = rules_for(NODE, Settings())
     state = HealthState.blank("n")
     for metrics, parts in samples:

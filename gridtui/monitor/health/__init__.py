@@ -1,6 +1,7 @@
 """Health rules: observations in, verdicts out. No I/O; callers pass in the time. See docs/reference/monitoring.md.
 
-`rules_for` builds a node's rules, `evaluate` applies them, and `assign_blame` and `evaluate_controller` find common causes.
+`rules_for` builds a node's rules, and `evaluate` applies them. `assign_blame` and `evaluate_controller` find causes
+that several nodes have in common.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from .causes import (
     find_lost_routes,
     is_down,
 )
-from .evaluation import Observation, ReasonDetail, evaluate, explain_verdict, has_changed
+from .details import ReasonDetail, explain_verdict
+from .evaluation import Observation, evaluate, has_changed
 from .messages import describe_mute, format_metric
 from .report import CheckReport, NodeReport
 from .rules import DEFAULT_RULES, Range, Rule, Rules, parse_thresholds, rules_by_node, rules_for

@@ -1,6 +1,10 @@
 """Root causes: raise one alert for a failed gateway or controller instead of one per node.
 
-The controller is treated as the parent of all nodes that it cannot reach through its own fault.
+A node's *parent* is the node through which it is reached, such as a gateway. A node that is down because of its parent
+is *blamed* on it, and raises no alert. The *controller* is the machine on which gridtui runs. It is treated as the
+parent of all nodes that it cannot reach through its own fault.
+
+A node's *route* is the controller's local address from which it is reached, or '' if there is no route.
 """
 
 from __future__ import annotations
@@ -14,11 +18,14 @@ from ...model import Reason, State, Verdict, clean, duration, worst
 from .rules import PROBE, REACH, Rule
 
 _NODE_SPECIFIC = re.compile(r"SHA256:\S+|[0-9a-fA-F]*[0-9][0-9a-fA-F:.%]*")
+"""Matches a fingerprint, or a number or address such as `22`, `192.0.2.4` and `fe80::1`."""
 
 
 def is_down(verdict: Verdict) -> bool:
     """Whether the node is confirmed to be unreachable."""
-    return bool(verdict.reasons) and any(reason.rule == REACH and not reason.soft for reason in verdict.reasons)
+    if not verdict.reasons:
+        return False
+    return any(reason.rule == REACH and not reason.soft for reason in verdict.reasons)
 
 
 def is_unobserved(verdict: Verdict) -> bool:
@@ -27,14 +34,20 @@ def is_unobserved(verdict: Verdict) -> bool:
 
 
 def generalise_error(text: str, node: str) -> str:
-    """Mask the name, addresses and fingerprints: often the only difference between the errors of many nodes."""
-    return _NODE_SPECIFIC.sub("#", re.sub(rf"(?<!\w){re.escape(clean(node))}(?!\w)", "#", text) if node else text)
+    """Replace the node's name, numbers, addresses and fingerprints in an error by `#`.
+
+    They are often the only difference between the errors of many nodes.
+    """
+    if node:
+        name = re.escape(clean(node))
+        text = re.sub(rf"(?<!\w){name}(?!\w)", "#", text)  # only as a whole word
+    return _NODE_SPECIFIC.sub("#", text)
 
 
 def assign_blame(verdicts: Mapping[str, Verdict], parents: Mapping[str, str | None]) -> dict[str, Verdict]:
-    """Blame each down node on its topmost ancestor in an unbroken chain of down parents.
+    """Return the verdicts with `blamed` set: to the topmost ancestor in an unbroken chain of down parents.
 
-    A parent that is up, or has no verdict, ends the chain. No node is blamed on itself.
+    Only nodes that are down are blamed, and none on itself. A parent that is up, or has no verdict, ends the chain.
     """
     down = {name for name, verdict in verdicts.items() if is_down(verdict)}
     blamed: dict[str, Verdict] = {}
@@ -45,6 +58,7 @@ def assign_blame(verdicts: Mapping[str, Verdict], parents: Mapping[str, str | No
 
 
 def _find_root(name: str, down: set[str], parents: Mapping[str, str | None]) -> str | None:
+    """Follow the parents of `name` while they are down, and return the last one; None if there is none to blame."""
     chain = [name]
     parent = parents.get(name)
     while parent is not None and parent in down:
@@ -66,8 +80,10 @@ _CLOCK_TOLERANCE = 1.0
 """Seconds within which clocks agree."""
 NO_DNS = "no name server"
 """Pseudo-route of nodes that cannot be resolved because no name server answers."""
-NO_MEMORY, NO_DISK = "no memory", "no disk"
-"""Pseudo-routes for a controller that is short of resources."""
+NO_MEMORY = "no memory"
+"""Pseudo-route of nodes that seem down because the controller is short of memory."""
+NO_DISK = "no disk"
+"""Pseudo-route of nodes that seem down because the controller's disk is full."""
 _ROUTE_MESSAGES = {
     "": "no route to {} nodes",
     NO_DNS: "cannot resolve {} nodes: no name server answers",
@@ -75,31 +91,44 @@ _ROUTE_MESSAGES = {
     NO_DISK: "disk full; {} nodes are unreachable",
 }
 _DEFAULT_MESSAGE = "all {} nodes reached from {} are unreachable"
+"""These messages are filled with the number of nodes, and the route."""
 
 
 def estimate_skew(clocks: Collection[float]) -> float:
-    """Return the clock offset in seconds that over two thirds of the nodes share; 0 if they disagree or match the controller."""
+    """Return the seconds by which the controller's clock is behind most nodes, given the offset of each node.
+
+    The result is 0 unless over two thirds of the nodes agree with each other, and disagree with the controller.
+    """
     if len(clocks) < MIN_NODES:
         return 0.0
-    middle = median(clocks)
-    agree = sum(abs(clock - middle) <= _CLOCK_TOLERANCE for clock in clocks)
-    return middle if abs(middle) > _CLOCK_TOLERANCE and agree > 2 / 3 * len(clocks) else 0.0
+    offset = median(clocks)
+    agreeing = sum(abs(clock - offset) <= _CLOCK_TOLERANCE for clock in clocks)
+    if abs(offset) > _CLOCK_TOLERANCE and agreeing > 2 / 3 * len(clocks):
+        return offset
+    return 0.0
 
 
 def find_lost_routes(
     silent: frozenset[str], names: Iterable[str], route: Callable[[str], str | None]
 ) -> dict[str, list[str]]:
-    """Return the nodes of each route on which all nodes are `silent`.
+    """Return the routes on which all nodes are `silent`, each with its nodes. A route needs at least `MIN_NODES`.
 
-    `route` gives the local address used to reach a node: '' if there is no route, None for a local node or one behind a gateway.
+    `route` gives the local address that is used to reach a node. It gives '' if there is no route, and None for a local
+    node or one behind a gateway.
     """
-    by_route: dict[str, list[str]] = {}
-    if len(silent) >= MIN_NODES:
-        for name in names:
-            via = route(name)
-            if via is not None:
-                by_route.setdefault(via, []).append(name)
-    return {route: names for route, names in by_route.items() if len(names) >= MIN_NODES and silent.issuperset(names)}
+    if len(silent) < MIN_NODES:
+        return {}
+
+    nodes_by_route: dict[str, list[str]] = {}
+    for name in names:
+        address = route(name)
+        if address is not None:
+            nodes_by_route.setdefault(address, []).append(name)
+    return {
+        address: nodes
+        for address, nodes in nodes_by_route.items()
+        if len(nodes) >= MIN_NODES and silent.issuperset(nodes)
+    }
 
 
 def evaluate_controller(
@@ -110,22 +139,42 @@ def evaluate_controller(
     before: Verdict | None,
     outages: Iterable[str] = (),
 ) -> Verdict:
-    """Return the controller's verdict from its `lost` routes, the seconds that its clock is `behind` the nodes, and failed sources."""
-    known = {reason.rule + reason.text: min(reason.since, now) for reason in before.reasons} if before else {}
-    problems: list[tuple[str, State, str, float | None]] = [
-        (REACH, State.CRITICAL, _ROUTE_MESSAGES.get(route, _DEFAULT_MESSAGE).format(len(names), route), None)
-        for route, names in lost.items()
-    ]
-    problems += [(PROBE, State.UNKNOWN, text, None) for text in outages]
-    limits = {State.CRITICAL: clock.crit, State.WARNING: clock.warn} if clock else {}
-    for state, limit in limits.items():
-        if limit and limit.alerts(behind):
-            text = f"the clock is {duration(abs(behind))} {'behind' if behind > 0 else 'ahead of'} the nodes"
-            problems.append(("clock", state, text, -behind))
-            break
-    reasons = tuple(
-        Reason(rule, state, text, known.get(rule + text, now), value) for rule, state, text, value in problems
-    )
+    """Return the verdict about the controller itself. `before` is the previous one.
+
+    `lost` has the nodes of each lost route. `behind` is the result of `estimate_skew`, and `clock` the rule for it.
+    Each of `outages` describes a failed source of samples.
+    """
+    # A problem that continues keeps its start time. `min` is for a clock that was set back.
+    starts = {}
+    if before:
+        starts = {reason.rule + reason.text: min(reason.since, now) for reason in before.reasons}
+
+    def build_reason(rule: str, state: State, text: str, value: float | None = None) -> Reason:
+        return Reason(rule, state, text, starts.get(rule + text, now), value)
+
+    reasons = []
+    for route, names in lost.items():
+        message = _ROUTE_MESSAGES.get(route, _DEFAULT_MESSAGE)
+        reasons.append(build_reason(REACH, State.CRITICAL, message.format(len(names), route)))
+    reasons += [build_reason(PROBE, State.UNKNOWN, outage) for outage in outages]
+
+    clock_state = _judge_skew(behind, clock) if clock else State.OK
+    if clock_state is not State.OK:
+        direction = "behind" if behind > 0 else "ahead of"
+        distance = duration(abs(behind))
+        reasons.append(build_reason("clock", clock_state, f"the clock is {distance} {direction} the nodes", -behind))
+
     state = worst(*(reason.state for reason in reasons))
-    since = min(before.since, now) if before and before.state is state else now  # the clock may have been set back
-    return Verdict(CONTROLLER, state, since, reasons=reasons)
+    since = now
+    if before and before.state is state:
+        since = min(before.since, now)
+    return Verdict(CONTROLLER, state, since, reasons=tuple(reasons))
+
+
+def _judge_skew(seconds: float, rule: Rule) -> State:
+    """Return the state of the worst threshold that an offset of the clock violates."""
+    if rule.crit and rule.crit.alerts(seconds):
+        return State.CRITICAL
+    if rule.warn and rule.warn.alerts(seconds):
+        return State.WARNING
+    return State.OK

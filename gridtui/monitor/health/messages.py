@@ -1,4 +1,8 @@
-"""One-line descriptions of reasons, values and mutes, such as `/ is 96 % full`."""
+"""One-line descriptions of reasons, values and mutes, such as `/ is 96 % full`.
+
+`parts` are the detailed results of a sample by probe (`Sample.parts`). They are read with `getattr`, because this
+package must not import the probes, and because a probe that has failed leaves a value of another type.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,8 @@ from ...model import NOTHING, Layer, Mute, MuteKind, Reach, Reason, ReasonPhase,
 from ...model.metrics import METRICS
 
 _MAX_NAMES = 3
-"""Further names are only counted."""
+"""The names that a message lists. Further names are only counted."""
+_MAX_NAME_LENGTH = 80
 NOT_MEASURED = "not measured now"
 REMOVED = "is gone; fix: reseat it, or accept its removal with `gridtui ack`"
 TOP_RESOURCES: Mapping[str, str] = {
@@ -35,69 +40,102 @@ def format_metric(metric: str, value: float) -> str:
 
 def describe_violation(metric: str, value: float, name: str = "", parts: Mapping[str, Any] = NOTHING) -> str:
     """Describe a violated threshold. `name` is the file system or sensor. `parts` add the top process."""
-    top = parts.get("top", {}).get(TOP_RESOURCES.get(metric))
-    return _describe_value(metric, value, clean(name, 80), parts) + (f"; top process: {top}" if top else "")
-
-
-def _has_only_failed_upgrade(packages: object) -> bool:
-    return getattr(packages, "has_failed_upgrade", False) and not getattr(packages, "broken", None)
+    text = _describe_value(metric, value, clean(name, _MAX_NAME_LENGTH), parts)
+    resource = TOP_RESOURCES.get(metric)
+    top_process = parts.get("top", {}).get(resource)
+    return f"{text}; top process: {top_process}" if top_process else text
 
 
 def _describe_value(metric: str, value: float, name: str, parts: Mapping[str, Any]) -> str:
+    """Put a metric's value into words. A metric without a phrase of its own gets the form `description: value`."""
     shown = format_metric(metric, value)
     match metric:
         case "disk":
-            return f"{name or 'the fullest file system'} is {shown} full"
+            subject = name or "the fullest file system"
+            return f"{subject} is {shown} full"
         case "disk.inodes":
-            return f"{name or 'a file system'} has {shown} of its inodes in use"
+            subject = name or "a file system"
+            return f"{subject} has {shown} of its inodes in use"
         case "units.failed":
             return _pluralise(value, "failed unit", "failed units")
         case "temp" | "gpu.temp":
-            return f"{name or METRICS[metric].text} is at {shown}"
+            subject = name or METRICS[metric].text
+            return f"{subject} is at {shown}"
         case "clock":
-            return f"the clock is {_format_seconds(abs(value))} {'ahead' if value > 0 else 'behind'}"
+            distance = _format_seconds(abs(value))
+            direction = "ahead" if value > 0 else "behind"
+            return f"the clock is {distance} {direction}"
         case "loss":
             return f"{shown} packet loss"
         case "load.cpu":
             return f"load {_format_number(value)} per CPU"
+        case "mem" | "swap":
+            subject = METRICS[metric].text.removesuffix(" in use")
+            return f"{subject} is {shown} in use"
+        case "uptime":
+            return f"up for {shown}"
+
+    phrase = _describe_updates(metric, value, shown, parts) or _describe_security(metric, value, shown, parts)
+    if phrase:
+        return phrase
+    description = METRICS[metric].text if metric in METRICS else metric
+    return f"{description}: {shown}"
+
+
+def _describe_updates(metric: str, value: float, shown: str, parts: Mapping[str, Any]) -> str | None:
+    """Describe a metric about packages and updates; None for any other. `shown` is the formatted value."""
+    noun = "update" if value == 1 else "updates"
+    match metric:
         case "reboot":
             return "a reboot is required"
-        case "packages.broken" if _has_only_failed_upgrade(parts.get("packages")):
-            return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
         case "packages.broken":
-            broken = getattr(parts.get("packages"), "broken", None) or ()
-            names = _join_names(broken) or _pluralise(value, "package", "packages")
-            uses_dnf = getattr(parts.get("packages"), "manager", "") == "dnf"
-            fix = "run `sudo dpkg --configure -a` on the node" if uses_dnf else "gridtui updates --apply"
-            return f"dpkg has left {names} unconfigured; fix: {fix}"
-        case "updates" | "updates.security":
-            return f"{shown} {'security ' * (metric != 'updates')}update{'s' * (value != 1)} pending"
+            return _describe_broken_packages(value, parts.get("packages"))
+        case "updates":
+            return f"{shown} {noun} pending"
+        case "updates.security":
+            return f"{shown} security {noun} pending"
         case "updates.unknown":
             return "cannot count the pending updates; `gridtui updates` says why"
         case "updates.age":
             return f"the package lists are {shown} old"
+    return None
+
+
+def _describe_broken_packages(count: float, packages: object) -> str:
+    """Say what an upgrade has left behind, and how to fix it. `packages` is the sample's part of that name."""
+    broken = getattr(packages, "broken", None) or ()
+    if getattr(packages, "has_failed_upgrade", False) and not broken:
+        return "the last upgrade has failed, and `gridtui updates` says why; fix: gridtui updates --apply"
+
+    names = _join_names(broken) or _pluralise(count, "package", "packages")
+    uses_dnf = getattr(packages, "manager", "") == "dnf"
+    fix = "run `sudo dpkg --configure -a` on the node" if uses_dnf else "gridtui updates --apply"
+    return f"dpkg has left {names} unconfigured; fix: {fix}"
+
+
+def _describe_security(metric: str, value: float, shown: str, parts: Mapping[str, Any]) -> str | None:
+    """Describe a metric of intrusion detection or posture; None for any other. `shown` is the formatted value."""
+    match metric:
         case "ids.bans":
-            return f"{_pluralise(value, 'address', 'addresses')} banned for failed logins"
+            return _pluralise(value, "address", "addresses") + " banned for failed logins"
         case "ids.failed_logins":
-            return f"{_pluralise(value, 'failed login', 'failed logins')} within an hour"
+            return _pluralise(value, "failed login", "failed logins") + " within an hour"
         case "ids.changed":
-            return f"{_pluralise(value, 'file differs', 'files differ')} from the baseline"
+            return _pluralise(value, "file differs", "files differ") + " from the baseline"
         case "ids.age":
             return f"intrusion detection has not reported for {shown}"
         case "ids.changed.age":
             return f"files were not compared with the baseline for {shown}"
         case "posture.drift":
-            names = _join_names(parts.get("posture", ()))
-            return f"posture got worse{names and ': '}{names}" if value else "no posture drift"
+            if not value:
+                return "no posture drift"
+            regressions = _join_names(parts.get("posture", ()))
+            return f"posture got worse: {regressions}" if regressions else "posture got worse"
         case "posture.high":
-            return f"{_pluralise(value, 'finding', 'findings')} of high severity (gridtui posture)"
+            return _pluralise(value, "finding", "findings") + " of high severity (gridtui posture)"
         case "posture.score":
             return f"posture score {shown} of 100 (gridtui posture)"
-        case "mem" | "swap":
-            return f"{METRICS[metric].text.removesuffix(' in use')} is {shown} in use"
-        case "uptime":
-            return f"up for {shown}"
-    return f"{METRICS[metric].text if metric in METRICS else metric}: {shown}"
+    return None
 
 
 def describe_outage(reach: Reach) -> str:
@@ -109,16 +147,19 @@ def describe_outage(reach: Reach) -> str:
             return "no reply to ping or SSH"
         if layer is Layer.TCP:
             return "no reply to SSH"
-    if failure and failure.is_refused and failure.port and layer is Layer.TCP:
+    elif failure and failure.port and layer is Layer.TCP:
         return f"connection refused; is sshd running on port {failure.port}?"
     return clean(reach.error) or f"no answer at {layer}"
 
 
 def describe_recovery(metric: str, value: float | None, was: str, count: int, needed: int) -> str:
-    """Explain why a recovered value has not cleared its state. `count` is 0 while the value is within the margin."""
-    now = "fine again" if value is None else f"back to {format_metric(metric, value)}"
+    """Explain why a problem lasts although its value has recovered. `was` is the text of the problem.
+
+    `count` good samples in a row were seen, of the `needed` ones. It is 0 while the value is within the margin.
+    """
+    recovery = "fine again" if value is None else f"back to {format_metric(metric, value)}"
     why = f"{count} of {needed} times in a row" if count else "still close to the threshold"
-    return f"{now}, {why} (was: {was})"
+    return f"{recovery}, {why} (was: {was})"
 
 
 def is_recovering(reason: Reason) -> bool:
@@ -131,32 +172,45 @@ def describe_mute(mute: Mute, now: float | None = None) -> str:
     text = "in maintenance" if mute.kind is MuteKind.MAINTENANCE else mute.kind.value
     if mute.until is not None:
         text += f" until {_format_time(mute.until, now)}"
-    text += f" by {clean(mute.who)}" if mute.who else ""
-    return text + (f": {clean(mute.why)}" if mute.why else "")
+    if mute.who:
+        text += f" by {clean(mute.who)}"
+    if mute.why:
+        text += f": {clean(mute.why)}"
+    return text
 
 
 def _format_time(when: float, now: float | None) -> str:
+    """Format a time of day, with its date unless that is the date of `now`. None stands for the current time."""
     then = time.localtime(when)
-    form = "%H:%M" if then[:3] == time.localtime(now)[:3] else "%Y-%m-%d %H:%M"
-    return time.strftime(form, then)
+    today = time.localtime(now)
+    is_today = (then.tm_year, then.tm_yday) == (today.tm_year, today.tm_yday)
+    return time.strftime("%H:%M" if is_today else "%Y-%m-%d %H:%M", then)
 
 
-def _pluralise(value: float, singular: str, many: str) -> str:
-    return f"{int(value)} {singular if value == 1 else many}"
+def _pluralise(count: float, singular: str, plural: str) -> str:
+    """Return a count with its noun: `1 package`, `2 packages`."""
+    noun = singular if count == 1 else plural
+    return f"{int(count)} {noun}"
 
 
 def _join_names(names: Iterable[str]) -> str:
-    cleaned = [clean(name, 80) for name in names if name]
-    rest = len(cleaned) - _MAX_NAMES
-    return ", ".join(cleaned[:_MAX_NAMES]) + (f" and {rest} more" if rest > 0 else "")
+    """Return a short list such as `a, b, c and 2 more`."""
+    cleaned = [clean(name, _MAX_NAME_LENGTH) for name in names if name]
+    listed = ", ".join(cleaned[:_MAX_NAMES])
+    omitted = len(cleaned) - _MAX_NAMES
+    return f"{listed} and {omitted} more" if omitted > 0 else listed
 
 
 def _format_seconds(value: float) -> str:
-    if abs(value) >= 60:
-        return ("-" if value < 0 else "") + duration(abs(value))
-    for factor, unit in ((1.0, "s"), (1e3, "ms")):
-        if abs(value) * factor >= 1:
-            return f"{_format_number(value * factor)} {unit}"
+    """Format seconds in a unit that fits their size, from microseconds upwards."""
+    magnitude = abs(value)
+    if magnitude >= 60:
+        sign = "-" if value < 0 else ""
+        return sign + duration(magnitude)
+    if magnitude >= 1:
+        return f"{_format_number(value)} s"
+    if magnitude * 1e3 >= 1:
+        return f"{_format_number(value * 1e3)} ms"
     return f"{_format_number(value * 1e6)} µs"
 
 
@@ -164,12 +218,15 @@ def _format_number(value: float) -> str:
     """Format with at most three decimals: 96, 4.2, 0.25, 99.7."""
     if not math.isfinite(value):
         return str(value)
-    digits = 0 if abs(value) >= 100 else 1 if abs(value) >= 1 else 3
-    text = f"{value:.{digits}f}"
-    return text.rstrip("0").rstrip(".") if "." in text else text
+    if abs(value) >= 100:
+        return f"{value:.0f}"
+    text = f"{value:.1f}" if abs(value) >= 1 else f"{value:.3f}"
+    return text.rstrip("0").rstrip(".")
 
 
 def get_clock_error(parts: Mapping[str, Any]) -> float:
     """Return the error bound of the clock offset in seconds; 0 if unknown."""
     bound = getattr(parts.get("clock"), "error", None)
-    return float(bound) if isinstance(bound, int | float) and math.isfinite(bound) and bound > 0 else 0.0
+    if isinstance(bound, int | float) and math.isfinite(bound) and bound > 0:
+        return float(bound)
+    return 0.0

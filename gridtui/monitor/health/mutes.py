@@ -1,8 +1,16 @@
 """How acknowledgements, silences and maintenance affect verdicts, and their JSON form.
 
-A mute suppresses the alert but does not change the state. An acknowledgement covers the problems that existed when it was given, at the
-same or a lower severity. It ends for each problem when that is resolved. It is then stored for another day, because a less frequent check may
-still see the old alert. Sleep works like an acknowledgement, given in advance, that the node is down. So does a planned reboot, which also expires.
+A *mute* suppresses a node's alert, but does not change its state. There are three groups:
+
+- A *silence* or *maintenance* covers everything, for as long as it lasts.
+- An *acknowledgement* covers the problems that existed when it was given, at the same or a lower severity. It ends for
+  each problem when that is resolved. It is then stored for another day, because a less frequent check may still see
+  the old alert.
+- *Sleep* works like an acknowledgement, given in advance, that the node is down. So does a *planned reboot*, which also
+  expires.
+
+A problem is named by its *key*: a rule such as `disk`, or a rule and an object such as `disk:/boot`. `Mute.rules` has
+the keys and states that a mute covers. There, a bare rule covers all its objects.
 """
 
 from __future__ import annotations
@@ -24,51 +32,67 @@ RETENTION = 86400.0
 MAX_ACK_AGE = 365 * 86400.0
 """Seconds after which an acknowledgement that never ended is dropped; its node is probably gone."""
 MAX_MUTE_DURATION = 366 * 86400.0
-"""Seconds."""
+"""The longest duration of a mute, in seconds."""
 MAX_LEAD = 3600.0
 """Seconds by which a mute with a duration may begin in the future, and still count."""
 MAX_TEXT_LENGTH = 200
-"""Characters."""
+"""Characters of the user's name and of the comment."""
 SHUTDOWN_TIME = 120.0
 """Seconds after which a node that is still up no longer counts as going to sleep."""
 
-_RANK = (MuteKind.ASLEEP, MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.REBOOTING, MuteKind.ACKNOWLEDGED)
-_OF_OUTAGES = (MuteKind.ASLEEP, MuteKind.REBOOTING)
-_OF_PROBLEMS = (MuteKind.ACKNOWLEDGED, *_OF_OUTAGES)
+_STRONGEST_FIRST = (MuteKind.ASLEEP, MuteKind.MAINTENANCE, MuteKind.SILENCED, MuteKind.REBOOTING, MuteKind.ACKNOWLEDGED)
+_OUTAGE_KINDS = (MuteKind.ASLEEP, MuteKind.REBOOTING)
+"""The kinds of mutes that announce that a node will be down."""
+_SELECTIVE_KINDS = (MuteKind.ACKNOWLEDGED, *_OUTAGE_KINDS)
+"""The kinds of mutes that cover only the problems in `Mute.rules`."""
 _OUTAGE_PROBLEMS = tuple((key, State.CRITICAL) for key in ("", "flapping", "loss", "probe", "reach"))
+"""The problems that are expected of a node that is down on purpose."""
 
 
 def get_location(node: Node) -> str:
     """Return the address and port, which distinguish nodes of the same name."""
-    return "local" if node.local else f"{node.public('address')}:{node.public('port') or 22}"
+    if node.local:
+        return "local"
+    address = node.public("address")
+    port = node.public("port") or 22
+    return f"{address}:{port}"
 
 
 def get_violations(verdict: Verdict) -> dict[str, State]:
     """Return the state of each problem. The key is '' for a verdict without confirmed reasons."""
     if verdict.state is State.OK:
         return {}
-    return {reason.key: reason.state for reason in verdict.reasons if not reason.soft} or {"": verdict.state}
+    confirmed = {reason.key: reason.state for reason in verdict.reasons if not reason.soft}
+    return confirmed or {"": verdict.state}
 
 
 def create_acknowledgement(
     node: Node, verdict: Verdict, now: float, user: str, comment: str, known: Sequence[Mute] = ()
 ) -> Mute | None:
-    """Acknowledge the node's current problems and those that `known` covers. Returns None for a healthy or blamed node."""
+    """Acknowledge the node's current problems. Returns None for a healthy or blamed node.
+
+    The result replaces the open acknowledgements among the `known` mutes, so it also covers what they cover.
+    """
     if verdict.state is State.OK or verdict.blamed is not None:
         return None
-    rules = get_violations(verdict)
+
+    problems = get_violations(verdict)
     for mute in known:
-        if mute.kind is MuteKind.ACKNOWLEDGED and mute.ended is None:
-            for key, state in mute.rules:
-                if not any(other.startswith(f"{key}:") for other in rules):
-                    rules[key] = worst(state, rules.get(key, State.OK))
+        if mute.kind is not MuteKind.ACKNOWLEDGED or mute.ended is not None:
+            continue
+        for key, state in mute.rules:
+            # A bare rule such as `disk` is dropped in favour of its objects, such as `disk:/boot`.
+            has_objects = any(other.startswith(f"{key}:") for other in problems)
+            if not has_objects:
+                problems[key] = worst(state, problems.get(key, State.OK))
+
     return Mute(
         MuteKind.ACKNOWLEDGED,
         node.name,
-        now,
+        since=now,
         who=clean(user, MAX_TEXT_LENGTH),
         why=clean(comment, MAX_TEXT_LENGTH),
-        rules=tuple(sorted(rules.items())),
+        rules=tuple(sorted(problems.items())),
         place=get_location(node),
         clock=ClockMark.take(),
     )
@@ -79,11 +103,11 @@ def create_mute(node: Node, kind: MuteKind, now: float, until: float | None, use
     return Mute(
         kind,
         node.name,
-        now,
-        until,
-        clean(user, MAX_TEXT_LENGTH),
-        clean(comment, MAX_TEXT_LENGTH),
-        _OUTAGE_PROBLEMS if kind in _OF_OUTAGES else (),
+        since=now,
+        until=until,
+        who=clean(user, MAX_TEXT_LENGTH),
+        why=clean(comment, MAX_TEXT_LENGTH),
+        rules=_OUTAGE_PROBLEMS if kind in _OUTAGE_KINDS else (),
         place=get_location(node),
         clock=ClockMark.take(),
     )
@@ -95,104 +119,163 @@ def measure_setback(mute: Mute) -> float:
 
 
 def is_active(mute: Mute, now: float) -> bool:
-    """Whether the mute has expired neither by the wall clock nor by the time that has really passed.
+    """Whether a mute can have an effect at this time.
 
-    One with times from the future does not count, except within a short lead.
+    A mute with a duration expires by the wall clock, or by the time that has really passed if the clock was set back.
+    It does not count if it begins in the future, except within a short lead.
     """
     if mute.until is None:
+        # An acknowledgement that has ended still covers the old alert, for a check that has not seen its end.
         return mute.ended is None or mute.ended <= now
+
+    if mute.ended == mute.until:  # a user has ended it; see `expire`
+        return False
     lead = min(mute.until - mute.since, MAX_LEAD)
-    if mute.ended == mute.until or now < mute.since - lead:
+    if now < mute.since - lead:
         return False
     return now + measure_setback(mute) < mute.until
 
 
 def expire(mutes: Iterable[Mute], now: float) -> list[Mute]:
-    """Return what remains of mutes that a user ends: a silence or maintenance still covers a reboot that is noticed later."""
-    ends = ((mute, min(now, mute.until or now)) for mute in mutes if mute.kind not in _OF_PROBLEMS and mute.since < now)
-    return [replace(mute, since=max(mute.since, end - RETENTION), until=end, ended=end) for mute, end in ends]
+    """Return what stays stored of mutes that a user ends.
+
+    A silence or maintenance stays as a period in the past, because it still covers a reboot that is noticed later.
+    Nothing stays of the other kinds.
+    """
+    expired = []
+    for mute in mutes:
+        if mute.kind not in _SELECTIVE_KINDS and mute.since < now:
+            end = min(now, mute.until or now)
+            expired.append(replace(mute, since=max(mute.since, end - RETENTION), until=end, ended=end))
+    return expired
 
 
 def is_planned_outage(verdict: Verdict) -> bool:
-    return verdict.mute is not None and verdict.mute.kind in _OF_OUTAGES
+    """Whether the node is muted because it sleeps or reboots."""
+    return verdict.mute is not None and verdict.mute.kind in _OUTAGE_KINDS
 
 
 def find_acknowledged(verdict: Verdict, mutes: Iterable[Mute]) -> dict[str, Mute]:
-    """Return the acknowledgement of each problem that has one."""
+    """Return the acknowledgement of each problem that has one, by the problem's key."""
     acknowledged = {}
     starts = {reason.key: reason.since for reason in verdict.reasons if not reason.soft}
     for mute in mutes:
-        covered = dict(mute.rules)
-        for key, state in get_violations(verdict).items() if covered else ():
-            limit = covered.get(key, covered.get(split_key(key)[0]))
-            is_same = mute.ended is None or starts.get(key, verdict.since) <= mute.ended - measure_setback(mute)
-            if limit is not None and worst(limit, state) is limit and is_same:
+        if not mute.rules:
+            continue
+        for key, state in get_violations(verdict).items():
+            if _acknowledges(mute, key, state, since=starts.get(key, verdict.since)):
                 acknowledged[key] = mute
     return acknowledged
 
 
+def _acknowledges(mute: Mute, key: str, state: State, since: float) -> bool:
+    """Whether a mute covers a problem that has this key and state, and that began at `since`."""
+    covered = dict(mute.rules)
+    rule, _ = split_key(key)
+    covered_state = covered.get(key, covered.get(rule))
+    if covered_state is None:
+        return False
+    if worst(covered_state, state) is not covered_state:
+        return False  # the problem has got worse
+    if mute.ended is None:
+        return True
+    return since <= mute.ended - measure_setback(mute)  # a problem that began later is a new one
+
+
 def apply_mutes(verdict: Verdict, mutes: Iterable[Mute], now: float) -> Verdict:
-    """Attach the strongest mute that covers all problems: maintenance, then silence, then acknowledgement."""
+    """Return the verdict with the strongest mute that covers all its problems.
+
+    If there is none, the node's alert stays, and `Verdict.acknowledged` lists the problems that are covered.
+    """
     active = [mute for mute in mutes if is_active(mute, now)]
-    covering = [mute for mute in active if mute.kind not in _OF_PROBLEMS]
+    covering = [mute for mute in active if mute.kind not in _SELECTIVE_KINDS]
     acknowledged = find_acknowledged(verdict, active)
     if len(acknowledged) == len(get_violations(verdict)):
         covering += acknowledged.values()
+
     if not covering:
-        is_current = verdict.mute is None and verdict.acknowledged == acknowledged.keys()
-        return verdict if is_current else replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
-    mute = min(covering, key=lambda mute: _RANK.index(mute.kind))
-    maintenance = verdict.maintenance or any(other.kind is MuteKind.MAINTENANCE for other in covering)
-    return replace(verdict, mute=mute, maintenance=maintenance, acknowledged=frozenset())
+        if verdict.mute is None and verdict.acknowledged == acknowledged.keys():
+            return verdict
+        return replace(verdict, mute=None, acknowledged=frozenset(acknowledged))
+
+    strongest = min(covering, key=lambda mute: _STRONGEST_FIRST.index(mute.kind))
+    maintenance = verdict.maintenance or any(mute.kind is MuteKind.MAINTENANCE for mute in covering)
+    return replace(verdict, mute=strongest, maintenance=maintenance, acknowledged=frozenset())
 
 
 def find_resolved(mute: Mute, verdict: Verdict) -> set[str]:
-    """Return the acknowledged problems that are gone. While a node is down, its metrics are unknown."""
-    if mute.ended is not None or mute.kind is MuteKind.REBOOTING or is_unobserved(verdict):
+    """Return the keys of the problems that a mute covers, and that the verdict no longer has."""
+    if mute.ended is not None or mute.kind is MuteKind.REBOOTING:
         return set()
-    if mute.kind is MuteKind.ASLEEP and 0 <= time.time() - mute.since < SHUTDOWN_TIME and verdict.since <= mute.since:
-        return set()
-    present = get_violations(verdict)
-    return {key for key, _ in mute.rules} - present.keys() - {split_key(key)[0] for key in present}
+    if is_unobserved(verdict):
+        return set()  # while a node is down, its metrics are unknown
+    if mute.kind is MuteKind.ASLEEP:
+        is_recent = 0 <= time.time() - mute.since < SHUTDOWN_TIME
+        if is_recent and verdict.since <= mute.since:
+            return set()  # the node has not gone down yet
+
+    covered_keys = {key for key, _ in mute.rules}
+    present_keys = get_violations(verdict).keys()
+    present_rules = {split_key(key)[0] for key in present_keys}
+    return covered_keys - present_keys - present_rules
 
 
 def mark_ended(mute: Mute, ended: Mapping[str, float]) -> list[Mute]:
-    """Split an acknowledgement into the problems that continue, and those that have `ended` at these times."""
-    gone = tuple(rule for rule in mute.rules if rule[0] in ended)
-    if mute.ended is not None or mute.kind is MuteKind.REBOOTING or not gone:
+    """Split an acknowledgement in two: one for the problems that continue, and one for those that have ended.
+
+    `ended` has the time at which each problem ended, by key. A part without problems is left out.
+    """
+    resolved = tuple((key, state) for key, state in mute.rules if key in ended)
+    continuing = tuple((key, state) for key, state in mute.rules if key not in ended)
+    if mute.ended is not None or mute.kind is MuteKind.REBOOTING or not resolved:
         return [mute]
-    rest = replace(mute, rules=tuple(rule for rule in mute.rules if rule not in gone))
-    since = min(mute.since - measure_setback(mute), time.time())  # an end in the future would cover new problems
-    when = max(since, *(ended[key] for key, _ in gone))
-    over = replace(mute, since=since, rules=gone, ended=when, clock=ClockMark.take())
-    return [part for part in (rest, over) if part.rules]
+
+    # The clock may have been set back, and an end in the future would cover new problems.
+    since = min(mute.since - measure_setback(mute), time.time())
+    last_end = max(ended[key] for key, _ in resolved)
+    ended_part = replace(mute, since=since, rules=resolved, ended=max(since, last_end), clock=ClockMark.take())
+    if continuing:
+        return [replace(mute, rules=continuing), ended_part]
+    return [ended_part]
 
 
 def prune(mutes: Iterable[Mute], now: float) -> list[Mute]:
+    """Return the mutes that must still be stored."""
     return [mute for mute in mutes if not _is_obsolete(mute, now)]
 
 
 def _is_obsolete(mute: Mute, now: float) -> bool:
-    if mute.kind in _OF_PROBLEMS and mute.until is None:
-        return now - mute.since > MAX_ACK_AGE if mute.ended is None else now - mute.ended > RETENTION
-    return mute.until is not None and now - mute.until > RETENTION
+    """Whether a mute is so old that it can be deleted."""
+    if mute.until is not None:
+        return now - mute.until > RETENTION
+    if mute.kind not in _SELECTIVE_KINDS:
+        return False  # maintenance without an end
+    if mute.ended is None:
+        return now - mute.since > MAX_ACK_AGE
+    return now - mute.ended > RETENTION
 
 
 def to_json(mutes: Iterable[Mute], before: Any = None) -> dict[str, Any]:
-    """Serialise mutes, preserving keys and entries of `before` that this version does not understand."""
-    before = before if isinstance(before, dict) else {}
-    unknown = [item for item in _read_entries(before) if isinstance(item, dict) and _read_mute(item) is None]
-    return {**before, "schema": SCHEMA, "mutes": [*(_write_mute(mute) for mute in mutes), *unknown]}
+    """Serialise mutes. Keys and entries of the previous document, `before`, stay if this version cannot read them."""
+    if not isinstance(before, dict):
+        before = {}
+    entries = [_write_mute(mute) for mute in mutes]
+    unknown_entries = [item for item in _read_entries(before) if isinstance(item, dict) and _read_mute(item) is None]
+    return {**before, "schema": SCHEMA, "mutes": entries + unknown_entries}
 
 
 def _read_entries(document: Any) -> list[Any]:
-    items = document.get("mutes") if isinstance(document, dict) and document.get("schema") == SCHEMA else None
+    """Return the document's list of mutes, still as JSON; empty if the document is invalid or has another schema."""
+    if not isinstance(document, dict) or document.get("schema") != SCHEMA:
+        return []
+    items = document.get("mutes")
     return items if isinstance(items, list) else []
 
 
 def from_json(document: Any) -> list[Mute]:
-    """Never raises; damaged entries are skipped."""
-    return [mute for item in _read_entries(document) if (mute := _read_mute(item)) is not None]
+    """Read the result of `to_json`. Never raises; damaged entries are skipped."""
+    mutes = [_read_mute(item) for item in _read_entries(document)]
+    return [mute for mute in mutes if mute is not None]
 
 
 def _write_mute(mute: Mute) -> dict[str, Any]:
@@ -212,40 +295,59 @@ def _write_mute(mute: Mute) -> dict[str, Any]:
 
 
 def _read_mute(item: Any) -> Mute | None:
+    """Read a mute that `_write_mute` has written; None if it is invalid."""
     if not isinstance(item, dict):
         return None
-    kind = next((kind for kind in MuteKind if kind.value == item.get("hush")), None)
+    kind = _read_kind(item.get("hush"))
     node = item.get("node")
-    where = item.get("place")
+    place = item.get("place")
     since = read_number(item.get("since"))
-    if kind is None or not isinstance(node, str) or not isinstance(where, str) or since is None:
+    if kind is None or since is None or not isinstance(node, str) or not isinstance(place, str):
         return None
+
     until = read_number(item.get("until"))
-    ended = read_number(item.get("ended"))
-    # An invalid end time must not make a mute permanent.
-    if (item.get("until") is not None and until is None) or (kind is MuteKind.SILENCED and until is None):
+    if until is None:
+        if item.get("until") is not None or kind is MuteKind.SILENCED:
+            return None  # an invalid or missing end must not make a mute permanent
+    elif not 0 <= until - since <= MAX_MUTE_DURATION:
         return None
-    if until is not None and not 0 <= until - since <= MAX_MUTE_DURATION:
+
+    problems = _read_problems(item.get("rules"))
+    if kind in _SELECTIVE_KINDS and not problems:
         return None
-    rules = item.get("rules")
-    known = _read_rules(rules if isinstance(rules, dict) else {})
-    if kind in _OF_PROBLEMS and not known:
-        return None
-    who = _read_text(item.get("who"))
+
     why = _read_text(item.get("why"))
-    clock = ClockMark.from_json(item.get("clock"))
-    is_scheduled = item.get("scheduled", is_scheduled_reboot(why)) is True
-    return Mute(kind, node, since, until, who, why, known, ended, where, clock, is_scheduled=is_scheduled)
-
-
-def _read_rules(state_names: Mapping[Any, Any]) -> tuple[tuple[str, State], ...]:
-    return tuple(
-        sorted(
-            (clean(rule), State[name])
-            for rule, name in state_names.items()
-            if isinstance(rule, str) and isinstance(name, str) and name in State.__members__
-        )
+    return Mute(
+        kind,
+        node,
+        since,
+        until,
+        who=_read_text(item.get("who")),
+        why=why,
+        rules=problems,
+        ended=read_number(item.get("ended")),
+        place=place,
+        clock=ClockMark.from_json(item.get("clock")),
+        is_scheduled=item.get("scheduled", is_scheduled_reboot(why)) is True,
     )
+
+
+def _read_kind(item: Any) -> MuteKind | None:
+    for kind in MuteKind:
+        if kind.value == item:
+            return kind
+    return None
+
+
+def _read_problems(item: Any) -> tuple[tuple[str, State], ...]:
+    """Turn a table such as `{"disk:/boot": "WARNING"}` into `Mute.rules`. Invalid entries are skipped."""
+    if not isinstance(item, dict):
+        return ()
+    problems = []
+    for key, state_name in item.items():
+        if isinstance(key, str) and isinstance(state_name, str) and state_name in State.__members__:
+            problems.append((clean(key), State[state_name]))
+    return tuple(sorted(problems))
 
 
 def _read_text(item: Any) -> str:

@@ -1,26 +1,43 @@
-"""The objects of a rule: its file systems, sensors, GPUs, units, disks, containers or checks. Each one is a problem of its own."""
+"""The objects of a rule: its file systems, sensors, GPUs, units, disks, containers or checks.
+
+Each object is a problem of its own, and has its own *reading*: a value, and a text that says what is wrong. The
+readings come from `parts`, the detailed results of a sample by probe (`Sample.parts`).
+"""
 
 from __future__ import annotations
 
 import math
 import re
 from collections.abc import Callable, Container, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...model import Reading, clean
 from ...model.metrics import CHECK
 from .messages import describe_violation
 
-# Metric -> part of the sample, name attribute, value attribute. Read by attribute because `health` must not import `probes`.
-_GAUGES: Mapping[str, tuple[str, str, str]] = {
-    "disk": ("filesystems", "mount", "percent"),
-    "disk.inodes": ("filesystems", "mount", "inodes_percent"),
-    "temp": ("temperatures", "sensor", "celsius"),
-    "gpu.temp": ("gpus", "name", "celsius"),
+
+class _Gauge(NamedTuple):
+    """Where a sample has one metric's value for each object: in these attributes of the items of one part.
+
+    They are read by name, because `health` must not import `probes`.
+    """
+
+    part: str
+    name_attribute: str
+    value_attribute: str
+
+
+_GAUGES: Mapping[str, _Gauge] = {
+    "disk": _Gauge("filesystems", "mount", "percent"),
+    "disk.inodes": _Gauge("filesystems", "mount", "inodes_percent"),
+    "temp": _Gauge("temperatures", "sensor", "celsius"),
+    "gpu.temp": _Gauge("gpus", "name", "celsius"),
 }
 _LISTS = frozenset({"units.failed", "units.restarts", "mounts.state", "containers.failed", "gpu.state", CHECK})
 """Rules whose source lists every object that has a problem."""
 OBJECT_RULES = frozenset({*_GAUGES, *_LISTS, "fs.readonly", "fs.errors", "raid.state", "smart.state"})
+"""All rules that have objects."""
+_MAX_NAME_LENGTH = 256
 
 
 def read_objects(
@@ -30,7 +47,11 @@ def read_objects(
     is_watched: Callable[[str], object],
     failing: Container[str] = (),
 ) -> Mapping[str, Reading]:
-    """Return the readings of a measured metric by object. The object is '' if the sample names none. `failing` were bad when last measured."""
+    """Return the readings of a measured metric by object. If the sample names no objects, the only one is ''.
+
+    `value` is the metric's value for the whole node. `is_watched` says whether an object has thresholds. `failing` are
+    the objects that were bad when they were last measured.
+    """
     readings: Mapping[str, Reading] | None = parts.get("readings", {}).get(metric)
     if metric in _GAUGES:
         readings = _read_gauge(metric, parts) or None
@@ -40,36 +61,56 @@ def read_objects(
 
 
 def _read_units(
-    value: float, parts: Mapping[str, Any], is_watched: Callable[[str], object], failing: Container[str]
+    failed_count: float, parts: Mapping[str, Any], is_watched: Callable[[str], object], failing: Container[str]
 ) -> dict[str, Reading]:
-    texts = {name: "has failed" for name, _ in _list_items(parts, "units", "name")}
-    part = parts.get("unfinished")
-    unfinished = part if isinstance(part, tuple) else ()
-    held = dict.fromkeys(parts.get("awaited_units", ()), "has failed, and has not succeeded since the reboot")
-    held |= dict.fromkeys(unfinished, "has failed and is running again")
-    held = {name: text for name, text in held.items() if name in failing and name not in texts}
-    texts |= held
-    count = value + len(held) - sum(not is_watched(name) for name in texts)  # the thresholds count units
+    """Return a reading for each failed systemd unit. Each value is the number of watched units that have failed."""
+    failed = {name: "has failed" for name, _ in _list_items(parts, "units", "name")}
+
+    # systemd no longer lists a unit after a reboot, or while it runs again. Its problem lasts until it has succeeded.
+    unproven = dict.fromkeys(parts.get("awaited_units", ()), "has failed, and has not succeeded since the reboot")
+    running = parts.get("unfinished")
+    if isinstance(running, tuple):
+        unproven |= dict.fromkeys(running, "has failed and is running again")
+    still_failing = {name: text for name, text in unproven.items() if name in failing and name not in failed}
+
+    texts = failed | still_failing
+    ignored_count = sum(not is_watched(name) for name in texts)
+    count = failed_count + len(still_failing) - ignored_count  # the thresholds count units
     return {name: Reading(count, f"{name} {text}") for name, text in texts.items()}
 
 
-def _list_items(parts: Mapping[str, Any], part: str, attribute: str) -> list[tuple[str, Any]]:
-    value = parts.get(part)
-    items = value if isinstance(value, tuple) else ()
-    return [(clean(name, 256), item) for item in items if isinstance(name := getattr(item, attribute, None), str)]
+def _list_items(parts: Mapping[str, Any], part: str, name_attribute: str) -> list[tuple[str, Any]]:
+    """Return the name and the value of each item in one part of a sample; nothing if that part was not measured."""
+    items = parts.get(part)
+    if not isinstance(items, tuple):
+        return []
+    named_items = []
+    for item in items:
+        name = getattr(item, name_attribute, None)
+        if isinstance(name, str):
+            named_items.append((clean(name, _MAX_NAME_LENGTH), item))
+    return named_items
 
 
 def _read_gauge(metric: str, parts: Mapping[str, Any]) -> dict[str, Reading]:
-    part, name_of, value_of = _GAUGES[metric]
+    """Return a reading for each file system, sensor or GPU, for one of the metrics in `_GAUGES`."""
+    gauge = _GAUGES[metric]
     readings: dict[str, Reading] = {}
-    for index, (name, item) in enumerate(_list_items(parts, part, name_of)):
-        value = getattr(item, value_of, None)
-        # Read-only images are normally full; the metric ignores them too.
-        if not isinstance(value, int | float) or not math.isfinite(value) or getattr(item, "read_only", False):
+    for index, (name, item) in enumerate(_list_items(parts, gauge.part, gauge.name_attribute)):
+        value = getattr(item, gauge.value_attribute, None)
+        if not isinstance(value, int | float) or not math.isfinite(value):
             continue
-        key, shown = (str(index), f"GPU {index} ({name})") if part == "gpus" else (name, name)
+        if getattr(item, "read_only", False):
+            continue  # read-only images are normally full; the metric ignores them too
+
+        if gauge.part == "gpus":
+            key = str(index)
+            title = f"GPU {index} ({name})"
+        else:
+            key = name
+            title = name
         if key not in readings or value > readings[key].value:  # the sensors of equal disks share a name
-            readings[key] = Reading(value, describe_violation(metric, value, shown))
+            readings[key] = Reading(value, describe_violation(metric, value, title))
     return readings
 
 
@@ -85,14 +126,25 @@ _STORED_NAMES = {
     "gpu.temp": r"(GPU \d.*?) is at [\d.]+ °C",
     "units.failed": r"\d+ failed units?: ()",
 }
+"""By rule: how earlier releases began the text of a problem. The group is the first object; units have none there."""
 
 
 def find_stored_objects(rule: str, text: str) -> list[str]:
-    """Return the objects of a stored problem that names them only in its text; [''] if there are none."""
-    if "(was: " in text:
-        text = text.partition("(was: ")[2].removesuffix(")")
-    if rule not in _STORED_NAMES or not (match := re.match(_STORED_NAMES[rule], text)):
+    """Return the objects of a problem that an earlier release has stored, which names them only in its text.
+
+    `/ is 96 % full (also /var, /home and 2 more)` gives `/`, `/var` and `/home`. `2 failed units: a, b` gives `a` and
+    `b`. For any other text the result is [''], which stands for the whole node.
+    """
+    if "(was: " in text:  # as in `not measured now (was: / is 96 % full)`
+        _, _, old_text = text.partition("(was: ")
+        text = old_text.removesuffix(")")
+    match = re.match(_STORED_NAMES[rule], text) if rule in _STORED_NAMES else None
+    if not match:
         return [""]
-    others = re.sub(r"^ \(also (.*)\)$", r"\1", text[match.end() :])
-    names = filter(None, [match[1], *re.sub(r" and \d+ more$", "", others).split(", ")])
-    return [re.sub(r"^GPU (\d+) .*", r"\1", name) for name in names]
+
+    first_name = match[1]
+    other_names = text[match.end() :]
+    other_names = re.sub(r"^ \(also (.*)\)$", r"\1", other_names)
+    other_names = re.sub(r" and \d+ more$", "", other_names)
+    names = [first_name, *other_names.split(", ")]
+    return [re.sub(r"^GPU (\d+) .*", r"\1", name) for name in names if name]  # `GPU 0 (A100)` becomes `0`

@@ -12,7 +12,9 @@ from ...model import ReasonPhase, TcpFailure
 _NO_REPLY = re.compile(
     r"(?:\S+ port \d+|\S+@\S+): (?:no (?:answer|TCP connection|route to host)|connection timed out|host is down)"
 )
+"""Matches errors such as `192.0.2.4 port 22: no answer` and `ada@web4:22: connection timed out`."""
 _REFUSED = re.compile(r"(?:\S+ port |\S+@\S+:)(\d{1,5}): connection refused")
+"""Matches `192.0.2.4 port 22: connection refused` and `ada@web4:22: connection refused`. The group is the port."""
 
 
 def read_phase(stored: object, text: str) -> ReasonPhase:
@@ -30,6 +32,7 @@ def read_phase(stored: object, text: str) -> ReasonPhase:
 
 
 def derive_tcp_failure(error: str) -> TcpFailure | None:
+    """Return how the TCP connection failed, according to the text of an error; None if it is another error."""
     if _NO_REPLY.match(error):
         return TcpFailure(is_refused=False)
     if match := _REFUSED.match(error):
@@ -43,6 +46,7 @@ def is_scheduled_reboot(why: str) -> bool:
 
 
 def derive_title(text: str) -> str:
-    """Return the title for a line that waits in the outbox."""
+    """Return the title for a notification that waits in the outbox: its text up to the first separator."""
     separator = "; " if text.startswith("job ") else ": "
-    return text.partition(separator)[0]
+    title, _, _ = text.partition(separator)
+    return title

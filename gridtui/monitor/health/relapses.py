@@ -1,4 +1,8 @@
-"""Notice a fault that ends before it is confirmed, again and again. Debouncing alone would hide it for ever."""
+"""Notice a fault that ends before it is confirmed, again and again. Debouncing alone would hide it for ever.
+
+A problem is *confirmed* once enough samples in a row have shown it. A *relapse*, or short failure, is one that ended
+earlier. A *level* is the state of one rule for one object. Both are stored under a key such as `disk:/boot`.
+"""
 
 from __future__ import annotations
 
@@ -27,24 +31,31 @@ def track_relapses(
     now: float,
     pause: float,
 ) -> dict[str, Relapses]:
-    """Return the short failures of each problem after one more sample, which has turned the levels `before` into `after`."""
+    """Return the `known` short failures of each problem, updated for one more sample.
+
+    That sample came after a `pause` in seconds, and has turned the levels `before` into `after`.
+    """
     tracked = {}
     for key, old in known.items():
-        older = replace(old, calm_seconds=old.calm_seconds + pause, calm_samples=old.calm_samples + 1)
-        if older.calm_seconds < CALM_SECONDS or older.calm_samples < CALM_SAMPLES:
-            tracked[key] = older
+        aged = replace(old, calm_seconds=old.calm_seconds + pause, calm_samples=old.calm_samples + 1)
+        if aged.calm_seconds < CALM_SECONDS or aged.calm_samples < CALM_SAMPLES:
+            tracked[key] = aged
+
     for key, level in before.items():
-        if _is_unconfirmed(level) and after.get(key, INACTIVE) is INACTIVE:
+        if _is_unconfirmed(level) and after.get(key, INACTIVE) is INACTIVE:  # a short failure has just ended
             earlier = tracked.get(key) or Relapses(count=0, since=now, text="")
             tracked[key] = Relapses(earlier.count + 1, earlier.since, level.text)
+
     return {key: relapses for key, relapses in tracked.items() if _is_tracked(key, rules)}
 
 
 def _is_unconfirmed(level: RuleState) -> bool:
+    """Whether the latest sample showed a problem that is not confirmed yet."""
     return level is not INACTIVE and level.state is State.OK and not level.missing
 
 
 def _is_tracked(key: str, rules: Rules) -> bool:
+    """Whether short failures of this problem should raise an alert."""
     metric, name = split_key(key)
     if not rules.flapping or metric not in FAULT_RULES or rules._is_off(key):
         return False
@@ -53,6 +64,7 @@ def _is_tracked(key: str, rules: Rules) -> bool:
 
 
 def list_relapse_reasons(tracked: Mapping[str, Relapses]) -> list[Reason]:
+    """Return a warning for each problem that has had too many short failures."""
     reasons = []
     for key, relapses in tracked.items():
         if relapses.count >= MIN_FAILURES:

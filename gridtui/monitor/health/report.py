@@ -1,4 +1,8 @@
-"""Fleet-wide results: the report of one check, and verdicts grouped into alerts."""
+"""Fleet-wide results: the report of one check, and verdicts grouped into alerts.
+
+A *verdict* is a node's state with a *reason* for each problem. A *soft* reason is not confirmed yet. A node is *blamed*
+on the gateway or the *controller* (the machine on which gridtui runs) whose failure makes it unreachable.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,21 @@ from ..reboots import Reboot
 from .causes import CONTROLLER, is_down
 from .policies import PolicyResult, find_covered
 from .rules import Rules
+
+_CATEGORIES = (
+    "ok",
+    "warning",
+    "critical",
+    "down",
+    "unknown",
+    "blamed",
+    "maintenance",
+    "silenced",
+    "acknowledged",
+    "asleep",
+    "rebooting",
+)
+_WORST_FIRST = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK)
 
 
 class BlindSpot(NamedTuple):
@@ -37,7 +56,10 @@ class NodeReport:
     rules: Rules | None = None
     """The applied rules, for thresholds in performance data."""
     changed: bool = False
-    """Whether the verdict changed since the previous run; with `damp`, whether there is news since the last such run."""
+    """Whether the verdict changed since the previous run. With `damp`: whether there is news since the last such run.
+
+    `damp` is the parameter of a check in which a state changes only when consecutive runs agree.
+    """
     setup_error: SshError | None = None
     """An error that the user must fix: a host key, a rejected login or an unknown name."""
     parts: Mapping[str, Any] = field(default_factory=lambda: NOTHING, repr=False, compare=False)
@@ -74,10 +96,12 @@ class NodeReport:
 
     @property
     def layer(self) -> Layer | None:
+        """The first layer that failed, if the node is down."""
         return self.verdict.layer
 
     @property
     def method(self) -> PingMethod | None:
+        """How the round trips were measured."""
         return self.reach.method if self.reach else None
 
 
@@ -99,7 +123,7 @@ class CheckReport:
     """Unreadable inventory files, whose nodes were not checked."""
     policies: tuple[PolicyResult, ...] = ()
     reboots: tuple[Reboot, ...] = ()
-    """Those that earlier runs have not reported."""
+    """The reboots that earlier runs have not reported."""
 
     @property
     def all(self) -> tuple[NodeReport, ...]:
@@ -108,51 +132,61 @@ class CheckReport:
 
     @property
     def state(self) -> State:
-        """The worst state of the policies and the active alerts that they do not cover. UNKNOWN if nothing was selected, and instead of OK if the inventory is incomplete."""
+        """The worst state of the policies, and of the active alerts that no policy covers.
+
+        It is UNKNOWN if no node was selected. If the inventory is incomplete, it is UNKNOWN instead of OK.
+        """
         if not self.nodes:
             return State.UNKNOWN
-        least = State.UNKNOWN if self.left_out else State.OK
-        states = [least, *(result.state for result in self.policies)]
-        covered = find_covered(self.policies, {node.name: node.verdict for node in self.nodes}) if self.policies else ()
-        for node in self.all:
-            verdict = node.verdict
-            if verdict.alert:
-                reasons = [reason for reason in verdict.reasons if not reason.soft]
-                own = [
-                    reason.state
-                    for reason in reasons
-                    if (node.name, reason.key) not in covered and reason.key not in verdict.acknowledged
-                ]
-                states += [verdict.state] if len(own) == len(reasons) else own
+
+        states = [result.state for result in self.policies]
+        if self.left_out:
+            states.append(State.UNKNOWN)
+
+        covered: set[tuple[str, str]] = set()
+        if self.policies:
+            covered = find_covered(self.policies, {node.name: node.verdict for node in self.nodes})
+        states += [_find_uncovered_state(node.verdict, covered) for node in self.all if node.verdict.alert]
         return worst(*states)
 
     @property
     def counts(self) -> Mapping[str, int]:
         """Nodes per category. Only `total` and `up` overlap with others; a healthy node is `ok` even if muted."""
         counts = Counter(_categorise(node) for node in self.nodes)
-        states = ("ok", "warning", "critical", "down", "unknown", "blamed")
-        kinds = (*states, "maintenance", "silenced", "acknowledged", "asleep", "rebooting")
         return {
             "total": len(self.nodes),
             "up": sum(node.up for node in self.nodes),
-            **{kind: counts[kind] for kind in kinds},
+            **{category: counts[category] for category in _CATEGORIES},
         }
 
 
+def _find_uncovered_state(verdict: Verdict, covered: set[tuple[str, str]]) -> State:
+    """Return a node's state without the problems that are acknowledged, or `covered` by a policy (node and key)."""
+    confirmed = [reason for reason in verdict.reasons if not reason.soft]
+    uncovered = [
+        reason
+        for reason in confirmed
+        if (verdict.node, reason.key) not in covered and reason.key not in verdict.acknowledged
+    ]
+    if len(uncovered) == len(confirmed):
+        return verdict.state
+    return worst(*(reason.state for reason in uncovered))
+
+
 def _categorise(node: NodeReport) -> str:
+    """Return the one of `_CATEGORIES` in which a node is counted."""
     verdict = node.verdict
     if verdict.state is State.OK:
         return "ok"
-    if verdict.maintenance or verdict.asleep:
-        return "maintenance" if verdict.maintenance else "asleep"
+    if verdict.maintenance:
+        return "maintenance"
+    if verdict.asleep:
+        return "asleep"
     if verdict.blamed is not None:
         return "blamed"
     if verdict.mute is not None:
         return verdict.mute.kind.value
     return "down" if node.down else verdict.state.name.lower()
-
-
-_ORDER = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK)
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,18 +220,19 @@ class AlertGroups:
     """Acknowledged, silenced or in maintenance."""
 
 
-def _alert_key(alert: Alert) -> tuple[bool, int, bool, float]:
-    # The controller comes first because it may explain the rest.
-    return (
-        alert.node != CONTROLLER,
-        _ORDER.index(alert.verdict.state),
-        alert.verdict.layer is None,
-        -alert.verdict.problem_since,
-    )
+def _rank_alert(alert: Alert) -> tuple[bool, int, bool, float]:
+    """Return a sort key: the controller first, as it may explain the rest. Then worst, down and newest first."""
+    verdict = alert.verdict
+    is_node = alert.node != CONTROLLER
+    is_reachable = verdict.layer is None
+    return (is_node, _WORST_FIRST.index(verdict.state), is_reachable, -verdict.problem_since)
 
 
 def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
-    """Return one alert per unhealthy node, with blamed nodes under their parent. Pending and sleeping nodes are skipped."""
+    """Return one alert per unhealthy node, with blamed nodes under their parent.
+
+    Nodes that are asleep or not checked yet are skipped.
+    """
     behind: dict[str, list[str]] = {}
     unhealthy: dict[str, Verdict] = {}
     for verdict in verdicts:
@@ -207,10 +242,11 @@ def group_alerts(verdicts: Iterable[Verdict]) -> AlertGroups:
             behind.setdefault(verdict.blamed, []).append(verdict.node)
         else:
             unhealthy[verdict.node] = verdict
+
     # A parent may recover just before its children; they are then in no entry.
     alerts = [Alert(verdict, tuple(behind.pop(name, ()))) for name, verdict in unhealthy.items()]
-    alerts.sort(key=_alert_key)
+    alerts.sort(key=_rank_alert)
     return AlertGroups(
-        tuple(alert for alert in alerts if alert.verdict.alert),
-        tuple(alert for alert in alerts if not alert.verdict.alert),
+        active=tuple(alert for alert in alerts if alert.verdict.alert),
+        muted=tuple(alert for alert in alerts if not alert.verdict.alert),
     )

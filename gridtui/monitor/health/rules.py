@@ -1,7 +1,11 @@
 """Thresholds, and the rules that apply to a node. docs/reference/monitoring.md describes the syntax.
 
-Rules are merged in rising precedence from the defaults, `[thresholds]` in the settings, `gridtui_thresholds` in the inventory, and the
-command line.
+Rules are merged in rising precedence from the defaults, `[thresholds]` in the settings, `gridtui_thresholds` in the
+inventory, and the command line.
+
+A rule is named by its *key*: a metric such as `disk`, or a metric and an *object* such as `disk:/boot`. An object is
+one of the things that a metric covers: a file system, sensor, unit and so on. In the parsers, `where` names the
+setting for error messages.
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...errors import SettingsError, UsageError
 from ...model import CustomCheck, Node, clean, split_key
@@ -22,14 +26,16 @@ from ...settings import Settings
 from .objects import OBJECT_RULES
 
 _EXAMPLES = "try `10`, `10:`, `~:10`, `10:20`, `@10:20`"
+_DEFAULT_MARGIN = 0.05
+"""The fraction of a threshold by which a value must recover, unless its rule has a margin of its own."""
 
 
 @dataclass(frozen=True, slots=True)
 class Range:
     """A threshold as in the monitoring-plugins guidelines ("Threshold and Ranges"): `[@]start:end`.
 
-    `start:` may be omitted if it is 0, `~` is minus infinity, and an empty end is infinity. Values outside the closed range alert. `str()`
-    gives this notation without exponents, and `parse` reads it back exactly.
+    `start:` may be omitted if it is 0, `~` is minus infinity, and an empty end is infinity. Values outside the closed
+    range alert. `str()` gives this notation without exponents, and `parse` reads it back exactly.
     """
 
     start: float = 0.0
@@ -38,77 +44,95 @@ class Range:
     """`@`: alert inside the range instead."""
 
     def __post_init__(self) -> None:
-        if not self.start <= self.end or self.start == math.inf or self.end == -math.inf:
+        is_ordered = self.start <= self.end  # false for NaN
+        if not is_ordered or self.start == math.inf or self.end == -math.inf:
             raise ValueError(f"the start {self.start:g} of a range is above its end {self.end:g}")
 
     @classmethod
     def parse(cls, text: str, unit: str = "") -> Range:
-        """Parse `10`, `10:`, `~:10`, `10:20` or `@10:20`. Numbers may have a suffix that fits `unit`. Raises ValueError."""
+        """Parse `10`, `10:`, `~:10`, `10:20` or `@10:20`. Raises ValueError.
+
+        Numbers may have a suffix that fits `unit`, such as `8G` for bytes.
+        """
         body = text.strip()
         inside = body.startswith("@")
         body = body.removeprefix("@")
         if not body:
             raise _range_error(text, f"it is empty; {_EXAMPLES}")
-        head, colon, tail = body.partition(":")
-        if ":" in tail:
-            raise _range_error(text, "more than one colon")
-        if not colon:
-            if head == "~":
+
+        if ":" not in body:  # only the end is given
+            if body == "~":
                 raise _range_error(text, "write ~: and the upper limit, as in ~:10")
-            end = _parse_number(head, unit, text)
+            end = _parse_number(body, unit, text)
             if end < 0:
-                raise _range_error(text, f"it means 0:{head}, whose end is below 0; write ~:{head}")
+                raise _range_error(text, f"it means 0:{body}, whose end is below 0; write ~:{body}")
             return cls(0.0, end, inside)
-        if not head:
+
+        start_text, _, end_text = body.partition(":")
+        if ":" in end_text:
+            raise _range_error(text, "more than one colon")
+        if not start_text:
             # The guidelines allow omitting `start:`, but not only `start`.
-            raise _range_error(text, f"missing start; write 0:{tail} or ~:{tail}")
-        start = -math.inf if head == "~" else _parse_number(head, unit, text)
-        if tail == "~":
+            raise _range_error(text, f"missing start; write 0:{end_text} or ~:{end_text}")
+        start = -math.inf if start_text == "~" else _parse_number(start_text, unit, text)
+        if end_text == "~":
             raise _range_error(text, "`~` is minus infinity; leave the end empty for infinity")
-        end = _parse_number(tail, unit, text) if tail else math.inf
+        end = _parse_number(end_text, unit, text) if end_text else math.inf
         if start > end:
-            raise _range_error(text, f"its start {head} is above its end {tail}")
+            raise _range_error(text, f"its start {start_text} is above its end {end_text}")
         return cls(start, end, inside)
 
     def alerts(self, value: float) -> bool:
         """Whether `value` violates the threshold. NaN never does."""
         if math.isnan(value):
             return False
-        return (self.start <= value <= self.end) == self.inside
+        is_within = self.start <= value <= self.end
+        return is_within if self.inside else not is_within
 
     def clears(self, value: float, margin: float | None = None) -> bool:
         """Whether `value` is acceptable by at least `margin`, in the metric's unit (default: 5 % of the edge).
 
-        An edge at 0 has no margin, because `0:90` only means "up to 90". The margin is limited to a quarter of the range, so some value
-        always clears it.
+        An edge at 0 has no margin, because `0:90` only means "up to 90". The margin is limited to a quarter of the
+        range, so some value always clears it.
         """
         if math.isnan(value) or self.alerts(value):
             return False
-        low, high = (_edge_margin(edge, margin) for edge in (self.start, self.end))
+        start_margin = _compute_margin(self.start, margin)
+        end_margin = _compute_margin(self.end, margin)
         if self.inside:
-            return value < self.start - low or value > self.end + high
-        quarter = (self.end - self.start) / 4
-        return self.start + min(low, quarter) <= value <= self.end - min(high, quarter)
+            return value < self.start - start_margin or value > self.end + end_margin
+
+        max_margin = (self.end - self.start) / 4
+        lowest = self.start + min(start_margin, max_margin)
+        highest = self.end - min(end_margin, max_margin)
+        return lowest <= value <= highest
 
     def __str__(self) -> str:
-        head = "~:" if self.start == -math.inf else "" if self.start == 0 else f"{format_number(self.start)}:"
-        tail = format_number(self.end) if self.end < math.inf else "" if head else "0:"
-        return f"{'@' if self.inside else ''}{head}{tail}"
+        prefix = "@" if self.inside else ""
+        end = format_number(self.end) if self.end < math.inf else ""
+        if self.start == 0 and end:
+            return f"{prefix}{end}"
+        if self.start == 0:
+            return f"{prefix}0:"
+        start = "~" if self.start == -math.inf else format_number(self.start)
+        return f"{prefix}{start}:{end}"
 
 
-def _edge_margin(edge: float, margin: float | None) -> float:
+def _compute_margin(edge: float, margin: float | None) -> float:
+    """Return the distance that a value must keep from one edge of a range, given the rule's own `margin` or None."""
     if edge == 0 or math.isinf(edge):
         return 0.0
-    return abs(edge) * 0.05 if margin is None else margin
+    return abs(edge) * _DEFAULT_MARGIN if margin is None else margin
 
 
-def _parse_number(text: str, unit: str, whole: str) -> float:
+def _parse_number(text: str, unit: str, range_text: str) -> float:
+    """Parse one number of the range `range_text`. Raises ValueError, which names the range if there is more to it."""
     try:
         return parse_quantity(text, unit) + 0.0  # avoids -0.0
     except UsageError as error:
-        if text == whole.strip():
+        if text == range_text.strip():
             raise ValueError(str(error)) from None
-        raise _range_error(whole, f"{error.message}; {error.hint}") from None
+        raise _range_error(range_text, f"{error.message}; {error.hint}") from None
 
 
 def _range_error(text: str, why: str) -> ValueError:
@@ -159,7 +183,9 @@ class Rules:
     sudo: bool = False
     """Whether disks and containers may be queried with `sudo -n`."""
     ping_only: bool = False
+    """`Node.ping_only`: the node is not expected to send samples."""
     counts_updates: bool = False
+    """Whether the node's pending updates are counted."""
     zones: Mapping[str, tuple[float, float]] = field(init=False, default_factory=dict)
     """The acceptable interval of each metric, so that most values need only one comparison."""
     limits: Mapping[str, str] = field(init=False, default_factory=dict)
@@ -167,56 +193,91 @@ class Rules:
 
     def undamped(self) -> Rules:
         """Return the same thresholds without debouncing or margins."""
-        once: dict[str, Any] = {"raise_after": 1, "clear_after": 1}
-        metrics, objects = (
-            {name: replace(rule, clear=0.0, **once) for name, rule in rules.items()}
-            for rules in (self.metrics, self.objects)
+
+        def undamp(rule: Rule) -> Rule:
+            return replace(rule, clear=0.0, raise_after=1, clear_after=1)
+
+        return replace(
+            self,
+            metrics={name: undamp(rule) for name, rule in self.metrics.items()},
+            objects={key: undamp(rule) for key, rule in self.objects.items()},
+            reach=replace(self.reach, raise_after=1, clear_after=1),
+            quiet_after=1,
+            silent_after=1,
         )
-        reach = replace(self.reach, **once)
-        return replace(self, metrics=metrics, objects=objects, reach=reach, quiet_after=1, silent_after=1)
 
     def find(self, metric: str, name: str) -> Rule | None:
-        """Return the rule for one object; None if it has no thresholds."""
+        """Return the rule for the object `name` of a metric; None if it has no thresholds."""
         rule = self.metrics.get(metric)
-        for key, own in self.objects.items():
-            pattern = split_key(key)[1]
-            if own.metric == metric and (name in (pattern, f"{pattern}.service") or fnmatchcase(name, pattern)):
-                rule = own
-        return rule if rule and (rule.warn or rule.crit) else None
+        for key, object_rule in self.objects.items():
+            if object_rule.metric != metric:
+                continue
+            _, pattern = split_key(key)
+            if name in (pattern, f"{pattern}.service") or fnmatchcase(name, pattern):
+                rule = object_rule
+
+        if rule and (rule.warn or rule.crit):
+            return rule
+        return None
 
     def _is_off(self, key: str) -> bool:
-        """Whether nothing looks for this problem, so that its end is no repair."""
+        """Whether no rule or custom check looks for the problem `key`. If such a problem ends, it was not repaired."""
         metric, name = split_key(key)
+        if metric in ("", REACH, PROBE, FLAPPING):
+            return False  # these need no threshold
         if metric == CHECK and all(check.name != name for check in self.checks):
             return True
-        return metric not in ("", REACH, PROBE, FLAPPING) and self.find(metric, name) is None
+        return self.find(metric, name) is None
 
     def __post_init__(self) -> None:
+        """Compute `zones` and `limits` from the rules of each metric and of its objects."""
         zones = {}
         limits = {}
-        for name, rule in self.metrics.items():
-            own = {key: rule for key, rule in self.objects.items() if rule.metric == name}
-            zones[name] = _zone(rule, *own.values())
-            texts = [_format_limits(rule), *(f"{key} {_format_limits(rule)}" for key, rule in own.items())]
-            limits[name] = ", ".join(texts)
+        for metric, rule in self.metrics.items():
+            metric_rules = [rule]
+            texts = [_format_limits(rule)]
+            for key, object_rule in self.objects.items():
+                if object_rule.metric == metric:
+                    metric_rules.append(object_rule)
+                    texts.append(f"{key} {_format_limits(object_rule)}")
+            zones[metric] = _find_acceptable_zone(metric_rules)
+            limits[metric] = ", ".join(texts)
+
+        # The class is frozen, so plain assignments would fail.
         object.__setattr__(self, "zones", zones)
         object.__setattr__(self, "limits", limits)
 
 
 def _format_limits(rule: Rule) -> str:
-    return f"{rule.warn or ''}/{rule.crit or ''}"
+    """Return a rule's thresholds as `WARN/CRIT`, such as `90/95` or `/0`."""
+    warn = rule.warn or ""
+    crit = rule.crit or ""
+    return f"{warn}/{crit}"
 
 
-def _zone(*rules: Rule) -> tuple[float, float]:
-    """Return the interval in which no threshold alerts; empty if one is inverted with `@`."""
-    ranges = [limit for rule in rules for limit in (rule.warn, rule.crit) if limit]
-    if any(limit.inside for limit in ranges):
-        return math.inf, -math.inf
-    return max((r.start for r in ranges), default=-math.inf), min((r.end for r in ranges), default=math.inf)
+def _find_acceptable_zone(rules: Iterable[Rule]) -> tuple[float, float]:
+    """Return the lowest and the highest value at which no threshold of these rules alerts.
+
+    If a threshold is inverted with `@`, no single interval describes that. The result then contains no value.
+    """
+    lowest = -math.inf
+    highest = math.inf
+    for rule in rules:
+        for limit in (rule.warn, rule.crit):
+            if limit is None:
+                continue
+            if limit.inside:
+                return math.inf, -math.inf
+            lowest = max(lowest, limit.start)
+            highest = min(highest, limit.end)
+    return lowest, highest
 
 
 def _default(metric: str, warn: str = "", crit: str = "", clear: float | None = None) -> Rule:
-    return Rule(metric, Range.parse(warn) if warn else None, Range.parse(crit) if crit else None, clear)
+    """Build one of `DEFAULT_RULES`. An empty text means that the rule lacks that threshold."""
+    warn_range = Range.parse(warn) if warn else None
+    crit_range = Range.parse(crit) if crit else None
+    return Rule(metric, warn_range, crit_range, clear)
 
 
 DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
@@ -243,18 +304,24 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
             # Their services may be stopped, and no further update is installed.
             _default("packages.broken", "0"),
             _default("fs.readonly", crit="0"),
-            *(_default(name, "0") for name in ("fs.errors", "containers.failed", "oom.kills", "power.undervoltage")),
-            *(
-                _default(name, "0", "1", 0.0)
-                for name in ("raid.state", "smart.state", "mounts.state", "gpu.state", CHECK)
-            ),
+            _default("fs.errors", "0"),
+            _default("containers.failed", "0"),
+            _default("oom.kills", "0"),
+            _default("power.undervoltage", "0"),
+            # These values are states: 0 is OK, 1 is WARNING, and 2 is CRITICAL.
+            _default("raid.state", "0", "1", 0.0),
+            _default("smart.state", "0", "1", 0.0),
+            _default("mounts.state", "0", "1", 0.0),
+            _default("gpu.state", "0", "1", 0.0),
+            _default(CHECK, "0", "1", 0.0),
             # The `ids` playbook admits only nodes and controllers, so any ban comes from inside. Bans expire.
             _default("ids.bans", "0"),
             # One failure every three minutes for an hour is more than typing mistakes.
             _default("ids.failed_logins", "20", "200"),
             # Upgrades also change files; review them and renew the baseline.
             _default("ids.changed", "0"),
-            # The status is written every two minutes and files are compared daily; older data means that detection stopped.
+            # The status is written every two minutes and files are compared daily. Older data means that detection
+            # has stopped.
             _default("ids.age", "1800"),
             _default("ids.changed.age", "259200"),
             # Lasts until the next posture report. The score has no rule, because it is low on any fresh machine.
@@ -266,9 +333,27 @@ DEFAULT_RULES: Mapping[str, Rule] = MappingProxyType(
 
 LIVE_COUNT = 5
 """Samples in a row that change a state in a monitor, by default."""
-_FIELDS = ("warn", "crit", "clear", "raise_after", "clear_after")
+_CHECK_COUNT = 2
+"""The same for `gridtui check`."""
+_COUNT_FIELDS = ("raise_after", "clear_after")
+_FIELDS = ("warn", "crit", "clear", *_COUNT_FIELDS)
 _MAX_COUNT = 1000
 """A higher count would in effect disable the rule."""
+
+
+class _Override(NamedTuple):
+    """One change of a default rule, as the user has written it."""
+
+    key: str
+    value: Any
+    where: str
+
+
+class _KeyProblem(NamedTuple):
+    """Why the key of a rule is invalid."""
+
+    message: str
+    hint: str
 
 
 def rules_for(
@@ -282,56 +367,88 @@ def rules_for(
 
     `live` is for samples every few seconds instead of every minute: metrics then need five bad samples by default.
     """
-    count = LIVE_COUNT if live else 2
+    count = LIVE_COUNT if live else _CHECK_COUNT
     rules = {name: replace(rule, raise_after=count, clear_after=count) for name, rule in DEFAULT_RULES.items()}
     # The live monitor already confirms in three ways that a node is unreachable.
     rules[REACH] = Rule(REACH, raise_after=1, clear_after=1) if live else Rule(REACH)
     rules["oom.kills"] = replace(rules["oom.kills"], raise_after=1)  # an event: a later sample may not show it
-    flapping = True
-    changes = list[tuple[str, Any, str]]()
-    for thresholds, where in (
-        (settings.thresholds, "settings: thresholds"),
-        (node.thresholds, f"node {node.name}: gridtui_thresholds"),
-    ):
-        for key, value in thresholds.items():
-            if key == FLAPPING:
-                flapping = _parse_bool(value, f"{where}.{key}")
-                continue
-            if key != REACH and (error := _explain_key(key, REACH, FLAPPING)):
-                raise SettingsError(f"{where}: {error[0]}", hint=error[1])
-            changes.append((key, value, f"{where}.{key}"))
-    for name, limits in (("warn", warn), ("crit", crit)):
-        changes += [(key, {name: limit and str(limit)}, f"--{name} {key}") for key, limit in limits.items()]
-    # Objects come last, because they inherit from their metric's final rule.
-    for key, value, where in sorted(changes, key=lambda change: ":" in change[0]):
-        metric = split_key(key)[0]
-        blank = Rule(metric, raise_after=count, clear_after=count)
-        general = rules.setdefault(metric, blank)
-        rules[key] = _parse_rule(rules.get(key, general), value, where) or blank
+
+    overrides, detects_flapping = _read_configured_overrides(node, settings)
+    overrides += _list_option_overrides("warn", warn)
+    overrides += _list_option_overrides("crit", crit)
+    _apply_overrides(rules, overrides, count)
+
     reach = rules.pop(REACH)
-    objects = {key: rules.pop(key) for key in list(rules) if ":" in key}
-    wanted = {rule.metric for rule in (*rules.values(), *objects.values()) if rule.warn or rule.crit}
-    if wanted & UPDATE_COUNTS and "updates.age" not in rules:  # old lists would pass any limit
-        rules["updates.age"] = Rule("updates.age", Range(0, MAX_LISTS_AGE), raise_after=count, clear_after=count)
-        wanted.add("updates.age")
-    if wanted & UPDATE_COUNTS and "updates.unknown" not in rules:  # so would a count that is missing
-        rules["updates.unknown"] = Rule("updates.unknown", Range(0, 0), raise_after=count, clear_after=count)
-        wanted.add("updates.unknown")
+    object_rules = {key: rule for key, rule in rules.items() if ":" in key}
+    metric_rules = {key: rule for key, rule in rules.items() if ":" not in key}
+    watched = {rule.metric for rule in rules.values() if rule.warn or rule.crit}
     if not node.checks:
-        wanted.discard(CHECK)
+        watched.discard(CHECK)
+
+    limits_updates = not UPDATE_COUNTS.isdisjoint(watched)
+    if limits_updates:
+        # Old package lists would pass any limit on the number of updates. So would a count that is missing.
+        for metric, limit in (("updates.age", MAX_LISTS_AGE), ("updates.unknown", 0)):
+            if metric not in metric_rules:
+                metric_rules[metric] = Rule(metric, Range(0, limit), raise_after=count, clear_after=count)
+                watched.add(metric)
+
     return Rules(
-        metrics=MappingProxyType({name: rule for name, rule in rules.items() if name in wanted}),
+        metrics=MappingProxyType({metric: rule for metric, rule in metric_rules.items() if metric in watched}),
         reach=reach,
-        flapping=flapping,
+        flapping=detects_flapping,
         quiet_after=15 if live else 5,
         silent_after=15 if live else 2,
         maintenance=node.maintenance,
-        objects=objects,
+        objects=object_rules,
         checks=node.checks,
         sudo=settings.posture.sudo,
         ping_only=node.ping_only,
-        counts_updates=live or not UPDATE_COUNTS.isdisjoint(wanted),
+        counts_updates=live or limits_updates,
     )
+
+
+def _read_configured_overrides(node: Node, settings: Settings) -> tuple[list[_Override], bool]:
+    """Return the overrides in the settings and the inventory, and whether flap detection is on.
+
+    Raises SettingsError for an invalid key.
+    """
+    overrides = []
+    detects_flapping = True
+    sources = (
+        (settings.thresholds, "settings: thresholds"),
+        (node.thresholds, f"node {node.name}: gridtui_thresholds"),
+    )
+    for thresholds, where in sources:
+        for key, value in thresholds.items():
+            if key == FLAPPING:
+                detects_flapping = _parse_bool(value, f"{where}.{key}")
+                continue
+            problem = None if key == REACH else _find_key_problem(key, REACH, FLAPPING)
+            if problem:
+                raise SettingsError(f"{where}: {problem.message}", hint=problem.hint)
+            overrides.append(_Override(key, value, f"{where}.{key}"))
+    return overrides, detects_flapping
+
+
+def _list_option_overrides(option: str, limits: Mapping[str, Range | None]) -> list[_Override]:
+    """Express the values of the option `warn` or `crit` as the tables that the settings would have."""
+    overrides = []
+    for key, limit in limits.items():
+        table = {option: str(limit) if limit else None}
+        overrides.append(_Override(key, table, f"--{option} {key}"))
+    return overrides
+
+
+def _apply_overrides(rules: dict[str, Rule], overrides: Iterable[_Override], count: int) -> None:
+    """Change `rules` in place. A new rule needs `count` samples in a row. Raises SettingsError."""
+    # Objects come last, because they inherit from their metric's final rule.
+    for key, value, where in sorted(overrides, key=lambda override: ":" in override.key):
+        metric, _ = split_key(key)
+        without_thresholds = Rule(metric, raise_after=count, clear_after=count)
+        metric_rule = rules.setdefault(metric, without_thresholds)
+        inherited = rules.get(key, metric_rule)
+        rules[key] = _parse_rule(inherited, value, where) or without_thresholds
 
 
 def rules_by_node(
@@ -345,10 +462,10 @@ def rules_by_node(
     shared: dict[object, Rules] = {}
     rules = {}
     for node in nodes:
-        key = str(node.thresholds), node.maintenance, node.checks, node.ping_only
-        if key not in shared:
-            shared[key] = rules_for(node, settings, warn, crit, live)
-        rules[node.name] = shared[key]
+        configuration = (str(node.thresholds), node.maintenance, node.checks, node.ping_only)
+        if configuration not in shared:
+            shared[configuration] = rules_for(node, settings, warn, crit, live)
+        rules[node.name] = shared[configuration]
     return rules
 
 
@@ -360,32 +477,46 @@ def parse_thresholds(arguments: Iterable[str], option: str = "--warn") -> dict[s
         name = name.strip()
         if not equals:
             raise UsageError(f"{option} {argument}: missing `=`", hint="write METRIC=RANGE, as in disk=80")
-        error = _explain_key(name)
-        if error:
-            raise UsageError(f"{option} {argument}: {error[0]}", hint=error[1])
+        problem = _find_key_problem(name)
+        if problem:
+            raise UsageError(f"{option} {argument}: {problem.message}", hint=problem.hint)
         try:
-            limits[name] = None if _is_off(text) else Range.parse(text, _get_unit(name))
+            limits[name] = None if _means_off(text) else Range.parse(text, _get_unit(name))
         except ValueError as error:
             raise UsageError(f"{option} {argument}: {error}") from None
     return limits
 
 
-def _explain_key(key: str, *others: str) -> tuple[str, str] | None:
-    """Return a message and a hint, unless `key` is `METRIC` or `METRIC:OBJECT`. `others` are suggested too."""
-    metric, name = split_key(key) if type(key) is str else (key, "")
+def _find_key_problem(key: str, *other_names: str) -> _KeyProblem | None:
+    """Return None if `key` is a valid `METRIC` or `METRIC:OBJECT`, and otherwise what is wrong with it.
+
+    For a misspelt metric, the hint may also suggest one of `other_names`.
+    """
+    metric = key
+    name = ""
+    if type(key) is str:  # YAML allows other keys, such as numbers
+        metric, name = split_key(key)
+
     if metric not in METRICS and metric != CHECK:
-        near = difflib.get_close_matches(str(metric), [*METRICS, CHECK, *others], 1)
-        hint = f"did you mean {near[0]}?" if near else "`gridtui check --json` shows the names"
-        return f"unknown metric {metric!r}", hint
-    if ":" in key and metric not in OBJECT_RULES:
-        return f"{metric} has no objects", f"these have: {', '.join(sorted(OBJECT_RULES))}"
-    if ":" in key and (not name or name[0] == " " or (metric.startswith("disk") and name[0] not in "/*")):
-        return f"invalid object in {key!r}", "write it as in disk:/boot or units.failed:backup.service"
+        similar = difflib.get_close_matches(str(metric), [*METRICS, CHECK, *other_names], n=1)
+        hint = f"did you mean {similar[0]}?" if similar else "`gridtui check --json` shows the names"
+        return _KeyProblem(f"unknown metric {metric!r}", hint)
+    if ":" not in key:
+        return None
+
+    if metric not in OBJECT_RULES:
+        metrics_with_objects = ", ".join(sorted(OBJECT_RULES))
+        return _KeyProblem(f"{metric} has no objects", f"these have: {metrics_with_objects}")
+    lacks_mount_point = metric.startswith("disk") and not name.startswith(("/", "*"))
+    if not name or name.startswith(" ") or lacks_mount_point:
+        return _KeyProblem(f"invalid object in {key!r}", "write it as in disk:/boot or units.failed:backup.service")
     return None
 
 
 def _get_unit(key: str) -> str:
-    metric = METRICS.get(split_key(key)[0])
+    """Return the unit of a rule's metric, such as `%`; '' if it has none."""
+    metric_name, _ = split_key(key)
+    metric = METRICS.get(metric_name)
     return metric.unit if metric else ""
 
 
@@ -396,54 +527,72 @@ def _parse_bool(value: Any, where: str) -> bool:
         raise SettingsError(f"{where}: {error.message}", hint="try `on`, `off`") from None
 
 
-def _is_off(value: Any) -> bool:
-    # YAML 1.1 reads a bare `off` as False.
-    return value is False or (isinstance(value, str) and value.strip().lower() == "off")
+def _means_off(value: Any) -> bool:
+    """Whether the user has written `off`. YAML 1.1 reads a bare `off` as False."""
+    if isinstance(value, str):
+        return value.strip().lower() == "off"
+    return value is False
 
 
 def _parse_rule(rule: Rule, value: Any, where: str) -> Rule | None:
-    if _is_off(value):
+    """Return `rule` with the changes in `value`: a text such as `80/90`, or a table. Return None for `off`.
+
+    Raises SettingsError.
+    """
+    if _means_off(value):
         if rule.metric == REACH:
             raise SettingsError(f"{where}: cannot disable this rule", hint="use `gridtui_maintenance: true` instead")
         return None
+
     if isinstance(value, str) and rule.metric != REACH:
         warn, slash, crit = value.partition("/")
         if not slash:
-            raise SettingsError(
-                f"{where}: invalid rule {value!r}", hint="write `warn/crit` as in 80/90, a table, or off"
-            )
+            hint = "write `warn/crit` as in 80/90, a table, or off"
+            raise SettingsError(f"{where}: invalid rule {value!r}", hint=hint)
         return replace(
             rule,
             warn=_parse_range(warn, rule.metric, where) if warn.strip() else None,
             crit=_parse_range(crit, rule.metric, where) if crit.strip() else None,
         )
+
     if not isinstance(value, Mapping):
-        raise SettingsError(f"{where}: invalid rule {value!r}", hint=f"write a table of {', '.join(_FIELDS)}, or off")
+        fields = ", ".join(_FIELDS)
+        raise SettingsError(f"{where}: invalid rule {value!r}", hint=f"write a table of {fields}, or off")
     return _parse_table(rule, value, where)
 
 
-def _parse_table(rule: Rule, value: Mapping[Any, Any], where: str) -> Rule:
-    fields = _FIELDS[3:] if rule.metric == REACH else _FIELDS
+def _parse_table(rule: Rule, table: Mapping[Any, Any], where: str) -> Rule:
+    """Return `rule` with the changes in a table such as `{warn: 80, raise_after: 3}`. Raises SettingsError."""
+    fields = _COUNT_FIELDS if rule.metric == REACH else _FIELDS
     changes: dict[str, Any] = {}
-    for key, item in value.items():
-        at = f"{where}.{key}"
-        if key not in fields:
-            near = difflib.get_close_matches(str(key), fields, 1)
-            raise SettingsError(
-                f"{at}: unknown setting", hint=f"did you mean {near[0]}?" if near else f"known: {', '.join(fields)}"
-            )
-        if key in ("warn", "crit"):
-            changes[key] = None if item is None or _is_off(item) else _parse_range(item, rule.metric, at)
-        elif key == "clear":
-            changes[key] = _parse_margin(item, rule.metric, at)
-        elif isinstance(item, int) and not isinstance(item, bool) and 1 <= item <= _MAX_COUNT:
-            changes[key] = item
+    for name, item in table.items():
+        setting = f"{where}.{name}"
+        if name not in fields:
+            similar = difflib.get_close_matches(str(name), fields, n=1)
+            known = ", ".join(fields)
+            hint = f"did you mean {similar[0]}?" if similar else f"known: {known}"
+            raise SettingsError(f"{setting}: unknown setting", hint=hint)
+
+        if name in _COUNT_FIELDS:
+            changes[name] = _parse_count(item, setting)
+        elif name == "clear":
+            changes[name] = _parse_margin(item, rule.metric, setting)
+        elif item is None or _means_off(item):
+            changes[name] = None
         else:
-            raise SettingsError(f"{at}: invalid sample count {item!r}; use an integer from 1 to {_MAX_COUNT}")
+            changes[name] = _parse_range(item, rule.metric, setting)
     return replace(rule, **changes)
 
 
+def _parse_count(item: Any, where: str) -> int:
+    """Check a number of samples in a row, and return it. Raises SettingsError."""
+    if isinstance(item, int) and not isinstance(item, bool) and 1 <= item <= _MAX_COUNT:
+        return item
+    raise SettingsError(f"{where}: invalid sample count {item!r}; use an integer from 1 to {_MAX_COUNT}")
+
+
 def _parse_range(item: Any, metric: str, where: str) -> Range:
+    """Parse a threshold that the settings give as a number or as a text. Raises SettingsError."""
     if isinstance(item, int | float) and not isinstance(item, bool):
         item = format_number(item) if math.isfinite(item) else str(item)
     if not isinstance(item, str):
@@ -455,7 +604,7 @@ def _parse_range(item: Any, metric: str, where: str) -> Range:
 
 
 def _parse_margin(item: Any, metric: str, where: str) -> float:
-    # A margin is written like the end of a range: `2`, `2%`, `512M`.
+    """Parse a margin, which is written like the end of a range: `2`, `2%`, `512M`. Raises SettingsError."""
     limit = _parse_range(item, metric, where)
     if limit.start != 0 or limit.inside or math.isinf(limit.end):
         raise SettingsError(f"{where}: invalid margin {item!r}; use a number of 0 or more")

@@ -1,6 +1,9 @@
 """A node's health state between observations, and its JSON form.
 
-Stored state may be old or damaged. Unreadable parts are dropped, because a fresh evaluation is better than a failed check.
+A *level* (`RuleState`) is the state of one rule for one object, such as the rule `disk` for /boot.
+
+Stored state may be old or damaged. Unreadable parts are dropped, because a fresh evaluation is better than a failed
+check. So the `_read_…` functions take any JSON value, and return None or an empty value if it is invalid.
 """
 
 from __future__ import annotations
@@ -34,12 +37,15 @@ class Trigger:
 
 @dataclass(frozen=True, slots=True)
 class RuleState:
+    """The state of one rule for one object: its two triggers, and what the latest sample showed."""
+
     warn: Trigger = Trigger()
     crit: Trigger = Trigger()
     missing: int = 0
     """Consecutive samples without the metric."""
     value: float | None = None
     text: str = ""
+    """Describes the problem, such as `/ is 96 % full`."""
     last_bad_text: str = ""
     """Text of the last bad sample, while the state is held despite a good one."""
     setup: bool = False
@@ -49,8 +55,10 @@ class RuleState:
     phase: ReasonPhase = field(default=ReasonPhase.PRESENT, kw_only=True)
 
     def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
-        """Keep the identity of `INACTIVE` between processes."""
-        return "INACTIVE" if self is INACTIVE else object.__reduce_ex__(self, protocol)
+        """Tell pickle to send `INACTIVE` by its name, so that `is INACTIVE` also works in the receiving process."""
+        if self is INACTIVE:
+            return "INACTIVE"
+        return object.__reduce_ex__(self, protocol)
 
     @property
     def is_inactive(self) -> bool:
@@ -59,10 +67,16 @@ class RuleState:
 
     @property
     def state(self) -> State:
-        return State.CRITICAL if self.crit.on else self.warn_state if self.warn.on else State.OK
+        """The state of the worst trigger that is on."""
+        if self.crit.on:
+            return State.CRITICAL
+        if self.warn.on:
+            return self.warn_state
+        return State.OK
 
     @property
     def warn_state(self) -> State:
+        """The state that the trigger `warn` stands for."""
         return State.UNKNOWN if self.unknown else State.WARNING
 
 
@@ -96,7 +110,9 @@ class HealthState:
     seen: bool = False
     """Whether anything but `Reach.pending` was ever observed."""
     reach: RuleState = INACTIVE
+    """The level of the rule that the node must be reachable."""
     probe: RuleState = INACTIVE
+    """The level of the rule that a reachable node must deliver samples."""
     levels: Mapping[str, RuleState] = field(default_factory=lambda: NOTHING)
     """By `Reason.key`. Each metric that was ever measured has an entry; an object only while it has a problem."""
     history: tuple[int, ...] = ()
@@ -112,10 +128,13 @@ class HealthState:
 
     @classmethod
     def blank(cls, node: str, time: float = 0.0) -> HealthState:
+        """Return the state of a node that was never observed."""
         return cls(Verdict(node, State.UNKNOWN, time))
 
     def to_json(self) -> dict[str, Any]:
+        """Return the state as plain JSON values, which `from_json` reads."""
         verdict = self.verdict
+        history_digits = "".join(str(int(state)) for state in self.history)
         return {
             "schema": SCHEMA,
             "node": verdict.node,
@@ -133,7 +152,7 @@ class HealthState:
             "reach": _write_rule(self.reach),
             "probe": _write_rule(self.probe),
             "levels": {name: _write_rule(level) for name, level in self.levels.items()},
-            "history": "".join(str(int(state)) for state in self.history),
+            "history": history_digits,
             "limits": dict(self.limits),
             "relapses": {key: list(astuple(relapses)) for key, relapses in self.relapses.items()},
             "boot_clock": self.boot_clock,
@@ -141,34 +160,23 @@ class HealthState:
 
     @classmethod
     def from_json(cls, node: str, document: Any) -> HealthState:
-        """Never raises. Damaged parts are dropped; an unusable document gives a blank state."""
+        """Read the result of `to_json`. Never raises: damaged parts are dropped, or else the state is blank."""
         if not isinstance(document, dict) or document.get("schema") != SCHEMA or document.get("node") != node:
             return cls.blank(node)
-        since = read_number(document.get("since"))
+        verdict = _read_verdict(node, document)
         time = read_number(document.get("time"))
-        state = _read_state(document.get("state"))
-        if state is None or since is None or time is None:
+        if verdict is None or time is None:
             return cls.blank(node)
+
         levels = _read_dict(document.get("levels"))
         limits = _read_dict(document.get("limits"))
-        verdict = Verdict(
-            node=node,
-            state=state,
-            since=since,
-            layer=_read_layer(document.get("layer")),
-            reasons=_read_reasons(document.get("reasons")),
-            flapping=document.get("flapping") is True,
-            maintenance=document.get("maintenance") is True,
-            blamed=blamed if isinstance(blamed := document.get("blamed"), str) else None,
-            mute=_read_mute(node, document.get("mute")),
-        )
+        login_has_failed = document.get("layer") == Layer.LOGIN  # older versions did not write `setup`
         return cls(
             verdict=verdict,
             time=time,
             pace=read_number(document.get("pace")) or 0.0,
             seen=document.get("seen") is True,
-            # Older versions did not write `setup`.
-            reach=_read_rule(document.get("reach"), setup=document.get("layer") == Layer.LOGIN) or INACTIVE,
+            reach=_read_rule(document.get("reach"), default_setup=login_has_failed) or INACTIVE,
             probe=_read_rule(document.get("probe")) or INACTIVE,
             levels=MappingProxyType(_read_levels(levels)),
             history=_read_history(document.get("history")),
@@ -178,22 +186,45 @@ class HealthState:
         )
 
 
+def _read_verdict(node: str, document: dict[str, Any]) -> Verdict | None:
+    """Read the verdict, whose fields are at the top of the document."""
+    since = read_number(document.get("since"))
+    state = _read_state(document.get("state"))
+    if state is None or since is None:
+        return None
+    blamed = document.get("blamed")
+    return Verdict(
+        node=node,
+        state=state,
+        since=since,
+        layer=_read_layer(document.get("layer")),
+        reasons=_read_reasons(document.get("reasons")),
+        flapping=document.get("flapping") is True,
+        maintenance=document.get("maintenance") is True,
+        blamed=blamed if isinstance(blamed, str) else None,
+        mute=_read_mute(node, document.get("mute")),
+    )
+
+
 def _write_trigger(trigger: Trigger) -> list[Any]:
     return [trigger.on, trigger.count, trigger.since]
 
 
 def _read_trigger(item: Any) -> Trigger | None:
+    """Read a list such as `[true, 0, 1700000000.0]`."""
     if not isinstance(item, list) or len(item) != 3:
         return None
     on, count, since = item
     since = read_number(since)
-    if not isinstance(on, bool) or type(count) is not int or count < 0 or since is None:
+    is_valid_count = type(count) is int and count >= 0
+    if not isinstance(on, bool) or not is_valid_count or since is None:
         return None
     return Trigger(on, count, since)
 
 
 def _write_rule(level: RuleState) -> dict[str, Any]:
-    # Keeps the file small: a check may read and write 5,000 nodes every minute.
+    """Return a level as JSON. An inactive one is empty."""
+    # That keeps the file small: a check may read and write 5,000 nodes every minute.
     if level is INACTIVE:
         return {}
     return {
@@ -209,44 +240,65 @@ def _write_rule(level: RuleState) -> dict[str, Any]:
     }
 
 
-def _read_rule(item: Any, setup: bool = False) -> RuleState | None:
+def _read_rule(item: Any, default_setup: bool = False) -> RuleState | None:
+    """Read a level that `_write_rule` has written. `default_setup` is used if it lacks the field `setup`."""
     if not isinstance(item, dict):
         return None
     if not item:
         return INACTIVE
+
     warn = _read_trigger(item.get("warn"))
     crit = _read_trigger(item.get("crit"))
     missing = item.get("missing")
-    if warn is None or crit is None or type(missing) is not int or missing < 0:
+    if warn is None or crit is None:
         return None
-    texts = _read_text(item.get("text")), _read_text(item.get("was"))
-    flags = item.get("setup", setup) is True, item.get("unknown") is True
-    phase = read_phase(item.get("phase"), _read_text(item.get("text")))
-    level = RuleState(warn, crit, missing, read_number(item.get("value")), *texts, *flags, phase=phase)
+    if type(missing) is not int or missing < 0:
+        return None
+
+    text = _read_text(item.get("text"))
+    level = RuleState(
+        warn,
+        crit,
+        missing,
+        value=read_number(item.get("value")),
+        text=text,
+        last_bad_text=_read_text(item.get("was")),
+        setup=item.get("setup", default_setup) is True,
+        unknown=item.get("unknown") is True,
+        phase=read_phase(item.get("phase"), text),
+    )
     return INACTIVE if level.is_inactive else level
 
 
 def _read_levels(entries: dict[str, Any]) -> dict[str, RuleState]:
+    """Read the levels by key. Earlier releases stored one level for all objects of a rule; each object gets it."""
     levels: dict[str, RuleState] = {}
     for key, entry in entries.items():
         level = _read_rule(entry)
         if level is INACTIVE:
             levels[key] = INACTIVE
         elif level is not None:
-            levels.setdefault(split_key(key)[0], INACTIVE)
-            levels |= {join_key(key, name): level for name in find_stored_objects(key, level.text)}
+            metric, _ = split_key(key)
+            levels.setdefault(metric, INACTIVE)  # notes that the metric has been measured
+            for name in find_stored_objects(key, level.text):
+                levels[join_key(key, name)] = level
     return levels
 
 
 def _read_relapses(entries: dict[str, Any]) -> dict[str, Relapses]:
-    tracked = {}
+    """Read the relapses by key. Each entry is a list with the fields of `Relapses`, in order."""
+    relapses = {}
     for key, entry in entries.items():
         match entry:
-            case [int(count), since, str(text), seconds, int(samples)] if read_number(count):
-                tracked[clean(key)] = Relapses(
-                    count, read_number(since) or 0.0, clean(text), read_number(seconds) or 0.0, samples
+            case [int(count), since, str(text), calm_seconds, int(calm_samples)] if read_number(count):
+                relapses[clean(key)] = Relapses(
+                    count=count,
+                    since=read_number(since) or 0.0,
+                    text=clean(text),
+                    calm_seconds=read_number(calm_seconds) or 0.0,
+                    calm_samples=calm_samples,
                 )
-    return tracked
+    return relapses
 
 
 def _write_reason(reason: Reason) -> dict[str, Any]:
@@ -263,6 +315,7 @@ def _write_reason(reason: Reason) -> dict[str, Any]:
 
 
 def _read_reason(item: Any) -> Reason | None:
+    """Read a reason that `_write_reason` has written."""
     if not isinstance(item, dict):
         return None
     state = _read_state(item.get("state"))
@@ -270,42 +323,68 @@ def _read_reason(item: Any) -> Reason | None:
     rule = item.get("rule")
     if state is None or since is None or not isinstance(rule, str):
         return None
-    value = read_number(item.get("value"))
+
     text = _read_text(item.get("text"))
-    name = _read_text(item.get("object"))
-    phase = read_phase(item.get("phase"), text)
-    return Reason(clean(rule), state, text, since, value, item.get("soft") is True, name, phase=phase)
-
-
-def _read_reasons(items: Any) -> tuple[Reason, ...]:
-    return tuple(
-        replace(reason, object=reason.object or name)
-        for reason in filter(None, map(_read_reason, items if isinstance(items, list) else ()))
-        for name in ([""] if reason.object else find_stored_objects(reason.rule, reason.text))
+    return Reason(
+        clean(rule),
+        state,
+        text,
+        since,
+        value=read_number(item.get("value")),
+        soft=item.get("soft") is True,
+        object=_read_text(item.get("object")),
+        phase=read_phase(item.get("phase"), text),
     )
 
 
+def _read_reasons(items: Any) -> tuple[Reason, ...]:
+    """Read a list of reasons. Earlier releases stored one reason for all objects of a rule; each object gets it."""
+    if not isinstance(items, list):
+        return ()
+    reasons = []
+    for item in items:
+        reason = _read_reason(item)
+        if reason is None:
+            continue
+        if reason.object:
+            reasons.append(reason)
+        else:
+            reasons += [replace(reason, object=name) for name in find_stored_objects(reason.rule, reason.text)]
+    return tuple(reasons)
+
+
 def _read_history(item: Any) -> tuple[int, ...]:
+    """Read a text such as `00110`, in which each digit is a `State`."""
     if not isinstance(item, str) or not set(item) <= set("0123"):
         return ()
     return tuple(int(digit) for digit in item[-FLAP_WINDOW:])
 
 
 def _read_state(item: Any) -> State | None:
+    """Read the name of a state, such as `WARNING`."""
     return State.__members__.get(item) if isinstance(item, str) else None
 
 
 def _read_layer(item: Any) -> Layer | None:
-    return next((layer for layer in Layer if layer == item), None)
+    for layer in Layer:
+        if layer == item:
+            return layer
+    return None
 
 
 def _read_mute(node: str, item: Any) -> Mute | None:
-    # Change detection only needs the kind. The details are in alerts.json.
-    return next((Mute(kind, node, 0.0) for kind in MuteKind if kind == item), None)
+    """Read the kind of a mute, which is all that is needed to detect a change. The details are in alerts.json."""
+    for kind in MuteKind:
+        if kind == item:
+            return Mute(kind, node, since=0.0)
+    return None
 
 
 def read_number(item: Any) -> float | None:
-    """Return a JSON value as a finite float, or None. Python's parser also accepts NaN, infinities and huge integers."""
+    """Return a JSON value as a finite float; None if it is anything else.
+
+    Python's JSON parser also accepts NaN, infinities and huge integers.
+    """
     if isinstance(item, bool) or not isinstance(item, int | float):
         return None
     try:
