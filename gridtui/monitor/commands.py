@@ -1,4 +1,16 @@
-"""Add to a node's samples what the probe loop cannot measure: custom checks, slow queries, and faults that only their history shows."""
+"""Add to a node's samples what the probe loop cannot measure.
+
+The *probe loop* is the shell script on the node that delivers the samples. Anything slow or privileged runs beside it,
+as a *command* in an SSH session of its own: the user's *custom checks*, and gridtui's *queries* for disks, containers
+and mounts. This module schedules those commands, and adds their latest results to each sample. It also adds the faults
+that only a node's history shows, such as a GPU that has disappeared.
+
+- A sample has *metrics*, which are plain numbers, and *parts*, which are the detailed results by probe. The *slow*
+  parts are measured less often, so that many samples in a row share them.
+- A *reading* is the value of one rule for one object, such as a disk or a container.
+- A *blind spot* is something that a rule should watch but cannot see.
+- A *stamp* is a text that changes whenever the circumstances of a query do. The query then runs again at once.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +22,15 @@ import time
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from ..errors import ProbeError, ShellError, SshError
-from ..model import CustomCheck, Reading, Sample, clean, duration, join_key, size
+from ..model import CustomCheck, Reading, Sample, State, duration, join_key, size
 from ..model.metrics import CHECK, UPDATE_COUNTS
 from .blind_spots import FIND_HANG, find_failed_probes, select_spots, suggest_ignoring
-from .gpus import IdleCards, compare_cards, get_gpus, restore_idle, track_idle
+from .boot_memory import BootMemory
+from .gpus import compare_cards, get_gpus, track_idle
 from .health import Rules
 from .health.messages import TOP_RESOURCES
 from .health.report import BlindSpot
@@ -29,10 +42,9 @@ from .probes.packages import Packages
 from .probes.probe import SKIPPED, find_maxima
 from .probes.queries import Home, Queries
 from .probes.sampler import SampleMetrics, SampleParts
-from .probes.smart import Count, Counts
 from .probes.top import MAX_PROCESSES, Process
 from .queries import list_processes
-from .reboots import MAX_REBOOTS, RETENTION, Reboot, identify_boot, restore_reboots
+from .reboots import MAX_REBOOTS, RETENTION, Reboot, identify_boot
 
 if TYPE_CHECKING:
     from ..ssh import Connection
@@ -41,488 +53,670 @@ INTERVAL = 60.0
 """Seconds between runs of a command without an interval of its own, in a monitor."""
 DORMANT_INTERVAL = 1800.0
 """Seconds between questions to a Docker without a socket. It is asked at once when the socket appears."""
+UPDATES_INTERVAL = 6 * 3600.0
+"""Seconds between counts of the pending updates."""
 OOM_WINDOW = 600.0
-"""Seconds for which a kill is a problem."""
+"""Seconds for which a kill for lack of memory is a problem."""
 SUDO_PAUSE = 86400.0
 """Seconds before a refused sudo is tried again, because nodes log each refusal. A change of sudoers ends the pause."""
 MAX_RUNNING = 4
-"""Per node: sshd allows ten sessions by default."""
+"""Commands that run at once on one node: sshd allows ten sessions by default."""
+_CRON_TOLERANCE = 0.95
+"""The fraction of its interval after which a command is due in a check, which cron may start a little early."""
+_MAX_CHECK_OUTPUT = 1 << 16
+"""Bytes."""
+_REFUSED_PROGRAM = re.compile(rb"^@refused (gridtui-visibility|smartctl|docker|podman|stat)$", re.MULTILINE)
+"""Matches the line by which a query says that sudo has refused a program."""
+
 _QUERIES = {
     "disks": ("smart.state", 1800.0),
     "containers": ("containers.failed", None),
     "mounts": ("mounts.state", None),
 }
-"""Function of `commands.sh` -> its rule and interval."""
+"""The rule and the interval of each query, by its name in `probes.commands`. That name is the command's id."""
+
+# The ids of the other built-in commands.
 _SHUTDOWN = "shutdown"
+"""Finds out whether the node was shut down cleanly before this boot."""
 _RERUNS = "reruns"
+"""Finds out whether the units that failed before this boot have run again."""
 _TOP = "top"
+"""Finds the process that causes an alert for memory or load."""
 _SPACE = "space"
+"""Measures, as root, the file systems that the login may not read."""
 _UPDATES = "updates"
+"""Counts the pending updates."""
+
+_Readings = dict[str, dict[str, Reading]]
+"""Readings by rule and object."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Command:
+    """One command that should run on a node."""
+
     id: str
-    """Changes with the command, so that an edited check runs at once."""
-    rule: str
+    """The key of its result. It changes when a custom check is edited, so that the check runs at once."""
+    rule: str = ""
+    """The rule that it measures, if any."""
     interval: float | None = None
+    """Seconds between its runs. With None, it runs in each check, and every `INTERVAL` in a monitor."""
     check: CustomCheck | None = None
     stamp: str = ""
     """Changes with what a query can see, so that it runs at once."""
     points: tuple[str, ...] = ()
-    """The mount points that `space` is asked for."""
-
-
-@dataclass(slots=True)
-class _Memory:
-    """What is known since the node's boot."""
-
-    boot_id: str = ""
-    results: dict[str, Result] = field(default_factory=dict)
-    refused: dict[str, float] = field(default_factory=dict)
-    """When sudo was refused, by program."""
-    writable: list[str] = field(default_factory=list)
-    oom: tuple[int, int] | None = None
-    kills: list[tuple[float, int]] = field(default_factory=list)
-    idle: IdleCards = field(default_factory=dict)
-    gpus: dict[str, str] = field(default_factory=dict)
-    """The title of each card by its key, also from earlier boots."""
-    reboots: tuple[Reboot, ...] = ()
-    has_rebooted: bool = False
-    """Whether this boot is still missing in `reboots`."""
-    failed_units: tuple[str, ...] = ()
-    awaited_units: tuple[str, ...] = ()
-    """Those that failed in an earlier boot, and whose timer has not run them again."""
-    stamp: str = ""
-    """The `Queries.stamp` to which `refused` applies."""
-    defects: Counts = field(default_factory=dict)
-    """Those of the disks, also from earlier boots."""
-
-    @classmethod
-    def from_json(cls, data: Any) -> _Memory:
-        """Damaged data costs only the history."""
-
-        def read(entry: Any) -> Result:
-            readings = {
-                clean(name): Reading(math.nan if value is None else float(value), clean(text))
-                for name, (value, text) in (entry["readings"] or {}).items()
-            }
-            values = {clean(name): float(value) for name, value in entry["values"].items()}
-            spots = tuple(BlindSpot(*(clean(text, 500) for text in spot)) for spot in entry.get("blind_spots", ()))
-            sources = {clean(name): clean(source) for name, source in entry.get("sources", {}).items()}
-            stamp = str(entry.get("stamp", ""))
-            is_measured = bool(entry.get("is_measured", entry["readings"] is not None))
-            return Result(float(entry["time"]), readings, values, spots, sources, stamp, is_measured)
-
-        try:
-            return cls(
-                data["boot_id"],
-                {id: read(entry) for id, entry in data["results"].items()},
-                {id: float(when) for id, when in data["refused"].items()},
-                list(map(str, data["writable"])),
-                (int(data["oom"][0]), int(data["oom"][1])) if data["oom"] else None,
-                [(float(when), int(count)) for when, count in data["kills"]],
-                restore_idle(data.get("idle")),
-                {clean(key): clean(title) for key, title in data.get("gpus", {}).items()},
-                reboots=restore_reboots(data),
-                has_rebooted=data.get("has_rebooted") is True,
-                failed_units=tuple(map(clean, data.get("failed_units", ()))),
-                awaited_units=tuple(map(clean, data.get("awaited_units", ()))),
-                stamp=str(data.get("stamp", "")),
-                defects={
-                    clean(key): Count(int(highest), int(earlier), int(announced), float(grown))
-                    for key, (highest, earlier, announced, grown) in data.get("defects", {}).items()
-                },
-            )
-        except (LookupError, TypeError, ValueError, AttributeError, OverflowError):
-            return cls()
-
-    def to_json(self) -> dict[str, Any]:
-        data = asdict(self)
-        data["defects"] = {key: list(count) for key, count in self.defects.items()}
-        for result in data["results"].values():
-            result["blind_spots"] = list(map(list, result["blind_spots"]))
-            for name, entry in result["readings"].items():
-                result["readings"][name] = None if math.isnan(entry["value"]) else entry["value"], entry["text"]
-        return data
+    """The mount points that `_SPACE` is asked for."""
 
 
 class NodeCommands:
-    """The commands of one node, with their latest results. `check` stores them between runs."""
+    """The commands of one node, with their latest results. `gridtui check` stores them between runs.
+
+    For each sample, call `extend`. Then call `take_due`, and `run` each command that it returns.
+    """
 
     def __init__(self, stored: object = None) -> None:
-        self._memory = _Memory.from_json(stored) if stored else _Memory()
+        """`stored` is an earlier result of `to_json`."""
+        self._memory = BootMemory.from_json(stored) if stored else BootMemory()
         self._commands: list[_Command] = []
         self._running: set[str] = set()
+        """The ids of the commands that were taken and have not ended."""
         self._expired: dict[str, Result] = {}
+        """Results that are no longer shown. They are kept until the commands have run again, for comparison."""
         self._slots = asyncio.Semaphore(MAX_RUNNING)
-        self._basis: tuple[object, object] = None, None
-        """The slow parts and the rules from which the following were built."""
         self._parts: dict[str, Any] = {}
+        """The slow parts with all additions. They replace those of each sample."""
         self._metrics: dict[str, float] = {}
+        """The metrics that are added to each sample."""
+        self._source_parts: object = None
+        self._source_rules: object = None
+        """The slow parts and the rules from which `_parts` and `_metrics` were built."""
         self.home: Home | None = None
-        """None while it is unknown."""
+        """The mount of the login's home directory; None while it is unknown."""
 
     def to_json(self) -> dict[str, Any]:
+        """Return what is remembered about the node, including the expired results that are not replaced yet."""
         memory = self._memory
-        return (replace(memory, results=self._expired | memory.results) if self._expired else memory).to_json()
+        if self._expired:
+            memory = replace(memory, results=self._expired | memory.results)
+        return memory.to_json()
 
     def expire(self) -> None:
-        """Run all commands again. Their stored results only serve for comparison."""
+        """Make all commands due again. Their stored results then only serve for comparison."""
         self._expired = self._expired | self._memory.results
         self._memory.results = {}
-        self._basis = None, None
+        self._invalidate()
 
     def forget_gpus(self, problems: Container[str]) -> None:
         """Accept that the cards with these problem keys were removed."""
         known = self._memory.gpus
         self._memory.gpus = {key: title for key, title in known.items() if join_key("gpu.state", key) not in problems}
-        self._basis = None, None
+        self._invalidate()
 
-    # ---- samples ----
+    def _invalidate(self) -> None:
+        """Make the next `extend` build its additions again."""
+        self._source_parts = None
+        self._source_rules = None
+
+    # ---- extending samples ----
 
     def extend(self, sample: Sample, rules: Rules) -> None:
-        """Add the latest results to a new sample, as metrics and as the parts `readings`, `top`, `idle`, `pending` and `blind_spots`."""
+        """Add the latest results to a sample, in place.
+
+        They become metrics, and parts such as `readings`, `top`, `idle`, `pending` and `blind_spots`.
+        """
         parts = sample.parts
         metrics = sample.metrics
-        if type(parts) is SampleParts and type(metrics) is SampleMetrics and metrics.eager:
-            stale = self._metrics
-            if parts.slow is not self._basis[0] or rules is not self._basis[1]:
-                self._basis = parts.slow, rules
-                self._rebuild(sample, parts.slow, rules)
-            if parts.slow.get("readings"):  # extended before
-                for name in stale:
-                    metrics.eager.pop(name, None)
-            parts.slow = self._parts
-            metrics.eager.update(self._metrics)
+        if type(parts) is not SampleParts or type(metrics) is not SampleMetrics or not metrics.eager:
+            return  # the sample is not from the probe loop, or has no values
+
+        old_metrics = self._metrics
+        if parts.slow is not self._source_parts or rules is not self._source_rules:
+            self._source_parts = parts.slow
+            self._source_rules = rules
+            self._rebuild(sample, parts.slow, rules)
+
+        if parts.slow.get("readings"):  # this sample was extended before
+            for name in old_metrics:
+                metrics.eager.pop(name, None)
+        parts.slow = self._parts
+        metrics.eager.update(self._metrics)
 
     def _rebuild(self, sample: Sample, slow: Mapping[str, Any], rules: Rules) -> None:
+        """Decide which commands the node needs, and build `_parts` and `_metrics` from `slow` and their results."""
         self._follow_boots(sample)
-        results = self._memory.results
-        part = slow.get("queries")
-        queries = part if isinstance(part, Queries) else Queries()
-        self.home = queries.home if queries is part else None
-        if self._memory.stamp != queries.stamp:
-            self._memory.stamp = queries.stamp
-            self._memory.refused = {}
+        queries = self._follow_queries(slow.get("queries"))
         spots = list(find_failed_probes(slow, queries.failed, rules))
-        points: tuple[str, ...] = ()
-        values: dict[str, float] = {}
+        metrics: dict[str, float] = {}
+
+        private_points: tuple[str, ...] = ()
         if queries.mounts:
-            slow, points = self._add_private_mounts(slow, queries.mounts, rules, spots)
-            values |= filesystems.metrics(slow["filesystems"] if isinstance(slow["filesystems"], tuple) else ())
-        stamp = f"{queries.stamp} {rules.sudo}"
-        self._commands = [
-            _Command(name, rule, DORMANT_INTERVAL, stamp=f"{stamp} dormant")
-            if name == "containers" and queries.is_dormant
-            else _Command(name, rule, interval, stamp=stamp)
-            for name, (rule, interval) in _QUERIES.items()
-            if name in queries.needed and rule in rules.metrics
-        ]
-        if points:
-            self._commands.append(_Command(_SPACE, "disk", stamp=f"{stamp} {points}", points=points))
-        if rules.counts_updates and isinstance(packages := slow.get("packages"), Packages) and packages.age is not None:
-            # An upgrade changes the stamp all the time.
-            last = results.get(_UPDATES)
-            state = last.stamp if last and packages.broken is None else f"{packages.stamp} {packages.has_old_lists}"
-            self._commands.append(_Command(_UPDATES, "", 6 * 3600.0, stamp=state))
-            values |= last.values if last else {}
-        if "updates.unknown" in rules.metrics and isinstance(packages := slow.get("packages"), Packages):
-            values["updates.unknown"] = float(_is_count_unknown(packages, results.get(_UPDATES), rules))
-        self._commands += [_Command(_identify(check), CHECK, check.interval, check) for check in rules.checks]
-        self._commands += [_Command(_SHUTDOWN, "")] if self._memory.has_rebooted else []
-        self._commands += [_Command(_RERUNS, "")] if self._memory.awaited_units else []
-        for id in results.keys() - {_TOP, *(command.id for command in self._commands)}:
-            del results[id]
-        if all(command.id in results for command in self._commands):
-            self._expired = {}
-        readings: dict[str, dict[str, Reading]] = {}
-        for part in slow.get("faults"), slow.get("restarts"):
-            readings |= part if isinstance(part, dict) else {}
-        if "fs.readonly" in readings:
-            readings["fs.readonly"] = self._find_turned_read_only(readings["fs.readonly"])
-            if queries.stamp and "mounts" not in queries.needed:
-                readings["mounts.state"] = {}
-        kills = slow.get("oom")
-        if isinstance(kills, OomKills):
-            readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
-        memory = self._memory
-        gpus = get_gpus(slow)
-        units = slow.get("units")
-        if isinstance(units, tuple) and isinstance(running := slow.get("unfinished"), tuple):
-            memory.failed_units = tuple({unit.name for unit in units} | set(running).intersection(memory.failed_units))
-        if gpus or (memory.gpus and slow.get("gpus") not in (None, SKIPPED)):
-            readings["gpu.state"] = compare_cards(memory.gpus, gpus)
-            memory.idle = track_idle(memory.idle, gpus, slow["taken"]["gpus"])
-        for command in self._commands:
-            result = results.get(command.id)
-            check = command.check
-            if check:
-                if queries.home.hangs:
-                    result = _describe_failure(check, f"cannot run: {queries.home.point} hangs")
-                check_readings = result.readings if result and result.readings else {check.name: Reading(math.nan)}
-                readings.setdefault(CHECK, {}).update(check_readings)
-                values |= dict(result.values) if result else {}
-            elif result:
-                spots += result.blind_spots
-                if result.is_measured and command.rule and command.id != _SPACE:
-                    readings[command.rule] = dict(result.readings)
-        home = queries.home
-        if home.hangs:
-            readings.setdefault("mounts.state", {})[home.point] = Reading(
-                2.0, f"{home.point} hangs: no reply from {home.source}"
-            )
-        top = results.get(_TOP)
-        frequent = [results[command.id] for command in self._commands if command.id in results and not command.interval]
-        self._metrics = {**find_maxima(readings), **values}
+            slow, private_points = self._add_private_mounts(slow, queries.mounts, rules, spots)
+            systems = slow["filesystems"]
+            metrics |= filesystems.metrics(systems if isinstance(systems, tuple) else ())
+
+        self._commands = _plan_queries(queries, private_points, rules)
+        packages = slow.get("packages")
+        if isinstance(packages, Packages):
+            self._commands += self._plan_update_count(packages, rules)
+            metrics |= self._read_update_metrics(packages, rules)
+        self._commands += self._plan_other_commands(rules)
+        self._drop_unneeded_results()
+
+        readings = self._read_faults(sample, slow, queries)
+        self._track_failed_units(slow)
+        self._add_results(queries.home, readings, metrics, spots)
+
+        self._metrics = find_maxima(readings) | metrics
         self._parts = {
             **slow,
             "readings": readings,
-            "queried_at": min((result.time for result in frequent), default=sample.time),
-            "idle": memory.idle,
-            "reboots": memory.reboots,
-            "awaited_units": memory.awaited_units,
-            "top": {name: reading.text for name, reading in top.readings.items()} if top else {},
-            "pending": any(
-                command.id not in results or results[command.id].stamp != command.stamp
-                for command in self._commands
-                if command.id != _UPDATES or not UPDATE_COUNTS.isdisjoint(rules.metrics)
-            ),
+            "queried_at": self._find_oldest_run(default=sample.time),
+            "idle": self._memory.idle,
+            "reboots": self._memory.reboots,
+            "awaited_units": self._memory.awaited_units,
+            "top": self._get_top_processes(),
+            "pending": self._is_result_missing(rules),
             "blind_spots": select_spots(spots, sample.node, rules) if spots else (),
         }
 
     def _follow_boots(self, sample: Sample) -> None:
-        memory = self._memory
+        """Start a new memory if the node has rebooted, and forget old reboots."""
+        known_boot = self._memory.boot_id
         boot = identify_boot(sample)
-        if boot.startswith(memory.boot_id):  # either may be unknown, or lack the start of a container
-            memory.boot_id = boot
-        elif not memory.boot_id.startswith(boot):
-            containers = (self._expired | memory.results).get("containers")
-            self._memory = _Memory(boot, gpus=memory.gpus, reboots=memory.reboots, has_rebooted=True)
-            self._expired = {}
-            self._memory.defects = memory.defects
-            self._memory.awaited_units = tuple({*memory.failed_units, *memory.awaited_units})
-            if containers:  # a reboot does not repair those that cannot be seen
-                self._memory.results["containers"] = containers.hide()
-        self._memory.reboots = tuple(reboot for reboot in memory.reboots if sample.time - reboot.noticed < RETENTION)
+        # Either id may be empty, or lack the start time of a container. So if one begins with the other, they agree.
+        if boot.startswith(known_boot):
+            self._memory.boot_id = boot
+        elif not known_boot.startswith(boot):
+            self._start_boot(boot)
 
-    async def _record_reboot(self, connection: Connection, sample: Sample, sudo: bool) -> Result:
-        from .shutdown import read_shutdown
+        reboots = self._memory.reboots
+        self._memory.reboots = tuple(reboot for reboot in reboots if sample.time - reboot.noticed < RETENTION)
 
-        memory = self._memory
-        booted = sample.time - sample.metrics.get("uptime", 0.0)
-        reboot = Reboot(sample.node, memory.boot_id, booted, sample.time, await read_shutdown(connection, sudo))
-        memory.reboots = (*memory.reboots, reboot)[-MAX_REBOOTS:]
-        memory.has_rebooted = False
-        return Result(0.0)
+    def _start_boot(self, boot_id: str) -> None:
+        """Forget everything but what a reboot does not repair."""
+        old = self._memory
+        containers = (self._expired | old.results).get("containers")
+        self._expired = {}
+        self._memory = BootMemory(
+            boot_id,
+            gpus=old.gpus,
+            reboots=old.reboots,
+            has_rebooted=True,
+            awaited_units=tuple({*old.failed_units, *old.awaited_units}),
+            defects=old.defects,
+        )
+        if containers:  # a failed container stays a problem until it is seen again
+            self._memory.results["containers"] = containers.hide()
 
-    async def _follow_reruns(self, connection: Connection, sample: Sample) -> Result:
-        memory = self._memory
-        with suppress(ShellError):
-            done = await connection.run(
-                commands.SHELL, input=unfinished.build_query(memory.awaited_units), timeout=10, limit=commands.LIMIT
-            )
-            memory.awaited_units = unfinished.parse_awaited(done.stdout, sample.metrics.get("uptime", 0.0))
-        return Result(0.0)
+    def _follow_queries(self, part: object) -> Queries:
+        """Take note of the sample's part `queries`, and return it; an empty one if it was not measured."""
+        if isinstance(part, Queries):
+            queries = part
+            self.home = queries.home
+        else:
+            queries = Queries()
+            self.home = None
+
+        if self._memory.stamp != queries.stamp:  # sudo may be allowed now
+            self._memory.stamp = queries.stamp
+            self._memory.refused = {}
+        return queries
 
     def _add_private_mounts(
         self, slow: Mapping[str, Any], mounts: bytes, rules: Rules, spots: list[BlindSpot]
     ) -> tuple[Mapping[str, Any], tuple[str, ...]]:
-        """Return the parts with the file systems that root has measured, and the mount points that need root. Adds to `spots`."""
-        own = slow.get("filesystems.own", slow.get("filesystems"))  # a check extends its sample twice
-        systems = own if isinstance(own, tuple) else ()
-        points = []
-        readings = self._memory.results.get(_SPACE, Result()).readings
+        """Handle the file systems in the list `mounts` that the login could not measure.
+
+        Returns the slow parts, with those file systems added that root has measured, and the mount points that root
+        should measure. A file system that is too risky to measure is added to `spots`.
+        """
+        # A check extends its sample twice. The part `filesystems.own` keeps what the login has measured itself.
+        own_part = slow.get("filesystems.own", slow.get("filesystems"))
+        systems = own_part if isinstance(own_part, tuple) else ()
+        measured_by_root = self._memory.results.get(_SPACE, Result()).readings
+
+        private_points = []
         for point, line in filesystems.find_unmeasured(mounts, systems).items():
             if line.startswith(filesystems.RISKY):
                 text = f"{point} is not watched: it is below a mount that can hang"
-                spots.append(
-                    BlindSpot("disk", point, text, f"mount it elsewhere, or {suggest_ignoring('disk', point)}")
-                )
+                fix = "mount it elsewhere, or " + suggest_ignoring("disk", point)
+                spots.append(BlindSpot("disk", point, text, fix))
             elif rules.find("disk", point):
-                points.append(point)
-                systems += filesystems.parse_one(line, readings[point].text) if point in readings else ()
-        return {**slow, "filesystems.own": own, "filesystems": systems or own}, tuple(points)
+                private_points.append(point)
+                if point in measured_by_root:
+                    systems += filesystems.parse_one(line, measured_by_root[point].text)
+
+        parts = {**slow, "filesystems.own": own_part, "filesystems": systems or own_part}
+        return parts, tuple(private_points)
+
+    # ---- choosing commands ----
+
+    def _plan_update_count(self, packages: Packages, rules: Rules) -> list[_Command]:
+        """Return the command that counts pending updates; nothing if the node does not need it."""
+        if not _counts_updates(packages, rules):
+            return []
+        stamp = f"{packages.stamp} {packages.has_old_lists}"
+        last_result = self._memory.results.get(_UPDATES)
+        is_upgrading = packages.broken is None
+        if last_result and is_upgrading:
+            stamp = last_result.stamp  # an upgrade would change the stamp all the time
+        return [_Command(_UPDATES, interval=UPDATES_INTERVAL, stamp=stamp)]
+
+    def _plan_other_commands(self, rules: Rules) -> list[_Command]:
+        """Return the custom checks, and the commands that follow a reboot."""
+        planned = [_Command(_identify_check(check), CHECK, check.interval, check) for check in rules.checks]
+        if self._memory.has_rebooted:
+            planned.append(_Command(_SHUTDOWN))
+        if self._memory.awaited_units:
+            planned.append(_Command(_RERUNS))
+        return planned
+
+    def _drop_unneeded_results(self) -> None:
+        """Forget the results of commands that are no longer planned, and the expired ones once all are replaced."""
+        results = self._memory.results
+        planned_ids = {command.id for command in self._commands}
+        for command_id in results.keys() - planned_ids - {_TOP}:
+            del results[command_id]
+        if planned_ids.issubset(results):
+            self._expired = {}
+
+    # ---- readings ----
+
+    def _read_update_metrics(self, packages: Packages, rules: Rules) -> dict[str, float]:
+        """Return the latest counts of pending updates, and `updates.unknown` if a rule needs it."""
+        metrics: dict[str, float] = {}
+        last_result = self._memory.results.get(_UPDATES)
+        if last_result and _counts_updates(packages, rules):
+            metrics |= last_result.values
+        if "updates.unknown" in rules.metrics:
+            metrics["updates.unknown"] = float(_is_count_unknown(packages, last_result, rules))
+        return metrics
+
+    def _read_faults(self, sample: Sample, slow: Mapping[str, Any], queries: Queries) -> _Readings:
+        """Return the readings that come from the probe loop, compared with the node's history. Updates that history."""
+        readings: _Readings = {}
+        for part in (slow.get("faults"), slow.get("restarts")):
+            if isinstance(part, dict):
+                readings |= part
+
+        if "fs.readonly" in readings:  # so the list of mounts could be read
+            readings["fs.readonly"] = self._find_turned_read_only(readings["fs.readonly"])
+            if queries.stamp and "mounts" not in queries.needed:
+                readings["mounts.state"] = {}  # there is no mount to query, so none has a problem
+
+        kills = slow.get("oom")
+        if isinstance(kills, OomKills):
+            readings["oom.kills"] = {"": self._count_kills(kills, sample.time)}
+
+        memory = self._memory
+        gpus = get_gpus(slow)
+        has_looked_for_gpus = slow.get("gpus") not in (None, SKIPPED)
+        if gpus or (memory.gpus and has_looked_for_gpus):
+            readings["gpu.state"] = compare_cards(memory.gpus, gpus)
+            memory.idle = track_idle(memory.idle, gpus, now=slow["taken"]["gpus"])
+        return readings
 
     def _find_turned_read_only(self, readings: Mapping[str, Reading]) -> dict[str, Reading]:
-        before = set(self._memory.writable)
-        self._memory.writable = [name for name, reading in readings.items() if not reading.text or name in before]
-        return {
-            name: replace(reading, value=1.0) if reading.text and name in before else reading
-            for name, reading in readings.items()
-        }
+        """Return the readings of `fs.readonly`, with the value 1 for each file system that has turned read-only.
+
+        A reading has a text if its file system is read-only now. That is a fault only if it was writable in this boot.
+        """
+        was_writable = set(self._memory.writable)
+        self._memory.writable = []
+        result = {}
+        for point, reading in readings.items():
+            is_read_only = bool(reading.text)
+            if point in was_writable or not is_read_only:
+                self._memory.writable.append(point)
+            if point in was_writable and is_read_only:
+                reading = replace(reading, value=1.0)
+            result[point] = reading
+        return result
 
     def _count_kills(self, counters: OomKills, now: float) -> Reading:
-        """Kills before the first sample do not count: their time is unknown."""
-        memory = self._memory
-        total, by_jobs = memory.oom or (counters.total, counters.by_jobs)
-        new = counters.total - total - max(0, counters.by_jobs - by_jobs)
-        # A job's counter is read later, and may be ahead of the total.
-        ahead = max(0, -new) if counters.by_jobs > by_jobs else 0
-        memory.oom = counters.total + ahead, counters.by_jobs
-        # A kill lies in the future if the clock was set back.
-        memory.kills = [(min(when, now), count) for when, count in memory.kills if now - when < OOM_WINDOW]
-        if new > 0:
-            memory.kills.append((now, new))
-        count = sum(count for _, count in memory.kills)
-        return Reading(float(count), f"out of memory: the kernel killed {count} process{'es' * (count != 1)}")
+        """Return how many processes the kernel has killed for lack of memory within `OOM_WINDOW`.
 
-    # ---- commands ----
+        A job that has hit its own limit does not count. Nor do kills before the first sample, whose time is unknown.
+        """
+        memory = self._memory
+        old_total, old_by_jobs = memory.oom or (counters.total, counters.by_jobs)
+        new_by_jobs = max(0, counters.by_jobs - old_by_jobs)
+        new_kills = counters.total - old_total - new_by_jobs
+
+        # The counter of jobs is read later, and may already include kills that the total lacks. Add them in advance.
+        total = counters.total
+        if new_by_jobs and new_kills < 0:
+            total += abs(new_kills)
+        memory.oom = (total, counters.by_jobs)
+
+        # `min` is for a kill that lies in the future, because the clock was set back.
+        memory.kills = [(min(when, now), count) for when, count in memory.kills if now - when < OOM_WINDOW]
+        if new_kills > 0:
+            memory.kills.append((now, new_kills))
+
+        recent_kills = sum(count for _, count in memory.kills)
+        noun = "process" if recent_kills == 1 else "processes"
+        return Reading(float(recent_kills), f"out of memory: the kernel killed {recent_kills} {noun}")
+
+    def _track_failed_units(self, slow: Mapping[str, Any]) -> None:
+        """Remember the failed units, which systemd forgets at a reboot. One that is running again still counts."""
+        failed = slow.get("units")
+        running = slow.get("unfinished")
+        if isinstance(failed, tuple) and isinstance(running, tuple):
+            failed_names = {unit.name for unit in failed}
+            running_again = set(running).intersection(self._memory.failed_units)
+            self._memory.failed_units = tuple(failed_names | running_again)
+
+    def _add_results(self, home: Home, readings: _Readings, metrics: dict[str, float], spots: list[BlindSpot]) -> None:
+        """Add the latest result of each planned command to `readings`, `metrics` and `spots`."""
+        for command in self._commands:
+            result = self._memory.results.get(command.id)
+            if command.check:
+                if home.hangs:
+                    result = _build_failed_check(command.check, f"cannot run: {home.point} hangs")
+                readings.setdefault(CHECK, {}).update(_get_check_readings(command.check, result))
+                if result:
+                    metrics |= result.values
+            elif result:
+                spots += result.blind_spots
+                # The result of `_SPACE` has already become a part of `filesystems`.
+                if result.is_measured and command.rule and command.id != _SPACE:
+                    readings[command.rule] = dict(result.readings)
+
+        if home.hangs:  # no command can run, so the query for mounts cannot report this
+            reading = Reading(float(State.CRITICAL), f"{home.point} hangs: no reply from {home.source}")
+            readings.setdefault("mounts.state", {})[home.point] = reading
+
+    def _find_oldest_run(self, default: float) -> float:
+        """Return the time of the oldest result of the commands that have no interval of their own."""
+        results = self._memory.results
+        frequent_ids = [command.id for command in self._commands if not command.interval]
+        times = [results[command_id].time for command_id in frequent_ids if command_id in results]
+        return min(times, default=default)
+
+    def _get_top_processes(self) -> dict[str, str]:
+        """Return the description of the top process for `mem` and `cpu`; empty if no alert has asked for them."""
+        result = self._memory.results.get(_TOP)
+        if result is None:
+            return {}
+        return {resource: reading.text for resource, reading in result.readings.items()}
+
+    def _is_result_missing(self, rules: Rules) -> bool:
+        """Whether a command that the rules depend on has not run yet, or has not run since its stamp changed."""
+        for command in self._commands:
+            if command.id == _UPDATES and UPDATE_COUNTS.isdisjoint(rules.metrics):
+                continue  # the count is only for display
+            result = self._memory.results.get(command.id)
+            if result is None or result.stamp != command.stamp:
+                return True
+        return False
+
+    # ---- running commands ----
 
     def take_due(self, sample: Sample, rules: Rules, direct: bool = False) -> list[_Command]:
-        """Return the commands that the caller must now `run`. `direct` is for a check, which cron may start a little early."""
+        """Return the commands that are due, and mark them as running. The caller must now `run` them.
+
+        `direct` is for a single check instead of a monitor.
+        """
         if self.home and self.home.hangs:
             return []  # each session would hang too, and stay
+
         results = self._memory.results
         wanted = self._commands
-        for name in TOP_RESOURCES.keys() & rules.zones.keys():
-            low, high = rules.zones[name]
-            value = sample.metrics.get(name)
-            if value is not None and not low <= value <= high:
-                wanted = [*wanted, _Command(_TOP, "")]
-                break
+        if _needs_top_process(sample, rules):
+            wanted = [*wanted, _Command(_TOP)]
         else:
-            results.pop(_TOP, None)  # the next alert has its own
+            results.pop(_TOP, None)  # the next alert must not name an old process
+
         due = []
         for command in wanted:
-            pause = 0.95 * (command.interval or 0) if direct else command.interval or INTERVAL
+            if not direct:
+                interval = command.interval or INTERVAL
+            elif command.interval:
+                interval = _CRON_TOLERANCE * command.interval
+            else:
+                interval = 0
             last = results.get(command.id)
-            is_fresh = last and last.stamp == command.stamp and 0 <= sample.time - last.time < pause
-            if command.id not in self._running and not is_fresh:
+            is_fresh = last and last.stamp == command.stamp and 0 <= sample.time - last.time < interval
+            if not is_fresh and command.id not in self._running:
                 self._running.add(command.id)
                 due.append(command)
         return due
 
     async def run(self, command: _Command, connection: Connection, sample: Sample, sudo: bool) -> None:
-        """Store the result, unless the connection ends."""
-        before = self._memory.results.get(command.id) or self._expired.get(command.id) or Result(0.0)
+        """Run a command from `take_due` and store its result, unless the connection ends. `sudo` allows `sudo -n`."""
+        previous = self._memory.results.get(command.id) or self._expired.get(command.id) or Result()
         try:
             async with self._slots:
                 if command.check:
                     result = await _run_check(command.check, connection)
                 elif command.id == _SHUTDOWN:
-                    result = await self._record_reboot(connection, sample, sudo)
+                    await self._record_reboot(connection, sample, sudo)
+                    result = Result()
                 elif command.id == _RERUNS:
-                    result = await self._follow_reruns(connection, sample)
+                    await self._follow_reruns(connection, sample)
+                    result = Result()
                 elif command.id == _UPDATES:
                     result = await _count_updates(connection)
                 elif command.id == _TOP:
                     result = await _find_top(connection)
                 else:
-                    result = await self._query(command, connection, before, sample, sudo)
+                    result = await self._query(command, connection, previous, sample, sudo)
         except SshError:
             return
         finally:
             self._running.discard(command.id)
         self._memory.results[command.id] = replace(result, time=sample.time, stamp=command.stamp)
-        self._basis = None, None
+        self._invalidate()
 
     def give_up(self, command: _Command) -> None:
-        """Record that a check had no time left for a command. It stays due."""
-        check = command.check
-        if check:
-            self._memory.results[command.id] = _describe_failure(check, "did not finish within --max-runtime")
+        """Record that `gridtui check` had no time left for a command. It stays due."""
+        results = self._memory.results
+        if command.check:
+            results[command.id] = _build_failed_check(command.check, "did not finish within --max-runtime")
         elif command.rule:
-            before = self._memory.results.get(command.id) or Result()
+            previous = results.get(command.id) or Result()
             spots = _describe_failed_query(command, "did not finish within --max-runtime", "raise --max-runtime")
-            self._memory.results[command.id] = before.hide(*spots)
-        self._basis = None, None
+            results[command.id] = previous.hide(*spots)
+        self._invalidate()
+
+    async def _record_reboot(self, connection: Connection, sample: Sample, sudo: bool) -> None:
+        """Ask the node how its previous boot ended, and add the current one to the remembered reboots."""
+        from .shutdown import read_shutdown
+
+        memory = self._memory
+        boot_id = memory.boot_id
+        booted = sample.time - sample.metrics.get("uptime", 0.0)
+        was_clean = await read_shutdown(connection, sudo)
+        reboot = Reboot(sample.node, boot_id, booted, noticed=sample.time, clean=was_clean)
+        reboots = (*memory.reboots, reboot)
+        memory.reboots = reboots[-MAX_REBOOTS:]
+        memory.has_rebooted = False
+
+    async def _follow_reruns(self, connection: Connection, sample: Sample) -> None:
+        """Ask which of the units that failed before the reboot still wait for their timer, and forget the others."""
+        memory = self._memory
+        with suppress(ShellError):
+            script = unfinished.build_query(memory.awaited_units)
+            reply = await connection.run(commands.SHELL, input=script, timeout=10, limit=commands.LIMIT)
+            memory.awaited_units = unfinished.parse_awaited(reply.stdout, sample.metrics.get("uptime", 0.0))
 
     async def _query(
-        self, command: _Command, connection: Connection, before: Result, sample: Sample, sudo: bool
+        self, command: _Command, connection: Connection, previous: Result, sample: Sample, sudo: bool
     ) -> Result:
+        """Run one of `_QUERIES`, or `_SPACE`. If it fails, the objects of the `previous` result become unmeasured."""
         refused = self._memory.refused
-        paused = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
-        script = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused)
+        paused_programs = [program for program, when in refused.items() if 0 <= sample.time - when < SUDO_PAUSE]
+        script = commands.build_input(command.id, NETWORK_TYPES, sudo=sudo, refused=paused_programs)
+
         output = None
         with suppress(ShellError):
-            done = await connection.run(commands.SHELL, input=script, timeout=2 * INTERVAL, limit=commands.LIMIT)
-            output = None if done.truncated else commands.strip_noise(done.stdout)
+            reply = await connection.run(commands.SHELL, input=script, timeout=2 * INTERVAL, limit=commands.LIMIT)
+            if not reply.truncated:
+                output = commands.strip_noise(reply.stdout)
         if output is None:
-            return before.hide(*_describe_failed_query(command, "failed", FIND_HANG))
-        for program in re.findall(rb"^@refused (gridtui-visibility|smartctl|docker|podman|stat)$", output, re.M):
+            spots = _describe_failed_query(command, "failed", FIND_HANG)
+            return previous.hide(*spots)
+
+        for program in _REFUSED_PROGRAM.findall(output):
             refused[program.decode()] = sample.time
+
         if command.id == "disks":
-            return commands.parse_disks(output, before, self._memory.defects, sample.time)
+            return commands.parse_disks(output, previous, self._memory.defects, sample.time)
         if command.id == "containers":
-            now = sample.time + sample.metrics.get("clock", 0.0)
-            return commands.parse_containers(output, before, now, sample.metrics.get("uptime", math.inf))
-        return commands.parse_space(output, command.points) if command.points else commands.parse_mounts(output)
+            node_time = sample.time + sample.metrics.get("clock", 0.0)
+            return commands.parse_containers(output, previous, node_time, sample.metrics.get("uptime", math.inf))
+        if command.points:
+            return commands.parse_space(output, command.points)
+        return commands.parse_mounts(output)
+
+
+# ---- queries ----
+
+
+def _plan_queries(queries: Queries, private_points: tuple[str, ...], rules: Rules) -> list[_Command]:
+    """Return the queries that the node needs and that have a rule. `private_points` are mounts that need root."""
+    stamp = f"{queries.stamp} {rules.sudo}"
+    planned = []
+    for name, (rule, interval) in _QUERIES.items():
+        if name not in queries.needed or rule not in rules.metrics:
+            continue
+        if name == "containers" and queries.is_dormant:
+            planned.append(_Command(name, rule, DORMANT_INTERVAL, stamp=f"{stamp} dormant"))
+        else:
+            planned.append(_Command(name, rule, interval, stamp=stamp))
+    if private_points:
+        planned.append(_Command(_SPACE, "disk", stamp=f"{stamp} {private_points}", points=private_points))
+    return planned
 
 
 def _describe_failed_query(command: _Command, why: str, fix: str) -> list[BlindSpot]:
-    subjects = {point: f"{point} is" for point in command.points} or {"": f"{command.id} are"}
-    return [
-        BlindSpot(command.rule, name, f"{subject} not watched: the query {why}", fix)
-        for name, subject in subjects.items()
-    ]
+    """Return the blind spots that a failed query leaves: one for each of its mount points, or one for its rule."""
+    consequence = f"not watched: the query {why}"
+    if command.points:
+        return [BlindSpot(command.rule, point, f"{point} is {consequence}", fix) for point in command.points]
+    return [BlindSpot(command.rule, "", f"{command.id} are {consequence}", fix)]
 
 
-def _identify(check: CustomCheck) -> str:
-    digest = hashlib.sha256(f"{check.sudo} {check.timeout} {check.command}".encode(errors="replace")).hexdigest()
+# ---- custom checks ----
+
+
+def _identify_check(check: CustomCheck) -> str:
+    """Return the id of a check's command: its name, and a hash that changes when the check is edited."""
+    definition = f"{check.sudo} {check.timeout} {check.command}"
+    digest = hashlib.sha256(definition.encode(errors="replace")).hexdigest()
     return f"{check.name} {digest[:4]}"  # too short to reveal a secret
 
 
-def _describe_failure(check: CustomCheck, text: str) -> Result:
-    return Result(0.0, {check.name: Reading(3.0, f"check {check.name} {text}")}, {f"{CHECK}.{check.name}": 3.0})
+def _get_check_readings(check: CustomCheck, result: Result | None) -> Mapping[str, Reading]:
+    """Return the reading of a custom check, by its name. The value is NaN if the check has not run yet."""
+    if result and result.readings:
+        return result.readings
+    return {check.name: Reading(math.nan)}
+
+
+def _build_failed_check(check: CustomCheck, text: str) -> Result:
+    """Return the result UNKNOWN, for a check that gave none itself. `text` follows its name, as in `cannot run`."""
+    unknown = float(State.UNKNOWN)
+    reading = Reading(unknown, f"check {check.name} {text}")
+    return Result(readings={check.name: reading}, values={f"{CHECK}.{check.name}": unknown})
 
 
 async def _run_check(check: CustomCheck, connection: Connection) -> Result:
+    """Run a custom check, which is a monitoring plugin. Its performance data become metrics `check.NAME.LABEL`."""
     script = commands.build_input("plugin", f"{check.timeout:g}", check.command, sudo=check.sudo)
     started = time.monotonic()
-    late = _describe_failure(check, f"did not finish within {duration(check.timeout)}")
+    timed_out = _build_failed_check(check, f"did not finish within {duration(check.timeout)}")
     try:
-        done = await connection.run(commands.SHELL, input=script, timeout=check.timeout + 5, limit=1 << 16)
+        # The node enforces the timeout. The extra seconds let it report that.
+        reply = await connection.run(commands.SHELL, input=script, timeout=check.timeout + 5, limit=_MAX_CHECK_OUTPUT)
     except ShellError as error:
-        return late if time.monotonic() - started >= check.timeout else _describe_failure(check, f"cannot run: {error}")
-    if done.exit_status not in (0, 1, 2, 3) and time.monotonic() - started >= check.timeout:
-        return late
-    output = commands.strip_noise(done.stdout) or b""
-    reading, data = commands.parse_plugin(check.name, done.exit_status, output, done.stderr)
-    values = {f"{CHECK}.{check.name}.{label}": value for label, value in data.items()}
-    return Result(0.0, {check.name: reading}, {f"{CHECK}.{check.name}": reading.value, **values})
+        if time.monotonic() - started >= check.timeout:
+            return timed_out
+        return _build_failed_check(check, f"cannot run: {error}")
+
+    is_plugin_status = reply.exit_status in (State.OK, State.WARNING, State.CRITICAL, State.UNKNOWN)
+    if not is_plugin_status and time.monotonic() - started >= check.timeout:
+        return timed_out
+
+    output = commands.strip_noise(reply.stdout) or b""
+    reading, performance_data = commands.parse_plugin(check.name, reply.exit_status, output, reply.stderr)
+    metric = f"{CHECK}.{check.name}"
+    values = {metric: reading.value}
+    for label, value in performance_data.items():
+        values[f"{metric}.{label}"] = value
+    return Result(readings={check.name: reading}, values=values)
+
+
+# ---- updates ----
+
+
+def _counts_updates(packages: Packages, rules: Rules) -> bool:
+    """Whether a node's pending updates are counted. That needs package lists, which have an age."""
+    return rules.counts_updates and packages.age is not None
 
 
 def _is_count_unknown(packages: Packages, counted: Result | None, rules: Rules) -> bool:
     """Whether a threshold on the number of updates would pass only because they could not all be counted."""
-    if packages.age is None:
+    if packages.age is None:  # the node has no package lists
         return True
     if counted is None or packages.has_old_lists:  # the count is on its way, or the rule `updates.age` warns
         return False
-    wanted = UPDATE_COUNTS.intersection(rules.metrics)
-    return "updates.unknown" in counted.values or not wanted.issubset(counted.values)
+    needed_counts = UPDATE_COUNTS.intersection(rules.metrics)
+    return "updates.unknown" in counted.values or not needed_counts.issubset(counted.values)
 
 
 async def _count_updates(connection: Connection) -> Result:
+    """Count the node's pending updates. The result has no values if that fails."""
     from .probes import updates
 
     try:
-        done = await connection.run(
-            updates.COMMAND, input=updates.build_count_input(), timeout=3 * INTERVAL, limit=commands.LIMIT
-        )
-        return Result(0.0, values=updates.parse_updates(updates.split_sections(done.stdout)).count())
+        script = updates.build_count_input()
+        reply = await connection.run(updates.COMMAND, input=script, timeout=3 * INTERVAL, limit=commands.LIMIT)
+        pending = updates.parse_updates(updates.split_sections(reply.stdout))
+        return Result(values=pending.count())
     except (ProbeError, ShellError):
-        return Result(0.0)
+        return Result()
+
+
+# ---- top processes ----
+
+
+def _needs_top_process(sample: Sample, rules: Rules) -> bool:
+    """Whether memory or load violates a threshold, so that the alert should name the process behind it."""
+    for metric in TOP_RESOURCES.keys() & rules.zones.keys():
+        low, high = rules.zones[metric]
+        value = sample.metrics.get(metric)
+        if value is not None and not low <= value <= high:
+            return True
+    return False
 
 
 async def _find_top(connection: Connection) -> Result:
+    """List the node's processes, and name the top ones. The result has no readings if that fails."""
     try:
-        return Result(0.0, describe_top(await list_processes(connection, MAX_PROCESSES)))
+        processes = await list_processes(connection, MAX_PROCESSES)
+        return Result(readings=describe_top(processes))
     except (ProbeError, ShellError):
-        return Result(0.0)
+        return Result()
 
 
 def describe_top(processes: Iterable[Process]) -> dict[str, Reading]:
-    """Name the program and user with the most memory and the most load. Processes that wait for a CPU or a disk are load too."""
+    """Name the program and user with the most memory (`mem`) and the most load (`cpu`), in the texts of readings."""
     memory = Counter[str]()
     load = Counter[str]()
     for process in processes:
         name = f"{process.name} (user {process.user})"
         memory[name] += process.memory
-        load[name] += int(process.cpu) + 100 * (process.state in "RD")
+        load[name] += int(process.cpu)
+        if process.state in "RD":  # a process that waits for a CPU (R) or a disk (D) counts like one full core
+            load[name] += 100
+
     readings = {}
-    for name, used in (+memory).most_common(1):
+    if any(used > 0 for used in memory.values()):
+        name, used = memory.most_common(1)[0]
         readings["mem"] = Reading(0.0, f"{name}, {size(used)}")
-    for name, _ in (+load).most_common(1):
+    if any(percent > 0 for percent in load.values()):
+        name, _ = load.most_common(1)[0]
         readings["cpu"] = Reading(0.0, name)
     return readings

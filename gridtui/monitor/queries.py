@@ -1,4 +1,7 @@
-"""On-demand queries: pings, processes, journals and containers. `probes` is imported lazily, so that `ping` starts fast."""
+"""On-demand queries: pings, processes, journals and containers.
+
+`probes` is imported lazily, so that `gridtui ping` starts fast.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +27,14 @@ QUERY_TIMEOUT = 25.0
 async def ping_nodes(
     nodes: Sequence[Node], settings: Settings, count: int, interval: float, timeout: float
 ) -> dict[str, tuple[RoundTrips, str]]:
-    """Return each node's statistics, and the reason if it could not be pinged. Raises PingError."""
+    """Ping each node `count` times. Raises PingError.
+
+    Returns each node's statistics, and the reason if it could not be pinged ('' otherwise).
+    """
     routes = RouteCache(settings.ssh)
     remote = [node for node in nodes if not node.local]
     resolved = await asyncio.gather(*map(routes.find, remote), return_exceptions=True)
+
     targets = {node.name: "127.0.0.1" for node in nodes if node.local}
     ports: dict[str, int] = {}
     skipped: dict[str, tuple[RoundTrips, str]] = {}
@@ -41,11 +48,13 @@ async def ping_nodes(
         else:
             targets[node.name] = route.endpoint.host
             ports[node.name] = route.endpoint.port
+
     results = await sweep(targets, count=count, interval=interval, timeout=timeout, ports=ports)
     return skipped | {name: (result.trips, result.why) for name, result in results.items()}
 
 
 async def list_processes(connection: Connection, count: int) -> tuple[Process, ...]:
+    """Return the top `count` processes of a node. Raises SshError or ProbeError."""
     from . import probes
 
     result = await connection.run(probes.top_command(), timeout=TOP_TIMEOUT, limit=probes.TOP_LIMIT)
@@ -54,6 +63,7 @@ async def list_processes(connection: Connection, count: int) -> tuple[Process, .
 
 
 async def read_journal(connection: Connection, unit: str, lines: int, allow_sudo: bool) -> Journal:
+    """Return the last lines of a unit's journal. If the login may not read them, try sudo where that is allowed."""
     from . import probes
 
     async def read(sudo: bool) -> Journal:
@@ -62,12 +72,15 @@ async def read_journal(connection: Connection, unit: str, lines: int, allow_sudo
         return probes.parse_journal(unit, result.exit_status, result.stdout, result.stderr)
 
     journal = await read(sudo=False)
-    if journal.barred and allow_sudo and (as_root := await read(sudo=True)).lines:
-        return as_root
+    if journal.barred and allow_sudo:
+        journal_as_root = await read(sudo=True)
+        if journal_as_root.lines:
+            return journal_as_root
     return journal
 
 
 async def list_containers(connection: Connection, allow_sudo: bool) -> Containers:
+    """Return a node's containers. With `allow_sudo`, also those that only root can list."""
     from . import probes
 
     nonce = probes.new_nonce()[:16]

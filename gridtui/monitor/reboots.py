@@ -5,6 +5,7 @@ They stay in the node's memory for a day, so that each report includes them once
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -18,18 +19,22 @@ if TYPE_CHECKING:
     from .mutes import MuteStore
 
 RETENTION = 26 * 3600.0
-"""Seconds; enough for a daily check."""
+"""Seconds for which a reboot is remembered; enough for a daily check."""
 MAX_REBOOTS = 10
-"""Per node."""
+"""The reboots that are remembered per node."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reboot:
+    """One boot of a node that gridtui has noticed."""
+
     node: str
     boot: str
     """See `identify_boot`."""
     booted: float
+    """When the node booted, in seconds since the epoch."""
     noticed: float
+    """When a sample first showed it."""
     clean: bool | None = None
     """Whether the shutdown before it was clean; None if the node does not tell."""
     is_muted: bool = False
@@ -38,7 +43,9 @@ class Reboot:
 def identify_boot(sample: Sample) -> str:
     """Return the boot id, followed by the start time if the node is a container, which has the id of its host."""
     started = sample.parts.get("container_start")
-    return f"{sample.boot_id} {started:.2f}" if started and sample.boot_id else sample.boot_id
+    if started and sample.boot_id:
+        return f"{sample.boot_id} {started:.2f}"
+    return sample.boot_id
 
 
 def restore_reboots(commands: Any) -> tuple[Reboot, ...]:
@@ -53,46 +60,65 @@ def restore_reboots(commands: Any) -> tuple[Reboot, ...]:
 
 
 def list_reboot_events(before: Iterable[Reboot], after: Iterable[Reboot]) -> list[NodeRebooted]:
+    """Return an event for each reboot that is in `after`, but not in `before`."""
     known = {reboot.boot for reboot in before}
     return [NodeRebooted(new.noticed, new.node, new.clean, new.booted) for new in after if new.boot not in known]
 
 
 def list_reboots(nodes: Iterable[tuple[Verdict, Sequence[Reboot]]], mutes: MuteStore | None) -> list[Reboot]:
-    """Apply the mutes. While a node counts as down, its reboots wait, to share a message with its recovery."""
+    """Return the reboots that can be reported now, with `is_muted` set. `nodes` has each node's verdict and reboots."""
     selected = []
     for verdict, reboots in nodes:
-        for reboot in () if verdict.layer else reboots:
+        if verdict.layer:
+            continue  # the node still counts as down; its reboots wait, to share a message with its recovery
+        for reboot in reboots:
             is_covered = mutes is not None and any(_covers(mute, reboot) for mute in mutes.get(verdict.node))
             selected.append(replace(reboot, is_muted=verdict.maintenance or is_covered))
     return selected
 
 
 def _covers(mute: Mute, reboot: Reboot) -> bool:
-    is_plan = mute.kind in (MuteKind.REBOOTING, MuteKind.ASLEEP)
-    if mute.kind is MuteKind.ACKNOWLEDGED or (is_plan and reboot.clean is False):
+    """Whether a mute suppresses the report of a reboot, because the node booted while it was in effect."""
+    if mute.kind is MuteKind.ACKNOWLEDGED:
         return False
+    if mute.kind in (MuteKind.REBOOTING, MuteKind.ASLEEP) and reboot.clean is False:
+        return False  # a crash was not part of the plan
+
+    # If the clock was set back since the mute was made, convert the time of the boot to the old clock.
     booted = reboot.booted + ClockMark(*mute.clock).measure_setback()
-    return mute.since <= booted <= (mute.ended or mute.until or booted)
+    end = mute.ended or mute.until or math.inf
+    return mute.since <= booted <= end
 
 
 def take_unreported(reported: dict[str, float], reboots: Iterable[Reboot], now: float) -> list[Reboot]:
-    """Add the reboots to `reported`, and return those that are new there and not muted."""
-    for key in [key for key, when in reported.items() if now - when > 2 * RETENTION]:
+    """Return the reboots that are not in `reported` and not muted. All of them are then added to `reported`.
+
+    `reported` says when each reboot was first taken. Its old entries are removed.
+    """
+    expired_keys = [key for key, when in reported.items() if now - when > 2 * RETENTION]
+    for key in expired_keys:
         del reported[key]
-    new = {key: reboot for reboot in reboots if (key := f"{reboot.node} {reboot.boot}") not in reported}
-    reported |= dict.fromkeys(new, now)
-    return [reboot for reboot in new.values() if not reboot.is_muted]
+
+    new_reboots = {}
+    for reboot in reboots:
+        key = f"{reboot.node} {reboot.boot}"
+        if key not in reported:
+            new_reboots[key] = reboot
+    reported.update(dict.fromkeys(new_reboots, now))
+    return [reboot for reboot in new_reboots.values() if not reboot.is_muted]
 
 
 def group_reboots(reboots: Iterable[Reboot]) -> list[list[Reboot]]:
     """Group the nodes that booted in the same minute and way, as after a power cut."""
     groups: dict[tuple[float, bool | None], list[Reboot]] = {}
     for reboot in reboots:
-        groups.setdefault((reboot.booted // 60, reboot.clean), []).append(reboot)
+        minute = reboot.booted // 60
+        groups.setdefault((minute, reboot.clean), []).append(reboot)
     return list(groups.values())
 
 
 def describe_reboot(booted: float, clean: bool | None) -> str:
+    """Say when a node booted, and whether the shutdown before that was clean. `clean` is None if that is unknown."""
     when = time.strftime("booted on %b %d at %H:%M", time.localtime(booted))
     if clean is None:
         return f"{when}; cannot tell whether the shutdown was clean"
