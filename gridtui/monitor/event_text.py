@@ -1,4 +1,8 @@
-"""Describe events and verdicts, in the same words for the command line and the dashboard."""
+"""Describe events and verdicts, in the same words for the command line and the dashboard.
+
+A *verdict* is a node's state with a *reason* for each problem. It is *known* once the node has been checked, and has a
+`layer` while the node is down. A *soft* reason is not confirmed yet.
+"""
 
 from __future__ import annotations
 
@@ -12,62 +16,84 @@ _STATE_LABELS = {State.OK: "up", State.WARNING: "warning", State.CRITICAL: "crit
 
 
 def is_alarm(event: Event) -> bool:
+    """Whether an event needs attention: a new warning or critical alert, a reboot, or a message that says so."""
     if isinstance(event, VerdictChanged):
         return event.after.alert and event.after.state is not State.UNKNOWN
-    return isinstance(event, NodeRebooted) or (isinstance(event, MessageLogged) and event.alarm)
+    if isinstance(event, MessageLogged):
+        return event.alarm
+    return isinstance(event, NodeRebooted)
 
 
 def is_news(event: Event) -> bool:
     """Whether an event is worth a line: not a sample, and not a node that is healthy when it is first seen."""
     if isinstance(event, VerdictChanged):
-        return event.before.known or (event.after.known and event.after.state is not State.OK)
+        if event.before.known:
+            return True
+        return event.after.known and event.after.state is not State.OK
     return isinstance(event, NodeRebooted | MessageLogged)
 
 
 def event_time(event: Event) -> float:
+    """Return when an event happened, in seconds since the epoch."""
     if isinstance(event, VerdictChanged | NodeRebooted | MessageLogged):
         return event.time
-    return event.facts.time if isinstance(event, FactsReceived) else event.status.reach.time
+    if isinstance(event, FactsReceived):
+        return event.facts.time
+    return event.status.reach.time
 
 
 def label_verdict(verdict: Verdict) -> str:
+    """Return a short label, such as `up`, `warning`, `down: tcp` or `behind gateway1`."""
     if verdict.layer is not None:
         return f"behind {verdict.blamed}" if verdict.blamed else f"down: {verdict.layer}"
     return _STATE_LABELS[verdict.state]
 
 
 def label_event(event: Event) -> str:
-    """The new state, or the kind of event."""
+    """Return a short label: the node's new state, or the kind of event."""
     if isinstance(event, VerdictChanged):
         return label_verdict(event.after)
-    return "rebooted" if isinstance(event, NodeRebooted) else "alarm" if is_alarm(event) else "note"
+    if isinstance(event, NodeRebooted):
+        return "rebooted"
+    return "alarm" if is_alarm(event) else "note"
 
 
 def label_before(event: Event) -> str:
-    """The previous state, if it was known and different."""
-    before = label_verdict(event.before) if isinstance(event, VerdictChanged) and event.before.known else ""
-    return before if before != label_event(event) else ""
+    """Return the label of the node's previous state; '' if there was none, or if it is the same as the new one."""
+    if not isinstance(event, VerdictChanged) or not event.before.known:
+        return ""
+    before = label_verdict(event.before)
+    return "" if before == label_event(event) else before
 
 
 def format_reasons(verdict: Verdict, shorten: Callable[[str], str] = str) -> str:
+    """Join the texts of the confirmed reasons, after passing each through `shorten`."""
     return "; ".join(shorten(reason.text) for reason in verdict.reasons if not reason.soft)
 
 
 def explain_event(event: Event, now: float, shorten: Callable[[str], str] = str) -> str:
-    """The message of an event, or a change of its mute and its reasons."""
+    """Return the details of an event; '' if it has none. For a verdict, they are a change of mute and the reasons."""
     if isinstance(event, NodeRebooted) and event.booted:
         return describe_reboot(event.booted, event.clean)
-    if not isinstance(event, VerdictChanged):
-        return event.text if isinstance(event, MessageLogged) else ""
-    return "; ".join(filter(None, (_describe_mute_change(event, now), format_reasons(event.after, shorten))))
+    if isinstance(event, MessageLogged):
+        return event.text
+    if isinstance(event, VerdictChanged):
+        texts = (_describe_mute_change(event, now), format_reasons(event.after, shorten))
+        return "; ".join(text for text in texts if text)
+    return ""
 
 
 def _describe_mute_change(event: VerdictChanged, now: float) -> str:
-    mute = event.after.mute
-    before = event.before.mute
-    if mute is not None:
+    """Describe a new mute, or say `unmuted` if the end of a mute has brought an alert back. Otherwise return ''."""
+    before = event.before
+    after = event.after
+    if after.mute is not None:
         from .health import describe_mute  # not needed for the dashboard's first paint
 
-        return describe_mute(mute, now) if mute != before else ""
-    is_unmuted = before is not None and event.after.alert and not event.after.acknowledged
-    return "unmuted" if is_unmuted and event.before.state is event.after.state else ""
+        return describe_mute(after.mute, now) if after.mute != before.mute else ""
+
+    was_muted = before.mute is not None
+    alerts_fully = after.alert and not after.acknowledged
+    if was_muted and alerts_fully and before.state is after.state:
+        return "unmuted"
+    return ""

@@ -1,4 +1,8 @@
-"""Ring buffers with one node's recent values and outages, for plots."""
+"""Ring buffers with one node's recent values and outages, for plots.
+
+A ring buffer has `BUFFER_LENGTH` rows, and each new row overwrites the oldest one. NaN marks a gap. An *object* is a
+single file system or GPU.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +27,12 @@ OBJECT_METRICS = ("disk", "gpu", "gpu.mem.used", "gpu.temp")
 """Metrics that also have a series for each file system or GPU, such as `disk:/home` and `gpu:0`."""
 OBJECT_INTERVAL = 10.0
 """Seconds between buffered values of those."""
+MAX_OBJECT_ROWS = 36
+"""Buffered values per object."""
 MAX_CHANGES = 100
+"""The earlier changes of presence that are kept."""
 
-_INDEX = {name: index for index, name in enumerate(PLOTTED_METRICS)}
+_COLUMNS = {name: column for column, name in enumerate(PLOTTED_METRICS)}
 _WIDTH = len(PLOTTED_METRICS)
 _EMPTY = array("f", [math.nan]) * (BUFFER_LENGTH * _WIDTH)
 _NO_TIMES = array("d", [math.nan]) * BUFFER_LENGTH
@@ -42,24 +49,41 @@ class Presence(IntEnum):
 
 
 def find_presence(verdict: Verdict, reach: Reach) -> Presence:
-    is_unknown = verdict.state is State.UNKNOWN and (reach.pending or not verdict.reasons)
-    if is_unknown or verdict.blamed == CONTROLLER or reach.needs_login:
+    """Return whether a node is up, down or down on purpose. It is unseen if we cannot tell."""
+    is_unchecked = verdict.state is State.UNKNOWN and (reach.pending or not verdict.reasons)
+    if is_unchecked or verdict.blamed == CONTROLLER or reach.needs_login:
         return Presence.UNSEEN
-    if verdict.layer is None:
+    if verdict.layer is None:  # no layer of the connection has failed
         return Presence.UP
-    return Presence.OFF if verdict.maintenance or is_planned_outage(verdict) else Presence.DOWN
+    if verdict.maintenance or is_planned_outage(verdict):
+        return Presence.OFF
+    return Presence.DOWN
 
 
 def measure_objects(parts: Mapping[str, Any]) -> dict[str, float]:
-    """Return the series of `OBJECT_METRICS` that a sample's parts have."""
-    systems, gpus = (part if isinstance(part := parts.get(name), tuple) else () for name in ("filesystems", "gpus"))
-    values = {join_key("disk", system.mount): system.percent for system in systems if not system.read_only}
-    for gpu in gpus:
-        memory = 100 * gpu.memory_used / gpu.memory if gpu.memory and gpu.memory_used is not None else None
-        for metric, value in zip(OBJECT_METRICS[1:], (gpu.share, memory, gpu.celsius), strict=True):
-            if value is not None and gpu.index >= 0:
-                values[join_key(metric, name_gpu(gpu.number))] = value
+    """Return the values of `OBJECT_METRICS` in a sample's parts, by the name of the series, such as `disk:/home`."""
+    values = {}
+    for system in _get_items(parts, "filesystems"):
+        if not system.read_only:
+            values[join_key("disk", system.mount)] = system.percent
+
+    for gpu in _get_items(parts, "gpus"):
+        if gpu.index < 0:
+            continue  # it stands for an error of nvidia-smi
+        name = name_gpu(gpu.number)
+        if gpu.share is not None:
+            values[join_key("gpu", name)] = gpu.share
+        if gpu.memory and gpu.memory_used is not None:
+            values[join_key("gpu.mem.used", name)] = 100 * gpu.memory_used / gpu.memory
+        if gpu.celsius is not None:
+            values[join_key("gpu.temp", name)] = gpu.celsius
     return values
+
+
+def _get_items(parts: Mapping[str, Any], name: str) -> tuple[Any, ...]:
+    """Return the items of one part of a sample; none if it was not measured."""
+    part = parts.get(name)
+    return part if isinstance(part, tuple) else ()
 
 
 class TimedValues(NamedTuple):
@@ -79,7 +103,10 @@ class LiveHistory(NamedTuple):
 
 
 class PingBuffer:
-    """Recent round trips in seconds: infinite if lost, NaN if not sent. An array takes a tenth of the memory of a list."""
+    """Recent round trips in seconds: infinite if lost, NaN if not sent.
+
+    They are kept in an array, which takes a tenth of the memory of a list.
+    """
 
     __slots__ = ("_times", "_values", "count")
 
@@ -91,8 +118,9 @@ class PingBuffer:
 
     def add(self, rtt: float | None, time: float = math.nan) -> None:
         """Add a round trip; None means lost."""
-        self._times[self.count % BUFFER_LENGTH] = time
-        self._values[self.count % BUFFER_LENGTH] = math.inf if rtt is None else rtt
+        row = self.count % BUFFER_LENGTH
+        self._times[row] = time
+        self._values[row] = math.inf if rtt is None else rtt
         self.count += 1
 
     def add_gap(self, count: int) -> None:
@@ -105,9 +133,11 @@ class PingBuffer:
         return _pad(_read_ring(self._values, self.count, BUFFER_LENGTH), unsent)
 
     def times(self) -> Sequence[float]:
+        """Return the times of the buffered values, oldest first."""
         return _read_ring(self._times, self.count, BUFFER_LENGTH)
 
     def newest(self, count: int) -> Sequence[float]:
+        """Return the newest `count` values, oldest first."""
         return _read_ring(self._values, self.count, count)
 
 
@@ -120,32 +150,44 @@ class MetricBuffer:
         self._values = array("f", _EMPTY)
         self._times = array("d", _NO_TIMES)
         self._count = 0
-        self.objects: deque[tuple[float, Mapping[str, float]]] = deque(maxlen=36)
+        self.objects: deque[tuple[float, Mapping[str, float]]] = deque(maxlen=MAX_OBJECT_ROWS)
         """Times and results of `measure_objects`."""
         self.presence: list[tuple[float, Presence]] = []
         """The latest changes, oldest first."""
 
     def add_objects(self, parts: Mapping[str, Any], time: float) -> None:
-        last, before = self.objects[-1] if self.objects else (0.0, {})
-        if abs(time - last) >= 0.9 * OBJECT_INTERVAL and (values := measure_objects(parts)):
-            self.objects.append((time, before if values == before else values))
+        """Add the values of a sample's file systems and GPUs, if about `OBJECT_INTERVAL` has passed since the last."""
+        last_time, last_values = self.objects[-1] if self.objects else (0.0, {})
+        if abs(time - last_time) < 0.9 * OBJECT_INTERVAL:  # samples may come a little early
+            return
+        values: Mapping[str, float] = measure_objects(parts)
+        if not values:
+            return
+        if values == last_values:
+            values = last_values  # equal rows share one dictionary, which saves memory
+        self.objects.append((time, values))
 
     def set_presence(self, presence: Presence, time: float) -> None:
+        """Record a node's presence from this time on, if it has changed."""
         changes = self.presence
-        while changes and changes[-1][0] > time:  # the clock was set back
-            changes.pop()
-        if not changes or changes[-1][1] is not presence:
-            changes[:] = [*changes[-MAX_CHANGES:], (time, presence)]
+        while changes:
+            last_time, last_presence = changes[-1]
+            if last_time > time:  # the clock was set back
+                changes.pop()
+            elif last_presence is presence:
+                return
+            else:
+                break
+        del changes[:-MAX_CHANGES]
+        changes.append((time, presence))
 
     def add(self, metrics: Mapping[str, float], time: float = math.nan) -> None:
         """Add one sample; absent metrics become NaN."""
-        self._times[self._count % BUFFER_LENGTH] = time
-        at = self._count % BUFFER_LENGTH * _WIDTH
+        row = self._count % BUFFER_LENGTH
+        self._times[row] = time
         values = self._values
-        get = metrics.get
-        for name in PLOTTED_METRICS:
-            values[at] = get(name, math.nan)
-            at += 1
+        for position, name in enumerate(PLOTTED_METRICS, row * _WIDTH):
+            values[position] = metrics.get(name, math.nan)
         self._count += 1
 
     @property
@@ -159,25 +201,40 @@ class MetricBuffer:
             self.add({})
 
     def values(self, metric: str, missed: int = 0) -> Sequence[float]:
-        """Return the values of `metric`, oldest first, followed by `missed` NaNs. Raises KeyError if it is not buffered."""
-        return _pad(_read_ring(self._values, self._count, BUFFER_LENGTH, _INDEX[metric], _WIDTH), missed)
+        """Return the values of `metric`, oldest first, followed by `missed` NaNs.
+
+        Raises KeyError if that metric is not buffered.
+        """
+        column = _read_ring(self._values, self._count, BUFFER_LENGTH, _COLUMNS[metric], _WIDTH)
+        return _pad(column, missed)
 
     def times(self) -> Sequence[float]:
+        """Return the times of the buffered samples, oldest first."""
         return _read_ring(self._times, self._count, BUFFER_LENGTH)
 
     def newest(self, metric: str, count: int) -> Sequence[float]:
         """Like `values`, for the newest `count` values."""
-        return _read_ring(self._values, self._count, count, _INDEX[metric], _WIDTH)
+        return _read_ring(self._values, self._count, count, _COLUMNS[metric], _WIDTH)
 
 
 def _pad(values: array[float], count: int) -> array[float]:
+    """Return the values followed by `count` NaNs, without the oldest ones that exceed `BUFFER_LENGTH`."""
     if not count:
         return values
-    return (values + array(values.typecode, [math.nan]) * min(count, BUFFER_LENGTH))[-BUFFER_LENGTH:]
+    gap = array(values.typecode, [math.nan]) * min(count, BUFFER_LENGTH)
+    return (values + gap)[-BUFFER_LENGTH:]
 
 
 def _read_ring(ring: array[float], added: int, count: int, column: int = 0, width: int = 1) -> array[float]:
-    """Return one column of the newest `count` rows, oldest first."""
-    end = added % BUFFER_LENGTH * width
-    start = end - min(count, added, BUFFER_LENGTH) * width + column
-    return ring[start:end:width] if start >= 0 else ring[start::width] + ring[column:end:width]
+    """Return one column of the newest `count` rows of a ring buffer, oldest first.
+
+    The flat array `ring` holds its rows one after the other, each with `width` values. `added` is the number of rows
+    that were ever added.
+    """
+    rows = min(count, added, BUFFER_LENGTH)
+    end = (added % BUFFER_LENGTH) * width  # where the next row will be written
+    start = end - rows * width + column
+    if start >= 0:
+        return ring[start:end:width]
+    # The rows wrap around: the older ones are at the end of the array, where a negative index counts from.
+    return ring[start::width] + ring[column:end:width]

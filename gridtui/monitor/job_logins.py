@@ -1,4 +1,8 @@
-"""Sample nodes as their job logins, for the placement of jobs."""
+"""Sample nodes as their job logins, for the placement of jobs.
+
+The *job login* is the account that runs jobs on a node. It may see other programs and devices than the login that
+judges the node's health, and it sees fewer faults.
+"""
 
 from __future__ import annotations
 
@@ -14,20 +18,28 @@ from .mutes import MuteStore
 
 
 class JobLoginMonitor(Monitor):
-    """Runs no custom checks, no queries and no sudo. Its verdicts say only whether a node is reachable, asleep or in maintenance."""
+    """A monitor that logs in as each node's job login.
+
+    It runs no custom checks, no queries and no sudo. Its verdicts say only whether a node is reachable, asleep or in
+    maintenance.
+    """
 
     def __init__(self, nodes: Mapping[str, Node], settings: Settings, pool: Pool, mutes: MuteStore) -> None:
+        # A query does not run if its rule is off.
         thresholds = dict.fromkeys(("smart.state", "mounts.state", "containers.failed"), "off")
         settings = replace(settings, thresholds=thresholds, posture=replace(settings.posture, sudo=False))
         super().__init__(nodes, settings, pool, mutes)
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
-        super().set_nodes(
-            {name: replace(node.for_jobs(), checks=(), thresholds=NOTHING) for name, node in nodes.items()}
-        )
+        """Monitor these nodes as their job logins, without their own checks and thresholds."""
+        job_logins = {name: replace(node.for_jobs(), checks=(), thresholds=NOTHING) for name, node in nodes.items()}
+        super().set_nodes(job_logins)
 
     async def _follow_mutes(self) -> None:
-        """Only read them: a problem that this login cannot see must keep its acknowledgement."""
+        """Apply the stored mutes until cancelled, but never change them.
+
+        A problem that this login cannot see must keep its acknowledgement.
+        """
         while True:
             await asyncio.to_thread(self.mutes.refresh)
             self.apply_mutes()

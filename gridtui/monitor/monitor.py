@@ -1,4 +1,13 @@
-"""Continuous monitoring: run one watcher per node, apply blame and mutes, and publish events and averages."""
+"""Continuous monitoring: run one watcher per node, apply blame and mutes, and publish events and averages.
+
+- A *watcher* (`MonitoredNode`, often `watch`) holds what is known about one node. A *source* feeds the watchers.
+- A watcher judges its node alone (`watch.state.verdict`). The monitor adds blame and mutes, and *publishes* the result
+  (`watch.published`). A verdict has a `layer` only while the node is down.
+- A node that is down is *blamed* on its *parent*, such as a gateway, if that is down too. It is blamed on the
+  *controller*, which is this machine, if the fault is here. A blamed node raises no alert of its own.
+- To find the cause first, the publication of a verdict may be *deferred* for a few seconds.
+- A node's *route* is the local address from which it is reached.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +17,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 from .._base import platform
@@ -31,96 +41,116 @@ from .workers.source import WorkerSource
 
 NAN = math.nan
 MAX_SAMPLE_AGE = 3.0
-"""In sampling intervals."""
+"""Sampling intervals after which a node's last sample is too old to be recorded."""
 
 
 class SampleAverager:
     """The recorder's view of a monitor: one value per metric since the last call. About 15 µs per call."""
 
     def __init__(self, watch: Callable[[str], MonitoredNode], metrics: Sequence[str], fast: float) -> None:
+        """`watch` returns a node's watcher. `fast` is the default sampling interval, in seconds."""
         self._watch = watch
         self._metrics = metrics
-        self._fast = fast
-        self._marks: dict[str, tuple[int, int]] = {}
+        self._default_interval = fast
+        self._seen_counts: dict[str, tuple[int, int]] = {}
+        """By node: how many samples and pings it had at the previous call."""
 
     def status(self, name: str) -> Status:
         return self._watch(name).status()
 
     def read_values(self, name: str) -> list[float]:
-        """Return one value per metric; NaN if there is none."""
+        """Return one value per metric for the time since the previous call; NaN if there is none.
+
+        It is the mean for pings and plotted metrics, and the latest value for the others.
+        """
         watch = self._watch(name)
-        sample = watch.sample
-        samples, echoes = self._marks.get(name, (0, 0))
-        if samples > watch.history.count or echoes > watch.ring.count:  # the node has a new watcher
-            samples = echoes = 0
-        self._marks[name] = watch.history.count, watch.ring.count
-        fresh = min(BUFFER_LENGTH, watch.history.count - samples)
-        rtt, loss = _average_pings(watch.ring.newest(watch.ring.count - echoes))
-        now: Mapping[str, float] = NOTHING
-        # A node that is sampled less often than recorded keeps its last value.
-        timeout = MAX_SAMPLE_AGE * (watch.node.interval or self._fast)
-        if sample is not None and watch.reach.up and (fresh or watch.sample_age <= timeout):
-            now = sample.metrics
+        seen_samples, seen_pings = self._seen_counts.get(name, (0, 0))
+        if seen_samples > watch.history.count or seen_pings > watch.ring.count:  # the node has a new watcher
+            seen_samples = 0
+            seen_pings = 0
+        self._seen_counts[name] = (watch.history.count, watch.ring.count)
+        new_samples = min(BUFFER_LENGTH, watch.history.count - seen_samples)
+        rtt, loss = _average_pings(watch.ring.newest(watch.ring.count - seen_pings))
+
+        latest: Mapping[str, float] = NOTHING
+        if watch.sample is not None and watch.reach.up:
+            # A node that is sampled less often than recorded keeps its last value for a while.
+            interval = watch.node.interval or self._default_interval
+            if new_samples or watch.sample_age <= MAX_SAMPLE_AGE * interval:
+                latest = watch.sample.metrics
+
         values = []
         for metric in self._metrics:
             if metric == "rtt":
                 values.append(rtt)
             elif metric == "loss":
                 values.append(loss)
-            elif fresh > 1 and metric in PLOTTED_METRICS:
-                values.append(_mean(watch.history.newest(metric, fresh)))
+            elif new_samples > 1 and metric in PLOTTED_METRICS:
+                values.append(_mean(watch.history.newest(metric, new_samples)))
             else:
-                values.append(now.get(metric, NAN))
+                values.append(latest.get(metric, NAN))
         return values
 
 
 def _mean(values: Sequence[float]) -> float:
+    """Return the mean of the values that are not NaN; NaN if there are none."""
     total = sum(values)
-    if total == total:
+    if not math.isnan(total):  # the usual case, which needs no filtering
         return total / len(values)
-    known = [value for value in values if value == value]
+    known = [value for value in values if not math.isnan(value)]
     return sum(known) / len(known) if known else NAN
 
 
 def _average_pings(trips: Sequence[float]) -> tuple[float, float]:
-    """Return the mean round trip, and the percentage of sent pings that were lost."""
-    sent = [trip for trip in trips if trip == trip]
+    """Return the mean round trip, and the percentage of sent pings that were lost. Each is NaN if it is unknown.
+
+    In `trips`, a lost ping is infinite, and one that was not sent is NaN.
+    """
+    sent = [trip for trip in trips if not math.isnan(trip)]
     if not sent:
         return NAN, NAN
-    known = [trip for trip in sent if trip != math.inf]
-    return (sum(known) / len(known) if known else NAN), 100.0 * (len(sent) - len(known)) / len(sent)
+    answered = [trip for trip in sent if trip != math.inf]
+    mean_trip = sum(answered) / len(answered) if answered else NAN
+    lost_count = len(sent) - len(answered)
+    return mean_trip, 100.0 * lost_count / len(sent)
 
 
 HEARTBEAT = 1.0
+"""Seconds between looks at the controller, the clocks and the stored mutes."""
 SUSPEND_THRESHOLD = 10.0
 """A heartbeat this many seconds late means that the controller was suspended rather than busy."""
 CATCH_UP_TIME = 15.0
 """Seconds after a suspend in which verdicts may still be those from before it."""
 STALL_THRESHOLD = 3.0
-"""A heartbeat this many seconds late means that replies have waited to be read, so that they are older than they look."""
+"""A heartbeat this many seconds late means that replies have waited to be read, and are older than they look."""
 STALL_RECOVERY = 8.0
-"""Seconds after that in which a node that has stopped meanwhile may still look up."""
+"""Seconds after such a stall in which a node that has stopped meanwhile may still look up."""
 PARENT_GRACE = 2.5
 """Seconds to delay a node's alert while its parent is verified, so that a failed gateway raises one alert."""
 
 SUSPECT_CACHE_TIME = 0.25
-"""Seconds."""
+"""Seconds for which the result of `_find_suspect_routes` is reused."""
 CHILD_GRACE = 10.0
 """Seconds that a node has to recover after its parent, before it raises its own alert."""
 
 
 def _describe_access(node: Node) -> object:
+    """Return a value that changes whenever a node needs a new watcher and a new connection."""
     return login_key(node), node.problem, node.ping_only
 
 
 def _note_presence(watch: MonitoredNode) -> None:
+    """Record in the node's history whether it is up, down or unseen now, for plots."""
     presence = Presence.UNSEEN if watch.outage else find_presence(watch.published, watch.reach)
     watch.history.set_presence(presence, time.time())
 
 
-def _create_ssh_source(nodes: int, settings: Settings, pool: Pool) -> NodeSource:
-    count = choose_worker_count(settings.monitor.workers, nodes)
-    return WorkerSource(count, settings.ssh, pool) if count > 1 else SshSource(pool)
+def _create_ssh_source(node_count: int, settings: Settings, pool: Pool) -> NodeSource:
+    """Return a source that samples over SSH: in worker processes for a large fleet, and otherwise in this one."""
+    worker_count = choose_worker_count(settings.monitor.workers, node_count)
+    if worker_count > 1:
+        return WorkerSource(worker_count, settings.ssh, pool)
+    return SshSource(pool)
 
 
 class Monitor:
@@ -141,7 +171,7 @@ class Monitor:
         self._source = source or _create_ssh_source(len(nodes), settings, pool)
         self.bus = EventBus(self.status)
         self.recall: Callable[[Node], tuple[NodeMemory | None, PostureDigest | None]] = lambda _: (None, None)
-        """What was known about a node before this process observed it."""
+        """Returns what was known about a node before this process observed it."""
         self._settings = settings
         self._watchers: dict[str, MonitoredNode] = {}
         self._removed: dict[str, MonitoredNode] = {}
@@ -151,54 +181,79 @@ class Monitor:
         self._gateways: set[str] = set()
         """The values of `_parents`."""
         self._deferred: dict[str, asyncio.TimerHandle] = {}
+        """The timers that will publish the deferred verdicts, by node."""
         self._unobserved: set[str] = set()
+        """The nodes that the source cannot observe at the moment."""
         self._muted: set[str] = set()
+        """The nodes that had mutes at the last `apply_mutes`."""
         self.controller = Verdict(health.CONTROLLER, State.OK, time.time())
         """Problems of the controller that make nodes appear unhealthy."""
         self.source_problem = ""
         """A failure of the source, which becomes part of `controller`."""
         self.skew = 0.0
+        """Seconds by which the controller's clock is behind most nodes; 0 if it is correct."""
         self._beat_time = time.time()
+        """The last heartbeat, on the wall clock."""
         self._beat_at = platform.read_boot_clock()
         """The last heartbeat. This and the next two are times of the boot clock, which nobody can set."""
         self._resumed_at = -math.inf
+        """The end of the last suspend."""
         self._stalled_at = -math.inf
+        """The end of the last stall, which is any pause longer than `STALL_THRESHOLD`."""
         self._cut_off: frozenset[str] = frozenset()
         """Nodes that are unreachable because of the controller."""
-        self._suspect_cache: tuple[float, frozenset[str | None]] = (0.0, frozenset())
+        self._suspect_routes: frozenset[str | None] = frozenset()
+        self._suspect_routes_at = 0.0
         self._only_local = all(node.local for node in nodes.values())
 
     async def start(self) -> None:
         """Start monitoring without waiting for any node. Raises SettingsError for an invalid threshold."""
         self.set_nodes(self.nodes)
-        self._tasks |= {asyncio.create_task(self._run_heartbeat()), asyncio.create_task(self._follow_mutes())}
+        self._tasks.add(asyncio.create_task(self._run_heartbeat()))
+        self._tasks.add(asyncio.create_task(self._follow_mutes()))
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
-        """Monitor these nodes from now on. Only a changed login reconnects. Raises SettingsError before anything changes."""
-        rules = health.rules_by_node(nodes.values(), self._settings, live=self._source.method is not PingMethod.NONE)
+        """Monitor these nodes from now on. Only a changed login reconnects.
+
+        Raises SettingsError before anything changes.
+        """
+        rules = self._build_rules(nodes, self._settings)
+        old_children = self._parents.keys()
         self.nodes = nodes
-        children = self._parents
         self._parents = {name: node.parent for name, node in nodes.items() if node.parent}
         self._gateways = set(self._parents.values())
         self._only_local = all(node.local for node in nodes.values())
+
         for name in self._watchers.keys() - nodes.keys():
-            old = self._stop_watcher(name)
-            blank = self._removed[name] = MonitoredNode(old.node, old.rules, self)
-            blank.reach = replace(blank.reach, error="removed from the inventory")
+            self._remove_node(name)
         for name, node in nodes.items():
             watch = self._watchers.get(name)
             if watch is None or _describe_access(watch.node) != _describe_access(node):
                 self._start_watcher(node, rules[name])
         for name, node in nodes.items():
             watch = self._watchers[name]
-            if watch.node is not node and watch.node != node:
+            if watch.node is not node and watch.node != node:  # `is` only saves time
                 watch.update(node, rules[name])
-        self._update_blame({*children, *self._parents} & nodes.keys())
+
+        children = {*old_children, *self._parents}
+        self._update_blame(children & nodes.keys())
+
+    def _build_rules(self, nodes: Mapping[str, Node], settings: Settings) -> dict[str, health.Rules]:
+        """Return each node's rules. Raises SettingsError."""
+        is_live = self._source.method is not PingMethod.NONE  # Prometheus, which does not ping, has samples less often
+        return health.rules_by_node(nodes.values(), settings, live=is_live)
+
+    def _remove_node(self, name: str) -> None:
+        """Stop watching a node that has left the inventory, and leave an idle watcher in its place."""
+        old = self._stop_watcher(name)
+        idle = MonitoredNode(old.node, old.rules, self)
+        idle.reach = replace(idle.reach, error="removed from the inventory")
+        self._removed[name] = idle
 
     def set_thresholds(self, thresholds: dict[str, Any]) -> None:
-        """Raises SettingsError before anything changes."""
+        """Replace the thresholds of the settings. Raises SettingsError before anything changes."""
         settings = replace(self._settings, thresholds=thresholds)
-        rules = health.rules_by_node(self.nodes.values(), settings, live=self._source.method is not PingMethod.NONE)
+        rules = self._build_rules(self.nodes, settings)
         self._settings = settings
         for name, watch in self._watchers.items():
             watch.update(watch.node, rules[name])
@@ -207,8 +262,11 @@ class Monitor:
         """Replace a source that has ended by connections of this process. Alerts and plots continue."""
         self._source = _create_ssh_source(len(self.nodes), self._settings, self.pool)
         for name, old in self._watchers.items():
-            new = self._watchers[name] = self._source.add(old.node, old.rules, self)
-            new.restore(old.remember() or old.remembered, self.recall(old.node)[1])
+            new = self._source.add(old.node, old.rules, self)
+            self._watchers[name] = new
+            memory = old.remember() or old.remembered
+            _, posture = self.recall(old.node)
+            new.restore(memory, posture)
             new.ring = old.ring
             new.history = old.history
             new.state = old.state
@@ -216,15 +274,19 @@ class Monitor:
             self.bus.notify_status(name)
 
     def _start_watcher(self, node: Node, rules: health.Rules) -> None:
+        """Start watching a node, in place of any old watcher. Plots continue if the address is the same."""
         old = self._stop_watcher(node.name) if node.name in self._watchers else None
-        watch = self._watchers[node.name] = self._source.add(node, rules, self)
-        watch.restore(*self.recall(node))
+        watch = self._source.add(node, rules, self)
+        self._watchers[node.name] = watch
+        memory, posture = self.recall(node)
+        watch.restore(memory, posture)
         if old and old.node.address == node.address:
             watch.ring = old.ring
             watch.history = old.history
         self._removed.pop(node.name, None)
 
     def _stop_watcher(self, name: str) -> MonitoredNode:
+        """Stop a node's watcher, and return it."""
         watch = self._watchers.pop(name)
         self._source.remove(name)
         timer = self._deferred.pop(name, None)
@@ -236,6 +298,7 @@ class Monitor:
         return watch
 
     async def close(self) -> None:
+        """Stop all watchers and tasks, and end the readers of events."""
         for timer in self._deferred.values():
             timer.cancel()
         for task in self._tasks:
@@ -247,6 +310,7 @@ class Monitor:
 
     @property
     def method(self) -> PingMethod:
+        """How round trips are measured."""
         if self._only_local:
             return PingMethod.LOCAL
         return self._source.method
@@ -255,34 +319,41 @@ class Monitor:
     def is_catching_up(self) -> bool:
         """Whether this process was suspended so recently that others may know better."""
         now = platform.read_boot_clock()
-        return now - self._beat_at > HEARTBEAT + SUSPEND_THRESHOLD or now - self._resumed_at < CATCH_UP_TIME
+        has_just_resumed = now - self._beat_at > HEARTBEAT + SUSPEND_THRESHOLD  # the heartbeat has not noticed it yet
+        return has_just_resumed or now - self._resumed_at < CATCH_UP_TIME
 
     @property
     def is_behind(self) -> bool:
         """Whether this process stood still, even briefly, so recently that it must not answer a check."""
         now = platform.read_boot_clock()
         is_stalled = now - self._beat_at > HEARTBEAT + STALL_THRESHOLD
-        return is_stalled or now - self._stalled_at < STALL_RECOVERY or self.is_catching_up
+        was_stalled = now - self._stalled_at < STALL_RECOVERY
+        return is_stalled or was_stalled or self.is_catching_up
 
     def status(self, name: str) -> Status:
         return self.watch(name).status()
 
     def verdict(self, name: str) -> Verdict:
-        """Faster than `status`."""
+        """Return a node's published verdict. This is faster than `status`."""
         watch = self.watch(name)
         return watch.status().verdict if watch.outage else watch.published
 
     def watch(self, name: str) -> MonitoredNode:
+        """Return a node's watcher; an idle one if the node was removed. Raises KeyError for an unknown name."""
         return self._watchers.get(name) or self._removed[name]
 
     def refresh(self, names: Iterable[str]) -> None:
+        """Take a full sample of these nodes soon. Unknown names are ignored."""
         for name in names:
             watch = self._watchers.get(name)
             if watch:
                 watch.refresh()
 
     def history(self, name: str, metric: str) -> Sequence[float]:
-        """Return recent values, oldest first, with NaN for gaps. In `echoes`, a lost ping is infinite. Raises KeyError."""
+        """Return the recent values of a metric, oldest first, with NaN for gaps. Raises KeyError.
+
+        `echoes` is like `rtt`, except that a lost ping is infinite instead of NaN.
+        """
         watch = self.watch(name)
         if metric == "echoes":
             return watch.echoes()
@@ -291,11 +362,13 @@ class Monitor:
         return watch.history.values(metric, watch.count_missed_samples())
 
     length = BUFFER_LENGTH
+    """The most values that `history` returns."""
 
     def create_averager(self, metrics: Sequence[str]) -> SampleAverager:
         return SampleAverager(self.watch, metrics, self.intervals.fast)
 
     def events(self, statuses: bool = True) -> AsyncIterator[Event]:
+        """Yield the events from now on; with `statuses`, also each update of a status."""
         return self.bus.read(statuses)
 
     # ---- NodeHost ----
@@ -304,139 +377,206 @@ class Monitor:
         self.bus.emit(event)
 
     def on_change(self, watch: MonitoredNode) -> None:
-        """Publish the node's status, and its verdict if that changed."""
+        """Publish the node's status, and its verdict if that changed. This runs for every sample."""
         name = watch.node.name
+        if self._watchers.get(name) is not watch:
+            return  # the watcher has been stopped
+
         verdict = watch.state.verdict
         published = watch.published
-        if self._watchers.get(name) is not watch:
-            return
         if name in self._deferred:
             if published.layer is not None and verdict.layer is None:
                 self._publish(name)  # recovered within the grace period
         else:
-            went_down = verdict.layer is not None and published.layer is None
-            updated = replace(verdict, blamed=published.blamed) if published.blamed and verdict.layer else verdict
-            updated = self.mutes.apply(updated, time.time())
-            if not health.has_changed(published, updated):
-                watch.published = updated
-            elif went_down and (parent := self._watchers.get(self._parents.get(name, ""))) and not parent.reach.failed:
-                parent.verify_reach()
-                self._deferred[name] = asyncio.get_running_loop().call_later(PARENT_GRACE, self._publish, name)
-            elif went_down and name not in self._cut_off and watch.route in self._find_suspect_routes():
-                self._deferred[name] = asyncio.get_running_loop().call_later(PARENT_GRACE, self._publish, name)
+            if published.blamed and verdict.layer:  # it is still down, so the blame stays
+                verdict = replace(verdict, blamed=published.blamed)
+            verdict = self.mutes.apply(verdict, time.time())
+            if health.has_changed(published, verdict):
+                self._publish_or_defer(watch)
             else:
-                self._publish(name)
+                watch.published = verdict
+
         _note_presence(watch)
         self.bus.notify_status(name)
         if bool(watch.outage) != (name in self._unobserved):
-            self._unobserved ^= {name}
-            self.bus.record_status(name)
+            self._on_outage_change(watch)
+
+    def _on_outage_change(self, watch: MonitoredNode) -> None:
+        """Record that the source has stopped observing a node, or has begun again. No event reports that."""
+        name = watch.node.name
+        if watch.outage:
+            self._unobserved.add(name)
+        else:
+            self._unobserved.remove(name)
+        self.bus.record_status(name)
 
     # ---- verdicts ----
 
+    def _publish_or_defer(self, watch: MonitoredNode) -> None:
+        """Publish a changed verdict. If the node went down, and its parent or the controller may be why, wait first."""
+        name = watch.node.name
+        went_down = watch.state.verdict.layer is not None and watch.published.layer is None
+        if not went_down:
+            self._publish(name)
+            return
+
+        parent = self._watchers.get(self._parents.get(name, ""))
+        if parent and not parent.reach.failed:
+            parent.verify_reach()
+            self._defer(name, PARENT_GRACE)
+        elif name not in self._cut_off and watch.route in self._find_suspect_routes():
+            self._defer(name, PARENT_GRACE)
+        else:
+            self._publish(name)
+
+    def _defer(self, name: str, seconds: float) -> None:
+        """Publish a node's verdict after a delay."""
+        self._deferred[name] = asyncio.get_running_loop().call_later(seconds, self._publish, name)
+
     def _publish(self, name: str) -> None:
+        """Publish a node's current verdict now, with blame and mutes, and report it if it has changed."""
         timer = self._deferred.pop(name, None)
         if timer:
             timer.cancel()
+
         watch = self._watchers[name]
         before = watch.published
-        verdict = watch.state.verdict
+        after = watch.state.verdict
         blamed = self._find_cause(name)
-        after = self.mutes.apply(replace(verdict, blamed=blamed) if blamed else verdict, time.time())
+        if blamed:
+            after = replace(after, blamed=blamed)
+        after = self.mutes.apply(after, time.time())
         watch.published = after
         _note_presence(watch)
+
         if health.has_changed(before, after):
-            if health.CONTROLLER not in (after.blamed, before.blamed if after.state is State.OK else None):
-                self._emit_change(watch, before)  # else the controller's alert covers it
+            # The controller's own alert covers the nodes that it cuts off, and their recovery.
+            is_cut_off = after.blamed == health.CONTROLLER
+            is_reconnected = before.blamed == health.CONTROLLER and after.state is State.OK
+            if not (is_cut_off or is_reconnected):
+                self._emit_change(watch, before)
             self.bus.notify_status(name)
-        if (before.layer is None) != (after.layer is None) and name in self._gateways:
-            self._update_blame(self._parents)
+
+        was_down = before.layer is not None
+        is_down = after.layer is not None
+        if was_down != is_down and name in self._gateways:
+            self._update_blame(self._parents)  # of all nodes that have a parent
 
     def _emit_change(self, watch: MonitoredNode, before: Verdict) -> None:
-        """Readers get every verdict. The log gets a first one only if it differs from the remembered one."""
+        """Report that a node's published verdict has changed from `before`.
+
+        Readers get every verdict. The log gets a node's first verdict only if it differs from the remembered one.
+        """
         event = VerdictChanged(time.time(), watch.node.name, before, watch.published)
-        remembered = watch.remembered.health.verdict if watch.remembered else None
-        last = before if before.known else remembered
-        if is_logged(last, event.after):
-            self.bus.record(replace(event, before=last or before))
+        last_known = None
+        if before.known:
+            last_known = before
+        elif watch.remembered:
+            last_known = watch.remembered.health.verdict
+
+        if is_logged(last_known, event.after):
+            self.bus.record(replace(event, before=last_known or before))
         else:
             self.bus.record_status(event.node)
         self.bus.deliver(event)
 
     def _update_blame(self, names: Iterable[str]) -> None:
-        """Publish the verdicts of nodes whose root cause changed."""
+        """Publish the verdicts of those of these nodes whose root cause has changed."""
         for name in names:
             blamed = self._find_cause(name)
             watch = self._watchers[name]
             if name in self._deferred or blamed == watch.published.blamed:
                 continue
             if blamed is None and watch.state.verdict.layer is not None:
+                # The cause is gone, but the node is still down. Give it time to reconnect.
                 watch.wake()
-                self._deferred[name] = asyncio.get_running_loop().call_later(CHILD_GRACE, self._publish, name)
+                self._defer(name, CHILD_GRACE)
             else:
                 self._publish(name)
 
     def _find_cause(self, name: str) -> str | None:
-        """Return the controller or topmost down parent that explains why `name` is down."""
-        lineage: dict[str, Verdict] = {}
-        above: dict[str, str | None] = {}
-        at: str | None = name
-        while at in self._watchers and at not in lineage:
-            lineage[at] = self._watchers[at].state.verdict
-            above[at] = self._parents.get(at) or (health.CONTROLLER if at in self._cut_off else None)
-            at = above[at]
-        if at == health.CONTROLLER:
-            lineage[at] = self.controller
-        return health.assign_blame(lineage, above)[name].blamed if len(lineage) > 1 else None
+        """Return the controller or the topmost down parent that explains why `name` is down; None if there is none."""
+        # Collect the node and its ancestors. The controller counts as the parent of the nodes that it has cut off.
+        verdicts: dict[str, Verdict] = {}
+        parents: dict[str, str | None] = {}
+        current: str | None = name
+        while current in self._watchers and current not in verdicts:  # the inventory may have a cycle
+            verdicts[current] = self._watchers[current].state.verdict
+            parent = self._parents.get(current)
+            if not parent and current in self._cut_off:
+                parent = health.CONTROLLER
+            parents[current] = parent
+            current = parent
+        if current == health.CONTROLLER:
+            verdicts[current] = self.controller
+
+        if len(verdicts) <= 1:
+            return None
+        return health.assign_blame(verdicts, parents)[name].blamed
 
     # ---- controller ----
 
     def _check_controller(self) -> None:
         """Update the controller's verdict and the set of nodes that are blamed on it."""
         remote = [watch for watch in self._watchers.values() if not watch.node.local]
-        clocks = [watch.sample.metrics.get("clock") for watch in remote if watch.sample]
-        self.skew = health.estimate_skew([clock for clock in clocks if clock is not None])
-        down = [
-            watch.node.name for watch in remote if watch.state.verdict.layer and not is_planned_outage(watch.published)
-        ]
-        silent = frozenset(name for name in down if self._watchers[name].silent)
-        lost = health.find_lost_routes(silent, self._watchers, lambda name: self._watchers[name].route)
-        lost = lost or shortage.find_shortages(down, len(remote), lambda name: self._watchers[name].state.verdict.layer)
-        clock = next((watch.rules.metrics.get("clock") for watch in remote), None)
-        outages = sorted({self.source_problem, *(watch.outage for watch in self._watchers.values())} - {""})
+        clock_offsets = [watch.sample.metrics.get("clock") for watch in remote if watch.sample]
+        self.skew = health.estimate_skew([offset for offset in clock_offsets if offset is not None])
+        clock_rule = remote[0].rules.metrics.get("clock") if remote else None
+        lost = self._find_lost_nodes(remote)
+        outages = {watch.outage for watch in self._watchers.values() if watch.outage}
+        if self.source_problem:
+            outages.add(self.source_problem)
+
         before = self.controller
-        self.controller = health.evaluate_controller(lost, self.skew, clock, time.time(), before, outages)
-        cut_off = frozenset(name for names in lost.values() for name in names)
+        self.controller = health.evaluate_controller(lost, self.skew, clock_rule, time.time(), before, sorted(outages))
         if health.has_changed(before, self.controller):
             self.emit(describe_controller(self.controller, time.time()))
-        changed = self._cut_off ^ cut_off
+
+        cut_off = frozenset(chain.from_iterable(lost.values()))
+        changed = self._cut_off.symmetric_difference(cut_off)
         self._cut_off = cut_off
         self._update_blame(changed)
 
+    def _find_lost_nodes(self, remote: Sequence[MonitoredNode]) -> dict[str, list[str]]:
+        """Return the nodes that are down through the controller's fault, by the lost route or the shortage."""
+        watchers = self._watchers
+        down = [
+            watch.node.name for watch in remote if watch.state.verdict.layer and not is_planned_outage(watch.published)
+        ]
+        silent = frozenset(name for name in down if watchers[name].silent)
+        lost = health.find_lost_routes(silent, watchers, lambda name: watchers[name].route)
+        if lost:
+            return lost
+        return shortage.find_shortages(down, len(remote), lambda name: watchers[name].state.verdict.layer)
+
     def _find_suspect_routes(self) -> frozenset[str | None]:
-        """Return the routes on which most nodes just stopped answering. Their alerts wait, as the controller may be the cause."""
+        """Return the routes on which most nodes have just stopped answering.
+
+        The alerts of their nodes wait, because the controller may be the cause.
+        """
         now = asyncio.get_running_loop().time()
-        since, routes = self._suspect_cache
-        if now - since > SUSPECT_CACHE_TIME:
-            nodes = [watch for watch in self._watchers.values() if watch.route is not None]
-            every = Counter(watch.route for watch in nodes)
-            quiet = Counter(watch.route for watch in nodes if not watch.answering)
-            routes = frozenset(
-                route for route, count in quiet.items() if count >= health.MIN_NODES and 2 * count > every[route]
+        if now - self._suspect_routes_at > SUSPECT_CACHE_TIME:
+            routed = [watch for watch in self._watchers.values() if watch.route is not None]
+            totals = Counter(watch.route for watch in routed)
+            unanswered = Counter(watch.route for watch in routed if not watch.answering)
+            self._suspect_routes = frozenset(
+                route for route, count in unanswered.items() if count >= health.MIN_NODES and count > totals[route] / 2
             )
-            self._suspect_cache = now, routes
-        return routes
+            self._suspect_routes_at = now
+        return self._suspect_routes
 
     # ---- mutes ----
 
     def apply_mutes(self) -> None:
         """Update verdicts after mutes were added, removed or expired."""
         now = time.time()
-        for name in self._watchers.keys() & (self._muted | self.mutes.names):
+        muted_now_or_before = self._muted | self.mutes.names
+        for name in self._watchers.keys() & muted_now_or_before:
             watch = self._watchers[name]
             before = watch.published
             # Start from the inventory's maintenance flag, so that an expired maintenance is cleared.
-            after = self.mutes.apply(replace(before, maintenance=watch.rules.maintenance, mute=None), now)
+            unmuted = replace(before, maintenance=watch.rules.maintenance, mute=None)
+            after = self.mutes.apply(unmuted, now)
             if after != before:
                 watch.published = after
                 if health.has_changed(before, after):
@@ -445,31 +585,40 @@ class Monitor:
         self._muted = set(self.mutes.names)
 
     async def _follow_mutes(self) -> None:
-        """Follow changes by other processes, and end acknowledgements whose alerts are resolved."""
+        """Apply the mutes that other processes store, and keep the stored ones up to date, until cancelled."""
         while True:
             await asyncio.to_thread(self.mutes.refresh)
             self.apply_mutes()
+
             muted = [self._watchers[name] for name in self.mutes.names if name in self._watchers]
             for watch in muted:
                 dismissed = self.mutes.find_dismissed(watch.state.verdict)
                 if dismissed:
                     watch.drop_unmeasured(dismissed)
-            verdicts = (watch.state.verdict for watch in muted if watch.is_complete)
-            samples = [watch.sample for watch in self._watchers.values() if watch.sample]
-            try:
-                ended = self.mutes.poll_resolved(verdicts, time.time())
-                if ended:
-                    await asyncio.to_thread(self.mutes.end, ended)
-                reboots = self.mutes.find_reboots(samples, time.time())
-                if reboots:
-                    await asyncio.to_thread(self.mutes.add, reboots)
-            except StateError as error:
-                self.mutes.error = error
-            problem = self.mutes.error
-            if problem:
+            await self._update_stored_mutes(muted)
+
+            error = self.mutes.error
+            if error:
                 self.mutes.error = None
-                self.emit(MessageLogged(time.time(), None, str(problem)))
+                self.emit(MessageLogged(time.time(), None, str(error)))
             await wait_for_tick(HEARTBEAT)
+
+    async def _update_stored_mutes(self, muted: Sequence[MonitoredNode]) -> None:
+        """End the acknowledgements of resolved problems, and mute the reboots that nodes have scheduled.
+
+        A storage error is left in `mutes.error`.
+        """
+        verdicts = [watch.state.verdict for watch in muted if watch.is_complete]
+        samples = [watch.sample for watch in self._watchers.values() if watch.sample]
+        try:
+            resolved = self.mutes.poll_resolved(verdicts, time.time())
+            if resolved:
+                await asyncio.to_thread(self.mutes.end, resolved)
+            reboot_mutes = self.mutes.find_reboots(samples, time.time())
+            if reboot_mutes:
+                await asyncio.to_thread(self.mutes.add, reboot_mutes)
+        except StateError as error:
+            self.mutes.error = error
 
     # ---- tasks ----
 
@@ -481,23 +630,29 @@ class Monitor:
             self._check_controller()
 
     def _compare_clocks(self) -> None:
-        """Only a real pause holds back alerts. A jump of the wall clock just has everything measured again."""
-        last_time = self._beat_time
-        last_beat = self._beat_at
+        """Notice whether this process has paused, or the wall clock has jumped, since the last heartbeat.
+
+        After a long pause or jump, everything is measured again. Only a real pause also holds back alerts.
+        """
+        previous_time = self._beat_time
+        previous_beat_at = self._beat_at
         self._beat_time = time.time()
         self._beat_at = platform.read_boot_clock()
-        pause = self._beat_at - last_beat - HEARTBEAT
-        shift = self._beat_time - last_time - HEARTBEAT
+
+        pause = self._beat_at - previous_beat_at - HEARTBEAT
         if pause > STALL_THRESHOLD:
             self._stalled_at = self._beat_at
         if pause > SUSPEND_THRESHOLD:
             self._resumed_at = self._beat_at
-        longest = max(pause, abs(shift))
-        if longest <= SUSPEND_THRESHOLD:
+
+        jump = self._beat_time - previous_time - HEARTBEAT
+        unseen_seconds = max(pause, abs(jump))
+        if unseen_seconds <= SUSPEND_THRESHOLD:
             return
-        text = f"this machine slept or its clock jumped by {duration(longest)}"
+        text = f"this machine slept or its clock jumped by {duration(unseen_seconds)}"
         self.emit(MessageLogged(self._beat_time, None, text))
+        unseen_since = min(previous_time, self._beat_time)
         for watch in self._watchers.values():
-            watch.history.set_presence(Presence.UNSEEN, min(last_time, self._beat_time))
+            watch.history.set_presence(Presence.UNSEEN, unseen_since)
             _note_presence(watch)
             watch.on_resume()

@@ -1,4 +1,10 @@
-"""Examine nodes once, for `check` and `facts`. A node's failure is part of its result, never an exception."""
+"""Examine nodes once, for `check` and `facts`. A node's failure is part of its result, never an exception.
+
+An *examination* pings a node, logs in, and takes one sample with the *probe loop*, which is a shell script on the node.
+Rates, such as CPU usage, need the *counters* of an earlier sample: from the previous run, or from a second sample.
+*Commands* are the custom checks and slow queries that add to a sample. `until` is always the deadline on the event
+loop's clock, and infinite if there is none.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +44,7 @@ PING_SPACING = 0.03
 RATE_PAUSE = 0.2
 """Seconds between the two samples that rates need if there are no stored counters."""
 SAMPLE_TIMEOUT = 10.0
-"""Seconds."""
+"""Seconds to wait for a sample."""
 
 
 @renamed_members(way="route")
@@ -81,13 +87,20 @@ async def examine_nodes(
     on_result: Callable[[Examination], None] | None,
     rules: Mapping[str, health.Rules] = NOTHING,
 ) -> dict[str, Examination | None]:
-    """Implement `NodeSelector.examine`. `make_pool` takes the deadline on the loop's clock."""
+    """Examine all nodes at once, and return the results by name; None for a node that did not finish in time.
+
+    This implements `NodeSelector.examine`. `make_pool` takes the deadline. `counters`, `also` and `rules` have the
+    arguments of `examine` by node. `on_result` is called as soon as each node is done.
+    """
     results: dict[str, Examination | None] = {node.name: None for node in nodes}
-    until = math.inf if max_runtime is None else asyncio.get_running_loop().time() + max_runtime - DEADLINE_MARGIN
+    until = math.inf
+    if max_runtime is not None:
+        until = asyncio.get_running_loop().time() + max_runtime - DEADLINE_MARGIN
     pinger = None
 
     async def collect(turn: int, node: Node) -> None:
-        results[node.name] = result = await examine(
+        """Examine one node, and record its result."""
+        result = await examine(
             node,
             pool,
             pinger,
@@ -100,6 +113,7 @@ async def examine_nodes(
             until=until,
             rules=rules.get(node.name),
         )
+        results[node.name] = result
         if on_result:
             on_result(result)
 
@@ -109,19 +123,24 @@ async def examine_nodes(
                 pinger = ping.Pinger.open()
                 stack.callback(pinger.close)
         pool = await stack.enter_async_context(make_pool(until))
-        # Shuffled, because neighbours in an inventory tend to fail together.
-        tasks = [asyncio.create_task(collect(turn, node)) for turn, node in enumerate(random.sample(nodes, len(nodes)))]
-        try:
-            if tasks:
-                await asyncio.wait(tasks, timeout=max_runtime)
-        finally:
-            for task in tasks:
-                task.cancel()
-            errors = await asyncio.gather(*tasks, return_exceptions=True)
-        for error in errors:
-            if isinstance(error, Exception):
-                raise error
+        shuffled = random.sample(nodes, len(nodes))  # neighbours in an inventory tend to fail together
+        tasks = [asyncio.create_task(collect(turn, node)) for turn, node in enumerate(shuffled)]
+        await _finish_tasks(tasks, max_runtime)
     return results
+
+
+async def _finish_tasks(tasks: Sequence[asyncio.Task[None]], timeout: float | None) -> None:
+    """Wait for the tasks, and cancel those that take longer than `timeout`. Raises the first exception of any."""
+    try:
+        if tasks:
+            await asyncio.wait(tasks, timeout=timeout)
+    finally:
+        for task in tasks:
+            task.cancel()
+        outcomes = await asyncio.gather(*tasks, return_exceptions=True)
+    for outcome in outcomes:
+        if isinstance(outcome, Exception):  # a cancellation is no `Exception`
+            raise outcome
 
 
 async def examine(
@@ -138,78 +157,95 @@ async def examine(
     until: float = math.inf,
     rules: health.Rules | None = None,
 ) -> Examination:
-    """Ping `node`, log in and sample it. `counters` are those of the previous run; `timeout` is the seconds per ping.
+    """Ping `node`, log in and sample it.
 
-    `turn` is the node's index, used to pace pings. `until` is the deadline on the loop's clock. `also` runs last on the same connection; it
-    must have its own timeout and never raise. With `rules`, the sample includes the commands that they need.
+    `counters` are those of the previous run. `timeout` is the seconds per ping. `turn` is the node's index, used to
+    pace pings. `until` is the deadline on the loop's clock. `also` runs last on the same connection; it must have its
+    own timeout and never raise. With `rules`, the sample includes the commands that they need.
     """
     started = time.monotonic()
     now = time.time()
     ring = ping.RoundTripRing(PING_COUNT)
+    try:
+        address, port = await _find_ping_target(node, pool)
+    except SshError as error:
+        reach = Reach(now, Layer(error.layer), str(error))
+        seconds = time.monotonic() - started
+        return Examination(node, reach, ring.trips(PingMethod.ICMP), seconds=seconds, setup_error=as_setup_error(error))
+
+    if node.ping_only and pinger and not node.local:
+        return await _examine_by_ping(node, pinger, address, port, timeout, turn)
+
+    # The pings run at the same time as the login.
     method = PingMethod.LOCAL if node.local else PingMethod.SSH
-    target = ""
-    echoes = None
-    if not node.local:
-        try:
-            endpoint = await pool.locate(node)
-            # A node behind a gateway cannot be pinged; the login shows whether it is up.
-            is_hidden = endpoint.jump and not node.ping_only
-            target = "" if is_hidden else (await ping.resolve_address(endpoint.host, port=endpoint.port))[0]
-        except SshError as error:
-            failed = Reach(now, Layer(error.layer), str(error))
-            seconds = time.monotonic() - started
-            return Examination(
-                node, failed, ring.trips(PingMethod.ICMP), seconds=seconds, setup_error=as_setup_error(error)
-            )
-        if node.ping_only and pinger:
-            return await _examine_by_ping(node, pinger, target, endpoint.port, timeout, turn)
-        if target and pinger:
-            method = pinger.method
-            begin = turn * PING_COUNT / ping.PACE
-            echoes = asyncio.create_task(_send_pings(pinger, target, endpoint.port, timeout, ring, begin))
+    pings = None
+    if address and pinger:
+        method = pinger.method
+        pings = asyncio.create_task(_send_pings(pinger, address, port, timeout, ring, _compute_ping_delay(turn)))
     try:
         exam, ssh_error = await _query_node(node, pool, counters, sample, facts, also, until, rules)
-        if echoes:
-            await echoes
+        if pings:
+            await pings
     finally:
-        if echoes:
-            echoes.cancel()
+        if pings:
+            pings.cancel()
+
     trips = ring.trips(method)
     reach = replace(exam.reach, method=method)
     if ssh_error is not None:
-        reach = replace(reach, failed=find_failed_layer(ssh_error, method, trips.sent > 0 and trips.received == 0))
+        all_pings_lost = trips.sent > 0 and trips.received == 0
+        reach = replace(reach, failed=find_failed_layer(ssh_error, method, all_pings_lost))
     seconds = time.monotonic() - started
-    return replace(
-        exam, reach=reach, trips=trips, seconds=seconds, setup_error=as_setup_error(ssh_error), address=target
-    )
+    setup_error = as_setup_error(ssh_error)
+    return replace(exam, reach=reach, trips=trips, seconds=seconds, setup_error=setup_error, address=address)
+
+
+async def _find_ping_target(node: Node, pool: Pool) -> tuple[str, int]:
+    """Return a node's resolved address and SSH port. The address is '' if the node is not pinged. Raises SshError."""
+    if node.local:
+        return "", 0
+    endpoint = await pool.locate(node)
+    if endpoint.jump and not node.ping_only:
+        return "", endpoint.port  # a node behind a gateway cannot be pinged; the login shows whether it is up
+    address, _ = await ping.resolve_address(endpoint.host, port=endpoint.port)
+    return address, endpoint.port
+
+
+def _compute_ping_delay(turn: int) -> float:
+    """Return the seconds that the node with this index waits, so that all pings together keep to `ping.PACE`."""
+    return turn * PING_COUNT / ping.PACE
 
 
 async def _examine_by_ping(
     node: Node, pinger: ping.Pinger, host: str, port: int, timeout: float, turn: int
 ) -> Examination:
+    """Examine a host that is only pinged, such as a switch."""
     started = time.monotonic()
     ring = ping.RoundTripRing(PING_COUNT)
-    for begin in (turn * PING_COUNT / ping.PACE, 0.0):  # nothing else can confirm a loss
-        await _send_pings(pinger, host, port, timeout, ring, begin)
-        if ring.trips(pinger.method).received == PING_COUNT:
-            break
+    await _send_pings(pinger, host, port, timeout, ring, _compute_ping_delay(turn))
+    if ring.trips(pinger.method).received != PING_COUNT:
+        # Nothing else can confirm a loss, so try again. The new results replace the old ones in the ring.
+        await _send_pings(pinger, host, port, timeout, ring, delay=0.0)
+
     trips = ring.trips(pinger.method)
     reach = Reach(time.time(), method=pinger.method)
     if not trips.received and pinger.method is PingMethod.TCP:
-        reach = replace(reach, error=NO_ICMP, pending=True)
+        reach = replace(reach, error=NO_ICMP, pending=True)  # the host may be up, and just ignore TCP
     elif not trips.received:
         reach = replace(reach, failed=Layer.ICMP, error=NO_PING_REPLY)
     return Examination(node, reach, trips, seconds=time.monotonic() - started, address=host)
 
 
 async def _send_pings(
-    pinger: ping.Pinger, host: str, port: int, timeout: float, ring: ping.RoundTripRing, begin: float
+    pinger: ping.Pinger, host: str, port: int, timeout: float, ring: ping.RoundTripRing, delay: float
 ) -> None:
-    async def one(after: float) -> None:
-        await asyncio.sleep(after)
+    """After `delay` seconds, send `PING_COUNT` pings in quick succession, and add their results to `ring`."""
+
+    async def send_ping(index: int) -> None:
+        await asyncio.sleep(delay + index * PING_SPACING)
         ring.add(await pinger.echo(host, timeout, port))
 
-    await asyncio.gather(*(one(begin + index * PING_SPACING) for index in range(PING_COUNT)))
+    await asyncio.gather(*(send_ping(index) for index in range(PING_COUNT)))
 
 
 async def _query_node(
@@ -222,68 +258,110 @@ async def _query_node(
     until: float,
     rules: health.Rules | None,
 ) -> tuple[Examination, SshError | None]:
-    """Return the result without pings, and the SSH error if there was one."""
-    blank = Examination(node, Reach(time.time(), pending=True), RoundTrips(PingMethod.ICMP))
+    """Log in, and read what is wanted: the facts, a sample, and the result of `also`.
+
+    Returns an examination that still lacks the pings, and the SSH error if there was one.
+    """
+    exam = Examination(node, Reach(time.time(), pending=True), RoundTrips(PingMethod.ICMP))
+    node_facts = None
+    node_sample = None
+    new_counters = None
+    extra_result = None
     try:
         connection = await pool.connect(node)
         try:
-            node_facts = None
             if facts:
                 node_facts = await read_facts(node, connection, _choose_timeout(SAMPLE_TIMEOUT * 2, until), pool)
-            latest, after = await _take_sample(node, connection, counters, until) if sample else (None, None)
-            if latest and isinstance(queries := latest.parts.get("queries"), Queries):
-                pool.note_home(node, queries.home.source, queries.home.address)
-            if latest and after is not None and rules:
-                commands = NodeCommands((counters or {}).get("commands"))
-                await _run_commands(commands, connection, latest, rules, until)
-                after = {**after, "commands": commands.to_json()}
-            extra = await also(node, connection) if also else None
+            if sample:
+                node_sample, new_counters = await _take_full_sample(node, pool, connection, counters, until, rules)
+            if also:
+                extra_result = await also(node, connection)
         finally:
             await connection.close()
     except SshError as error:
         reach = Reach(time.time(), Layer(error.layer), str(error), tcp_failure=get_tcp_failure(error))
-        return replace(blank, reach=reach), error
+        return replace(exam, reach=reach), error
     except ProbeError as error:
-        return replace(blank, reach=Reach(time.time(), Layer.SHELL, str(error))), None
-    return replace(blank, reach=Reach(time.time()), sample=latest, facts=node_facts, counters=after, also=extra), None
+        return replace(exam, reach=Reach(time.time(), Layer.SHELL, str(error))), None
+
+    reach = Reach(time.time())
+    exam = replace(exam, reach=reach, sample=node_sample, facts=node_facts, counters=new_counters, also=extra_result)
+    return exam, None
+
+
+async def _take_full_sample(
+    node: Node,
+    pool: Pool,
+    connection: Connection,
+    counters: Mapping[str, Any] | None,
+    until: float,
+    rules: health.Rules | None,
+) -> tuple[Sample, Mapping[str, Any]]:
+    """Return a sample with the results of the commands that `rules` need, and the counters for the next run."""
+    sample, new_counters = await _take_sample(node, connection, counters, until)
+    queries = sample.parts.get("queries")
+    if isinstance(queries, Queries):
+        pool.note_home(node, queries.home.source, queries.home.address)  # to explain a later login that hangs
+    if not rules:
+        return sample, new_counters
+
+    stored_commands = counters.get("commands") if counters else None
+    commands = NodeCommands(stored_commands)
+    await _run_commands(commands, connection, sample, rules, until)
+    return sample, {**new_counters, "commands": commands.to_json()}
 
 
 async def _run_commands(
     commands: NodeCommands, connection: Connection, sample: Sample, rules: health.Rules, until: float
 ) -> None:
-    """Extend the sample. A slow command ends before the deadline, so that the rest of the sample counts."""
-    commands.extend(sample, rules)
+    """Run the commands that are due, and add all results to the sample.
+
+    A slow command is given up shortly before the deadline, so that the rest of the sample counts.
+    """
+    commands.extend(sample, rules)  # this also finds out which commands the node needs
     due = commands.take_due(sample, rules, direct=True)
-    if due:
-        tasks = {asyncio.create_task(commands.run(command, connection, sample, rules.sudo)): command for command in due}
-        left = until - COMMAND_MARGIN - asyncio.get_running_loop().time()
-        try:
-            await asyncio.wait(tasks, timeout=None if math.isinf(left) else max(0.0, left))
-        finally:
-            late = [task for task in tasks if task.cancel()]
-            await asyncio.wait(tasks)
-        for task, command in tasks.items():
-            if task in late:
-                commands.give_up(command)
-            else:
-                task.result()
-        commands.extend(sample, rules)
+    if not due:
+        return
+
+    tasks = {asyncio.create_task(commands.run(command, connection, sample, rules.sudo)): command for command in due}
+    seconds_left = until - COMMAND_MARGIN - asyncio.get_running_loop().time()
+    timeout = None if math.isinf(seconds_left) else max(0.0, seconds_left)
+    try:
+        await asyncio.wait(tasks, timeout=timeout)
+    finally:
+        late_tasks = [task for task in tasks if not task.done()]
+        for task in late_tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+    for task, command in tasks.items():
+        if task in late_tasks:
+            commands.give_up(command)
+        else:
+            task.result()  # raises an unexpected exception
+    commands.extend(sample, rules)
 
 
 def _choose_timeout(longest: float, until: float) -> float:
-    """Return the seconds to wait for a reply. If too few are left, wait past the deadline, so the node is unknown instead of down."""
+    """Return the seconds to wait for a reply: at most `longest`, and normally not past the deadline.
+
+    If too few seconds are left, wait past the deadline, so that the node is reported as unknown instead of down.
+    """
     from ..ssh.login import MIN_TIMEOUT  # loads asyncssh, which a check through Prometheus does not need
 
-    left = until - asyncio.get_running_loop().time()
-    return min(longest, left) if left >= MIN_TIMEOUT else longest
+    seconds_left = until - asyncio.get_running_loop().time()
+    if seconds_left >= MIN_TIMEOUT:
+        return min(longest, seconds_left)
+    return longest
 
 
 async def _take_sample(
     node: Node, connection: Connection, counters: Mapping[str, Any] | None, until: float
 ) -> tuple[Sample, Mapping[str, Any]]:
-    """Run all probes, and the fast ones again if there are no counters from this boot.
+    """Run all probes, and return the sample and its counters. Raises ProbeError or SshError.
 
-    A probe that hangs on a file system or driver is skipped in a retry, so it does not make the whole node unknown.
+    Without `counters` from this boot, the fast probes run a second time, to get rates. A probe that hangs on a file
+    system or driver is skipped in a retry, so it does not make the whole node unknown.
     """
     from ..ssh.login import MIN_TIMEOUT
 
@@ -294,15 +372,16 @@ async def _take_sample(
         channel = await connection.open(probes.COMMAND, receiver)
         try:
             receiver.channel = channel
-            channel.write(probes.script(receiver.nonce, skip, receiver.reading.findings))
-            latest = await receiver.request(probes.Tier.SLOW, timeout, until - SAMPLE_TIMEOUT / 2)
-            if "cpu" not in latest.metrics:
+            channel.write(probes.script(receiver.nonce, skip, receiver.sampler.findings))
+            sample = await receiver.request(probes.Tier.SLOW, timeout, latest_deadline=until - SAMPLE_TIMEOUT / 2)
+            if "cpu" not in sample.metrics:  # it has no rates
                 await asyncio.sleep(RATE_PAUSE)
-                latest = await receiver.request(probes.Tier.FAST, _choose_timeout(SAMPLE_TIMEOUT, until))
-            return latest, receiver.reading.counters()
+                sample = await receiver.request(probes.Tier.FAST, _choose_timeout(SAMPLE_TIMEOUT, until))
+            return sample, receiver.sampler.counters()
         except TimeoutError:
             hung = find_hung_probes(receiver.decoder) - skip
-            if not hung or until - asyncio.get_running_loop().time() < MIN_TIMEOUT:
+            seconds_left = until - asyncio.get_running_loop().time()
+            if not hung or seconds_left < MIN_TIMEOUT:
                 raise ProbeError(f"no sample received within {round(timeout, 1):g} s") from None
             skip |= hung
         finally:
@@ -315,31 +394,41 @@ class _SampleReceiver:
     def __init__(self, node: Node, counters: Mapping[str, Any] | None) -> None:
         self.nonce = probes.new_nonce()
         self.decoder = probes.Decoder(self.nonce)
-        self.reading = probes.Sampler(node.name, counters=counters)
+        self.sampler = probes.Sampler(node.name, counters=counters)
         self.channel: Channel | None = None
         self._requested_at = 0.0
-        self._ended: Exception | None = None
+        self._error: Exception | None = None
+        """The first error, after which the channel is useless."""
         self._answer: asyncio.Future[Sample] = asyncio.get_running_loop().create_future()
 
-    async def request(self, tier: probes.Tier, timeout: float, latest: float = 0.0) -> Sample:
-        """Request one sample. A slow nvidia-smi extends the timeout up to the loop's time `latest`. Raises TimeoutError, ProbeError or SshError."""
+    async def request(self, tier: probes.Tier, timeout: float, latest_deadline: float = 0.0) -> Sample:
+        """Request one sample, and wait for it. Raises TimeoutError, ProbeError or SshError.
+
+        The time that the node waits for a slow nvidia-smi extends the timeout, but not past `latest_deadline`.
+        """
         assert self.channel is not None
-        if self._ended:
-            raise self._ended  # closed before the request
-        self._answer = asyncio.get_running_loop().create_future()
+        if self._error:
+            raise self._error  # closed before the request
+        loop = asyncio.get_running_loop()
+        self._answer = loop.create_future()
         self._requested_at = time.time()
         self.channel.write(self.decoder.tick(tier))
-        loop = asyncio.get_running_loop()
+
         deadline = loop.time() + timeout
-        while (left := max(deadline, min(deadline + self.decoder.gpu_wait, latest)) - loop.time()) > 0:
-            if (await asyncio.wait([self._answer], timeout=left))[0]:
+        while True:
+            extended_deadline = min(deadline + self.decoder.gpu_wait, latest_deadline)
+            seconds_left = max(deadline, extended_deadline) - loop.time()
+            if seconds_left <= 0:
+                raise TimeoutError
+            is_answered, _ = await asyncio.wait([self._answer], timeout=seconds_left)
+            if is_answered:
                 return self._answer.result()
-        raise TimeoutError
 
     def received(self, data: bytes) -> None:
+        """Decode output of the probe loop. A complete reply answers the waiting `request`."""
         try:
             for block in self.decoder.feed(data):
-                sample = self.reading.sample(block, time.time(), self._requested_at)
+                sample = self.sampler.sample(block, time.time(), self._requested_at)
                 if not self._answer.done():
                     self._answer.set_result(sample)
         except ProbeError as error:
@@ -349,7 +438,8 @@ class _SampleReceiver:
         self._fail(error or ShellError(NO_SHELL, hint=SHELL_HINT))
 
     def _fail(self, error: Exception) -> None:
-        self._ended = self._ended or error
+        """Make the waiting `request`, and every later one, raise an error."""
+        self._error = self._error or error
         if not self._answer.done():
             self._answer.set_exception(error)
             self._answer.exception()  # mark it as retrieved; there may be no waiter

@@ -19,34 +19,42 @@ _STALL_THRESHOLD = 20.0
 def find_shortages(
     down: list[str], nodes: int, get_layer: Callable[[str], Layer | None] = lambda name: None
 ) -> dict[str, list[str]]:
-    """Map each shortage to the `down` nodes that it can explain, if those are most of `nodes`.
+    """Map each shortage to the `down` nodes that it can explain, if those are most of all `nodes`.
 
-    `get_layer` tells where a node has failed. A full disk does not explain a node that cannot be reached, and must not hide it.
+    `get_layer` tells where a node has failed. A full disk does not explain a node that cannot be reached over the
+    network, and must not hide it.
     """
+
+    def are_most(names: list[str]) -> bool:
+        return len(names) >= health.MIN_NODES and len(names) > nodes / 2
+
     reached = [name for name in down if get_layer(name) not in (Layer.ICMP, Layer.TCP)]
     shortages = {}
-    for check, names in ((_check_memory, down), (_check_disk, reached)):
-        are_most = len(names) >= health.MIN_NODES and 2 * len(names) > nodes
-        if are_most and (shortage := check()):
-            shortages[shortage] = names
+    if are_most(down) and _is_short_of_memory():
+        shortages[health.NO_MEMORY] = down
+    if are_most(reached) and _is_disk_full():
+        shortages[health.NO_DISK] = reached
     return shortages
 
 
-def _check_memory() -> str:
+def _is_short_of_memory() -> bool:
+    """Whether this machine's tasks have recently waited for memory much of the time."""
     try:
-        match = re.search(r"^full avg10=([0-9.]+)", _PRESSURE.read_text(), re.MULTILINE)
-    except OSError:  # kernel without PSI
-        return ""
-    return health.NO_MEMORY if match and float(match[1]) >= _STALL_THRESHOLD else ""
+        pressure = _PRESSURE.read_text()
+    except OSError:  # a kernel without pressure stall information
+        return False
+    match = re.search(r"^full avg10=([0-9.]+)", pressure, re.MULTILINE)  # as in `full avg10=23.50 avg60=…`
+    return match is not None and float(match[1]) >= _STALL_THRESHOLD
 
 
-def _check_disk() -> str:
+def _is_disk_full() -> bool:
+    """Whether the file system of gridtui's state directory has no space left. The directory need not exist yet."""
     folder = state_folder()
     while not folder.exists() and folder != folder.parent:
         folder = folder.parent
     try:
         info = os.statvfs(folder)
     except OSError:
-        return ""
-    full = info.f_blocks and not info.f_bavail and not info.f_flag & os.ST_RDONLY  # read-only images are always full
-    return health.NO_DISK if full else ""
+        return False
+    has_no_space = info.f_blocks > 0 and info.f_bavail == 0
+    return has_no_space and not info.f_flag & os.ST_RDONLY  # read-only images are always full

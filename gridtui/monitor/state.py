@@ -1,4 +1,10 @@
-"""What a monitor knows about one node, and the interface of the sources that feed it."""
+"""What a monitor knows about one node, and the interface of the sources that feed it.
+
+A *source* delivers pings and samples: over SSH, from worker processes, from another gridtui or from Prometheus. The
+*host* is the monitor, which is told of each change. A node's *reach* says whether it is up, and its *verdict* says how
+healthy it is. An *outage* is a failure of the source, not of the node. The *boot clock* counts the seconds since this
+machine has booted, and cannot be set.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +54,8 @@ NETWORK_LAYERS = (Layer.ICMP, Layer.TCP)
 """After a failure at these layers, a ping reply suggests that the node is back."""
 _COSTLY_METRICS = ("cpu.core", *MEASURED_BY_MONITOR - {"loss"})
 """Computed for each sample only if one of them has a rule."""
+_MIN_PINGS_FOR_RATES = 20
+"""Pings after which the statistics of a ping-only host count. One lost ping of the first few is not a rate."""
 
 
 class NodeHost(Protocol):
@@ -57,7 +65,9 @@ class NodeHost(Protocol):
     skew: float
     """Seconds that the controller's clock is behind most nodes; 0 if it is correct."""
 
-    def emit(self, event: Event) -> None: ...
+    def emit(self, event: Event) -> None:
+        """Log an event, and pass it to the monitor's readers."""
+
     def on_change(self, watch: MonitoredNode) -> None:
         """Handle a change of the node's status and possibly its verdict."""
 
@@ -66,13 +76,17 @@ class NodeSource(Protocol):
     """Feeds the nodes of a monitor."""
 
     @property
-    def method(self) -> PingMethod: ...
+    def method(self) -> PingMethod:
+        """How this source measures round trips."""
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
         """Return a new state for the node, and feed it from the next iteration of the event loop."""
 
-    def remove(self, name: str) -> None: ...
-    async def close(self) -> None: ...
+    def remove(self, name: str) -> None:
+        """Stop feeding a node."""
+
+    async def close(self) -> None:
+        """Stop feeding all nodes."""
 
 
 def trip_metrics(trips: RoundTrips) -> dict[str, float]:
@@ -89,16 +103,19 @@ def trip_metrics(trips: RoundTrips) -> dict[str, float]:
 
 
 def get_eager_metrics(sample: Sample) -> Mapping[str, float]:
-    """Return at least all metrics but `cpu.core`, as a plain dictionary where possible."""
+    """Return a sample's metrics as a plain dictionary where possible, which is faster to read.
+
+    It may lack `cpu.core`, which is computed only on demand.
+    """
     return sample.metrics.eager if type(sample.metrics) is SampleMetrics else sample.metrics
 
 
 def copy_metrics(sample: Sample) -> dict[str, float]:
     """Like `dict(sample.metrics)`, without a Python call per metric."""
     metrics = dict(get_eager_metrics(sample))
-    busiest = sample.metrics.get("cpu.core")
-    if busiest is not None:
-        metrics["cpu.core"] = busiest
+    busiest_core = sample.metrics.get("cpu.core")
+    if busiest_core is not None:
+        metrics["cpu.core"] = busiest_core
     return metrics
 
 
@@ -132,21 +149,21 @@ class MonitoredNode:
         self.rules = rules
         self.method = method
         self.ring = PingBuffer()
-        """For plots; statistics use `_recent`."""
+        """The recent round trips, for plots."""
         self.history = MetricBuffer()
         self.facts: Facts | None = None
         self.sample: Sample | None = None
         self._sampled_at = 0.0
         """When `sample` arrived, on the boot clock."""
-        self._last_ping_at = now = time.time()
+        now = time.time()
+        self._last_ping_at = now
         self.reach = Reach(time=now, pending=True, method=self.method)
-        self.state = health.evaluate(
-            health.HealthState.blank(node.name, now), health.Observation(reach=self.reach, time=now), rules
-        )
+        blank_state = health.HealthState.blank(node.name, now)
+        self.state = health.evaluate(blank_state, health.Observation(reach=self.reach, time=now), rules)
         self.published: Verdict = self.state.verdict
         """The verdict with blame and mutes applied; set by `Monitor`."""
         self.outage = ""
-        """Why the source cannot observe the node."""
+        """Why the source cannot observe the node; '' if it can."""
         self.setup_error: SshError | None = None
         """While the node is down: the error, if the user must fix it."""
         self.remembered: NodeMemory | None = None
@@ -154,9 +171,14 @@ class MonitoredNode:
         self.reboots: Sequence[Reboot] = ()
         self.posture: PostureDigest | None = None
         self._recent = ping.RoundTripRing(PING_WINDOW)
+        """The recent round trips, for statistics."""
         self._host = host
 
     def status(self) -> Status:
+        """Return a snapshot of the node.
+
+        During an outage, the node is UNKNOWN, without values, and blamed on the controller.
+        """
         if not self.outage:
             return Status(self.node, self.reach, self.trips(), self.published, self.sample, self.facts)
         reason = Reason(PROBE, State.UNKNOWN, self.outage, self.reach.time)
@@ -171,44 +193,81 @@ class MonitoredNode:
         return Status(self.node, self.reach, RoundTrips(self.method), verdict, None, self.facts)
 
     def trips(self) -> RoundTrips:
+        """Return the statistics of the recent pings."""
         return self._recent.trips(self.method)
 
     def echoes(self) -> Sequence[float]:
-        """Return recent round trips, oldest first: infinite if lost, NaN if not sent (during a suspend, for example)."""
+        """Return the recent round trips, oldest first.
+
+        A value is infinite if the ping was lost, and NaN if it was not sent (during a suspend, for example).
+        """
         return self.ring.values(self._count_unsent())
 
     def count_missed_samples(self) -> int:
-        """Count the samples that were due since the last one."""
+        """Count the samples that were due since the last one, which plots show as a gap."""
         if self.sample and self.reach.up:
             return self._count_missed(self.sample.time, self.sample_interval)
+
         times = self.history.times()
-        return max(1, round((time.time() - times[-1]) / self.sample_interval) - 1) if times else 0
+        if not times:
+            return 0
+        # The node is down or has just been added again. That leaves a gap of at least one sample, however short it was.
+        intervals = round((time.time() - times[-1]) / self.sample_interval)
+        return max(1, intervals - 1)
 
     def copy_history(self, wanted: Container[str]) -> LiveHistory:
-        """`wanted` has names of series, and prefixes such as `disk:` for all objects."""
-        history = self.history
-        every = self.sample_interval
-        times = history.times()
-        series = {name: TimedValues(times, history.values(name), every) for name in PLOTTED_METRICS if name in wanted}
+        """Return a copy of the recent values, for plots. Series without any value are left out.
+
+        `wanted` has names of series such as `cpu` and `disk:/home`, and prefixes such as `disk:` for all objects.
+        """
+        times = self.history.times()
+        series = {
+            name: TimedValues(times, self.history.values(name), self.sample_interval)
+            for name in PLOTTED_METRICS
+            if name in wanted
+        }
         if "rtt" in wanted:
-            times = self.ring.times()
-            pings = self.ring.values()
-            pause = self._ping_interval
-            series["rtt"] = TimedValues(times, [math.nan if rtt == math.inf else rtt for rtt in pings], pause)
-            series["loss"] = TimedValues(times, [100.0 * (rtt == math.inf) for rtt in pings], pause)
-        times = [when for when, _ in history.objects]
-        for name in {name for _, values in history.objects for name in values}:
-            if name in wanted or name[: name.find(":") + 1] in wanted:
-                column = [values.get(name, math.nan) for _, values in history.objects]
-                series[name] = TimedValues(times, column, max(every, OBJECT_INTERVAL))
-        return LiveHistory({name: values for name, values in series.items() if values.times}, tuple(history.presence))
+            series |= self._copy_ping_series()
+        series |= self._copy_object_series(wanted)
+
+        filled_series = {name: values for name, values in series.items() if values.times}
+        return LiveHistory(filled_series, tuple(self.history.presence))
+
+    def _copy_ping_series(self) -> dict[str, TimedValues]:
+        """Return the series `rtt`, in which a lost ping is NaN, and `loss`, in which it is 100 percent."""
+        times = self.ring.times()
+        pings = self.ring.values()
+        round_trips = [math.nan if rtt == math.inf else rtt for rtt in pings]
+        losses = [100.0 if rtt == math.inf else 0.0 for rtt in pings]
+        return {
+            "rtt": TimedValues(times, round_trips, self._ping_interval),
+            "loss": TimedValues(times, losses, self._ping_interval),
+        }
+
+    def _copy_object_series(self, wanted: Container[str]) -> dict[str, TimedValues]:
+        """Return the `wanted` series of single file systems and GPUs, such as `disk:/home`."""
+        rows = self.history.objects
+        times = [when for when, _ in rows]
+        interval = max(self.sample_interval, OBJECT_INTERVAL)
+        names: set[str] = set()
+        for _, values in rows:
+            names.update(values)
+
+        series = {}
+        for name in names:
+            prefix = name[: name.find(":") + 1]  # such as `disk:`
+            if name in wanted or prefix in wanted:
+                column = [values.get(name, math.nan) for _, values in rows]
+                series[name] = TimedValues(times, column, interval)
+        return series
 
     def _count_unsent(self) -> int:
+        """Count the pings that were due since the last one."""
         return 0 if self.node.local else self._count_missed(self._last_ping_at, self._ping_interval)
 
     @property
     def _ping_interval(self) -> float:
-        if self.method is PingMethod.SSH:
+        if self.method is PingMethod.SSH:  # the samples serve as pings
             return self.sample_interval
         return self.node.ping_interval or self._host.intervals.ping
 
@@ -216,17 +275,29 @@ class MonitoredNode:
     def sample_interval(self) -> float:
         return self.node.interval or self._host.intervals.fast
 
-    def _count_missed(self, since: float, every: float) -> int:
-        """Count the values missed since a time. Uses the wall clock, which keeps running during a suspend."""
+    def _count_missed(self, since: float, interval: float) -> int:
+        """Count the values that were due since a time; 0 if they may only be late.
+
+        This uses the wall clock, which keeps running during a suspend.
+        """
         pause = time.time() - since
-        return int(pause / every) - 1 if pause > self._host.intervals.ping_timeout + 3 * every + GAP_MARGIN else 0
+        tolerated_pause = self._host.intervals.ping_timeout + 3 * interval + GAP_MARGIN
+        if pause > tolerated_pause:
+            return int(pause / interval) - 1
+        return 0
 
     @property
     def sample_age(self) -> float:
-        """Seconds since the last sample, by the clock that says more. The wall clock can be set back, and the other stops with a paused VM."""
+        """Seconds since the last sample; infinite if there is none.
+
+        Of two clocks, the one that shows more counts. The wall clock can be set back, and the boot clock stops while a
+        virtual machine is paused.
+        """
         if self.sample is None:
             return math.inf
-        return max(time.time() - self.sample.time, platform.read_boot_clock() - self._sampled_at)
+        by_wall_clock = time.time() - self.sample.time
+        by_boot_clock = platform.read_boot_clock() - self._sampled_at
+        return max(by_wall_clock, by_boot_clock)
 
     @property
     def silent(self) -> bool:
@@ -235,33 +306,51 @@ class MonitoredNode:
 
     @property
     def is_complete(self) -> bool:
-        """Whether every command that is due has run at least once. Before that, a missing problem is not a recovery."""
+        """Whether every command that is due, such as a custom check, has run at least once.
+
+        Before that, a missing problem is not a recovery.
+        """
         return not (self.sample and self.sample.parts.get("pending"))
 
     # ---- memory ----
 
     def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
-        self.remembered, self.reboots, self.posture = memory, memory.reboots if memory else (), posture
+        """Continue from what was known about the node before this monitor observed it."""
+        self.remembered = memory
+        self.reboots = memory.reboots if memory else ()
+        self.posture = posture
 
     @property
     def last_state(self) -> health.HealthState | None:
-        """The state after the latest observation by any process, without blame and mutes if it was this one."""
+        """The health after the latest observation, by this or an earlier process; None if there was none.
+
+        If it is from this process, its verdict has no blame and no mutes.
+        """
         if not self.state.verdict.known:
             return self.remembered.health if self.remembered else None
-        if self.sample and self.sample.time > self.state.time:  # a worker reports only changes of the state
+        if self.sample and self.sample.time > self.state.time:
+            # A worker reports the state only when it changes. So it still held at the latest sample.
             return replace(self.state, time=self.sample.time, source_rules=self.rules.metrics)
         return self.state
 
     def remember(self) -> NodeMemory | None:
-        """Return what this process has observed."""
-        if not self.state.verdict.known or (state := self.last_state) is None:
+        """Return what this process has observed, for storing it; None if it has not observed the node yet."""
+        if not self.state.verdict.known:
             return None
-        shown = self.published
-        if shown is not state.verdict:
-            verdict = replace(state.verdict, blamed=shown.blamed, mute=shown.mute, maintenance=shown.maintenance)
+        state = self.last_state
+        if state is None:
+            return None
+
+        published = self.published
+        if published is not state.verdict:
+            verdict = replace(
+                state.verdict, blamed=published.blamed, mute=published.mute, maintenance=published.maintenance
+            )
             state = replace(state, verdict=verdict)
+
         commands = self.describe_commands() if self.sample else None
-        return NodeMemory(state, {"commands": commands} if commands else {})
+        counters = {"commands": commands} if commands else {}
+        return NodeMemory(state, counters)
 
     # ---- observations ----
 
@@ -274,6 +363,7 @@ class MonitoredNode:
         self._host.on_change(self)
 
     def add_ping(self, rtt: float | None) -> None:
+        """Record a round trip in seconds, or None for a lost ping. After a pause, record the gap first."""
         now = time.time()
         if now - self._last_ping_at > GAP_MARGIN:
             self.ring.add_gap(self._count_unsent())
@@ -282,11 +372,17 @@ class MonitoredNode:
         self._recent.add(rtt)
 
     def add_sample(self, sample: Sample, rechecked: Container[str] = ()) -> None:
-        """Record a sample, which also marks the node as up. `rechecked`: see `health.Observation`."""
-        is_partial = self.sample is None or bool(sample.parts.get("pending"))  # a first sample has no rates
+        """Record a sample, mark the node as up, and evaluate its health.
+
+        `rechecked` has the metrics that were measured again after an action on the node; see `health.Observation`.
+        """
+        is_first = self.sample is None  # a first sample has no rates
+        is_partial = is_first or bool(sample.parts.get("pending"))
         self._store_sample(sample)
         if not self.reach.up:
             self.reach = Reach(sample.time, method=self.method)
+
+        # The rules also see what only the monitor knows: ping statistics, its own clock's error and the posture.
         if self.rules.zones.keys().isdisjoint(_COSTLY_METRICS):
             metrics = dict(get_eager_metrics(sample))
             loss = self._recent.loss
@@ -299,20 +395,32 @@ class MonitoredNode:
         parts = sample.parts
         if self.posture and sample.metrics:
             metrics |= self.posture.metrics()
-            parts = {**parts, "posture": self.posture.worse} if self.posture.worse else parts
-        self.evaluate(
-            health.Observation(self.reach, metrics, parts, sample.time, False, rechecked, is_partial, self._sampled_at)
+            if self.posture.worse:
+                parts = {**parts, "posture": self.posture.worse}
+
+        observation = health.Observation(
+            self.reach,
+            metrics,
+            parts,
+            sample.time,
+            rechecked=rechecked,
+            is_partial=is_partial,
+            boot_clock=self._sampled_at,
         )
+        self.evaluate(observation)
 
     def _store_sample(self, sample: Sample) -> None:
+        """Keep a sample as the latest one, add it to the history, and announce the reboots that are new in it."""
         self.history.add_gap(self.count_missed_samples())
         self.sample = sample
         self._sampled_at = platform.read_boot_clock()
+
         reboots = sample.parts.get("reboots", self.reboots)
         if reboots is not self.reboots:
             for event in list_reboot_events(self.reboots, reboots):
                 self._host.emit(event)
             self.reboots = reboots
+
         self.history.add(get_eager_metrics(sample), sample.time)
         self.history.add_objects(sample.parts, sample.time)
         if not self.reach.up:
@@ -324,11 +432,11 @@ class MonitoredNode:
         now = time.time()
         if not self.reach.up:
             self.reach = Reach(now, method=self.method)
-            if self.state.seen:
+            if self.state.seen:  # pings lost while it was down must not raise a loss alert
                 self._recent = ping.RoundTripRing(PING_WINDOW)
         trips = self.trips()
-        # One lost ping of the first few is not a rate.
-        self._observe_reach(now, trip_metrics(trips) if trips.sent >= 20 else {})
+        metrics = trip_metrics(trips) if trips.sent >= _MIN_PINGS_FOR_RATES else {}
+        self._observe_reach(now, metrics)
 
     def mark_down(
         self,
@@ -339,6 +447,11 @@ class MonitoredNode:
         *,
         tcp_failure: TcpFailure | None = None,
     ) -> None:
+        """Record that the node cannot be reached, and at which layer that fails.
+
+        The same failure as before keeps its start time. `setup_error` is an error that the user must fix.
+        `needs_login` says that the login waits for a person.
+        """
         now = time.time()
         self.setup_error = setup_error
         if self.reach.failed is not layer or self.reach.error != error:
@@ -354,6 +467,7 @@ class MonitoredNode:
         self._observe_reach(now)
 
     def _observe_reach(self, now: float, metrics: Mapping[str, float] | None = None) -> None:
+        """Evaluate the health after an observation without a sample. `metrics` are ping statistics."""
         self.evaluate(health.Observation(self.reach, metrics, time=now, boot_clock=platform.read_boot_clock()))
 
     def mark_unobserved(self, outage: str) -> None:
@@ -367,6 +481,7 @@ class MonitoredNode:
             self._host.on_change(self)
 
     def evaluate(self, observation: health.Observation) -> None:
+        """Apply an observation to the health state, and tell the host. The first one continues the remembered state."""
         self.outage = ""
         if self.remembered and not self.state.verdict.known:
             self.state = resume(self.remembered.health, self.rules, observation.time, observation.boot_clock)
@@ -377,7 +492,7 @@ class MonitoredNode:
 
     @property
     def route(self) -> str | None:
-        """The route as defined by `health.find_lost_routes`."""
+        """The local address from which the node is reached, if that is known; see `health.find_lost_routes`."""
         return None
 
     @property
@@ -402,6 +517,7 @@ class MonitoredNode:
         return None
 
     def drop_unmeasured(self, keys: Container[str]) -> None:
+        """End the problems in `keys`, if they are no longer measured."""
         self.state = drop_unmeasured(self.state, keys)
 
     def refresh(self) -> None:

@@ -1,4 +1,8 @@
-"""What plots show: the values, outages and events of some nodes in equal buckets of time. `recorder.timeline` reads it."""
+"""What plots show: the values, outages and events of some nodes, in equal *buckets* of time.
+
+`recorder.timeline` fills these classes from the recordings. A *series* is one metric of a node, such as `cpu` or
+`disk:/home`. Times are seconds since the epoch.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,10 @@ NAN = math.nan
 
 
 class Window(NamedTuple):
-    """`length` buckets of `step` seconds. The first begins at `first * step`, so values keep their bucket while a plot scrolls."""
+    """The period that a plot shows: `length` buckets of `step` seconds.
+
+    The first bucket begins at `first * step`, so values keep their bucket while a plot scrolls.
+    """
 
     first: int
     length: int
@@ -22,9 +29,14 @@ class Window(NamedTuple):
 
     @classmethod
     def ending(cls, until: float, seconds: float, cells: int, split: int = 1) -> Window:
-        """Return `cells` cells of `split` buckets each. The last cell contains `until`."""
+        """Return a window of `seconds` for a plot that is `cells` wide, with `split` buckets in each cell.
+
+        The last cell contains the time `until`.
+        """
         cells = max(1, cells)
-        return cls((math.ceil(until * cells / seconds) - cells) * split, cells * split, seconds / cells / split)
+        end_cell = math.ceil(until * cells / seconds)  # counted from the epoch
+        first_cell = end_cell - cells
+        return cls(first=first_cell * split, length=cells * split, step=seconds / cells / split)
 
     @property
     def since(self) -> float:
@@ -35,12 +47,14 @@ class Window(NamedTuple):
         return (self.first + self.length) * self.step
 
     def locate(self, time: float) -> int:
-        """Return the bucket of a time, which may lie outside."""
+        """Return the index of the bucket that contains a time. It may lie outside the window."""
         return math.floor(time / self.step) - self.first
 
     def touch(self, since: float, until: float) -> range:
         """Return the buckets that overlap a period."""
-        return range(max(0, self.locate(since)), min(self.length, math.ceil(until / self.step) - self.first))
+        start = self.locate(since)
+        stop = math.ceil(until / self.step) - self.first
+        return range(max(0, start), min(self.length, stop))
 
 
 class Track(NamedTuple):
@@ -50,19 +64,37 @@ class Track(NamedTuple):
     peaks: Sequence[float] = ()
 
     def summarise(self, buckets: slice = slice(None)) -> tuple[float, float]:
-        means = [value for value in self.means[buckets] if value == value]
-        peaks = (value for value in self.peaks[buckets] if value == value)
-        return sum(means) / len(means) if means else NAN, max(peaks, default=NAN)
+        """Return the mean and the highest value in these buckets, by default in all. Each is NaN if there is none."""
+        return _summarise(self.means[buckets], self.peaks[buckets])
+
+
+def _summarise(means: Iterable[float], peaks: Iterable[float]) -> tuple[float, float]:
+    """Return the mean of `means` and the highest of `peaks`, ignoring NaNs. Each is NaN if nothing else is left."""
+    # Only NaN differs from itself. This runs for every cell of a plot, and is faster than `math.isnan`.
+    known_means = [value for value in means if value == value]
+    known_peaks = [value for value in peaks if value == value]
+    mean = sum(known_means) / len(known_means) if known_means else NAN
+    return mean, max(known_peaks, default=NAN)
 
 
 def combine_tracks(tracks: Iterable[Track]) -> Track:
-    """Return the mean of several nodes, and the highest peak of any."""
-    known = [track for track in tracks if track.means]
-    buckets = zip(*(zip(*series, strict=True) for series in zip(*known, strict=True)), strict=True)
-    return Track(*zip(*(Track(*bucket).summarise() for bucket in buckets), strict=True))
+    """Return one track for several nodes. Each bucket has their mean, and the highest peak of any."""
+    filled = [track for track in tracks if track.means]
+    means_by_bucket = zip(*(track.means for track in filled), strict=True)
+    peaks_by_bucket = zip(*(track.peaks for track in filled), strict=True)
+
+    combined_means = []
+    combined_peaks = []
+    for means, peaks in zip(means_by_bucket, peaks_by_bucket, strict=True):
+        mean, peak = _summarise(means, peaks)
+        combined_means.append(mean)
+        combined_peaks.append(peak)
+    return Track(tuple(combined_means), tuple(combined_peaks))
 
 
 class Period(NamedTuple):
+    """A stretch of time in which a node was up, off or down."""
+
     since: float
     until: float
     presence: Presence
@@ -70,6 +102,8 @@ class Period(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class NodeTimeline:
+    """The values and the outages of one node."""
+
     tracks: Mapping[str, Track] = field(default_factory=dict)
     """By the name of the series, if it has any value."""
     periods: Sequence[Period] = ()
@@ -77,7 +111,7 @@ class NodeTimeline:
 
 
 class MarkKind(StrEnum):
-    """Most important first."""
+    """The kinds of events that a plot marks, most important first."""
 
     REBOOT = "reboot"
     ALERT = "alert"
@@ -96,20 +130,27 @@ class Mark(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Timeline:
+    """The values, outages and events of some nodes within one window of time."""
+
     window: Window
     nodes: Mapping[str, NodeTimeline] = field(default_factory=dict)
     marks: Sequence[Mark] = ()
 
     def track(self, node: str, series: str) -> Track:
-        return self.nodes[node].tracks.get(series, Track()) if node in self.nodes else Track()
+        """Return one series of a node; an empty track if it has no values."""
+        if node not in self.nodes:
+            return Track()
+        return self.nodes[node].tracks.get(series, Track())
 
     def list_presence(self, node: str) -> list[Presence]:
         """Return the worst presence in each bucket, so that no outage is too short to be seen."""
         buckets = [Presence.UNSEEN] * self.window.length
         periods = self.nodes[node].periods if node in self.nodes else ()
+        # Worse periods come later, and overwrite the others.
         for since, until, presence in sorted(periods, key=lambda period: period.presence):
             touched = self.window.touch(since, until)
-            buckets[touched.start : touched.start + len(touched)] = [presence] * len(touched)
+            if touched:
+                buckets[touched.start : touched.stop] = [presence] * len(touched)
         return buckets
 
     def count_seconds(self, nodes: Iterable[str]) -> Mapping[Presence, float]:
@@ -121,7 +162,10 @@ class Timeline:
         return seconds
 
     def measure_availability(self, nodes: Iterable[str]) -> float | None:
-        """Return the percentage of the watched time in which these nodes were up, without planned outages."""
+        """Return the percentage of the watched time in which these nodes were up, without planned outages.
+
+        Return None if they were not watched at all.
+        """
         seconds = self.count_seconds(nodes)
         watched = seconds[Presence.UP] + seconds[Presence.DOWN]
         return 100 * seconds[Presence.UP] / watched if watched else None

@@ -1,7 +1,13 @@
 """The state machine of one monitored node: its connection, samples and pings.
 
-A lost ping starts a verification: first over the open channel, then layer by layer (ICMP, TCP, banner). A lossy link thus raises no alert,
-and a dead node is reported within seconds.
+A node is reached through *layers*: ICMP, TCP, sshd's banner, the login and the shell. A node that is down is reported
+with the first layer that fails. Samples arrive over a *channel* of its SSH connection.
+
+A lost ping starts a *verification*: first over the open channel, then layer by layer (ICMP, TCP, banner). A lossy link
+thus raises no alert, and a dead node is reported within seconds.
+
+A *ping-only* host, such as a switch, gets no login. *Facts* are the properties of a node that rarely change. A node is
+*enrolled* if its boot is verified with a *quote* from its TPM, which is called *attestation*.
 """
 
 from __future__ import annotations
@@ -37,41 +43,60 @@ if TYPE_CHECKING:
 def find_failed_layer(error: SshError, method: PingMethod, lost: bool) -> Layer:
     """Return the first layer that failed. `lost` means that pings by `method` get no reply.
 
-    A node that answers neither ICMP nor TCP failed at ICMP. A refused connection is an answer, even if a firewall drops pings.
+    A node that answers neither ICMP nor TCP failed at ICMP. A refused connection is an answer, even if a firewall drops
+    pings.
     """
     layer = Layer(error.layer)
-    measured = method in (PingMethod.ICMP, PingMethod.RAW)
-    if layer is Layer.TCP and lost and measured and not isinstance(error.__cause__, ConnectionRefusedError):
+    icmp_is_lost = lost and method in (PingMethod.ICMP, PingMethod.RAW)
+    was_refused = isinstance(error.__cause__, ConnectionRefusedError)
+    if layer is Layer.TCP and icmp_is_lost and not was_refused:
         return Layer.ICMP
     return layer
 
 
 def as_setup_error(error: SshError | None) -> SshError | None:
-    """Return `error` if the user must fix it (host key, login, name, login shell); None if the node may recover by itself."""
-    return error if error and (not error.retry or isinstance(error, ResolveError | ShellError)) else None
+    """Return `error` if the user must fix it (host key, login, name, login shell).
+
+    Return None if the node may recover by itself.
+    """
+    if error is None:
+        return None
+    if not error.retry or isinstance(error, ResolveError | ShellError):
+        return error
+    return None
 
 
 CHANNEL_TIMEOUT = 0.5
 """Seconds for the open channel to reply after a lost ping, before the banner is tested."""
 HANDSHAKE_TIMEOUT = 1.25
-"""Seconds; a lost SYN is resent after 1 s (RFC 6298). With the ping interval and timeout, a power loss is detected within 3.25 s."""
+"""Seconds for a TCP handshake; a lost SYN is resent after 1 s (RFC 6298).
+
+With the ping interval and timeout, a power loss is detected within 3.25 s.
+"""
 BANNER_TIMEOUT = 1.5
+"""Seconds for sshd to send its banner."""
 RECONNECT_GRACE = 3.0
 """Seconds after a lost connection in which one failed attempt is tolerated; sshd restarts faster."""
 MAX_INITIAL_LOSSES = 3
 """Lost pings that start a verification although none was ever answered. After that, ICMP is assumed to be filtered."""
 MAX_PINGS_LOST = 5
-"""Lost pings in a row after which a ping-only host is down. Nothing else can confirm it, and switches answer pings last."""
+"""Lost pings in a row after which a ping-only host is down.
+
+Nothing else can confirm it, and a busy switch answers pings last.
+"""
 NO_PING_REPLY = "no reply to ping"
 NO_ICMP = "cannot ping: this user may not send ICMP, and TCP gets no reply; fix: see `gridtui doctor`"
 WAITING = "the login waits for your answer, here or in another gridtui"
 QUESTION_POLL = 1.0
+"""Seconds between looks at whether a login waits for the user."""
 PROBE_PAUSE = 30.0
 """Seconds before a failed channel is reopened; the cause is the shell, not the network."""
 ATTEST_INTERVAL = 60.0
 """Seconds between quotes of an enrolled node."""
 FACTS_TIMEOUT = 20.0
 MIN_BATCH_NODES = 100
+"""The number of nodes from which their samples are always processed in batches."""
+_STARTS_PER_SECOND = 500
 
 
 class NodeWatcher(MonitoredNode):
@@ -87,19 +112,28 @@ class NodeWatcher(MonitoredNode):
         self._loop = asyncio.get_running_loop()
         self._endpoint: Endpoint | None = None
         self._address = ""
+        """The resolved address; '' while it is unknown, and for a node that is local or behind a gateway."""
         self._route: str | None = None
         self._route_reach: Reach | None = None
+        """The value of `reach` when `_route` was looked up."""
         self._dns_failed = False
         self._connection: Connection | None = None
         self._channel: ProbeChannel | None = None
         self._skip: frozenset[str] = frozenset()
+        """The probes that have hung, and that the next channel leaves out."""
         self._failures = 0
+        """Failed attempts to connect, in a row."""
         self._lost_at: float | None = None
+        """When the connection was lost, on the loop's clock; None while samples arrive."""
         self._pings_lost = 0
+        """Lost pings in a row."""
         self._ping_answered = False
+        """Whether any ping was ever answered."""
         self._verification: asyncio.Task[None] | None = None
         self._retry: asyncio.Event | None = None
+        """Setting it ends `_wait`."""
         self._early_retry_at = 0.0
+        """When a ping reply may next cut short the pause between logins, on the monotonic clock."""
         self._commands = NodeCommands()
         self._command_tasks: set[asyncio.Task[None]] = set()
 
@@ -109,13 +143,18 @@ class NodeWatcher(MonitoredNode):
 
     @property
     def route(self) -> str | None:
-        """Cached until reachability changes."""
+        """The local address from which the node is reached; see `health.find_lost_routes`.
+
+        It is cached until reachability changes.
+        """
         if self._route_reach is not self.reach:
             self._route_reach = self.reach
             if self._dns_failed:
                 self._route = health.NO_DNS
+            elif self._address:
+                self._route = ping.find_source_address(self._address)
             else:
-                self._route = ping.find_source_address(self._address) if self._address else None
+                self._route = None
         return self._route
 
     @property
@@ -127,6 +166,7 @@ class NodeWatcher(MonitoredNode):
         return self._connection
 
     def log(self, text: str, alarm: bool = False) -> None:
+        """Add a message about this node to the event log."""
         self._host.emit(MessageLogged(time.time(), self.node.name, text, alarm))
 
     # ---- main task ----
@@ -140,43 +180,58 @@ class NodeWatcher(MonitoredNode):
                 if self.reach.failed:
                     await self._locate()  # the name may resolve differently now
             while True:
-                try:
-                    self._connection = await self._connect()
-                except SshError as error:
-                    await self._on_connect_error(error)
-                    if self._endpoint and not self._endpoint.jump and self._address != self._endpoint.host:
-                        await self._locate()  # the name may resolve differently now
-                    continue
-                try:
-                    await self._follow(self._connection)
-                finally:
-                    self._connection = None
+                await self._connect_and_follow()
         finally:
             self.stop()
 
+    async def _connect_and_follow(self) -> None:
+        """Try once to log in. If that works, read samples until the connection ends."""
+        try:
+            self._connection = await self._connect()
+        except SshError as error:
+            await self._on_connect_error(error)
+            endpoint = self._endpoint
+            if endpoint and not endpoint.jump and self._address != endpoint.host:
+                await self._locate()  # the host is a name, which may resolve differently now
+            return
+
+        try:
+            await self._follow(self._connection)
+        finally:
+            self._connection = None
+
     async def _connect(self) -> Connection:
-        """A login may wait for an answer without end, and the node must not look up meanwhile."""
+        """Log in. Raises SshError.
+
+        A login may wait for the user's answer without end. The node must not seem to be up meanwhile, so a timer looks
+        for that regularly.
+        """
         timer: asyncio.TimerHandle
 
-        def check() -> None:
+        def poll() -> None:
             nonlocal timer
-            timer = self._loop.call_later(QUESTION_POLL, check)
-            is_down = self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost
-            if is_down or not self._pool.waits_for_user(self.node):
-                return
-            if not self.reach.pending:
-                self._mark_needs_login(InteractiveLoginError(WAITING))
-            elif not self.reach.needs_login:  # no alert for the first login
-                self.reach = replace(self.reach, error=WAITING, needs_login=True)
-                self._host.on_change(self)
+            timer = self._loop.call_later(QUESTION_POLL, poll)
+            self._report_open_question()
 
-        timer = self._loop.call_later(QUESTION_POLL, check)
+        timer = self._loop.call_later(QUESTION_POLL, poll)
         try:
             return await self._pool.connect(self.node)
         finally:
             timer.cancel()
 
+    def _report_open_question(self) -> None:
+        """If the login waits for the user, show that in the node's status, unless the node is down anyway."""
+        is_down = self.reach.failed not in (None, Layer.LOGIN) and self._pings_lost > 0
+        if is_down or not self._pool.waits_for_user(self.node):
+            return
+        if not self.reach.pending:
+            self._mark_needs_login(InteractiveLoginError(WAITING))
+        elif not self.reach.needs_login:  # the first login raises no alert; the node stays pending
+            self.reach = replace(self.reach, error=WAITING, needs_login=True)
+            self._host.on_change(self)
+
     def _mark_needs_login(self, error: SshError) -> None:
+        """Mark the node as down because its login needs the user, or because it has stopped answering pings."""
         if self._ping_answered and self._pings_lost >= MAX_PINGS_LOST:
             self.mark_down(Layer.ICMP, NO_PING_REPLY)
         else:
@@ -192,6 +247,7 @@ class NodeWatcher(MonitoredNode):
             self._channel.close()
 
     def update(self, node: Node, rules: health.Rules) -> None:
+        """Adopt a changed node that has the same login, and apply its new intervals at once."""
         before = self.node
         super().update(node, rules)
         if node.ping_interval != before.ping_interval:
@@ -200,8 +256,10 @@ class NodeWatcher(MonitoredNode):
             self._channel.reschedule()
 
     def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
+        """Continue from what an earlier process knew about the node. Its commands all run again."""
         super().restore(memory, posture)
-        self._commands = NodeCommands(memory.counters.get("commands") if memory else None)
+        stored_commands = memory.counters.get("commands") if memory else None
+        self._commands = NodeCommands(stored_commands)
         self._commands.expire()
 
     def describe_commands(self) -> object:
@@ -212,10 +270,12 @@ class NodeWatcher(MonitoredNode):
         self._commands.forget_gpus(keys)
 
     def retry(self) -> None:
+        """Reconnect now, even after a rejected login."""
         self._pool.forget(self.node)
         self._end_waiting()
 
     def _end_waiting(self) -> None:
+        """End the pause before the next attempt, whether the pool or this watcher is waiting."""
         self.wake()
         if self._retry:
             self._retry.set()
@@ -228,7 +288,7 @@ class NodeWatcher(MonitoredNode):
             self._channel.refresh()
 
     def on_resume(self) -> None:
-        """After a suspend of the controller, test the connection instead of timing it out, and measure everything again."""
+        """After a suspend of this machine, test the connection instead of timing it out. Measure everything again."""
         self._commands.expire()
         self.wake()
         self._pings_lost = 0
@@ -237,7 +297,10 @@ class NodeWatcher(MonitoredNode):
             self._channel.refresh()
 
     async def _locate(self) -> None:
-        """Resolve the address and start pinging, unless the node is local or behind a gateway."""
+        """Resolve the address and start pinging, unless the node is local or behind a gateway.
+
+        While that fails, the node is marked as down, and this keeps trying.
+        """
         if self.node.local:
             return
         while True:
@@ -253,90 +316,116 @@ class NodeWatcher(MonitoredNode):
                 self.mark_down(Layer(error.layer), str(error), as_setup_error(error))
                 await self._wait(PROBE_PAUSE)
         self._dns_failed = False
-        self._route, self._route_reach = ping.find_source_address(self._address), self.reach
+        self._route = ping.find_source_address(self._address)
+        self._route_reach = self.reach
         self._start_pings()
 
     def _start_pings(self) -> None:
+        """Ping the node regularly from now on, if there is a pinger and the address is known."""
         pinger = self._pinger
-        if pinger is not None and self._endpoint and self._address:
-            self.method = pinger.method
-            intervals = self._host.intervals
-            every = self.node.ping_interval or intervals.ping
-            timeout = intervals.ping_timeout
-            port = self._endpoint.port
-            pinger.watch(self.node.name, self._address, every, timeout, self._on_ping, port, _together=True)
+        if pinger is None or not self._endpoint or not self._address:
+            return
+        self.method = pinger.method
+        intervals = self._host.intervals
+        interval = self.node.ping_interval or intervals.ping
+        timeout = intervals.ping_timeout
+        port = self._endpoint.port
+        pinger.watch(self.node.name, self._address, interval, timeout, self._on_ping, port, _together=True)
 
     async def _on_connect_error(self, error: SshError) -> None:
+        """Mark the node as down, unless this may be a short restart of sshd. Wait if another attempt is pointless."""
         self._failures += 1
         now = self._loop.time()
         if self._lost_at is None:
             self._lost_at = now
-        confirmed = self._failures >= 2 or now - self._lost_at >= RECONNECT_GRACE or not self.reach.up
-        if isinstance(error, InteractiveLoginError) or (isinstance(error, HostKeyUnknown) and error.new_key):
+
+        is_interactive = isinstance(error, InteractiveLoginError)
+        has_new_key = isinstance(error, HostKeyUnknown) and error.new_key
+        may_be_restart = self.reach.up and self._failures == 1 and now - self._lost_at < RECONNECT_GRACE
+        if is_interactive or has_new_key:
             self._mark_needs_login(error)
-        elif confirmed or not error.retry:
-            layer = find_failed_layer(error, self.method, self._pings_lost >= 2)
+        elif not (may_be_restart and error.retry):
+            layer = find_failed_layer(error, self.method, lost=self._pings_lost >= 2)
             self.mark_down(layer, str(error), as_setup_error(error), tcp_failure=get_tcp_failure(error))
-        if not error.retry:  # the pool only looks whether a master has been opened
-            await self._wait(PROBE_PAUSE if isinstance(error, InteractiveLoginError) else None)
+
+        if error.retry:
+            return
+        if is_interactive:
+            # The next attempt is no login: the pool only looks whether the user has opened an OpenSSH master.
+            await self._wait(PROBE_PAUSE)
+        else:
+            await self._wait(None)  # until the user asks for a retry
 
     async def _follow(self, connection: Connection) -> None:
-        """Read samples over one connection until it ends."""
-        facts = asyncio.create_task(self._load_facts(connection))
+        """Read facts and samples over one connection until it ends."""
+        facts_task = asyncio.create_task(self._load_facts(connection))
         self._skip = frozenset()
         try:
             while connection.is_open:
-                channel = self._channel = ProbeChannel(self, self._host.intervals, self._skip, self._batch)
-                try:
-                    await channel.follow(connection)
-                    self._skip = frozenset()
-                except ShellError as error:
-                    self.mark_down(Layer.SHELL, str(error), error)
-                    await self._wait(PROBE_PAUSE, connection)
-                except SshError:
+                is_usable = await self._follow_channel(connection)
+                if not is_usable:
                     break
-                except ProbeError as error:
-                    if self.reach.failed in NETWORK_LAYERS:  # a network failure that is already reported
-                        await self._wait(PROBE_PAUSE, connection)
-                        continue
-                    self._skip |= channel.hung_probes
-                    text = str(error)
-                    if channel.hung_probes:
-                        text += f"; continuing without {', '.join(sorted(channel.hung_probes))}"
-                    self.log(text, alarm=True)
-                    if not channel.hung_probes:
-                        self.mark_down(Layer.SHELL, text)
-                        await self._wait(PROBE_PAUSE, connection)
-                finally:
-                    channel.close()
-                    self._channel = None
             self._lost_at = self._loop.time()
             self._failures = 0
         finally:
-            facts.cancel()
-            if self.facts and "attestation" in self.facts.extra:  # the node may be rebooting
+            facts_task.cancel()
+            if self.facts and "attestation" in self.facts.extra:  # no longer valid: the node may be rebooting
                 self.set_facts(_with_attestation(self.facts, ""))
 
+    async def _follow_channel(self, connection: Connection) -> bool:
+        """Read samples over one new channel until it ends. Return False if the connection itself has failed."""
+        channel = ProbeChannel(self, self._host.intervals, self._skip, self._batch)
+        self._channel = channel
+        try:
+            await channel.follow(connection)
+            self._skip = frozenset()  # it has ended in order to try the skipped probes again
+        except ShellError as error:
+            self.mark_down(Layer.SHELL, str(error), error)
+            await self._wait(PROBE_PAUSE, connection)
+        except SshError:
+            return False
+        except ProbeError as error:
+            await self._on_probe_error(error, channel.hung_probes, connection)
+        finally:
+            channel.close()
+            self._channel = None
+        return True
+
+    async def _on_probe_error(self, error: ProbeError, hung_probes: frozenset[str], connection: Connection) -> None:
+        """Handle an invalid or overdue reply: continue at once without the probes that hung, or else pause."""
+        if self.reach.failed in NETWORK_LAYERS:  # a network failure that is already reported
+            await self._wait(PROBE_PAUSE, connection)
+        elif hung_probes:
+            self._skip |= hung_probes
+            names = ", ".join(sorted(hung_probes))
+            self.log(f"{error}; continuing without {names}", alarm=True)
+        else:
+            self.log(str(error), alarm=True)
+            self.mark_down(Layer.SHELL, str(error))
+            await self._wait(PROBE_PAUSE, connection)
+
     async def _load_facts(self, connection: Connection) -> None:
+        """Read the node's facts. If it can be attested, repeat that until cancelled, and log each change."""
         try:
             facts = await read_facts(self.node, connection, FACTS_TIMEOUT, self._pool)
         except SshError as error:
             self.log(f"cannot read facts: {error}")
             return
         self.set_facts(facts)
-        reported = ATTESTED
+
+        logged_result = ATTESTED  # a success needs no message at first
         while "attestation" in facts.extra or "tpm2-tools" in facts.capabilities:  # it may be enrolled later
-            text = facts.extra.get("attestation", ATTESTED)
-            if text != reported:
-                reported = text
-                self.log(f"attestation: {text}", alarm=text != ATTESTED)
+            result = facts.extra.get("attestation", ATTESTED)
+            if result != logged_result:
+                logged_result = result
+                self.log(f"attestation: {result}", alarm=result != ATTESTED)
             await asyncio.sleep(ATTEST_INTERVAL)
             facts = await _attest(facts, self.node, connection, self._pool)
             if facts != self.facts:
                 self.set_facts(facts)
 
     async def _wait(self, seconds: float | None, connection: Connection | None = None) -> None:
-        """Wait for a retry, for `seconds`, or until `connection` closes."""
+        """Wait for a retry, for `seconds` (None is for ever), or until `connection` closes."""
         self._retry = asyncio.Event()
         waits: list[asyncio.Future[object]] = [asyncio.ensure_future(self._retry.wait())]
         if connection is not None:
@@ -350,66 +439,87 @@ class NodeWatcher(MonitoredNode):
     # ---- callbacks ----
 
     def _on_ping(self, _: str, rtt: float | None) -> None:
+        """Handle the result of one ping: its round trip in seconds, or None if it was lost."""
         self.add_ping(rtt)
         if self.node.ping_only:
             self._evaluate_ping(rtt)
-            return
-        if rtt is not None:
+        elif rtt is None:
+            self._pings_lost += 1
+            if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:
+                self.verify_reach()
+        else:
+            is_back = self._pings_lost > 0
             self._ping_answered = True
-            back = self._pings_lost > 0
             self._pings_lost = 0
-            # A booting node answers pings before sshd listens. A thousand that refuse for good must not fill a core.
-            if self.reach.failed in NETWORK_LAYERS and (back or time.monotonic() >= self._early_retry_at):
-                self._end_waiting()
-                if not back:
-                    self._early_retry_at = self._pool.logins.throttle.reserve_retry()
-            return
-        self._pings_lost += 1
-        if self._ping_answered or self._pings_lost <= MAX_INITIAL_LOSSES:
-            self.verify_reach()
+            if self.reach.failed in NETWORK_LAYERS:
+                self._retry_early(is_back)
+
+    def _retry_early(self, is_back: bool) -> None:
+        """Log in sooner to a node that is down but answers pings. `is_back` says that it has just begun to answer.
+
+        A booting node answers pings before sshd listens, so later replies also cause attempts. Those are throttled,
+        because a thousand nodes that refuse for good must not fill a core.
+        """
+        if is_back:
+            self._end_waiting()
+        elif time.monotonic() >= self._early_retry_at:
+            self._end_waiting()
+            self._early_retry_at = self._pool.logins.throttle.reserve_retry()
 
     def _evaluate_ping(self, rtt: float | None) -> None:
-        self._pings_lost = 0 if rtt is not None else self._pings_lost + 1
-        self._ping_answered |= rtt is not None
+        """Judge a ping-only host by the result of one more ping. None means that it was lost."""
         if rtt is not None:
+            self._pings_lost = 0
+            self._ping_answered = True
             self.mark_answering()
-        elif self._pings_lost >= MAX_PINGS_LOST and (self._ping_answered or self.method is not PingMethod.TCP):
+            return
+
+        self._pings_lost += 1
+        if self._pings_lost < MAX_PINGS_LOST:
+            return
+        if self.method is PingMethod.TCP and not self._ping_answered:
+            self.mark_unknown(NO_ICMP)  # the host may be up, and just ignore TCP
+        else:
             self.mark_down(Layer.ICMP, NO_PING_REPLY)
-        elif self._pings_lost >= MAX_PINGS_LOST:
-            self.mark_unknown(NO_ICMP)
 
     def verify_reach(self) -> None:
+        """Start a verification of a node that counts as up, unless one is running."""
         if self.reach.up and self._verification is None and not self.node.ping_only:
             self._verification = asyncio.create_task(self._verify())
             self._verification.add_done_callback(self._on_verified)
 
     def _on_verified(self, task: asyncio.Task[None]) -> None:
         self._verification = None
-        if not task.cancelled() and (error := task.exception()):
-            raise error
+        if not task.cancelled():
+            task.result()  # passes an unexpected exception on to the event loop
 
     async def _verify(self) -> None:
-        """Mark the node down unless it answers. A reply on the open channel avoids a new connection to sshd."""
+        """Mark the node as down, unless it answers on the open channel, or sshd accepts a connection and greets.
+
+        The channel is asked while a TCP handshake is already under way. If it replies, the banner is not tested.
+        """
         endpoint = self._endpoint
         started = self._loop.time()
         handshake: asyncio.Task[Diagnosis] | None = None
         if endpoint is not None and self._address:
-            # Allow an extra round trip for a distant node.
-            timeout = HANDSHAKE_TIMEOUT + min(1.0, self.trips().max or 0.0)
+            slowest_trip = self.trips().max or 0.0
+            timeout = HANDSHAKE_TIMEOUT + min(1.0, slowest_trip)  # allow an extra round trip for a distant node
             handshake = asyncio.create_task(examine_tcp(self._address, endpoint.port, timeout, self._answers_icmp))
+
         try:
-            channel = self._channel
-            if channel:
-                channel.request_now()
+            if self._channel:
+                self._channel.request_now()
                 await asyncio.sleep(CHANNEL_TIMEOUT)
-            if self._answered(started) or handshake is None or endpoint is None or not self.reach.up:
+            if self._has_answered(started) or not self.reach.up:
                 return
-            diagnosis = await handshake
-            if diagnosis.layer is None and not self._answered(started):
-                diagnosis = await examine_banner(
-                    self._address, endpoint.port, BANNER_TIMEOUT, icmp=self._answers_icmp()
-                )
-            if diagnosis.layer is not None and not self._answered(started):
+            if handshake is None or endpoint is None:
+                return  # the node is local or behind a gateway, so nothing else can be tested
+
+            diagnosis = await handshake  # its `layer` is the one that failed, or None
+            if diagnosis.layer is None and not self._has_answered(started):
+                answers_icmp = self._answers_icmp()
+                diagnosis = await examine_banner(self._address, endpoint.port, BANNER_TIMEOUT, icmp=answers_icmp)
+            if diagnosis.layer is not None and not self._has_answered(started):
                 self.mark_down(diagnosis.layer, diagnosis.reason, tcp_failure=diagnosis.tcp_failure)
         finally:
             if handshake is not None:
@@ -417,22 +527,28 @@ class NodeWatcher(MonitoredNode):
 
     def _answers_icmp(self) -> bool:
         """Whether ICMP is answered, or not in use."""
-        return self._pings_lost < 1 or self.method not in (PingMethod.ICMP, PingMethod.RAW)
+        return self._pings_lost == 0 or self.method not in (PingMethod.ICMP, PingMethod.RAW)
 
-    def _answered(self, since: float) -> bool:
+    def _has_answered(self, since: float) -> bool:
         """Whether the open channel delivered a sample after `since`."""
         return self._channel is not None and self._channel.answered_at >= since
 
     def on_sample(self, sample: Sample, rtt: float, rechecked: Container[str] = ()) -> None:
-        if self.method is PingMethod.SSH:
+        """Record a sample that arrived `rtt` seconds after its request, and start the commands that are due.
+
+        `rechecked` has the metrics that were measured again after an action on the node.
+        """
+        if self.method is PingMethod.SSH:  # behind a gateway, the samples serve as pings
             self.add_ping(rtt)
         self._failures = 0
         self._lost_at = None
+
         self._commands.extend(sample, self.rules)
         home = self._commands.home
         if home is not None:
             self._pool.note_home(self.node, home.source, home.address)
         self.add_sample(sample, rechecked)
+
         connection = self._connection
         if connection:
             for command in self._commands.take_due(sample, self.rules):
@@ -443,18 +559,20 @@ class NodeWatcher(MonitoredNode):
     def _on_command_done(self, task: asyncio.Task[None]) -> None:
         self._command_tasks.discard(task)
         if not task.cancelled():
-            task.result()
+            task.result()  # passes an unexpected exception on to the event loop
 
 
 class SshSource:
-    """Runs one watcher per node in this process."""
+    """The `NodeSource` that runs one watcher per node in this process."""
 
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._pinger: ping.Pinger | None = None
         self._pinger_tried = False
         self._runs: dict[str, tuple[NodeWatcher, asyncio.Task[None]]] = {}
+        """The watcher of each node, and its main task."""
         self._tasks: set[asyncio.Task[None]] = set()
+        """The main tasks, including those of removed nodes that have not ended yet."""
 
     @property
     def method(self) -> PingMethod:
@@ -465,12 +583,14 @@ class SshSource:
         return ProbeBatch()  # needs a running event loop
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
+        """Start a watcher for a node, and return it. The first remote node opens the pinger that all of them share."""
         if not node.local and not self._pinger_tried:
             self._pinger_tried = True
             try:
                 self._pinger = ping.Pinger.open()
             except PingError as error:
                 host.emit(MessageLogged(time.time(), None, str(error)))
+
         watch = NodeWatcher(node, rules, host, self._pool, self._pinger, self._batch)
         task = asyncio.create_task(self._run(watch))
         self._runs[node.name] = watch, task
@@ -479,6 +599,7 @@ class SshSource:
         return watch
 
     def remove(self, name: str) -> None:
+        """Stop the watcher of a node, and its pings."""
         watch, task = self._runs.pop(name)
         task.cancel()
         task.add_done_callback(self._tasks.discard)
@@ -497,8 +618,9 @@ class SshSource:
             self._pinger = None
 
     async def _run(self, watch: NodeWatcher) -> None:
+        """Run a watcher, and log the bug if it fails."""
         # Stagger the starts, so that a thousand nodes are not resolved in one loop iteration.
-        await asyncio.sleep(random.random() * len(self._runs) / 500)  # noqa: S311
+        await asyncio.sleep(random.random() * len(self._runs) / _STARTS_PER_SECOND)  # noqa: S311
         try:
             await watch.run()
         except Exception as error:
@@ -507,7 +629,10 @@ class SshSource:
 
 
 async def read_facts(node: Node, connection: Connection, timeout: float, pool: Pool) -> Facts:
-    """Raises SshError, also if the login shell does not run the command."""
+    """Read a node's facts, and attest the node if it is enrolled.
+
+    Raises SshError, also if the login shell does not run the command.
+    """
     result = await connection.run(probes.facts_command(), timeout=timeout)
     facts = probes.parse_facts(node.name, result.stdout, time.time())
     if not facts.kernel and not facts.memory:
@@ -517,23 +642,31 @@ async def read_facts(node: Node, connection: Connection, timeout: float, pool: P
 
 
 async def _attest(facts: Facts, node: Node, connection: Connection, pool: Pool) -> Facts:
-    """Attest an enrolled node. The result belongs to this connection, which a reboot would end."""
+    """Return the facts with the result of a new attestation; without a result if the node is not enrolled.
+
+    The result is valid as long as this connection, which a reboot would end.
+    """
     from . import attestation
 
     if not attestation.is_enrolled(facts.node):
         return _with_attestation(facts, "")
-    login = node.for_jobs()
-    if login is not node:  # which is the one that may use the TPM
+
+    job_login = node.for_jobs()  # the account that may use the TPM
+    if job_login is not node:
         try:
-            connection = await pool.connect(login)
+            connection = await pool.connect(job_login)
         except SshError as error:
             return _with_attestation(facts, f"{attestation.AttestationStatus.UNREACHABLE}: {error}")
+
     result = await attestation.attest_node(facts.node, connection, explain=False)
-    # The prefix matters: the reason may be the node's own text.
-    return _with_attestation(facts, ATTESTED if result.ok else f"{result.status}: {result.why}")
+    if result.ok:
+        return _with_attestation(facts, ATTESTED)
+    # The reason may be the node's own text. The status before it keeps that from ever being equal to `ATTESTED`.
+    return _with_attestation(facts, f"{result.status}: {result.why}")
 
 
 def _with_attestation(facts: Facts, text: str) -> Facts:
+    """Return the facts with `text` as the result of the attestation. '' removes the result."""
     if facts.extra.get("attestation", "") == text:
         return facts
     extra = {**facts.extra, "attestation": text}
