@@ -1,16 +1,21 @@
 """Share the nodes of the background monitor with other processes, in the reports that its workers use.
 
-Blame, mutes and history are computed on both sides. The client sends `add`, `remove` and `call`; the monitor reports a node only while
-both have the same login for it.
+A client, such as a dashboard, *attaches* to the background monitor over a Unix socket, instead of logging in to the
+nodes itself. `AttachedSource` is the client's side, and `share_nodes` is the monitor's. Blame, mutes and history are
+computed on both sides.
+
+The client sends `add`, `remove` and `call`. It gives each node a number, by which the monitor's messages name the node.
+The monitor reports a node only while both have the same login for it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -33,10 +38,16 @@ MAX_SILENCE = 5
 MAX_MISMATCH = 10.0
 """Seconds that the monitor gets to reload its inventory and find a node that the client has."""
 _CALLS = ("refresh", "retry", "wake")
+"""The methods of a node that a client may call in the monitor."""
+_NODES_PER_TURN = 100
+"""Nodes that are reported before other tasks get a turn."""
 
 
 class AttachedSource:
-    """A `NodeSource`. `on_lost` is called once if the monitor ends, hangs or has other nodes."""
+    """The `NodeSource` that gets its nodes from the background monitor.
+
+    `on_lost` is called once if the monitor ends, hangs or has other nodes.
+    """
 
     def __init__(self, link: WorkerLink, method: PingMethod, pool: Pool) -> None:
         self.method = method
@@ -45,68 +56,63 @@ class AttachedSource:
         self._pool = pool
         self._nodes: dict[int, MirroredNode] = {}
         self._numbers: dict[str, int] = {}
-        self._count = itertools.count()
+        self._next_numbers = itertools.count()
         self._silence = 0
-        """Counted rather than timed, so that a pause of this process does not count."""
-        self._tasks = [asyncio.create_task(self._follow()), asyncio.create_task(self._run_watchdog())]
+        """Seconds since the last report. Counted rather than timed, so that a pause of this process does not count."""
+        self._follower = asyncio.create_task(self._follow())
+        self._watchdog = asyncio.create_task(self._run_watchdog())
 
     @classmethod
     async def open(cls, name: str, request: tuple[Any, ...], pool: Pool) -> AttachedSource | None:
-        """Return None unless a monitor listens on the socket `name` and accepts the request."""
-
-        def connect() -> tuple[socket.socket, PingMethod] | None:
-            with suppress(OSError, ValueError, EOFError):
-                end = watch_socket.open_socket(name)
-                try:
-                    end.sendall(watch_socket.encode(("attach", watch_socket.get_build(), request)))
-                    reply = watch_socket.receive(end)
-                    if isinstance(reply, tuple):
-                        return socket.socket(fileno=end.detach()), PingMethod(reply[0])
-                finally:
-                    end.close()
+        """Attach to the monitor on the socket `name`. Return None if none listens, or if it declines the request."""
+        accepted = await asyncio.to_thread(_request_attachment, name, request)
+        if not accepted:
             return None
-
-        accepted = await asyncio.to_thread(connect)
-        return cls(await WorkerLink.open(accepted[0]), accepted[1], pool) if accepted else None
+        connection, method = accepted
+        return cls(await WorkerLink.open(connection), method, pool)
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
-        number = self._numbers[node.name] = next(self._count)
+        """Ask the monitor for reports about a node, and return the copy that they will update."""
+        number = next(self._next_numbers)
+        self._numbers[node.name] = number
         self._nodes[number] = MirroredNode(node, rules, host, self._pool, self._forward)
         self._link.send("add", number, node.name, login_key(node))
         return self._nodes[number]
 
-    def _forward(self, *message: Any) -> None:
-        if message[2] in _CALLS:
-            self._link.send(*message)
+    def _forward(self, kind: str, node: str, method: object, *arguments: Any) -> None:
+        """Send a node's message `call` to the monitor, if clients may call that method. Drop any other."""
+        if method in _CALLS:
+            self._link.send(kind, node, method, *arguments)
 
     def remove(self, name: str) -> None:
-        del self._nodes[number := self._numbers.pop(name)]
+        number = self._numbers.pop(name)
+        del self._nodes[number]
         self._link.send("remove", number)
 
     async def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        self._follower.cancel()
+        self._watchdog.cancel()
         self._link.close()
-        await asyncio.wait(self._tasks)
+        await asyncio.wait([self._follower, self._watchdog])
 
     async def _follow(self) -> None:
+        """Handle the monitor's messages until the link ends, and then call `on_lost`."""
         with suppress(Exception):  # whatever the cause, monitoring must continue without the monitor
             async for messages in self._link.receive():
                 self._silence = 0
                 for message in messages:
                     self._handle(message)
         self._link.close()
-        self._tasks[1].cancel()
+        self._watchdog.cancel()
         self.on_lost()
 
     def _handle(self, message: Message) -> None:
+        """Apply one message of the monitor to its node. One about a node that was removed meanwhile is ignored."""
         match message:
             case "report", number, changes, sample if number in self._nodes:
                 self._nodes[number].apply(changes, sample)
             case "pings", number, trips if number in self._nodes:
-                for rtt in trips:
-                    if rtt == rtt:  # the node finds gaps itself
-                        self._nodes[number].add_ping(None if rtt == float("inf") else rtt)
+                _add_pings(self._nodes[number], trips)
             case "history", number, ring, history if number in self._nodes:
                 self._nodes[number].ring = ring
                 self._nodes[number].history = history
@@ -114,74 +120,131 @@ class AttachedSource:
                 self._nodes[number].mark_unobserved(text)
 
     async def _run_watchdog(self) -> None:
+        """Close the link if the monitor stays silent for too long."""
         while self._silence < MAX_SILENCE:
             await asyncio.sleep(1)
             self._silence += 1
         self._link.close()
 
 
+def _request_attachment(name: str, request: tuple[Any, ...]) -> tuple[socket.socket, PingMethod] | None:
+    """Connect to the socket `name` and ask to attach. Blocks.
+
+    Returns the connection and the monitor's ping method; None if there is no monitor, or if it declines.
+    """
+    with suppress(OSError, ValueError, EOFError):
+        connection = watch_socket.open_socket(name)
+        try:
+            connection.sendall(watch_socket.encode(("attach", watch_socket.get_build(), request)))
+            reply = watch_socket.receive(connection)
+            if isinstance(reply, tuple):
+                # After `detach`, closing `connection` leaves the descriptor open.
+                return socket.socket(fileno=connection.detach()), PingMethod(reply[0])
+        finally:
+            connection.close()
+    return None
+
+
+def _add_pings(node: MirroredNode, trips: Iterable[float]) -> None:
+    """Record round trips from a `PingBuffer`, in which a lost ping is infinite and a gap is NaN."""
+    for rtt in trips:
+        if rtt == math.inf:
+            node.add_ping(None)
+        elif not math.isnan(rtt):  # the node finds gaps itself
+            node.add_ping(rtt)
+
+
 @dataclass(slots=True)
 class _Subscription:
+    """A node that a client wants reports about, and what it has been sent so far."""
+
     name: str
-    key: tuple[object, ...]
+    login: tuple[object, ...]
+    """The `login_key` that the client has for the node."""
     matched_at: float
+    """When the monitor last had this node with this login, on the monotonic clock."""
     reporter: NodeReporter | None = None
-    pings: int = 0
-    version: tuple[object, ...] = ()
+    sent_pings: int = 0
+    """The count of the node's ping buffer up to which pings were sent."""
+    sent_values: tuple[object, ...] = ()
+    """The sample, state, reach and facts at the last report."""
 
 
 async def share_nodes(monitor: Monitor, link: WorkerLink) -> None:
-    """Serve one `AttachedSource` until it leaves. A client that does not read misses samples, and delays nothing."""
-    wanted: dict[int, _Subscription] = {}
+    """Serve one `AttachedSource` until it leaves, or wants a node that the monitor lacks.
 
-    async def listen() -> None:
-        async for messages in link.receive():
-            for message in messages:
-                match message:
-                    case "add", number, name, key:
-                        wanted[number] = _Subscription(name, key, time.monotonic())
-                    case "remove", number:
-                        del wanted[number]
-                    case "call", name, method if name in monitor.nodes and method in _CALLS:
-                        getattr(monitor.watch(name), method)()
-
-    listener = asyncio.create_task(listen())
+    A client that does not read misses samples, and delays nothing.
+    """
+    subscriptions: dict[int, _Subscription] = {}
+    listener = asyncio.create_task(_listen(monitor, link, subscriptions))
     try:
-        while not (await asyncio.wait([listener], timeout=INTERVAL))[0]:
-            if not link.congested:
-                link.send("alive")
-            for count, (number, subscription) in enumerate(tuple(wanted.items())):
-                if count % 100 == 99:
-                    await asyncio.sleep(0)
-                if link.congested:
-                    break
-                if not _report(monitor, link, number, subscription):
-                    return
+        while True:
+            has_left, _ = await asyncio.wait([listener], timeout=INTERVAL)
+            if has_left:
+                return
+            has_all_nodes = await _report_all(monitor, link, subscriptions)
+            if not has_all_nodes:
+                return
     finally:
         listener.cancel()
         link.close()
 
 
+async def _listen(monitor: Monitor, link: WorkerLink, subscriptions: dict[int, _Subscription]) -> None:
+    """Handle a client's messages until it leaves. They change `subscriptions`, or call a method of a node."""
+    async for messages in link.receive():
+        for message in messages:
+            match message:
+                case "add", number, name, login:
+                    subscriptions[number] = _Subscription(name, login, time.monotonic())
+                case "remove", number:
+                    del subscriptions[number]
+                case "call", name, method if name in monitor.nodes and method in _CALLS:
+                    getattr(monitor.watch(name), method)()
+
+
+async def _report_all(monitor: Monitor, link: WorkerLink, subscriptions: dict[int, _Subscription]) -> bool:
+    """Send one round of reports, as far as the client keeps up. Returns False if a node is missing for too long."""
+    if not link.congested:
+        link.send("alive")
+    for position, (number, subscription) in enumerate(tuple(subscriptions.items()), start=1):
+        if position % _NODES_PER_TURN == 0:
+            await asyncio.sleep(0)
+        if link.congested:
+            break
+        if not _report(monitor, link, number, subscription):
+            return False
+    return True
+
+
 def _report(monitor: Monitor, link: WorkerLink, number: int, subscription: _Subscription) -> bool:
-    """Send what changed. Returns False if the node has been missing for too long."""
+    """Send what has changed about one node. Returns False if the monitor has lacked that node for too long."""
     watch = monitor.watch(subscription.name) if subscription.name in monitor.nodes else None
-    first = subscription.reporter is None or subscription.reporter.watch is not watch
-    if watch is None or (first and login_key(watch.node) != subscription.key):
+    is_first = subscription.reporter is None or subscription.reporter.watch is not watch
+    if watch is None or (is_first and login_key(watch.node) != subscription.login):
         return time.monotonic() - subscription.matched_at < MAX_MISMATCH
-    if first or subscription.reporter is None:
-        subscription.reporter, subscription.pings = NodeReporter(number, watch, link), watch.ring.count - PING_WINDOW
     subscription.matched_at = time.monotonic()
-    if watch.ring.count != subscription.pings:
-        link.send("pings", number, list(watch.ring.newest(watch.ring.count - subscription.pings)))
-        subscription.pings = watch.ring.count
-    version = watch.sample, watch.state, watch.reach, watch.facts
-    if first or any(now is not before for now, before in zip(version, subscription.version, strict=True)):
-        subscription.version = version
+
+    if is_first:
+        subscription.reporter = NodeReporter(number, watch, link)
+        subscription.sent_pings = watch.ring.count - PING_WINDOW  # the client needs that many for its statistics
+    assert subscription.reporter is not None
+
+    new_pings = watch.ring.count - subscription.sent_pings
+    if new_pings:
+        link.send("pings", number, list(watch.ring.newest(new_pings)))
+        subscription.sent_pings = watch.ring.count
+
+    # These values never change in place, so it is enough to compare their identities.
+    values = (watch.sample, watch.state, watch.reach, watch.facts)
+    if is_first or any(value is not sent for value, sent in zip(values, subscription.sent_values, strict=True)):
+        subscription.sent_values = values
         if watch.outage:
             link.send("outage", number, watch.outage)
         else:
             subscription.reporter.report()
-    if first:
+
+    if is_first:
         link.send("history", number, watch.ring, watch.history)
     link.split()
     return True

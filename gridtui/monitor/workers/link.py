@@ -1,6 +1,9 @@
-"""Messages between the main process and a worker: pickled lists of tuples, each with a length prefix.
+"""Messages between the main process and a worker.
 
-Pickle is safe here: the socket pair is private to two processes of one program, and node output travels only as data inside the values.
+A message is a tuple. Messages travel in *frames*: a pickled list of them, after four bytes that give its length.
+
+Pickle is safe here: the socket pair is private to two processes of one program, and node output travels only as data
+inside the values.
 """
 
 from __future__ import annotations
@@ -23,17 +26,25 @@ HEARTBEAT = 1.0
 MAX_BACKLOG = 4 << 20
 """Unread bytes above which a link is congested: about 1,000 samples."""
 MAX_FRAME = 128
+"""Messages after which `split` ends a frame."""
+_LENGTH_BYTES = 4
 
 
 def _freeze(values: dict[Any, Any]) -> Mapping[Any, Any]:
+    """Rebuild a read-only mapping in the receiving process. Pickle cannot name `MappingProxyType` itself."""
     return MappingProxyType(values)
 
 
-_REDUCERS: dict[type, Any] = {**copyreg.dispatch_table, MappingProxyType: lambda proxy: (_freeze, (proxy.copy(),))}
+def _reduce_proxy(proxy: MappingProxyType[Any, Any]) -> tuple[Any, ...]:
+    """Tell pickle how to send a read-only mapping: as a call of `_freeze` with a plain dictionary."""
+    return _freeze, (proxy.copy(),)
+
+
+_REDUCERS: dict[type, Any] = {**copyreg.dispatch_table, MappingProxyType: _reduce_proxy}
 
 
 class WorkerLink:
-    """One end of the socket pair."""
+    """Sends and receives messages at one end of the socket pair."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -42,10 +53,13 @@ class WorkerLink:
 
     @classmethod
     async def open(cls, end: socket.socket) -> WorkerLink:
-        return cls(*await asyncio.open_unix_connection(sock=end, limit=1 << 20))
+        """Return a link over a connected Unix socket."""
+        reader, writer = await asyncio.open_unix_connection(sock=end, limit=1 << 20)
+        return cls(reader, writer)
 
     @property
     def congested(self) -> bool:
+        """Whether the other end has fallen so far behind that senders should hold back."""
         return self._writer.transport.get_write_buffer_size() > MAX_BACKLOG
 
     def send(self, *message: Any) -> None:
@@ -60,21 +74,25 @@ class WorkerLink:
             self._flush()
 
     def _flush(self) -> None:
+        """Send the queued messages as one frame. They are dropped if the link is closed."""
         messages = self._outbox
         self._outbox = []
-        if messages and not self._writer.is_closing():
-            pickler = pickle.Pickler(frame := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
-            pickler.dispatch_table = _REDUCERS
-            pickler.dump(messages)
-            self._writer.write(frame.tell().to_bytes(4) + frame.getvalue())
+        if not messages or self._writer.is_closing():
+            return
+        buffer = io.BytesIO()
+        pickler = pickle.Pickler(buffer, pickle.HIGHEST_PROTOCOL)
+        pickler.dispatch_table = _REDUCERS
+        pickler.dump(messages)
+        frame = buffer.getvalue()
+        self._writer.write(len(frame).to_bytes(_LENGTH_BYTES) + frame)
 
     async def receive(self) -> AsyncIterator[list[Message]]:
-        """Yield messages until either end closes."""
+        """Yield the messages of each frame, until either end closes."""
         with suppress(asyncio.IncompleteReadError, ConnectionError):
             while True:
-                size = int.from_bytes(await self._reader.readexactly(4))
+                size = int.from_bytes(await self._reader.readexactly(_LENGTH_BYTES))
                 yield pickle.loads(await self._reader.readexactly(size))  # noqa: S301
-                await asyncio.sleep(0)
+                await asyncio.sleep(0)  # a backlog must not starve other tasks
 
     def close(self) -> None:
         self._writer.transport.abort()

@@ -1,9 +1,14 @@
-"""Copy the state of a node from its worker to the main process. A report has only what changed since the previous one."""
+"""Copy the state of a node from its worker to the main process.
+
+`NodeReporter` sends *reports* from the worker, and `MirroredNode` applies them in the main process. A report has the
+*changes* since the previous one, by name, and the new sample if there is one. Messages name a node by a *number* that
+the main process has given it.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +26,10 @@ if TYPE_CHECKING:
     from ..posture_schedule import PostureDigest
 
 PackedSample = tuple[Any, ...]
-"""Built-in types only, which pickle ten times faster than data classes."""
+"""A sample without its slow parts; see `_pack_sample`.
+
+It has built-in types only, which pickle ten times faster than data classes.
+"""
 
 
 class PingForwarder(PingBuffer):
@@ -34,7 +42,9 @@ class PingForwarder(PingBuffer):
         self._link = link
 
     def add(self, rtt: float | None, time: float = math.nan) -> None:
-        if not self._link.congested and not (rtt and math.isnan(rtt)):  # the main process finds gaps itself
+        """Send a round trip, or None for a lost ping, unless the main process has fallen behind."""
+        is_gap = rtt is not None and math.isnan(rtt)  # the main process finds gaps itself
+        if not is_gap and not self._link.congested:
             self._link.send("ping", self._number, rtt)
 
 
@@ -48,56 +58,72 @@ class NodeReporter:
         self._number = number
         self._link = link
         self._sent: dict[str, Any] = {}
+        """The latest value of each item of a report."""
         self._sample: Sample | None = None
+        """The sample that was sent last."""
         self._commands_version: object = None
 
     def report(self) -> None:
+        """Send what has changed about the node since the previous report."""
         watch = self.watch
-        sent = self._sent
-        packed = None
         state = watch.state
-        sample = watch.sample
         current: dict[str, Any] = {
             "reach": (watch.reach, watch.method, watch.route),
             "facts": watch.facts,
             "setup": watch.setup_error,
-            "state": (state.verdict, state.reach, state.probe, state.levels),  # the rest changes with every sample
+            # Only these fields are compared, because the others change with every sample.
+            "state": (state.verdict, state.reach, state.probe, state.levels),
         }
+
+        packed_sample = None
+        sample = watch.sample
         if sample is not None and sample is not self._sample:
             self._sample = sample
-            parts = sample.parts
-            metrics = sample.metrics
-            cost = sample.cost
-            assert type(parts) is SampleParts
-            assert type(metrics) is SampleMetrics
-            current["slow"] = parts.known_devices, parts.slow
-            version = sample.time // 60, watch.is_complete, len(state.verdict.reasons)
-            if version != self._commands_version:  # too costly for each sample
-                self._commands_version, current["commands"] = version, watch.describe_commands()
-            old = parts.before
-            before = old and (old.boot_id, old.uptime, old.times, old.stat, old.disks, old.nets)
-            spent = cost.node_cpu, cost.bytes, cost.seconds
-            packed = sample.time, sample.boot_id, metrics.eager, spent, parts.text, before, parts.seconds
-        changes = {
-            key: value for key, value in current.items() if value is not (last := sent.get(key)) and value != last
-        }
-        sent.update(current)
+            packed_sample = _pack_sample(sample)
+            assert type(sample.parts) is SampleParts
+            current["slow"] = (sample.parts.known_devices, sample.parts.slow)
+            # Describing the commands is too costly for each sample. Do it once a minute, and when they may have news.
+            commands_version = (sample.time // 60, watch.is_complete, len(state.verdict.reasons))
+            if commands_version != self._commands_version:
+                current["commands"] = watch.describe_commands()
+                self._commands_version = commands_version
+
+        changes = {}
+        for name, value in current.items():
+            sent_value = self._sent.get(name)
+            if value is not sent_value and value != sent_value:  # `is` only saves time
+                changes[name] = value
+        self._sent.update(current)
         if "state" in changes:
-            changes["state"] = replace(state, source_rules=None)
-        self._link.send("report", self._number, changes, packed)
+            changes["state"] = replace(state, source_rules=None)  # the whole state, except for a cache
+        self._link.send("report", self._number, changes, packed_sample)
+
+
+def _pack_sample(sample: Sample) -> PackedSample:
+    """Return the fields of a sample from the probe loop that are new each time. `MirroredNode` puts them together."""
+    parts = sample.parts
+    metrics = sample.metrics
+    assert type(parts) is SampleParts
+    assert type(metrics) is SampleMetrics
+    cost = (sample.cost.node_cpu, sample.cost.bytes, sample.cost.seconds)
+    old = parts.before  # the counters of the previous sample, from which rates are computed
+    old_counters = (old.boot_id, old.uptime, old.times, old.stat, old.disks, old.nets) if old else None
+    return sample.time, sample.boot_id, metrics.eager, cost, parts.text, old_counters, parts.seconds
 
 
 class MirroredNode(MonitoredNode):
-    """A node that a worker monitors. `send` passes a message to that worker."""
+    """The main process's copy of a node that a worker monitors. `send` passes a message to that worker."""
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, pool: Pool, send: Callable[..., None]) -> None:
         super().__init__(node, rules, host, PingMethod.LOCAL if node.local else PingMethod.ICMP)
         self._pool = pool
         self._send = send
         self._reported = self.reach
-        """Differs from `reach` during an outage."""
+        """The reach that the worker has reported last. It differs from `reach` while the worker is out of order."""
         self._route: str | None = None
-        self._slow = Devices(), NOTHING
+        self._devices = Devices()
+        self._slow_parts: Mapping[str, Any] = NOTHING
+        """These two are the same for many samples in a row, and are reported only when they change."""
         self._commands: object = None
 
     def assign(self, number: int) -> None:
@@ -111,8 +137,10 @@ class MirroredNode(MonitoredNode):
         self._send_memory(memory)
 
     def _send_memory(self, memory: NodeMemory | None) -> None:
+        """Give the worker the memory from which it should continue, and the posture."""
         if memory:
-            memory = replace(memory, health=replace(memory.health, source_rules=None))
+            state = replace(memory.health, source_rules=None)  # a cache that is of no use to another process
+            memory = replace(memory, health=state)
         self._send("call", self.node.name, "restore", memory, self.posture)
 
     def set_posture(self, posture: PostureDigest | None) -> None:
@@ -123,20 +151,11 @@ class MirroredNode(MonitoredNode):
         return self._commands
 
     def apply(self, changes: dict[str, Any], packed: PackedSample | None) -> None:
-        """Apply a report. An empty one ends an outage, if the current worker has observed the node."""
+        """Apply a report. Even an empty one ends an outage, if the current worker has observed the node."""
         if changes:
-            self._reported, self.method, self._route = changes.get("reach", (self._reported, self.method, self._route))
-            self.setup_error = changes.get("setup", self.setup_error)
-            self._slow = changes.get("slow", self._slow)
-            self._commands = changes.get("commands", self._commands)
-            if "state" in changes and changes["state"].verdict.known:  # a new worker begins without a verdict
-                self.state = changes["state"]
-            if self.state.verdict.maintenance != self.node.maintenance:  # the report crossed an update
-                self.state = replace(self.state, verdict=replace(self.state.verdict, maintenance=self.node.maintenance))
+            self._apply_changes(changes)
         if packed:
-            time, boot_id, metrics, cost, text, before, seconds = packed
-            parts = SampleParts(text, before and Counters(*before), seconds, *self._slow)
-            self._store_sample(Sample(self.node.name, time, boot_id, parts, SampleMetrics(metrics, parts), Cost(*cost)))
+            self._store_sample(self._unpack_sample(packed))
         if self._reported is not self.reach and not self._reported.pending:
             self.reach = self._reported
             self.outage = ""
@@ -146,13 +165,40 @@ class MirroredNode(MonitoredNode):
             self.set_facts(changes["facts"])
         self._host.on_change(self)
 
+    def _apply_changes(self, changes: dict[str, Any]) -> None:
+        """Adopt the changed items of a report, except the facts, which cause an event."""
+        if "reach" in changes:
+            self._reported, self.method, self._route = changes["reach"]
+        if "setup" in changes:
+            self.setup_error = changes["setup"]
+        if "slow" in changes:
+            self._devices, self._slow_parts = changes["slow"]
+        if "commands" in changes:
+            self._commands = changes["commands"]
+        if "state" in changes and changes["state"].verdict.known:  # a new worker begins without a verdict
+            self.state = changes["state"]
+
+        verdict = self.state.verdict
+        if verdict.maintenance != self.node.maintenance:  # the report was sent before the worker got an update
+            self.state = replace(self.state, verdict=replace(verdict, maintenance=self.node.maintenance))
+
+    def _unpack_sample(self, packed: PackedSample) -> Sample:
+        """Build a sample from the result of `_pack_sample`, and from the slow parts that were reported last."""
+        time, boot_id, metrics, cost, text, old_counters, seconds = packed
+        before = Counters(*old_counters) if old_counters else None
+        parts = SampleParts(text, before, seconds, self._devices, self._slow_parts)
+        return Sample(self.node.name, time, boot_id, parts, SampleMetrics(metrics, parts), Cost(*cost))
+
     @property
     def route(self) -> str | None:
         return self._route
 
     @property
     def answering(self) -> bool:
-        return self._route != health.NO_DNS and math.inf not in self.ring.newest(1)
+        """Whether the node's name resolves and its latest ping was not lost."""
+        if self._route == health.NO_DNS:
+            return False
+        return math.inf not in self.ring.newest(1)  # a lost ping is stored as infinity
 
     def update(self, node: Node, rules: health.Rules) -> None:
         self._send("call", node.name, "update", _strip(node), rules)
@@ -179,5 +225,5 @@ class MirroredNode(MonitoredNode):
 
 
 def _strip(node: Node) -> Node:
-    """Remove what a worker does not need. Variables may hold secrets."""
+    """Return a node without what a worker does not need. Its variables may hold secrets."""
     return replace(node, vars=NOTHING, labels=NOTHING, thresholds=NOTHING, groups=(), checks=())
