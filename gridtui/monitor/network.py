@@ -1,6 +1,7 @@
-"""The network between nodes: their interfaces, the addresses at which they reach each other, and the file `machines.json`.
+"""The network between nodes: their interfaces, the addresses at which they reach each other, and `machines.json`.
 
-The file has what is needed while a node is off, or before a job is placed. It can always be observed again.
+That file has what is needed while a node is off, or before a job is placed. It can always be observed again. The *mesh*
+is the private network that gridtui can set up between the nodes.
 """
 
 from __future__ import annotations
@@ -13,9 +14,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
+from itertools import chain
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .._base import store
+from .._base.scripts import read_stripped_script
 from ..errors import LockedError, StateError
 from ..model import Facts, Node
 from ..settings import state_folder
@@ -30,6 +34,7 @@ FIREWALL_HINT = "allow all ports between the nodes: remove firewall_grid_ports, 
 BLOCKED_FOR = 600.0
 """Seconds for which a failed connection test counts."""
 _NAME = "machines"
+_PREPARATION = Path(__file__).with_name("network.sh")
 
 
 class Interface(NamedTuple):
@@ -46,7 +51,10 @@ class Interface(NamedTuple):
 
 @lru_cache(4096)
 def split_interfaces(lines: tuple[str, ...]) -> tuple[Interface, ...]:
-    """Parse `Facts.interfaces`."""
+    """Parse `Facts.interfaces`. Invalid lines are skipped.
+
+    A line looks like `eth0 52:54:00:12:34:56 192.0.2.4/24`, with `-` for an unknown name or MAC address.
+    """
     interfaces = []
     for line in lines:
         with contextlib.suppress(ValueError):
@@ -61,31 +69,59 @@ async def read_interfaces(connection: Connection) -> tuple[str, ...]:
 
 
 async def read_listing(connection: Connection) -> bytes:
-    """Return the output of `INTERFACES`. Raises SshError."""
-    command = f"exec /bin/sh -c 'PATH=$PATH:/usr/sbin:/sbin; {INTERFACES}'"
-    return (await connection.run(command, timeout=20)).stdout
+    """Return a node's description of its network interfaces: the output of `INTERFACES`. Raises SshError."""
+    from ..ssh import portable  # only needed when there is a connection
+
+    script = read_stripped_script(_PREPARATION) + INTERFACES
+    result = await connection.run(portable(script), timeout=20)
+    return result.stdout
 
 
 def choose_addresses(nodes: Sequence[Node], interfaces: Sequence[Sequence[Interface]]) -> list[Interface]:
-    """Return each node's address for the others: on the mesh, else on a network of all, else the one that gridtui logs in to.
+    """Return the address at which the other nodes should reach each node.
 
-    Each node must have an interface.
+    `interfaces` has those of each node, in the same order, and each node must have one. The mesh is preferred, then any
+    network that all nodes share, and last the address that gridtui logs in to, which is a node's first.
     """
-    mesh = [
-        [card for card in listed if card.name == node.vars.get("mesh_interface", MESH_INTERFACE)]
-        for node, listed in zip(nodes, interfaces, strict=True)
-    ]
-    # Every host of containers has the same address on its bridge.
-    counts = Counter(card.ip for listed in interfaces for card in listed)
-    unique = [[card for card in listed if counts[card.ip] == 1] or listed for listed in interfaces]
-    for choices in ([sorted(listed, key=lambda card: card.address.version) for listed in mesh], unique):
-        for network in (card.address.network for card in choices[0]):
-            in_network = [
-                next((card for card in listed if card.address.network == network), None) for listed in choices
-            ]
-            if all(in_network):
-                return list(filter(None, in_network))
-    return [listed[0] for listed in (mesh if all(mesh) else unique)]
+    on_mesh = []
+    for node, cards in zip(nodes, interfaces, strict=True):
+        mesh_name = node.vars.get("mesh_interface", MESH_INTERFACE)
+        on_mesh.append([card for card in cards if card.name == mesh_name])
+    ipv4_first = [sorted(cards, key=lambda card: card.address.version) for cards in on_mesh]
+    unique = _drop_duplicate_addresses(interfaces)
+
+    shared = _find_shared_network(ipv4_first) or _find_shared_network(unique)
+    if shared:
+        return shared
+    candidates = on_mesh if all(on_mesh) else unique
+    return [cards[0] for cards in candidates]
+
+
+def _drop_duplicate_addresses(interfaces: Sequence[Sequence[Interface]]) -> list[Sequence[Interface]]:
+    """Return each node's interfaces without the addresses that occur twice, unless that would leave it none.
+
+    Every host of containers, for example, has the same address on its bridge.
+    """
+    counts = Counter(card.ip for card in chain.from_iterable(interfaces))
+    remaining: list[Sequence[Interface]] = []
+    for cards in interfaces:
+        unique_cards = [card for card in cards if counts[card.ip] == 1]
+        remaining.append(unique_cards or cards)
+    return remaining
+
+
+def _find_shared_network(interfaces: Sequence[Sequence[Interface]]) -> list[Interface] | None:
+    """Return one interface of each node, all in the same network; None if the nodes share no network."""
+    for candidate in interfaces[0]:
+        network = candidate.address.network
+        chosen = []
+        for cards in interfaces:
+            in_network = [card for card in cards if card.address.network == network]
+            if in_network:
+                chosen.append(in_network[0])
+        if len(chosen) == len(interfaces):
+            return chosen
+    return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,38 +141,44 @@ class Machine:
     woken: str = ""
     """Identifies the period of uptime that the dispatcher has started."""
     cards: str = ""
-    """The result of `parse_cards`."""
+    """The physical cards below each bridge, bond or VLAN: the result of `parse_cards`."""
 
     def cannot_reach(self, name: str) -> bool:
-        return abs(time.time() - self.blocked.get(name, -math.inf)) < BLOCKED_FOR
+        """Whether a connection from this node to the node `name` has failed recently."""
+        failed_at = self.blocked.get(name, -math.inf)
+        return abs(time.time() - failed_at) < BLOCKED_FOR
 
 
 _UNKNOWN = Machine()
 
 
 class MachineStore:
-    """`machines.json`. An unusable file counts as empty."""
+    """Reads and writes `machines.json`, which has a `Machine` for each node. An unusable file counts as empty."""
 
     def __init__(self) -> None:
         self._stamp: object = None
         self._machines: dict[str, Machine] = {}
 
     def refresh(self) -> MachineStore:
-        """Read the file if it has changed."""
+        """Read the file if it has changed, and return this store."""
         with contextlib.suppress(OSError, StateError):
             path = state_folder() / f"{_NAME}.json"
             info = path.stat()
             stamp = (info.st_ino, info.st_mtime_ns)
             if stamp != self._stamp:
                 self._stamp = stamp
-                self._machines = {key: _decode(entry) for key, entry in _list_entries(store.read_json(path)).items()}
+                entries = _list_entries(store.read_json(path))
+                self._machines = {key: _decode(entry) for key, entry in entries.items()}
         return self
 
     def get(self, node: Node) -> Machine:
-        return self._machines.get(_build_key(node), _UNKNOWN) if self._machines else _UNKNOWN
+        """Return what was known about a node at the last `refresh`; an empty `Machine` if nothing was."""
+        if not self._machines:
+            return _UNKNOWN  # saves building the key
+        return self._machines.get(_build_key(node), _UNKNOWN)
 
     def update(self, changes: Iterable[tuple[Node, Mapping[str, Any]]]) -> None:
-        """Set fields of `Machine`. A mapping is merged into the stored one. Blocks."""
+        """Store new values for some fields of `Machine`, for each of these nodes. Blocks; errors are ignored."""
         changes = list(changes)
         if not changes:
             return
@@ -145,10 +187,7 @@ class MachineStore:
             with store.lock(_NAME, timeout=2.0):
                 entries = _list_entries(store.read_json(path))
                 for node, values in changes:
-                    entry = entries.setdefault(_build_key(node), {})
-                    for name, value in values.items():
-                        is_merged = isinstance(value, dict) and isinstance(entry.get(name), dict)
-                        entry[name] = entry[name] | value if is_merged else value
+                    _merge_fields(entries.setdefault(_build_key(node), {}), values)
                 store.write_json(path, {"schema": 1, "nodes": entries})
         self.refresh()
 
@@ -157,42 +196,65 @@ class MachineStore:
         self.refresh()
         changes = []
         for node, facts in observed:
-            if facts and facts.interfaces:
-                values = {
-                    "interfaces": _hide_addresses(node, facts.interfaces),
-                    "cards": facts.extra.get("network.cards", ""),
-                    "cpus": facts.cpus,
-                    "memory": facts.memory,
-                    "gpus": len(facts.gpus),
-                }
-                if any(getattr(self.get(node), name) != value for name, value in values.items()):
-                    changes.append((node, values))
+            if not facts or not facts.interfaces:
+                continue
+            values = {
+                "interfaces": _hide_addresses(node, facts.interfaces),
+                "cards": facts.extra.get("network.cards", ""),
+                "cpus": facts.cpus,
+                "memory": facts.memory,
+                "gpus": len(facts.gpus),
+            }
+            known = self.get(node)
+            if any(getattr(known, name) != value for name, value in values.items()):
+                changes.append((node, values))
         self.update(changes)
 
     def remember_interfaces(self, node: Node, listing: bytes) -> Machine:
-        """Store and return what the result of `read_listing` says. Blocks."""
+        """Store the interfaces in a result of `read_listing`, and return a `Machine` with only those. Blocks."""
         lines = _hide_addresses(node, parse_interfaces(listing))
         cards = parse_cards(listing)
         known = self.refresh().get(node)
-        if (lines, cards) != (known.interfaces, known.cards):
+        if lines != known.interfaces or cards != known.cards:
             self.update([(node, {"interfaces": lines, "cards": cards})])
         return Machine(lines, cards=cards)
 
 
+def _merge_fields(entry: dict[str, Any], values: Mapping[str, Any]) -> None:
+    """Set these fields of a stored entry. A dictionary is merged into the stored one instead of replacing it."""
+    for name, value in values.items():
+        if isinstance(value, dict) and isinstance(entry.get(name), dict):
+            entry[name] = entry[name] | value
+        else:
+            entry[name] = value
+
+
 def _hide_addresses(node: Node, lines: tuple[str, ...]) -> tuple[str, ...]:
-    """An encrypted address is never stored. Its network is enough to wake the node."""
+    """Return the lines of `Facts.interfaces` that may be stored for a node.
+
+    If the inventory has the node's address encrypted, no address of it is stored. The first address of each network
+    takes its place, which is enough to wake the node.
+    """
     if "address" not in node.encrypted:
         return lines
-    cards = (card for card in split_interfaces(lines) if card.mac and card.address.network.num_addresses > 2)
-    return tuple(f"{card.name} {card.mac} {card.address.network[1]}/{card.address.network.prefixlen}" for card in cards)
+    hidden = []
+    for card in split_interfaces(lines):
+        network = card.address.network
+        if card.mac and network.num_addresses > 2:  # a smaller network would give the address away
+            hidden.append(f"{card.name} {card.mac} {network[1]}/{network.prefixlen}")
+    return tuple(hidden)
 
 
 def _build_key(node: Node) -> str:
-    """Inventories share the file, and may use one name for different machines."""
+    """Return a node's key in the file.
+
+    It includes the address, because inventories share the file, and may use one name for different machines.
+    """
     return f"{node.name} {get_location(node)}"
 
 
 def _list_entries(document: Any) -> dict[str, dict[str, Any]]:
+    """Return the valid entries of the file's content, by key."""
     entries = document.get("nodes") if isinstance(document, dict) else None
     if not isinstance(entries, dict):
         return {}
@@ -200,17 +262,18 @@ def _list_entries(document: Any) -> dict[str, dict[str, Any]]:
 
 
 def _decode(entry: Mapping[str, Any]) -> Machine:
+    """Turn an entry of the file into a `Machine`; an empty one if the entry is damaged."""
     try:
         return Machine(
-            tuple(map(str, entry.get("interfaces", ()))),
-            int(entry.get("cpus", 0)),
-            int(entry.get("memory", 0)),
-            int(entry.get("gpus", 0)),
-            float(entry.get("rate", 0)),
-            {name: float(value) for name, value in entry.get("latency", {}).items()},
-            {name: float(value) for name, value in entry.get("blocked", {}).items()},
-            str(entry.get("woken", "")),
-            str(entry.get("cards", "")),
+            interfaces=tuple(map(str, entry.get("interfaces", ()))),
+            cpus=int(entry.get("cpus", 0)),
+            memory=int(entry.get("memory", 0)),
+            gpus=int(entry.get("gpus", 0)),
+            rate=float(entry.get("rate", 0)),
+            latency={name: float(value) for name, value in entry.get("latency", {}).items()},
+            blocked={name: float(value) for name, value in entry.get("blocked", {}).items()},
+            woken=str(entry.get("woken", "")),
+            cards=str(entry.get("cards", "")),
         )
     except (TypeError, ValueError, AttributeError, OverflowError):
         return _UNKNOWN

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from importlib.resources import files
+from pathlib import Path
 from typing import TYPE_CHECKING
 
+from .._base.scripts import read_stripped_script
 from ..errors import ShellError
 from ..ssh import portable
 
 if TYPE_CHECKING:
     from ..ssh import Connection
 
-_SCRIPT = files(__package__).joinpath("shutdown.sh").read_text()
+_SCRIPT = Path(__file__).with_name("shutdown.sh")
 _TIMEOUT = 5.0
 
 
@@ -20,8 +21,16 @@ async def read_shutdown(connection: Connection, sudo: bool) -> bool | None:
 
     With `sudo`, `sudo -n journalctl` is tried if the login itself finds nothing.
     """
+    sudo_command = "sudo -n" if sudo else ""
+    command = portable(read_stripped_script(_SCRIPT), sudo_command)
     try:
-        result = await connection.run(portable(_SCRIPT, "sudo -n" if sudo else ""), timeout=_TIMEOUT, limit=4096)
+        result = await connection.run(command, timeout=_TIMEOUT, limit=4096)
     except ShellError:
         return None
-    return {b"clean": True, b"unclean": False}.get(result.stdout.strip())
+
+    answer = result.stdout.strip()
+    if answer == b"clean":
+        return True
+    if answer == b"unclean":
+        return False
+    return None

@@ -1,64 +1,150 @@
 # shellcheck shell=sh disable=SC3043
-# Print how the previous boot ended: `clean`, `unclean`, or nothing without evidence. $1 is `sudo -n` if that may be tried.
-# A source counts only if it has recorded the current boot: otherwise its last shutdown may be years old.
-LC_ALL=C SYSTEMD_COLORS=0 sudo=''
-export LC_ALL SYSTEMD_COLORS
+# Print how the node's previous boot ended: `clean`, `unclean`, or nothing if there is no evidence.
+#
+# shutdown.py runs this on a node after it has rebooted, and reads only the output. It removes comment lines and
+# indentation first, so no quoted program below may depend on its indentation.
+#
+# Arguments:
+#   $1  `sudo -n` if that may be tried, and otherwise empty
+#
+# Three sources are asked in turn. Each one counts only if it has recorded the current boot. Otherwise it may be out of
+# use, and its last shutdown may be years old.
 
-# Every login can read wtmp(5), and the order of its records does not depend on the clock.
+export LC_ALL=C
+export SYSTEMD_COLORS=0
+
+# The command through which journalctl runs. It is empty except in the last attempt.
+sudo=''
+
+# Print `clean` or `unclean` according to wtmp(5), or at most an empty line if it cannot tell.
+# Every login can read wtmp, and the order of its records does not depend on the clock.
+# utmpdump prints one record per line, beginning with its type: [1] is a run level, [2] a boot, and [7] a login.
 read_wtmp() {
-    local current file
-    current=$(utmpdump /run/utmp | grep '^\[2\]') || return
-    for file in /var/log/wtmp.1 /var/log/wtmp; do timeout 2 utmpdump "$file"; done | awk -v current="$current" '
-        /^\[2\]/ { answer = $0 == current ? state : "" }
-        /^\[[27]\]/ { state = "unclean" } # a boot or a login
-        /^\[1\].*\[shutdown\]/ { state = "clean" }
-        END { print answer }'
+    local current_boot file
+    current_boot=$(utmpdump /run/utmp | grep '^\[2\]') || return
+
+    for file in /var/log/wtmp.1 /var/log/wtmp; do
+        timeout 2 utmpdump "$file"
+    done | awk -v current_boot="$current_boot" '
+        # At each boot, note the state before it. Only the last boot counts, and only if it is the current one.
+        /^\[2\]/ {
+            answer = ($0 == current_boot) ? state : ""
+        }
+        # After a boot or a login, the system is running. If the records end there, it has crashed.
+        /^\[[27]\]/ {
+            state = "unclean"
+        }
+        /^\[1\].*\[shutdown\]/ {
+            state = "clean"
+        }
+        END {
+            print answer
+        }'
 }
 
-# list_field FIELD OPTION...: from systemd's own entries on the disk. A user's partial journal has none.
-list_field() {
+# Print one field of some journal entries, one value per line, oldest first.
+# Only the entries of systemd itself (process 1) on the disk are read. The partial journal that an ordinary user sees
+# has none of them. Uses the global $sudo.
+#   $1   the name of the field
+#   $2…  options and matches for journalctl, which select the entries
+list_journal_field() {
     local field="$1"
     shift
-    # shellcheck disable=SC2086
-    timeout 3 $sudo journalctl -q -D /var/log/journal -o export --output-fields=JOB_TYPE _PID=1 "$@" | sed -n "s/^$field=//p"
+    # The format `export` has lines `FIELD=value`. It always includes the time and the boot id.
+    # shellcheck disable=SC2086 # $sudo is two words or none
+    timeout 3 $sudo journalctl -q -D /var/log/journal -o export --output-fields=JOB_TYPE _PID=1 "$@" |
+        sed -n "s/^$field=//p"
 }
 
-# sysinit.target stops after all ordinary services, but before the journal leaves a separate /var.
+# Print `clean` or `unclean` according to the journal, or nothing if it cannot tell.
+# A shutdown was clean if systemd has stopped sysinit.target. That happens after all ordinary services have stopped, but
+# before the journal leaves a separate /var.
 read_journal() {
-    local boot start
-    boot=$(tr -d - </proc/sys/kernel/random/boot_id)
-    start=$(list_field __REALTIME_TIMESTAMP _BOOT_ID="$boot" | sed 's/......$//;q')
-    [ "$start" ] || return
-    if systemd-detect-virt -qc; then # its boots may share the id of the host
-        case $(list_field JOB_TYPE UNIT=sysinit.target | tr -d '\n') in
-        *stopstart) echo clean ;;
-        *startstart) echo unclean ;;
-        esac
+    local current_boot booted_at boots_since previous_boot
+    current_boot=$(tr -d - </proc/sys/kernel/random/boot_id)
+    # The time of this boot's first entry. sed keeps only the first line, and cuts six digits to turn µs into seconds.
+    booted_at=$(list_journal_field __REALTIME_TIMESTAMP _BOOT_ID="$current_boot" | sed 's/......$//;q')
+    [ -n "$booted_at" ] || return
+
+    if systemd-detect-virt -qc; then
+        read_container_journal
         return
     fi
-    # On a board without a clock, boots overlap in time, and `-b -1` may select the wrong one.
-    [ "$(list_field _BOOT_ID --since="@$start" | uniq)" = "$boot" ] || return
-    boot=$(list_field _BOOT_ID -b -1 -n 1 | grep -v "$boot") || return
-    case $(list_field JOB_TYPE _BOOT_ID="$boot" UNIT=sysinit.target) in
-    *stop) echo clean ;;
-    *start) echo unclean ;;
+
+    # On a board without a clock, boots overlap in time, and `-b -1` may select the wrong one. So give up if another
+    # boot has entries that seem newer than the start of this one.
+    boots_since=$(list_journal_field _BOOT_ID --since="@$booted_at" | uniq)
+    [ "$boots_since" = "$current_boot" ] || return
+    previous_boot=$(list_journal_field _BOOT_ID -b -1 -n 1 | grep -v "$current_boot") || return
+
+    # Look at the last job of sysinit.target in the previous boot.
+    case $(list_journal_field JOB_TYPE _BOOT_ID="$previous_boot" UNIT=sysinit.target) in
+        *stop) echo clean ;;
+        *start) echo unclean ;;
     esac
 }
 
-# Not `wtmpdb last`, which sorts by the clock. A shutdown closes the open boot with the latest time, so only that one is evidence.
-read_wtmpdb() {
-    systemctl -q is-active wtmpdb-update-boot.service && timeout 3 python3 -Ic '
-import os, sqlite3
-path = next(filter(os.path.exists, ["/var/log/wtmp.db", "/var/lib/wtmpdb/wtmp.db"]))
-database = sqlite3.connect(f"file:{path}?mode=ro", uri=True)
-*older, (start, end), current = database.execute("SELECT Login, Logout FROM wtmp WHERE Type = 1 ORDER BY ID")
-if not current[1] and (end or all(login < start for login, _ in older)):
-    print("clean" if end else "unclean")'
+# Like read_journal, for a container. All its boots may have the boot id of the host, so that cannot tell them apart.
+# Instead, join the jobs of sysinit.target into one word, such as `startstopstart`. The last `start` is the current
+# boot, and the job before it tells how the previous boot ended.
+read_container_journal() {
+    case $(list_journal_field JOB_TYPE UNIT=sysinit.target | tr -d '\n') in
+        *stopstart) echo clean ;;
+        *startstart) echo unclean ;;
+    esac
 }
 
-# Logs in memory lose their end, even if log2ram saves them from time to time.
-case $(findmnt -no FSTYPE,SOURCE -T /var/log) in
-*tmpfs* | *zram*) exit ;;
-*overlay*) systemd-detect-virt -qc || exit ;;
-esac
-read_wtmp | grep . || read_journal | grep . || read_wtmpdb | grep . || { sudo=$1 && [ "$sudo" ] && read_journal; }
+# Print `clean` or `unclean` according to wtmpdb, the SQLite successor of wtmp, or nothing if it cannot tell.
+# This does not use `wtmpdb last`, which sorts by the clock. Any error of the Python program leaves the output empty.
+read_wtmpdb() {
+    systemctl -q is-active wtmpdb-update-boot.service || return
+    timeout 3 python3 -Ic '
+import os, sqlite3, sys
+paths = [path for path in ("/var/log/wtmp.db", "/var/lib/wtmpdb/wtmp.db") if os.path.exists(path)]
+database = sqlite3.connect(f"file:{paths[0]}?mode=ro", uri=True)
+
+# Type 1 is a boot. Login is its start, and Logout is its shutdown or NULL.
+boots = database.execute("SELECT Login, Logout FROM wtmp WHERE Type = 1 ORDER BY ID")
+*older_boots, (previous_start, previous_end), (_, last_end) = boots
+
+# If the last boot has ended, the current one is not recorded.
+if last_end: sys.exit()
+
+# A shutdown closes the open boot with the latest time. So a missing end is evidence only in that boot.
+is_latest = all(start < previous_start for start, _ in older_boots)
+if previous_end: print("clean")
+elif is_latest: print("unclean")
+'
+}
+
+# Succeed if /var/log is on a disk. Logs in memory lose their end, even if log2ram saves them from time to time.
+# An overlay is normal in a container. Anywhere else, it may keep its changes in memory.
+has_lasting_logs() {
+    case $(findmnt -no FSTYPE,SOURCE -T /var/log) in
+        *tmpfs* | *zram*) return 1 ;;
+        *overlay*) systemd-detect-virt -qc ;;
+        *) return 0 ;;
+    esac
+}
+
+# Print the answer of the first source that has one. May set the global $sudo.
+#   $1  the sudo command for a last attempt, or empty
+print_first_answer() {
+    local allowed_sudo="$1"
+    local read_source
+    for read_source in read_wtmp read_journal read_wtmpdb; do
+        # grep passes an answer on, and fails if there is none.
+        if "$read_source" | grep .; then
+            return
+        fi
+    done
+
+    if [ -n "$allowed_sudo" ]; then
+        sudo=$allowed_sudo
+        read_journal
+    fi
+}
+
+if has_lasting_logs; then
+    print_first_answer "$1"
+fi
