@@ -1,6 +1,7 @@
-"""`nodes-*.json`: what was last known about each node of an inventory. Checks and monitors continue from it, and add to it.
+"""`nodes-*.json`: what was last known about each node of an inventory.
 
-For each node, the latest observation wins. All methods but `recall` block.
+Checks and monitors continue from this *memory*, and add to it. For each node, the latest observation wins. A node's
+*place* is its address and port. All methods but `recall` block.
 """
 
 from __future__ import annotations
@@ -24,14 +25,21 @@ from .reboots import Reboot, list_reboot_events, restore_reboots
 
 LOCK_TIMEOUT = 5.0
 RETENTION = 7 * 86400.0
-"""Seconds for which a node is kept that the inventory lacks. Its file may only be unreadable, or newer in another process."""
+"""Seconds for which a node is kept that the inventory lacks.
+
+The node's inventory file may only be unreadable for now, or another process may have read a newer version of it.
+"""
+_MONITOR_TIMEOUT = 600.0
+"""Seconds after its last save for which a monitor's process id is trusted. Later, another process may have it."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeMemory:
+    """What is remembered about one node."""
+
     health: HealthState
     counters: Mapping[str, Any] = field(default_factory=dict)
-    """As in `Examination`. `commands` has the boot, mounts, cards and results of queries."""
+    """As in `Examination`. The entry `commands` has the boot, mounts, cards and results of queries."""
 
     @property
     def reboots(self) -> tuple[Reboot, ...]:
@@ -39,28 +47,41 @@ class NodeMemory:
 
 
 def is_logged(before: Verdict | None, after: Verdict) -> bool:
-    """Whether a verdict is news for the event log. The controller's alert covers the nodes that are blamed on it."""
-    blamed = before.blamed if before and after.state is State.OK else after.blamed
+    """Whether a verdict is news for the event log.
+
+    The controller's own alert covers the nodes that are blamed on it, and also their recovery.
+    """
+    blamed = after.blamed
+    if before and after.state is State.OK:
+        blamed = before.blamed
     return after.known and blamed != CONTROLLER and has_changed(before, after)
 
 
 def describe_controller(verdict: Verdict, now: float) -> MessageLogged:
+    """Return the log message for a change of the controller's own verdict."""
     text = "; ".join(reason.text for reason in verdict.reasons) or "resolved"
     return MessageLogged(now, None, f"{CONTROLLER}: {text}", alarm=bool(verdict.reasons), is_controller_verdict=True)
 
 
 def list_events(before: NodeMemory | None, after: NodeMemory) -> list[Event]:
-    events: list[Event] = [*list_reboot_events(before.reboots if before else (), after.reboots)]
-    old = before.health.verdict if before else None
-    new = after.health.verdict
-    now = after.health.time
-    if is_logged(old, new):
-        events.append(VerdictChanged(now, new.node, old or Verdict(new.node, State.UNKNOWN, now), new))
+    """Return the reboots and the change of verdict between two memories of a node. `before` is None for a new node."""
+    old_reboots = before.reboots if before else ()
+    events: list[Event] = list(list_reboot_events(old_reboots, after.reboots))
+
+    old_verdict = before.health.verdict if before else None
+    new_verdict = after.health.verdict
+    if is_logged(old_verdict, new_verdict):
+        node = new_verdict.node
+        now = after.health.time
+        events.append(VerdictChanged(now, node, old_verdict or Verdict(node, State.UNKNOWN, now), new_verdict))
     return events
 
 
 class FleetMemory:
-    """`identity` is that of a check of all nodes. Storage errors go to `on_error`."""
+    """The stored memory of all nodes of one inventory.
+
+    `identity` is that of a check of all nodes, and determines the file's name. Storage errors go to `on_error`.
+    """
 
     def __init__(self, identity: Sequence[str], on_error: Callable[[StateError], None]) -> None:
         self.identity = identity
@@ -68,13 +89,18 @@ class FleetMemory:
         self._name = f"nodes-{identify(identity)}"
         self._file = spare.VitalFile(self._name)
         self._stamp: object = None
+        """Identifies the version of the file that was last read or written."""
         self._entries: dict[str, dict[str, Any]] = {}
+        """The JSON of each node."""
         self._recalled: dict[str, tuple[object, NodeMemory]] = {}
+        """A cache, by node: the entry that was last parsed, and the result."""
         self._monitor: object = None
         """The process id of a monitor that has saved and not ended."""
         self.saved_at = 0.0
+        """When the file was written, as of the last read; 0 if there is none."""
 
     def load(self) -> None:
+        """Read the file, and create the state directory if it is missing."""
         try:
             self._read()
             store.ensure_state_dir()
@@ -86,25 +112,31 @@ class FleetMemory:
         return self._file.can_be_kept()
 
     def _read(self) -> None:
+        """Read the file, unless it has not changed. Raises StateError."""
         stamp = self._file.read_stamp()
         if stamp and stamp == self._stamp:
             return
-        # Up to 0.3.0, the file of the check had these entries, without `place`.
-        file = self._file if stamp else spare.VitalFile(self._name.replace("nodes", "check"))
+
+        file = self._file
+        if not stamp:
+            # There is no such file yet. Up to 0.3.0, the file of the check had these entries, without `place`.
+            file = spare.VitalFile(self._name.replace("nodes", "check"))
         document = file.read()
-        if isinstance(document, dict) and isinstance(nodes := document.get("nodes"), dict):
-            self._entries = {name: entry for name, entry in nodes.items() if isinstance(entry, dict)}
-            self._monitor, self.saved_at = document.get("monitor"), read_number(document.get("time")) or 0.0
+        if isinstance(document, dict) and isinstance(document.get("nodes"), dict):
+            self._entries = {name: entry for name, entry in document["nodes"].items() if isinstance(entry, dict)}
+            self._monitor = document.get("monitor")
+            self.saved_at = read_number(document.get("time")) or 0.0
         self._stamp = stamp
 
     def recall(self, node: Node) -> NodeMemory | None:
-        """Return None for a node that was never observed at its address and port."""
+        """Return what is known about a node; None if it was never observed at its address and port."""
         entry = self._entries.get(node.name)
         place = get_location(node)
         if entry is None or entry.get("place", place) != place:
             return None
-        source, memory = self._recalled.get(node.name, (None, None))
-        if memory is None or source is not entry:
+
+        parsed_entry, memory = self._recalled.get(node.name, (None, None))
+        if memory is None or parsed_entry is not entry:
             health = HealthState.from_json(node.name, entry.get("memory"))
             counters = entry.get("counters")
             memory = NodeMemory(health, counters if isinstance(counters, dict) else {})
@@ -112,36 +144,57 @@ class FleetMemory:
         return memory if memory.health.verdict.known else None
 
     def has_monitor(self) -> bool:
-        is_recent = abs(time.time() - self.saved_at) < 600  # else another process may have its id
+        """Whether a monitor has saved this memory recently, and is still running."""
+        is_recent = abs(time.time() - self.saved_at) < _MONITOR_TIMEOUT
         return is_recent and isinstance(self._monitor, int) and platform.is_running(self._monitor)
 
     def save(
         self, nodes: Mapping[str, Node], observed: Mapping[str, NodeMemory], is_monitor: bool = False
     ) -> list[Event] | None:
-        """Store what is not outdated, and return what no process had stored before; None on failure. `nodes` is the whole inventory."""
+        """Store the `observed` nodes, except where another process has stored something newer.
+
+        Returns the events that no process had stored before; None on failure. `nodes` is the whole inventory.
+        `is_monitor` says that this process goes on watching.
+        """
         try:
             with spare.lock(self._name, timeout=LOCK_TIMEOUT):
                 self._read()
-                events = [event for name, new in observed.items() for event in self._merge(nodes[name], new)]
-                if is_monitor or self._monitor == os.getpid():
-                    self._monitor = os.getpid() if is_monitor else None
-                now = time.time()
-                for name in self._entries.keys() - nodes.keys():
-                    if now - HealthState.from_json(name, self._entries[name].get("memory")).time > RETENTION:
-                        del self._entries[name]
-                self._file.write({"schema": 1, "time": now, "monitor": self._monitor, "nodes": self._entries})
-                self._stamp = self._file.read_stamp()
+                events = []
+                for name, memory in observed.items():
+                    events += self._merge(nodes[name], memory)
+                self._write(nodes, is_monitor)
                 return events
-        except (StateError, LockedError) as error:
-            self._on_error(error if isinstance(error, StateError) else StateError(str(error)))
-            return None
+        except StateError as error:
+            self._on_error(error)
+        except LockedError as error:
+            self._on_error(StateError(str(error)))
+        return None
+
+    def _write(self, nodes: Mapping[str, Node], is_monitor: bool) -> None:
+        """Write the file, without old entries that are not among `nodes`. The caller holds the lock."""
+        if is_monitor:
+            self._monitor = os.getpid()
+        elif self._monitor == os.getpid():  # this monitor is ending
+            self._monitor = None
+
+        now = time.time()
+        for name in self._entries.keys() - nodes.keys():
+            observed_at = HealthState.from_json(name, self._entries[name].get("memory")).time
+            if now - observed_at > RETENTION:
+                del self._entries[name]
+
+        self._file.write({"schema": 1, "time": now, "monitor": self._monitor, "nodes": self._entries})
+        self._stamp = self._file.read_stamp()
 
     def _merge(self, node: Node, new: NodeMemory) -> list[Event]:
+        """Replace a node's entry by `new` unless the entry is newer, and return the events between the two."""
         old = self.recall(node)
-        if old and new.health.time < old.health.time <= time.time():  # in the future if the clock was set back
+        # An entry from the future is not newer: the clock was set back.
+        if old and new.health.time < old.health.time <= time.time():
             return []
         if old and not new.counters:
             new = NodeMemory(new.health, old.counters)
+
         entry = {"place": get_location(node), "memory": new.health.to_json(), "counters": new.counters}
         self._entries[node.name] = entry
         self._recalled[node.name] = (entry, new)

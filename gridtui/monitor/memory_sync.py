@@ -1,4 +1,9 @@
-"""Keep a running monitor in step with the stored state of its inventory: save what it observes, and read posture reports."""
+"""Keep a running monitor in step with the stored state of its inventory.
+
+It saves what the monitor observes in the *memory* (see `memory.py`), and reads the *posture* reports, which are the
+results of security scans. A monitor is *attached* if it only mirrors the background monitor, which then does the
+saving.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +24,21 @@ if TYPE_CHECKING:
     from .monitor import Monitor
 
 POLL_INTERVAL = 1.0
-"""Seconds for each hundred nodes. News is saved at the next poll."""
+"""Seconds between polls, for each hundred nodes. News is saved at the next poll."""
 IDLE_POLLS = 60
 """Polls after which the memory is saved without news."""
 POSTURE_POLLS = 4
 """Polls after which posture reports are read without news."""
+_NODES_PER_TURN = 50
+"""Nodes that are prepared for saving before other tasks get a turn."""
 
 
 class MemorySync:
-    """`identify` returns the identity of a check of all nodes, which changes with the inventory's files."""
+    """Loads the stored state for one monitor, and saves it while that runs.
+
+    `identify` returns the identity of a check of all nodes, which changes with the inventory's files. `locate_posture`
+    returns the file with the posture reports.
+    """
 
     def __init__(self, identify: Callable[[], Sequence[str]], locate_posture: Callable[[], Path | None]) -> None:
         self._identify = identify
@@ -35,73 +46,102 @@ class MemorySync:
         self._memory: FleetMemory | None = None
         self._posture = PostureSchedule()
         self._errors: dict[str, bool] = {}
-        """Whether each was logged."""
+        """The message of each storage error so far, and whether it has been logged."""
 
     def _on_error(self, error: StateError) -> None:
+        """Note a storage error, which `run` logs once. This may be called in another thread."""
         self._errors.setdefault(f"{error}; continuing without stored state", False)
 
     def load(self) -> FleetMemory:
         """Read the memory once for each identity, and posture reports whenever they change. Blocks."""
         identity = self._identify()
-        if identity != (self._memory and self._memory.identity) or self._memory is None:
-            self._memory, self._posture = FleetMemory(identity, self._on_error), PostureSchedule()
+        if self._memory is None or self._memory.identity != identity:
+            self._memory = FleetMemory(identity, self._on_error)
+            self._posture = PostureSchedule()
             self._memory.load()
+
         try:
             path = self._locate_posture()
             if path:
-                self._posture.refresh(path, 0.0)
+                self._posture.refresh(path, every=0.0)  # a monitor schedules no scans
         except StateError as error:
             self._on_error(error)
         return self._memory
 
     def recall(self, node: Node) -> tuple[NodeMemory | None, PostureDigest | None]:
-        return self._memory.recall(node) if self._memory else None, self._posture.summaries.get(node.name)
+        """Return the stored memory and the posture summary of a node. Each is None if there is none."""
+        memory = self._memory.recall(node) if self._memory else None
+        return memory, self._posture.summaries.get(node.name)
 
     def describe_absence(self) -> str:
-        """Name the time before this start in which nobody watched; '' if there is none."""
-        if not self._memory or not 0 < (since := self._memory.saved_at) < time.time() or self._memory.has_monitor():
+        """Return a message about the time before this start in which nobody watched; '' if there is none."""
+        if not self._memory:
             return ""
-        start = time.strftime("%b %d %H:%M", time.localtime(since))
-        return f"monitoring started; nobody watched for {duration(time.time() - since)}, since {start}"
+        saved_at = self._memory.saved_at
+        if not 0 < saved_at < time.time() or self._memory.has_monitor():
+            return ""
+        start = time.strftime("%b %d %H:%M", time.localtime(saved_at))
+        length = duration(time.time() - saved_at)
+        return f"monitoring started; nobody watched for {length}, since {start}"
 
     async def run(self, monitor: Monitor, is_attached: Callable[[], bool]) -> None:
-        """Save a last time when cancelled."""
-        saved = None
+        """Save the monitor's news and give it new posture reports, until cancelled. Then save a last time."""
+
+        def others_know_better() -> bool:
+            return is_attached() or monitor.is_catching_up
+
+        saved_version = None
         polls = 0
         try:
             while True:
                 await wait_for_tick(POLL_INTERVAL * max(1, len(monitor.nodes) / 100))
-                if is_attached() or monitor.is_catching_up:  # others know better
+                if others_know_better():
                     continue
                 polls += 1
-                complete = sum(monitor.watch(name).is_complete for name in monitor.nodes)
-                version = monitor.bus.count, complete, polls // IDLE_POLLS
-                if version == saved and polls % POSTURE_POLLS:
+
+                # The version changes with each event, when a node has run all its commands, and every `IDLE_POLLS`.
+                complete_nodes = sum(monitor.watch(name).is_complete for name in monitor.nodes)
+                version = (monitor.bus.count, complete_nodes, polls // IDLE_POLLS)
+                must_save = version != saved_version
+                is_posture_due = polls % POSTURE_POLLS == 0
+                if not (must_save or is_posture_due):
                     continue
+
                 memory = await asyncio.to_thread(self.load)
-                for watch in map(monitor.watch, monitor.nodes):
-                    digest = self._posture.summaries.get(watch.node.name)
-                    if digest is not watch.posture:
-                        watch.set_posture(digest)
-                if version != saved:
-                    saved = version
-                    await _save(memory, monitor, True)
-                for text in [text for text, is_logged in self._errors.items() if not is_logged]:
-                    self._errors[text] = True
-                    monitor.emit(MessageLogged(time.time(), None, text))
+                self._apply_posture(monitor)
+                if must_save:
+                    saved_version = version
+                    await _save(memory, monitor, continues=True)
+                self._log_new_errors(monitor)
         finally:
-            if self._memory and not (is_attached() or monitor.is_catching_up):
-                await _save(self._memory, monitor, False)
+            if self._memory and not others_know_better():
+                await _save(self._memory, monitor, continues=False)
+
+    def _apply_posture(self, monitor: Monitor) -> None:
+        """Give each node its latest posture summary, if it does not have that one yet."""
+        for name in monitor.nodes:
+            watch = monitor.watch(name)
+            digest = self._posture.summaries.get(watch.node.name)
+            if digest is not watch.posture:
+                watch.set_posture(digest)
+
+    def _log_new_errors(self, monitor: Monitor) -> None:
+        new_errors = [text for text, is_logged in self._errors.items() if not is_logged]
+        for text in new_errors:
+            self._errors[text] = True
+            monitor.emit(MessageLogged(time.time(), None, text))
 
 
 async def _save(memory: FleetMemory, monitor: Monitor, continues: bool) -> None:
+    """Store what the monitor has observed. `continues` says whether it goes on watching afterwards."""
     nodes = monitor.nodes
+    watchers = [monitor.watch(name) for name in nodes]
     observed = {}
-    for count, watch in enumerate(list(map(monitor.watch, nodes))):
-        known = watch.remember()
-        if known:
-            observed[watch.node.name] = known
-        if count % 50 == 49:
+    for position, watch in enumerate(watchers, start=1):
+        node_memory = watch.remember()
+        if node_memory:
+            observed[watch.node.name] = node_memory
+        if position % _NODES_PER_TURN == 0:
             await asyncio.sleep(0)
     if observed:
         await asyncio.to_thread(memory.save, nodes, observed, continues)

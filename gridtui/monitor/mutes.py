@@ -1,7 +1,12 @@
 """`Fleet.alerts`, and the file `alerts.json` through which all dashboards and checks of a user share mutes.
 
-Writers lock the file and reread it first. Readers reload it when its inode, size or mtime changes. A damaged file is moved aside and
-reported, which unmutes all alerts. While the file cannot be written, its spare copy takes its place.
+A *mute* suppresses a node's alerts: an acknowledgement, a silence, maintenance, sleep or a planned reboot.
+`health.mutes` defines their effects. A problem is named by its *key*, such as `mem` or `disk:/boot`. A node's *place*
+is its address and port, which tell it from a node of the same name in another inventory.
+
+Writers lock the file and reread it first. Readers reload it when its inode, size or mtime changes. A damaged file is
+moved aside and reported, which unmutes all alerts. While the file cannot be written, a *spare copy* in another folder
+takes its place.
 """
 
 from __future__ import annotations
@@ -13,6 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
+from itertools import chain
 
 from .._base.store import spare
 from ..errors import LockedError, NewerFormatError, StateError, UsageError
@@ -28,6 +34,8 @@ REBOOT_TIMEOUT = 600.0
 """Seconds after which a reboot is overdue, as in Ansible."""
 REBOOT_LEAD = 900.0
 """Seconds before a scheduled reboot in which a sample mutes it, and its node gets no jobs."""
+_REBOOT_MARGIN = 30.0
+"""Seconds by which the planned time of a reboot may vary, because a measurement takes time to arrive."""
 _SCHEDULED = "scheduled on the node"
 
 
@@ -56,7 +64,8 @@ class FleetAlerts:
         self._on_change = on_change
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
-        self._nodes = self.store.nodes = nodes
+        self._nodes = nodes
+        self.store.nodes = nodes
 
     def mutes(self) -> Sequence[Mute]:
         """Return the mutes in effect, as of the last check, change or monitor heartbeat."""
@@ -79,7 +88,8 @@ class FleetAlerts:
         self._allow_changes()
         nodes = find_nodes(self._nodes, names)
         if kind is MuteKind.ACKNOWLEDGED:
-            verdicts = verdicts or {node.name: self._status(node.name).verdict for node in nodes}
+            if not verdicts:
+                verdicts = {node.name: self._status(node.name).verdict for node in nodes}
             mutes = self.store.build_acknowledgements(nodes, verdicts, comment)
         else:
             mutes = self.store.build_mutes(nodes, kind, seconds, comment)
@@ -103,11 +113,16 @@ class MuteStore:
     """The stored mutes of one inventory. `refresh`, `add`, `remove` and `end` block; call them in a thread."""
 
     def __init__(self, nodes: Mapping[str, Node]) -> None:
-        self.nodes = self._indexed = nodes
+        self.nodes = nodes
         """May be replaced; the next `refresh` follows."""
+        self._indexed_nodes = nodes
+        """The value of `nodes` at the last `refresh`."""
         self._known: Mapping[str, tuple[Mute, ...]] = {}
+        """The mutes of this inventory, by node."""
         self._stamp: object = None
+        """Identifies the version of the file that was last read or written; None if there is no file."""
         self._resolved_since: dict[tuple[str, str], float] = {}
+        """Since when each acknowledged problem is gone, by node and key, until `RESOLVE_DELAY` has passed."""
         self._lock = threading.Lock()
         self.error: StateError | None = None
         """The last read error. The caller clears it after reporting it."""
@@ -124,9 +139,10 @@ class MuteStore:
         return self._known.get(name, ())
 
     def apply(self, verdict: Verdict, now: float) -> Verdict:
-        known = self._known.get(verdict.node)
-        if known is None:
-            return verdict if verdict.mute is None and not verdict.acknowledged else rules.apply_mutes(verdict, (), now)
+        """Return the verdict with its node's current mutes, in place of those that it had."""
+        known = self._known.get(verdict.node, ())
+        if not known and verdict.mute is None and not verdict.acknowledged:
+            return verdict  # the usual case
         return rules.apply_mutes(verdict, known, now)
 
     def refresh(self) -> bool:
@@ -134,9 +150,12 @@ class MuteStore:
         file = spare.VitalFile(NAME)
         with self._lock:
             stamp = file.read_stamp()
-            if stamp == self._stamp and (stamp is None or self._indexed is self.nodes):
+            has_same_nodes = self._indexed_nodes is self.nodes
+            if stamp == self._stamp and (stamp is None or has_same_nodes):
                 return False
-            self._stamp, self._indexed = stamp, self.nodes
+
+            self._stamp = stamp
+            self._indexed_nodes = self.nodes
             try:
                 self._index(rules.from_json(file.read()))
             except StateError as error:
@@ -145,16 +164,20 @@ class MuteStore:
             return True
 
     def ignore_acknowledgements(self) -> None:
-        """Let them cover nothing in this process, until the file changes. Blocks."""
+        """Let acknowledgements cover nothing in this process, until the file changes. Blocks."""
         self.refresh()
-        mutes = [mute for known in self._known.values() for mute in known]
-        self._index(mute for mute in mutes if mute.kind is not MuteKind.ACKNOWLEDGED)
+        self._index(mute for mute in self._list_known() if mute.kind is not MuteKind.ACKNOWLEDGED)
+
+    def _list_known(self) -> list[Mute]:
+        """Return the mutes of all nodes, including expired ones."""
+        return list(chain.from_iterable(self._known.values()))
 
     def list_active(self, now: float) -> list[Mute]:
         """Return the mutes that have neither expired nor ended, in inventory order."""
-        return [
-            mute for name in self.nodes for mute in self.get(name) if mute.ended is None and rules.is_active(mute, now)
-        ]
+        active = []
+        for name in self.nodes:
+            active += [mute for mute in self.get(name) if mute.ended is None and rules.is_active(mute, now)]
+        return active
 
     def build_acknowledgements(
         self, nodes: Iterable[Node], verdicts: Mapping[str, Verdict], comment: str
@@ -162,12 +185,15 @@ class MuteStore:
         """Build an acknowledgement for each node that has an alert of its own."""
         now = time.time()
         user = _get_user()
-        acknowledgements = (
-            rules.create_acknowledgement(node, verdict, now, user, comment, self.get(node.name))
-            for node in nodes
-            if (verdict := verdicts.get(node.name)) is not None
-        )
-        return [mute for mute in acknowledgements if mute is not None]
+        acknowledgements = []
+        for node in nodes:
+            verdict = verdicts.get(node.name)
+            if verdict is None:
+                continue
+            mute = rules.create_acknowledgement(node, verdict, now, user, comment, self.get(node.name))
+            if mute is not None:
+                acknowledgements.append(mute)
+        return acknowledgements
 
     def build_mutes(self, nodes: Iterable[Node], kind: MuteKind, seconds: float | None, comment: str) -> list[Mute]:
         """Build a silence or maintenance for each node. Raises UsageError."""
@@ -181,34 +207,51 @@ class MuteStore:
         return [rules.create_mute(node, kind, now, until, user, comment) for node in nodes]
 
     def add(self, mutes: Sequence[Mute]) -> None:
-        """Store mutes, replacing those of the same node and kind. After a StateError they apply only in this process."""
-        new = {(mute.kind, mute.node, mute.place) for mute in mutes}
-        self._change(lambda known: [*(mute for mute in known if (mute.kind, mute.node, mute.place) not in new), *mutes])
+        """Store mutes, in place of those of the same node and kind.
+
+        If this raises StateError, they still apply, but only in this process.
+        """
+        replaced = {(mute.kind, mute.node, mute.place) for mute in mutes}
+
+        def edit(stored: Sequence[Mute]) -> list[Mute]:
+            kept = [mute for mute in stored if (mute.kind, mute.node, mute.place) not in replaced]
+            return [*kept, *mutes]
+
+        self._change(edit)
 
     def remove(self, names: Iterable[str], kinds: Collection[MuteKind] = frozenset(MuteKind)) -> list[Mute]:
-        """End and return the mutes of these nodes. Raises like `add`."""
-        targets = {(name, rules.get_location(node)) for name in names if (node := self.nodes.get(name))}
+        """End the mutes of these nodes, and return those that were active. Raises like `add`."""
+        nodes = self.nodes
+        targets = {(name, rules.get_location(nodes[name])) for name in names if name in nodes}
         removed: list[Mute] = []
 
-        def edit(known: Sequence[Mute]) -> list[Mute]:
+        def edit(stored: Sequence[Mute]) -> list[Mute]:
+            nonlocal removed
             now = time.time()
-            chosen = [mute for mute in known if (mute.node, mute.place) in targets and mute.kind in kinds]
-            removed[:] = [mute for mute in chosen if rules.is_active(mute, now)]
-            return [*(mute for mute in known if mute not in chosen), *rules.expire(chosen, now)]
+            chosen = [mute for mute in stored if (mute.node, mute.place) in targets and mute.kind in kinds]
+            kept = [mute for mute in stored if mute not in chosen]
+            removed = [mute for mute in chosen if rules.is_active(mute, now)]
+            return kept + rules.expire(chosen, now)
 
         self._change(edit)
         return removed
 
     def end(self, ended: Mapping[tuple[str, str], float]) -> None:
-        """Set the end time of acknowledged problems, given by node and key. Raises like `add`, but not for a failing disk."""
-        places: dict[tuple[str, str], dict[str, float]] = {}
+        """Store when acknowledged problems have ended. `ended` has the times, by node and key.
+
+        Raises like `add`, but not for a failing disk.
+        """
+        end_times: dict[tuple[str, str], dict[str, float]] = {}  # by node and place, and then by key
         for (name, key), when in ended.items():
             node = self.nodes.get(name)
             if node:
-                places.setdefault((name, rules.get_location(node)), {})[key] = when
+                end_times.setdefault((name, rules.get_location(node)), {})[key] = when
 
-        def edit(known: Sequence[Mute]) -> list[Mute]:
-            return [part for mute in known for part in rules.mark_ended(mute, places.get((mute.node, mute.place), {}))]
+        def edit(stored: Sequence[Mute]) -> list[Mute]:
+            edited = []
+            for mute in stored:
+                edited += rules.mark_ended(mute, end_times.get((mute.node, mute.place), {}))
+            return edited
 
         self._change(edit, must_share=False)  # `spare.find_fault` reports the disk
 
@@ -216,74 +259,109 @@ class MuteStore:
         """Return the mutes to `add` for reboots that nodes have scheduled, cancelled or completed."""
         changed = []
         for sample in samples:
-            known = (mute for mute in self.get(sample.node) if mute.kind is MuteKind.REBOOTING and mute.ended is None)
-            mute = next((mute for mute in known if rules.is_active(mute, now)), None)
+            mute = self._find_reboot_mute(sample.node, now)
             due_in = getattr(sample.parts.get("reboot"), "due_in", None)
-            if (mute is None and due_in is None) or not (node := self.nodes.get(sample.node)):
+            if mute is None and due_in is None:
                 continue
-            taken = sample.parts.get("taken", NOTHING).get("reboot", sample.time)
-            muted_for = mute.until - REBOOT_TIMEOUT if mute and mute.until else 0.0
-            # The margins cover the time between a measurement and its arrival.
-            if due_in is not None and 0 < taken + due_in - now < REBOOT_LEAD:
-                if taken + due_in > muted_for + 30:
-                    until = taken + due_in + REBOOT_TIMEOUT
-                    created = rules.create_mute(node, MuteKind.REBOOTING, now, until, "", _SCHEDULED)
-                    changed.append(replace(created, is_scheduled=True))
-            elif mute:
-                has_booted = sample.time - sample.metrics.get("uptime", sample.time) > mute.since
-                if has_booted or (mute.is_scheduled and mute.since < taken < muted_for - 30):
-                    changed.append(replace(mute, ended=now + rules.measure_setback(mute)))
+            node = self.nodes.get(sample.node)
+            if not node:
+                continue
+            new_mute = _update_reboot_mute(mute, node, sample, due_in, now)
+            if new_mute:
+                changed.append(new_mute)
         return changed
 
+    def _find_reboot_mute(self, name: str, now: float) -> Mute | None:
+        """Return the mute for a node's planned reboot, if one is in effect."""
+        for mute in self.get(name):
+            if mute.kind is MuteKind.REBOOTING and mute.ended is None and rules.is_active(mute, now):
+                return mute
+        return None
+
     def find_resolved(self, verdict: Verdict) -> set[str]:
-        return {key for mute in self.get(verdict.node) for key in rules.find_resolved(mute, verdict)}
+        """Return the keys of the node's acknowledged problems that the verdict no longer has."""
+        resolved: set[str] = set()
+        for mute in self.get(verdict.node):
+            resolved |= rules.find_resolved(mute, verdict)
+        return resolved
 
     def find_dismissed(self, verdict: Verdict) -> set[str]:
-        """Return the problems that were acknowledged and are no longer measured, or whose card is gone. Nothing else would end them."""
-        gone = {
-            reason.key for reason in verdict.reasons if reason.phase in (ReasonPhase.UNMEASURED, ReasonPhase.REMOVED)
-        }
-        return gone and gone & rules.find_acknowledged(verdict, self.get(verdict.node)).keys()
+        """Return the keys of the acknowledged problems that are no longer measured, or whose GPU is gone.
+
+        The caller should drop them, because nothing else would end them.
+        """
+        gone_phases = (ReasonPhase.UNMEASURED, ReasonPhase.REMOVED)
+        gone = {reason.key for reason in verdict.reasons if reason.phase in gone_phases}
+        if not gone:
+            return set()
+        acknowledged = rules.find_acknowledged(verdict, self.get(verdict.node))
+        return gone.intersection(acknowledged)
 
     def poll_resolved(self, verdicts: Iterable[Verdict], now: float) -> dict[tuple[str, str], float]:
-        """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`, and since when. Call it regularly."""
-        problems = [(verdict.node, key) for verdict in verdicts for key in self.find_resolved(verdict)]
-        # The clock may be set back.
-        since = {problem: min(now, self._resolved_since.get(problem, now)) for problem in problems}
-        self._resolved_since = {problem: when for problem, when in since.items() if now - when < RESOLVE_DELAY}
-        return {problem: when for problem, when in since.items() if problem not in self._resolved_since}
+        """Return the acknowledged problems that have been gone for `RESOLVE_DELAY`. Call this regularly.
+
+        The result says since when each one is gone, by node and key.
+        """
+        waiting = {}
+        ended = {}
+        for verdict in verdicts:
+            for key in self.find_resolved(verdict):
+                problem = (verdict.node, key)
+                since = min(now, self._resolved_since.get(problem, now))  # the clock may have been set back
+                if now - since < RESOLVE_DELAY:
+                    waiting[problem] = since
+                else:
+                    ended[problem] = since
+        self._resolved_since = waiting
+        return ended
 
     def _change(self, edit: Callable[[Sequence[Mute]], list[Mute]], must_share: bool = True) -> None:
-        with self._lock:
-            self._write(edit, must_share)
+        """Replace the stored mutes by the result of `edit`, which gets those of all inventories.
 
-    def _write(self, edit: Callable[[Sequence[Mute]], list[Mute]], must_share: bool) -> None:
-        file = spare.VitalFile(NAME)
+        If the file cannot be locked or read, the change is made in this process only, and UnsharedChangeError is
+        raised. With `must_share`, that is also raised if neither the file nor its spare copy can be written.
+        """
+        with self._lock:
+            file = spare.VitalFile(NAME)
+            try:
+                with spare.lock(NAME, LOCK_TIMEOUT):
+                    mutes = self._rewrite(file, edit, must_share)
+                self._index(mutes)
+            except (StateError, LockedError) as error:
+                self._index(edit(self._list_known()))
+                raise UnsharedChangeError(error) from error
+            if must_share and self.write_error and file.is_only_in_memory():
+                raise UnsharedChangeError(self.write_error) from self.write_error
+
+    def _rewrite(
+        self, file: spare.VitalFile, edit: Callable[[Sequence[Mute]], list[Mute]], must_share: bool
+    ) -> list[Mute]:
+        """Read the locked file, `edit` its mutes, write it, and return the new mutes.
+
+        Raises StateError if it cannot be read. If it cannot be written, this only sets `write_error`.
+        """
         try:
-            with spare.lock(NAME, LOCK_TIMEOUT):
-                try:
-                    document = file.read()
-                except NewerFormatError:
-                    raise
-                except StateError as error:
-                    self.error = error
-                    # A damaged file was set aside. One that still cannot be read must not be hidden by a copy.
-                    document = file.read() if must_share else None
-                mutes = rules.prune(edit(rules.from_json(document)), time.time())
-                self.write_error = None
-                try:
-                    file.write(rules.to_json(mutes, document))
-                except StateError as error:
-                    self.write_error = error
-                self._stamp = file.read_stamp()
-            self._index(mutes)
-        except (StateError, LockedError) as error:
-            self._index(edit([mute for known in self._known.values() for mute in known]))
-            raise UnsharedChangeError(error) from error
-        if must_share and self.write_error and file.is_only_in_memory():
-            raise UnsharedChangeError(self.write_error) from self.write_error
+            document = file.read()
+        except NewerFormatError:
+            raise
+        except StateError as error:
+            self.error = error
+            # A damaged file has been set aside, so a second read works. If that fails too, the file is still there, and
+            # must not be hidden by a spare copy.
+            document = file.read() if must_share else None
+
+        mutes = edit(rules.from_json(document))
+        mutes = rules.prune(mutes, time.time())
+        self.write_error = None
+        try:
+            file.write(rules.to_json(mutes, document))
+        except StateError as error:
+            self.write_error = error
+        self._stamp = file.read_stamp()
+        return mutes
 
     def _index(self, mutes: Iterable[Mute]) -> None:
+        """Make these mutes the known ones. Those of nodes in other inventories are left out."""
         known: dict[str, list[Mute]] = {}
         for mute in mutes:
             node = self.nodes.get(mute.node)
@@ -291,6 +369,33 @@ class MuteStore:
                 known.setdefault(mute.node, []).append(mute)
         # One assignment, because other threads read without the lock.
         self._known = {name: tuple(mutes) for name, mutes in known.items()}
+
+
+def _update_reboot_mute(mute: Mute | None, node: Node, sample: Sample, due_in: float | None, now: float) -> Mute | None:
+    """Return a new or an ended mute for a node's reboot; None if its current `mute`, or lack of one, is still right.
+
+    `due_in` is the seconds from the measurement in `sample` to the reboot that is scheduled on the node, if any.
+    """
+    measured_at = sample.parts.get("taken", NOTHING).get("reboot", sample.time)
+    muted_reboot_at = mute.until - REBOOT_TIMEOUT if mute and mute.until else 0.0
+
+    if due_in is not None:
+        reboot_at = measured_at + due_in
+        if 0 < reboot_at - now < REBOOT_LEAD:
+            if reboot_at <= muted_reboot_at + _REBOOT_MARGIN:
+                return None  # the mute already covers it
+            created = rules.create_mute(node, MuteKind.REBOOTING, now, reboot_at + REBOOT_TIMEOUT, "", _SCHEDULED)
+            return replace(created, is_scheduled=True)
+
+    # No reboot is coming soon.
+    if mute is None:
+        return None
+    booted_at = sample.time - sample.metrics.get("uptime", sample.time)
+    has_booted = booted_at > mute.since
+    was_cancelled = mute.is_scheduled and mute.since < measured_at < muted_reboot_at - _REBOOT_MARGIN
+    if has_booted or was_cancelled:
+        return replace(mute, ended=now + rules.measure_setback(mute))
+    return None
 
 
 def _get_user() -> str:

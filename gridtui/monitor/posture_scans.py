@@ -1,4 +1,9 @@
-"""Query the posture of nodes and store their answers, in one JSON file per inventory. `gridtui.monitor.posture` interprets them."""
+"""Query the posture of nodes and store their answers, in one JSON file per inventory.
+
+A node's *posture* is how securely it is configured. Its *answer* (`Scan`) is the parsed output of the posture script,
+which `gridtui.monitor.posture` turns into a *report*. *Drift* is the difference between a node's last two answers.
+`every` is the seconds between a node's regular queries.
+"""
 
 from __future__ import annotations
 
@@ -43,28 +48,38 @@ class PostureReply:
 async def query_posture(
     node: Node, connection: Connection, known: Scan | None, *, sudo: bool, timeout: float = posture.TIMEOUT
 ) -> PostureReply:
-    """Run the posture script. Slow parts of `known`, the last answer, are reused if unchanged. Errors are part of the result."""
-    services = known.services if known and isinstance(known.services, Services) else None
+    """Run the posture script on a node. Errors are part of the result.
+
+    `known` is the node's last answer. Its list of services, which is slow to get, is reused if it has not changed.
+    """
+    known_services = None
+    if known and isinstance(known.services, Services):
+        known_services = known.services
+    checksum = known_services.checksum if known_services else ""
     nonce = posture.new_nonce()
-    text = posture.script(nonce, sudo=sudo, services=services.checksum if services else "")
+    script = posture.script(nonce, sudo=sudo, services=checksum)
+
     started = time.monotonic()
     try:
-        done = await connection.run(posture.COMMAND, input=text, timeout=timeout, limit=posture.LIMIT)
+        result = await connection.run(posture.COMMAND, input=script, timeout=timeout, limit=posture.LIMIT)
     except SshError as error:
         return PostureReply(error=str(error), layer=error.layer, seconds=time.monotonic() - started)
-    answer = posture.parse(done.stdout, nonce, time.time(), services)
+
+    answer = posture.parse(result.stdout, nonce, time.time(), known_services)
+    seconds = time.monotonic() - started
     if answer is None:
         failure = ShellError("unexpected reply to the posture query", hint=SHELL_HINT)
-        return PostureReply(
-            error=str(failure), layer=failure.layer, seconds=time.monotonic() - started, bytes=len(done.stdout)
-        )
-    return PostureReply(answer, seconds=time.monotonic() - started, bytes=len(done.stdout))
+        return PostureReply(error=str(failure), layer=failure.layer, seconds=seconds, bytes=len(result.stdout))
+    return PostureReply(answer, seconds=seconds, bytes=len(result.stdout))
 
 
 async def _connect_and_query(
     node: Node, pool: Pool, known: Scan | None, *, sudo: bool, gate: asyncio.Semaphore
 ) -> PostureReply:
-    """Connect first and then wait for the `gate`, so that an unreachable node holds no slot."""
+    """Log in to a node and query its posture. Errors are part of the result.
+
+    `gate` limits the queries that run at once. The login comes before it, so that an unreachable node holds no slot.
+    """
     try:
         connection = await pool.connect(node)
     except SshError as error:
@@ -74,10 +89,13 @@ async def _connect_and_query(
 
 
 def get_accepted(node: Node) -> frozenset[str]:
-    """Return the finding ids in `gridtui_posture_accept`."""
+    """Return the ids of the findings that the user accepts: `gridtui_posture_accept`, which is a list or a text."""
     value = node.vars.get("gridtui_posture_accept")
-    ids = value.replace(",", " ").split() if isinstance(value, str) else value
-    return frozenset(item for item in ids if isinstance(item, str)) if isinstance(ids, list | tuple) else frozenset()
+    if isinstance(value, str):
+        return frozenset(value.replace(",", " ").split())
+    if isinstance(value, list | tuple):
+        return frozenset(item for item in value if isinstance(item, str))
+    return frozenset()
 
 
 @dataclass(slots=True)
@@ -96,28 +114,39 @@ class PostureStore:
         self._nodes = nodes
         self._file = file
         self._added: dict[str, _AnswerPair] = {}
-        # Parsed on demand, because a check of thousands of nodes compares only a few.
-        self._written: dict[str, dict[str, Any]] = self._read(file) if file else {}
-        self._entries: dict[str, _AnswerPair | None] = {}
+        """The answers that are new in this process."""
+        self._stored: dict[str, dict[str, Any]] = self._read(file) if file else {}
+        """The JSON of each node in the file."""
+        self._parsed: dict[str, _AnswerPair | None] = {}
+        """The stored answers. They are parsed on demand, because a check of thousands of nodes compares only a few."""
 
     @staticmethod
     def _read(file: Path) -> dict[str, dict[str, Any]]:
+        """Return the JSON of each node in the file; nothing if it has another format. Raises StateError."""
         document = store.read_json(file)
-        nodes = document.get("nodes") if isinstance(document, dict) and document.get("schema") == SCHEMA else None
-        return {name: item for name, item in nodes.items() if isinstance(item, dict)} if isinstance(nodes, dict) else {}
+        if not isinstance(document, dict) or document.get("schema") != SCHEMA:
+            return {}
+        nodes = document.get("nodes")
+        if not isinstance(nodes, dict):
+            return {}
+        return {name: item for name, item in nodes.items() if isinstance(item, dict)}
 
-    def _entry(self, name: str) -> _AnswerPair | None:
+    def _find_answers(self, name: str) -> _AnswerPair | None:
+        """Return a node's last two answers, whether they are new or stored; None if it has none."""
         if name in self._added:
             return self._added[name]
-        if name not in self._entries:
-            item = self._written.get(name, {})
+        if name not in self._parsed:
+            item = self._stored.get(name, {})
             answer = posture.from_json(item.get("answer"))
-            self._entries[name] = _AnswerPair(answer, posture.from_json(item.get("before"))) if answer else None
-        return self._entries[name]
+            if answer:
+                self._parsed[name] = _AnswerPair(answer, posture.from_json(item.get("before")))
+            else:
+                self._parsed[name] = None
+        return self._parsed[name]
 
     def answer(self, name: str) -> Scan | None:
-        """Return the last answer."""
-        entry = self._entry(name)
+        """Return a node's last answer; None if it has none."""
+        entry = self._find_answers(name)
         return entry.answer if entry else None
 
     def is_newer_than(self, name: str, seconds: float) -> bool:
@@ -126,17 +155,19 @@ class PostureStore:
         return answer is not None and 0 <= time.time() - answer.time < seconds
 
     def add(self, name: str, answer: Scan) -> None:
+        """Make this a node's last answer. It is not stored until `save`."""
         self._added[name] = _AnswerPair(answer, self.answer(name))
 
     def build_report(self, name: str) -> PostureReport:
         """Return the report for the node's last answer, or one with an error if there is none."""
-        entry = self._entry(name)
+        entry = self._find_answers(name)
         if entry is None:
             return PostureReport(name, error="not checked yet")
         assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
-        return PostureReport(name, assessment, self._drift(name, entry), fresh=name in self._added)
+        return PostureReport(name, assessment, self._find_drift(name, entry), fresh=name in self._added)
 
-    def _drift(self, name: str, entry: _AnswerPair) -> PostureDrift | None:
+    def _find_drift(self, name: str, entry: _AnswerPair) -> PostureDrift | None:
+        """Compare a node's last two answers; None if it has only one."""
         if entry.before is None:
             return None
         return posture.drift(name, entry.before, entry.answer, get_accepted(self._nodes[name]))
@@ -145,16 +176,15 @@ class PostureStore:
         """Summarise an answer that was just added. Raises KeyError."""
         entry = self._added[name]
         assessment = posture.assess(name, entry.answer, get_accepted(self._nodes[name]))
-        drift = self._drift(name, entry)
-        when = entry.answer.time
-        worse = drift.worse if drift else ()
+        drift = self._find_drift(name, entry)
+        queried_at = entry.answer.time
         return posture_schedule.PostureDigest(
-            posture_schedule.next_due_time(name, when, every),
-            when,
-            assessment.score,
-            assessment.high,
-            worse,
-            entry.answer.privileged,
+            due=posture_schedule.next_due_time(name, queried_at, every),
+            time=queried_at,
+            score=assessment.score,
+            high=assessment.high,
+            worse=drift.worse if drift else (),
+            root=entry.answer.privileged,
         )
 
     async def save(self, every: float) -> int:
@@ -164,6 +194,8 @@ class PostureStore:
         """
         if not self._added or self._file is None:
             return 0
+
+        # Poll for the lock, because waiting for it would block the event loop.
         deadline = time.monotonic() + _LOCK_TIMEOUT
         while True:
             try:
@@ -175,17 +207,19 @@ class PostureStore:
             await asyncio.sleep(0.1)
 
     def _write(self, file: Path, every: float) -> int:
+        """Merge the new answers into the locked file, and return its mtime in ns."""
         try:
             merged = self._read(file)
         except StateError:
-            merged = self._written  # damaged and moved aside; use the copy in memory
-        merged |= {name: self._document(name, entry, every) for name, entry in self._added.items()}
-        self._written = {name: merged[name] for name in self._nodes if name in merged}
-        self._entries.clear()
-        store.write_json(file, {"schema": SCHEMA, "time": time.time(), "nodes": self._written})
+            merged = self._stored  # damaged and moved aside; use the copy in memory
+        merged |= {name: self._serialise(name, entry, every) for name, entry in self._added.items()}
+        self._stored = {name: merged[name] for name in self._nodes if name in merged}
+        self._parsed.clear()
+        store.write_json(file, {"schema": SCHEMA, "time": time.time(), "nodes": self._stored})
         return file.stat().st_mtime_ns
 
-    def _document(self, name: str, entry: _AnswerPair, every: float) -> dict[str, Any]:
+    def _serialise(self, name: str, entry: _AnswerPair, every: float) -> dict[str, Any]:
+        """Return a node's entry in the file: its last two answers, and the summary that checks read."""
         return {
             "answer": posture.to_json(entry.answer),
             "before": posture.to_json(_trim_services(entry.before)) if entry.before else None,
@@ -194,11 +228,11 @@ class PostureStore:
 
 
 def _trim_services(answer: Scan) -> Scan:
-    """Keep only the services that listen on the network; drift compares no others."""
+    """Return an answer with only the services that listen on the network. Drift compares no others."""
     if not isinstance(answer.services, Services) or isinstance(answer.ports, Unsupported):
         return answer
-    reached = {port.unit for port in answer.ports if port.public}
-    units = tuple(unit for unit in answer.services.units if unit.unit in reached)
+    listening = {port.unit for port in answer.ports if port.public}
+    units = tuple(service for service in answer.services.units if service.unit in listening)
     return replace(answer, services=replace(answer.services, units=units))
 
 
@@ -213,8 +247,9 @@ def open_store(
     except StateError as error:
         if on_error:
             on_error(error)
-    # A damaged file was moved aside, so a new one can be written.
-    return PostureStore(nodes, file if file and not file.exists() else None)
+    if file and not file.exists():  # a damaged file was moved aside, so a new one can be written
+        return PostureStore(nodes, file)
+    return PostureStore(nodes, None)
 
 
 def _record_reply(answers: PostureStore, name: str, reply: PostureReply) -> PostureReport:
@@ -236,15 +271,20 @@ async def collect_reports(
     on_result: Callable[[PostureReport], None] | None,
     on_error: Callable[[StateError], None] | None,
 ) -> dict[str, PostureReport]:
-    """Implement `Queries.posture`. `as_root` queries through a sudo that needs a password, and also returns the `exec` result."""
+    """Return a report for each node, and query those whose last answer is older than `max_age` seconds.
+
+    This implements `Queries.posture`. `gate` limits the queries that run at once. `as_root`, if given, replaces the
+    query: it goes through a sudo that needs a password, and returns the answer and the result of `exec`. `on_result`
+    gets each new report at once, and `on_error` gets storage errors.
+    """
     reports = {
         node.name: answers.build_report(node.name) for node in nodes if answers.is_newer_than(node.name, max_age)
     }
 
     async def collect(node: Node, pool: Pool) -> None:
         if as_root:
-            answer, done = await as_root(node, pool)
-            reply = PostureReply(answer, done.error, done.layer, done.seconds, len(done.stdout))
+            answer, result = await as_root(node, pool)
+            reply = PostureReply(answer, result.error, result.layer, result.seconds, len(result.stdout))
         else:
             reply = await _connect_and_query(node, pool, answers.answer(node.name), sudo=settings.sudo, gate=gate)
         reports[node.name] = _record_reply(answers, node.name, reply)
@@ -279,9 +319,13 @@ class PostureRound:
         return dict.fromkeys(self._names, self._query)
 
     async def _query(self, node: Node, connection: Connection) -> PostureReply | None:
-        timeout = posture.TIMEOUT if self._until is None else min(posture.TIMEOUT, self._until - time.monotonic())
+        """Query one node's posture; None if too little time is left."""
+        timeout = posture.TIMEOUT
+        if self._until is not None:
+            timeout = min(timeout, self._until - time.monotonic())
         if timeout < _MIN_QUERY_TIME:
             return None
+
         known = self._answers.answer(node.name)
         # A rejected sudo is logged on the node and may send mail, so use it unattended only where it worked before.
         sudo = self._sudo and known is not None and known.privileged
@@ -290,7 +334,10 @@ class PostureRound:
     async def store_replies(
         self, replies: Mapping[str, Any], schedule: posture_schedule.PostureSchedule, now: float, every: float
     ) -> None:
-        """Store the answers and update the schedule. Raises StateError or LockedError after updating the schedule."""
+        """Store the answers among the `replies`, which are by node, and update the schedule.
+
+        Raises StateError or LockedError, but only after updating the schedule.
+        """
         for name in self._names:
             reply = replies.get(name)
             if not isinstance(reply, PostureReply):
@@ -300,4 +347,7 @@ class PostureRound:
                 continue
             self._answers.add(name, reply.answer)
             schedule.summaries[name] = self._answers.summarise(name, every)
-        schedule.stamp = await self._answers.save(every) or schedule.stamp
+
+        file_stamp = await self._answers.save(every)
+        if file_stamp:
+            schedule.stamp = file_stamp  # the schedule need not read what was just written

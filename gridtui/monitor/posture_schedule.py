@@ -1,6 +1,8 @@
 """When `check` queries each node's posture, and the summary that it uses in between.
 
-Separate from `monitor.posture`, so that a check with nothing due does not import the posture package.
+A node's *posture* is how securely it is configured. `every` is the seconds between a node's queries.
+
+This is separate from `monitor.posture`, so that a check with nothing due does not import the posture package.
 """
 
 from __future__ import annotations
@@ -24,12 +26,15 @@ _MAX_DRIFT_LINES = 20
 
 @dataclass(frozen=True, slots=True)
 class PostureDigest:
+    """The summary of a node's last posture report, and the time of the next one."""
+
     due: float
     """Time of the next query, in seconds since the epoch."""
     time: float = 0.0
     """Time of the last query; 0 if there was none."""
     score: int | None = None
     high: int = 0
+    """The number of findings of high severity."""
     worse: tuple[str, ...] = ()
     """Regressions since the previous report, one line each."""
     root: bool = False
@@ -57,40 +62,47 @@ class PostureDigest:
 
 
 def from_json(document: object) -> PostureDigest | None:
-    """Return None if the document is invalid."""
+    """Read the result of `PostureDigest.to_json`; None if the document is invalid."""
     if not isinstance(document, dict):
         return None
-    due, queried_at, score = (document.get(name) for name in ("due", "time", "score"))
-    high, worse, root = (document.get(name) for name in ("high", "worse", "root"))
-    if not isinstance(due, int | float) or not isinstance(queried_at, int | float) or not isinstance(high, int):
+
+    due = document.get("due")
+    queried_at = document.get("time")
+    if not isinstance(due, int | float) or not isinstance(queried_at, int | float):
         return None
-    if not (score is None or isinstance(score, int)) or not isinstance(worse, list) or not isinstance(root, bool):
+    score = document.get("score")
+    high = document.get("high")
+    if not isinstance(score, int | None) or not isinstance(high, int):
         return None
-    return PostureDigest(
-        float(due), float(queried_at), score, high, tuple(str(text) for text in worse)[:_MAX_DRIFT_LINES], root
-    )
+    worse = document.get("worse")
+    root = document.get("root")
+    if not isinstance(worse, list) or not isinstance(root, bool):
+        return None
+
+    lines = tuple(str(text) for text in worse[:_MAX_DRIFT_LINES])
+    return PostureDigest(float(due), float(queried_at), score, high, lines, root)
 
 
 def get_store_path(sources: Iterable[Path]) -> Path:
     """Return the path of an inventory's posture file, from the result of `find_origin`. Raises StateError."""
     identity = "\0".join(str(source.absolute()) for source in sources)
-    return (
-        store.ensure_state_dir()
-        / f"posture-{hashlib.sha256(identity.encode('utf-8', 'surrogateescape')).hexdigest()[:16]}.json"
-    )
+    digest = hashlib.sha256(identity.encode("utf-8", "surrogateescape")).hexdigest()
+    return store.ensure_state_dir() / f"posture-{digest[:16]}.json"
 
 
 def first_due_time(name: str, now: float, every: float) -> float:
-    """Spread first queries over the interval, by node name."""
+    """Return the time of a node's first query. Nodes are spread over the next interval by their names."""
     return now + every * _jitter(name)
 
 
 def next_due_time(name: str, queried_at: float, every: float) -> float:
     """Return the time one interval after `queried_at`, plus jitter."""
-    return queried_at + every * (1 + SPREAD * _jitter(f"{name} {queried_at:.0f}"))
+    extra_fraction = SPREAD * _jitter(f"{name} {queried_at:.0f}")
+    return queried_at + every * (1 + extra_fraction)
 
 
 def _jitter(text: str) -> float:
+    """Return a number from 0 to 1 that looks random, but is always the same for the same text."""
     return zlib.crc32(text.encode("utf-8", "surrogateescape")) / 2**32
 
 
@@ -111,33 +123,46 @@ class PostureSchedule:
         if stamp == self.stamp:
             return
         self.stamp = stamp
+
         document = store.read_json(file)
         nodes = document.get("nodes") if isinstance(document, dict) else None
-        for name, entry in nodes.items() if isinstance(nodes, dict) else ():
+        if not isinstance(nodes, dict):
+            return
+        for name, entry in nodes.items():
             summary = from_json(entry.get("brief")) if isinstance(entry, dict) else None
+            if summary is None:
+                continue
             known = self.summaries.get(name)
             # A known report from the future is from before the clock was set back.
-            if summary and (known is None or summary.time > known.time or known.time > time.time()):
+            if known is None or summary.time > known.time or known.time > time.time():
                 self.summaries[name] = replace(summary, due=next_due_time(name, summary.time, every))
 
     def list_due(self, names: Iterable[str], now: float, every: float) -> list[str]:
         """Return the nodes to query now. New nodes are scheduled within the interval."""
+        latest_due = now + every * (1 + SPREAD)
         due = []
         for name in names:
             summary = self.summaries.get(name)
-            if summary and summary.time > now and summary.due > summary.time:
-                due.append(name)  # the clock was set back, so the report's age is unknown; and no retry is planned
-            elif summary is None or summary.due > now + every * (1 + SPREAD):  # or the interval was shortened
-                self.summaries[name] = replace(summary or PostureDigest(0.0), due=first_due_time(name, now, every))
+            if summary is None:
+                self._set_due(name, first_due_time(name, now, every))
+            elif now < summary.time < summary.due:
+                # The clock was set back, so the report's age is unknown. A retry, if one was planned since then, would
+                # be due before the report's time.
+                due.append(name)
+            elif summary.due > latest_due:  # the interval was shortened
+                self._set_due(name, first_due_time(name, now, every))
             elif summary.due <= now:
                 due.append(name)
         return due
 
     def postpone(self, name: str, now: float, every: float) -> None:
         """Schedule a retry after a failed query."""
-        self.summaries[name] = replace(
-            self.summaries.get(name) or PostureDigest(0.0), due=now + min(RETRY_DELAY, every)
-        )
+        self._set_due(name, now + min(RETRY_DELAY, every))
+
+    def _set_due(self, name: str, due: float) -> None:
+        """Set the time of a node's next query, and keep the rest of its summary."""
+        summary = self.summaries.get(name)
+        self.summaries[name] = replace(summary, due=due) if summary else PostureDigest(due)
 
     def read(self, nodes: Mapping[str, Any]) -> None:
         """Load the summaries from a check's stored state."""

@@ -1,4 +1,8 @@
-"""`rejected-logins.json`: pause a login that was rejected in an unattended check, so that fail2ban does not ban the controller."""
+"""`rejected-logins.json`: pause a login that was rejected in an unattended check.
+
+Otherwise cron would repeat it every minute, and fail2ban would ban the controller. The pause ends early when the
+*setup* changes: the controller's SSH settings, agent or key files.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +26,20 @@ if TYPE_CHECKING:
 
 NAME = "rejected-logins"
 PAUSES = (0.0, 660.0, 1320.0, 3570.0)
-"""Seconds after each rejection in a row. The second attempt confirms the first, as for any other problem.
-By default, fail2ban counts the failures of ten minutes (`findtime` in jail.conf).
+"""Seconds of pause after the first, second and later rejections in a row.
+
+The second attempt follows at once and confirms the first, as for any other problem. By default, fail2ban counts the
+failures of ten minutes (`findtime` in jail.conf).
 """
 
 
 @dataclass(frozen=True, slots=True)
 class _Rejection:
+    """The latest rejection of one login."""
+
     time: float
     count: int
+    """Rejections in a row."""
     setup: str
     """Changes with the keys and settings on the controller."""
     error: str
@@ -38,11 +47,13 @@ class _Rejection:
 
 
 def _name_login(node: Node) -> str:
+    """Return the key under which the rejection of a node's login is stored."""
     return identify([repr(login_key(node))])
 
 
 def _is_rejection(error: SshError) -> bool:
-    return isinstance(error, LoginError) and not isinstance(error, HostKeyError)  # a timeout is no setup error
+    """Whether a setup error means that the node has refused our credentials. A timeout is never a setup error."""
+    return isinstance(error, LoginError) and not isinstance(error, HostKeyError)
 
 
 class LoginBackoff:
@@ -56,64 +67,86 @@ class LoginBackoff:
         self._paused: dict[str, LoginError] = {}
 
     def list_paused(self, nodes: Iterable[Node]) -> Mapping[str, LoginError]:
-        """Return the error of each node that must not be tried now."""
-        known = self._read() if self._is_unattended else {}
-        for node in nodes if known else ():
-            last = known.get(_name_login(node))
-            if last and last.setup == self._describe_setup(node):
-                until = last.time + PAUSES[min(last.count, len(PAUSES)) - 1]
-                if last.time <= time.time() < until:
-                    note = time.strftime("not tried again until %H:%M, except by hand", time.localtime(until))
-                    self._paused[node.name] = LoginError(f"{last.error} ({note})", hint=last.hint)
+        """Return the error of each node that must not be tried now, by name. A check by hand tries all nodes."""
+        rejections = self._read() if self._is_unattended else {}
+        if not rejections:
+            return self._paused
+
+        for node in nodes:
+            last = rejections.get(_name_login(node))
+            if last is None or last.setup != self._describe_setup(node):
+                continue
+            step = min(last.count, len(PAUSES))
+            until = last.time + PAUSES[step - 1]
+            if last.time <= time.time() < until:
+                note = time.strftime("not tried again until %H:%M, except by hand", time.localtime(until))
+                self._paused[node.name] = LoginError(f"{last.error} ({note})", hint=last.hint)
         return self._paused
 
     def record(self, exams: Iterable[Examination | None]) -> None:
-        tried = [exam for exam in exams if exam]
-        known = self._read()
-        if self._apply(known, tried) != known:
-            try:
-                with spare.lock(NAME, timeout=LOCK_TIMEOUT):
-                    logins = {key: asdict(last) for key, last in self._apply(self._read(), tried).items()}
-                    self._file.write({"schema": 1, "logins": logins})
-            except (StateError, LockedError) as error:
-                self._on_error(StateError(str(error)))
+        """Store which logins of this check were rejected, and forget those that have succeeded."""
+        finished = [exam for exam in exams if exam]
+        stored = self._read()
+        if self._apply(stored, finished) == stored:
+            return  # the usual case, which needs no lock
+
+        try:
+            with spare.lock(NAME, timeout=LOCK_TIMEOUT):
+                rejections = self._apply(self._read(), finished)
+                logins = {key: asdict(rejection) for key, rejection in rejections.items()}
+                self._file.write({"schema": 1, "logins": logins})
+        except (StateError, LockedError) as error:
+            self._on_error(StateError(str(error)))
 
     def _apply(self, before: Mapping[str, _Rejection], exams: Iterable[Examination]) -> dict[str, _Rejection]:
+        """Return the rejections `before`, without very old ones, and updated with the results of these examinations."""
         now = time.time()
-        known = {key: last for key, last in before.items() if now - last.time < RETENTION}
+        rejections = {key: last for key, last in before.items() if now - last.time < RETENTION}
         for exam in exams:
             node = exam.node
+            if rejections and exam.reach.up and _name_login(node) in rejections:
+                self._note_success(rejections, node)
+                continue
+
             error = exam.setup_error
-            if known and exam.reach.up and (last := known.pop(_name_login(node), None)):
-                if not self._is_unattended and last.setup != self._describe_setup(node):
-                    # The user's agent may have a key that cron lacks.
-                    known[_name_login(node)] = replace(last, count=min(last.count, 2))
-            elif self._is_unattended and error and _is_rejection(error) and node.name not in self._paused:
-                last = known.get(_name_login(node))
-                count = last.count + 1 if last else 1
-                known[_name_login(node)] = _Rejection(now, count, self._describe_setup(node), error.message, error.hint)
-        return known
+            if self._is_unattended and error and _is_rejection(error) and node.name not in self._paused:
+                key = _name_login(node)
+                count = rejections[key].count + 1 if key in rejections else 1
+                rejections[key] = _Rejection(now, count, self._describe_setup(node), error.message, error.hint)
+        return rejections
+
+    def _note_success(self, rejections: dict[str, _Rejection], node: Node) -> None:
+        """Remove a node's entry from `rejections`, because its login has succeeded."""
+        key = _name_login(node)
+        last = rejections.pop(key)
+        if not self._is_unattended and last.setup != self._describe_setup(node):
+            # The user's agent may have a key that cron lacks. So keep the entry, but with the shortest real pause.
+            rejections[key] = replace(last, count=min(last.count, 2))
 
     def _describe_setup(self, node: Node) -> str:
+        """Return a hash that changes with the SSH settings, the agent, and any file that may hold a key for a node."""
         facts = [repr(self._settings), os.environ.get("SSH_AUTH_SOCK", "")]
-        ssh = Path.home() / ".ssh"
+        ssh_folder = Path.home() / ".ssh"
         with suppress(OSError, RuntimeError):
-            keys = *ssh.glob("*"), Path(node.identity or ssh).expanduser()
-            paths = sorted([*keys, get_service_key().with_suffix(".json")])
-            facts += (
-                str(path.stat().st_ctime_ns) for path in paths if path.is_file() and "known_hosts" not in path.name
-            )
+            paths = list(ssh_folder.glob("*"))
+            paths.append(Path(node.identity or ssh_folder).expanduser())  # a folder is skipped below
+            paths.append(get_service_key().with_suffix(".json"))
+            for path in sorted(paths):
+                if path.is_file() and "known_hosts" not in path.name:
+                    changed_at = path.stat().st_ctime_ns
+                    facts.append(str(changed_at))
         return identify(facts)
 
     def _read(self) -> dict[str, _Rejection]:
+        """Return the stored rejections, by the result of `_name_login`; none if the file is missing or invalid."""
         try:
             return {
                 key: _Rejection(
-                    float(item["time"]),
-                    max(1, int(item["count"])),
-                    item["setup"],
-                    clean(item["error"]),
-                    clean(item["hint"]),
+                    time=float(item["time"]),
+                    count=max(1, int(item["count"])),
+                    setup=item["setup"],
+                    error=clean(item["error"]),
+                    hint=clean(item["hint"]),
                 )
                 for key, item in self._file.read()["logins"].items()
             }
