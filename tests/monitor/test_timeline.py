@@ -1,4 +1,7 @@
-"""Drawn plots against the samples that were recorded or buffered. The dots are read back from the braille characters."""
+"""Drawn plots against the samples that were recorded or buffered.
+
+The dots are read back from the braille characters.
+"""
 
 import math
 import random

@@ -1,7 +1,7 @@
 """A private network with simulated healthy nodes and nodes that hang at each layer.
 
-`icmp` drops all packets; `tcp` answers pings but drops SYNs; `banner` accepts and sends nothing; `login` sends only the banner; `shell`
-accepts any login and runs nothing.
+`icmp` drops all packets; `tcp` answers pings but drops SYNs; `banner` accepts and sends nothing; `login` sends only
+the banner; `shell` accepts any login and runs nothing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """From observations to verdicts, on tables. A run is a string: one character an observation, one a minute.
 
-Reach: `.` up, `x` down at tcp, `i` down at icmp, `?` pending. Metrics: a list of values of one metric, None where it is missing.
+Reach: `.` up, `x` down at tcp, `i` down at icmp, `?` pending.
+Metrics: a list of values of one metric, None where it is missing.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Faults that end before they are confirmed, again and again. A run is a string with one character per sample: `x` is bad."""
+"""Faults that end before they are confirmed, again and again.
+
+A run is a string with one character per sample: `x` is bad.
+"""
 
 from __future__ import annotations
 

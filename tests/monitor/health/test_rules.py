@@ -80,20 +80,55 @@ def test_written_forms(written: Any, rule: Rule | None) -> None:
         ({7: "off"}, "node n1: gridtui_thresholds: unknown metric 7; `gridtui check --json` shows the names"),
         ({"disk": {"wran": 80}}, "node n1: gridtui_thresholds.disk.wran: unknown setting; did you mean warn?"),
         ({"disk": {"warn": "8G"}}, "node n1: gridtui_thresholds.disk.warn: invalid percentage `8G`; try `90`, `90%`"),
-        ({"disk": {"warn": [1]}}, "node n1: gridtui_thresholds.disk.warn: invalid range [1]; try 10, 10:, ~:10, 10:20 or @10:20"),
-        ({"disk": {"warn": True}}, "node n1: gridtui_thresholds.disk.warn: invalid range True; try 10, 10:, ~:10, 10:20 or @10:20"),
-        ({"disk": {"warn": float("nan")}}, "node n1: gridtui_thresholds.disk.warn: invalid percentage `nan`; try `90`, `90%`"),
-        ({"disk": {"raise_after": 0}}, "node n1: gridtui_thresholds.disk.raise_after: invalid sample count 0; use an integer from 1 to 1000"),
-        ({"disk": {"clear_after": True}}, "node n1: gridtui_thresholds.disk.clear_after: invalid sample count True; use an integer from 1 to 1000"),
-        ({"disk": {"clear": "@2"}}, "node n1: gridtui_thresholds.disk.clear: invalid margin '@2'; use a number of 0 or more"),
-        ({"disk": 80}, "node n1: gridtui_thresholds.disk: invalid rule 80; write a table of warn, crit, clear, raise_after, clear_after, or off"),
-        ({"disk": "80"}, "node n1: gridtui_thresholds.disk: invalid rule '80'; write `warn/crit` as in 80/90, a table, or off"),
-        ({"reach": "off"}, "node n1: gridtui_thresholds.reach: cannot disable this rule; use `gridtui_maintenance: true` instead"),
-        ({"reach": {"warn": 3}}, "node n1: gridtui_thresholds.reach.warn: unknown setting; known: raise_after, clear_after"),
-        ({"reach": "1/2"}, "node n1: gridtui_thresholds.reach: invalid rule '1/2'; write a table of warn, crit, clear, raise_after, clear_after, or off"),
+        (
+            {"disk": {"warn": [1]}},
+            "node n1: gridtui_thresholds.disk.warn: invalid range [1]; try 10, 10:, ~:10, 10:20 or @10:20",
+        ),
+        (
+            {"disk": {"warn": True}},
+            "node n1: gridtui_thresholds.disk.warn: invalid range True; try 10, 10:, ~:10, 10:20 or @10:20",
+        ),
+        (
+            {"disk": {"warn": float("nan")}},
+            "node n1: gridtui_thresholds.disk.warn: invalid percentage `nan`; try `90`, `90%`",
+        ),
+        (
+            {"disk": {"raise_after": 0}},
+            "node n1: gridtui_thresholds.disk.raise_after: invalid sample count 0; use an integer from 1 to 1000",
+        ),
+        (
+            {"disk": {"clear_after": True}},
+            "node n1: gridtui_thresholds.disk.clear_after: invalid sample count True; use an integer from 1 to 1000",
+        ),
+        (
+            {"disk": {"clear": "@2"}},
+            "node n1: gridtui_thresholds.disk.clear: invalid margin '@2'; use a number of 0 or more",
+        ),
+        (
+            {"disk": 80},
+            "node n1: gridtui_thresholds.disk: invalid rule 80; "
+            "write a table of warn, crit, clear, raise_after, clear_after, or off",
+        ),
+        (
+            {"disk": "80"},
+            "node n1: gridtui_thresholds.disk: invalid rule '80'; write `warn/crit` as in 80/90, a table, or off",
+        ),
+        (
+            {"reach": "off"},
+            "node n1: gridtui_thresholds.reach: cannot disable this rule; use `gridtui_maintenance: true` instead",
+        ),
+        (
+            {"reach": {"warn": 3}},
+            "node n1: gridtui_thresholds.reach.warn: unknown setting; known: raise_after, clear_after",
+        ),
+        (
+            {"reach": "1/2"},
+            "node n1: gridtui_thresholds.reach: invalid rule '1/2'; "
+            "write a table of warn, crit, clear, raise_after, clear_after, or off",
+        ),
         ({"flapping": 3}, "node n1: gridtui_thresholds.flapping: invalid truth value `3`; try `on`, `off`"),
     ],
-)  # fmt: skip
+)
 def test_errors_name_the_place(thresholds: dict[Any, Any], error: str) -> None:
     with pytest.raises(SettingsError) as caught:
         rules(node=thresholds)
