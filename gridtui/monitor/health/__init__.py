@@ -20,11 +20,11 @@ from .causes import (
     is_down,
 )
 from .details import ReasonDetail, explain_verdict
-from .evaluation import Observation, evaluate, has_changed
+from .evaluation import evaluate, has_changed
 from .messages import describe_mute, format_metric
 from .report import CheckReport, NodeReport
 from .rules import DEFAULT_RULES, Range, Rule, Rules, parse_thresholds, rules_by_node, rules_for
-from .state import HealthState
+from .state import HealthState, Observation
 
 __all__ = [
     "CONTROLLER",

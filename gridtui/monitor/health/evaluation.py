@@ -14,17 +14,16 @@ An *observation* is what was seen of a node at one moment. The *verdict* is the 
 from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 from types import MappingProxyType
-from typing import Any
 
 from ...model import NOTHING, Layer, Reach, Reason, ReasonPhase, State, Verdict, clean, split_key, worst
 from ...model.metrics import MEASURED_BY_MONITOR
 from .relapses import list_relapse_reasons, track_relapses
 from .rules import FLAPPING, LIVE_COUNT, PROBE, REACH, Rule, Rules
-from .state import FLAP_WINDOW, INACTIVE, HealthState, RuleState, Trigger
+from .state import FLAP_WINDOW, INACTIVE, HealthState, Observation, RuleState, Trigger
 from .triggers import SATURATED, update_metrics, update_probe, update_reach
 
 FLAP_START = 30.0
@@ -38,30 +37,6 @@ _GAP_FACTOR = 5.0
 _PACE_DECAY = 0.9
 """The factor by which the usual interval (`HealthState.pace`) may shrink with each observation."""
 _WORST_FIRST = (State.CRITICAL, State.WARNING, State.UNKNOWN, State.OK)
-
-
-@dataclass(frozen=True, slots=True)
-class Observation:
-    """A node's reachability and metrics at one moment."""
-
-    reach: Reach
-    metrics: Mapping[str, float] | None = None
-    """None if only `reach` changed. If there is no probe metric, the node failed to deliver a sample."""
-    parts: Mapping[str, Any] = field(default_factory=lambda: NOTHING)
-    """`Sample.parts`, used to name the file system, sensor or unit."""
-    time: float = 0.0
-    """Seconds since the epoch; 0 means `reach.time`."""
-    setup: bool = False
-    """Whether `reach` failed with a setup error (host key, login, name). One success clears such an error."""
-    rechecked: Container[str] = ()
-    """The metrics that were measured again after an action on the node.
-
-    One good value is enough to clear their rules. Margins still apply.
-    """
-    is_partial: bool = False
-    """Whether some measurements are still on their way. Their problems stay as they are."""
-    boot_clock: float = 0.0
-    """Seconds on the controller's clock that nobody can set; 0 if unknown. It tells a jump of `time` from a pause."""
 
 
 def evaluate(health: HealthState, observation: Observation, rules: Rules) -> HealthState:

@@ -1,4 +1,4 @@
-"""A node's health state between observations, and its JSON form.
+"""An observation of a node, the health state that is kept between observations, and that state's JSON form.
 
 A *level* (`RuleState`) is the state of one rule for one object, such as the rule `disk` for /boot.
 
@@ -9,12 +9,25 @@ check. So the `_read_…` functions take any JSON value, and return None or an e
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import astuple, dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, SupportsIndex
 
-from ...model import NOTHING, Layer, Mute, MuteKind, Reason, ReasonPhase, State, Verdict, clean, join_key, split_key
+from ...model import (
+    NOTHING,
+    Layer,
+    Mute,
+    MuteKind,
+    Reach,
+    Reason,
+    ReasonPhase,
+    State,
+    Verdict,
+    clean,
+    join_key,
+    split_key,
+)
 from .objects import find_stored_objects
 from .old_wording import read_phase
 
@@ -23,6 +36,30 @@ SCHEMA = 1
 
 FLAP_WINDOW = 21
 """Observations used for flap detection."""
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """A node's reachability and metrics at one moment."""
+
+    reach: Reach
+    metrics: Mapping[str, float] | None = None
+    """None if only `reach` changed. If there is no probe metric, the node failed to deliver a sample."""
+    parts: Mapping[str, Any] = field(default_factory=lambda: NOTHING)
+    """`Sample.parts`, used to name the file system, sensor or unit."""
+    time: float = 0.0
+    """Seconds since the epoch; 0 means `reach.time`."""
+    setup: bool = False
+    """Whether `reach` failed with a setup error (host key, login, name). One success clears such an error."""
+    rechecked: Container[str] = ()
+    """The metrics that were measured again after an action on the node.
+
+    One good value is enough to clear their rules. Margins still apply.
+    """
+    is_partial: bool = False
+    """Whether some measurements are still on their way. Their problems stay as they are."""
+    boot_clock: float = 0.0
+    """Seconds on the controller's clock that nobody can set; 0 if unknown. It tells a jump of `time` from a pause."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING
 
 from ...model import Reading, ReasonPhase, State, join_key, split_key
 from ...model.metrics import CHECK
@@ -26,10 +25,7 @@ from .messages import NOT_MEASURED, describe_outage, describe_recovery, describe
 from .objects import is_fine_when_absent, read_objects
 from .relapses import FAULT_RULES
 from .rules import PROBE, Range, Rule, Rules
-from .state import INACTIVE, RuleState, Trigger
-
-if TYPE_CHECKING:
-    from .evaluation import Observation
+from .state import INACTIVE, Observation, RuleState, Trigger
 
 SATURATED = 1000
 """A count that satisfies any rule. After a long pause between observations, a trigger that is on gets this count."""
