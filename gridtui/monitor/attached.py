@@ -85,6 +85,7 @@ class AttachedSource:
             self._link.send(kind, node, method, *arguments)
 
     def remove(self, name: str) -> None:
+        """Tell the monitor that reports about a node are no longer wanted."""
         number = self._numbers.pop(name)
         del self._nodes[number]
         self._link.send("remove", number)

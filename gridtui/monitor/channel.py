@@ -256,6 +256,7 @@ class ProbeChannel:
     # ---- scheduling ----
 
     def _cancel_timer(self) -> None:
+        """Cancel the next call of `_on_timer`, whether it has a timer or a place in a slot."""
         if self._timer:
             self._timer.cancel()
         if self._slot:

@@ -64,7 +64,7 @@ def compare_cards(known: dict[str, str], gpus: tuple[Gpu, ...]) -> dict[str, Rea
     `known` has the title of each card that was ever seen, by its key. New cards are added to it.
     """
     readings = read_faults(gpus)
-    # An entry with a negative index is not a card that works, but stands for an error of nvidia-smi.
+    # An entry has a negative index if the driver does not list that card. It then only describes an error.
     listed_cards = [gpu for gpu in gpus if gpu.index >= 0]
     known.update({gpu.key: gpu.title for gpu in listed_cards})
 

@@ -69,7 +69,7 @@ def measure_objects(parts: Mapping[str, Any]) -> dict[str, float]:
 
     for gpu in _get_items(parts, "gpus"):
         if gpu.index < 0:
-            continue  # it stands for an error of nvidia-smi
+            continue  # the driver does not list this card
         name = name_gpu(gpu.number)
         if gpu.share is not None:
             values[join_key("gpu", name)] = gpu.share

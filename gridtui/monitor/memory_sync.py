@@ -126,6 +126,7 @@ class MemorySync:
                 watch.set_posture(digest)
 
     def _log_new_errors(self, monitor: Monitor) -> None:
+        """Add each storage error to the monitor's event log, but only once."""
         new_errors = [text for text, is_logged in self._errors.items() if not is_logged]
         for text in new_errors:
             self._errors[text] = True

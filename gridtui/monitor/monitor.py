@@ -365,6 +365,7 @@ class Monitor:
     """The most values that `history` returns."""
 
     def create_averager(self, metrics: Sequence[str]) -> SampleAverager:
+        """Return an object through which the recorder reads these metrics."""
         return SampleAverager(self.watch, metrics, self.intervals.fast)
 
     def events(self, statuses: bool = True) -> AsyncIterator[Event]:

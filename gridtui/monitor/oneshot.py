@@ -435,6 +435,7 @@ class _SampleReceiver:
             self._fail(error)
 
     def closed(self, error: SshError | None) -> None:
+        """Fail because the channel has closed. Without an `error`, the login shell has exited by itself."""
         self._fail(error or ShellError(NO_SHELL, hint=SHELL_HINT))
 
     def _fail(self, error: Exception) -> None:

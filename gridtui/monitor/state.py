@@ -267,12 +267,14 @@ class MonitoredNode:
 
     @property
     def _ping_interval(self) -> float:
+        """Seconds between pings."""
         if self.method is PingMethod.SSH:  # the samples serve as pings
             return self.sample_interval
         return self.node.ping_interval or self._host.intervals.ping
 
     @property
     def sample_interval(self) -> float:
+        """Seconds between samples."""
         return self.node.interval or self._host.intervals.fast
 
     def _count_missed(self, since: float, interval: float) -> int:
@@ -355,9 +357,11 @@ class MonitoredNode:
     # ---- observations ----
 
     def set_posture(self, posture: PostureDigest | None) -> None:
+        """Set the summary of the node's last security scan, which the rules see with the next sample."""
         self.posture = posture
 
     def set_facts(self, facts: Facts) -> None:
+        """Store the node's facts, such as its kernel and hardware, and announce them."""
         self.facts = facts
         self._host.emit(FactsReceived(self.node.name, facts))
         self._host.on_change(self)

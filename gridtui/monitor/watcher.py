@@ -139,6 +139,7 @@ class NodeWatcher(MonitoredNode):
 
     @property
     def logins_pending(self) -> bool:
+        """Whether other nodes are waiting to log in."""
         return self._pool.has_backlog
 
     @property
@@ -159,6 +160,7 @@ class NodeWatcher(MonitoredNode):
 
     @property
     def answering(self) -> bool:
+        """Whether the node's name resolves and its latest ping was not lost."""
         return not self._pings_lost and not self._dns_failed
 
     @property
@@ -263,9 +265,11 @@ class NodeWatcher(MonitoredNode):
         self._commands.expire()
 
     def describe_commands(self) -> object:
+        """Return the results of the node's custom checks and queries as JSON, for storing them."""
         return self._commands.to_json()
 
     def drop_unmeasured(self, keys: Container[str]) -> None:
+        """End the problems in `keys` that are no longer measured, including those of removed GPUs."""
         super().drop_unmeasured(keys)
         self._commands.forget_gpus(keys)
 
@@ -281,9 +285,11 @@ class NodeWatcher(MonitoredNode):
             self._retry.set()
 
     def wake(self) -> None:
+        """End the pool's pause before the next attempt to connect."""
         self._pool.wake(self.node)
 
     def refresh(self) -> None:
+        """Take a full sample soon, if the node is connected."""
         if self._channel:
             self._channel.refresh()
 
@@ -489,6 +495,7 @@ class NodeWatcher(MonitoredNode):
             self._verification.add_done_callback(self._on_verified)
 
     def _on_verified(self, task: asyncio.Task[None]) -> None:
+        """Allow the next verification, now that this one has ended."""
         self._verification = None
         if not task.cancelled():
             task.result()  # passes an unexpected exception on to the event loop
@@ -576,6 +583,7 @@ class SshSource:
 
     @property
     def method(self) -> PingMethod:
+        """How round trips are measured."""
         return self._pinger.method if self._pinger else PingMethod.TCP
 
     @cached_property
@@ -608,6 +616,7 @@ class SshSource:
             self._pinger.unwatch(name)
 
     async def close(self) -> None:
+        """Stop all watchers, and wait for them to end."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

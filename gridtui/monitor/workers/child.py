@@ -95,12 +95,15 @@ class RemoteRegistry(LoginRegistry):
             return None if answer is None else str(answer)
 
     def reject(self, key: object, error: LoginError) -> None:
+        """Tell the main process that a login was rejected, so that nobody repeats it."""
         self._link.send("reject", key, error)
 
     def forget(self, key: object) -> None:
+        """Tell the main process that a rejected login may be tried again."""
         self._link.send("forget", key)
 
     def notify(self, node: str, text: str, once: bool = False) -> None:
+        """Pass the main process a note for the user."""
         self._link.send("notify", node, text, once)
 
 
@@ -157,6 +160,7 @@ class WorkerMonitor:
         await self._pool.close()
 
     def emit(self, event: Event) -> None:
+        """Pass a log message to the main process. Other events are dropped."""
         if isinstance(event, MessageLogged):  # the main process derives other events from reports
             self._messages.append(event)
             self._send_pending()

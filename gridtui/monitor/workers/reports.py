@@ -133,6 +133,7 @@ class MirroredNode(MonitoredNode):
         self._send_memory(self.remember() or self.remembered)
 
     def restore(self, memory: NodeMemory | None, posture: PostureDigest | None) -> None:
+        """Continue from what an earlier process knew about the node, here and in the worker."""
         super().restore(memory, posture)
         self._send_memory(memory)
 
@@ -144,10 +145,12 @@ class MirroredNode(MonitoredNode):
         self._send("call", self.node.name, "restore", memory, self.posture)
 
     def set_posture(self, posture: PostureDigest | None) -> None:
+        """Set the summary of the node's last security scan, here and in the worker."""
         super().set_posture(posture)
         self._send("call", self.node.name, "set_posture", posture)
 
     def describe_commands(self) -> object:
+        """Return the results of the node's custom checks and queries, as the worker last reported them."""
         return self._commands
 
     def apply(self, changes: dict[str, Any], packed: PackedSample | None) -> None:
@@ -201,26 +204,33 @@ class MirroredNode(MonitoredNode):
         return math.inf not in self.ring.newest(1)  # a lost ping is stored as infinity
 
     def update(self, node: Node, rules: health.Rules) -> None:
+        """Adopt a changed node that has the same login, here and in the worker."""
         self._send("call", node.name, "update", _strip(node), rules)
         super().update(node, rules)
 
     def drop_unmeasured(self, keys: Container[str]) -> None:
+        """Have the worker end the problems in `keys`, if they are no longer measured."""
         self._send("call", self.node.name, "drop_unmeasured", keys)
 
     def refresh(self) -> None:
+        """Have the worker take a full sample soon."""
         self._send("call", self.node.name, "refresh")
 
     def retry(self) -> None:
+        """Have the worker reconnect now, even after a rejected login."""
         self._pool.forget(self.node)
         self._send("call", self.node.name, "retry")
 
     def wake(self) -> None:
+        """Have the worker end the pause before its next attempt to connect."""
         self._send("call", self.node.name, "wake")
 
     def verify_reach(self) -> None:
+        """Have the worker check whether the node is still reachable."""
         self._send("call", self.node.name, "verify_reach")
 
     def on_resume(self) -> None:
+        """Tell the worker that this machine was suspended."""
         self._send("call", self.node.name, "on_resume")
 
 

@@ -62,6 +62,7 @@ class WorkerSource:
 
     @cached_property
     def method(self) -> PingMethod:
+        """How the workers measure round trips."""
         return choose_method().method
 
     def add(self, node: Node, rules: health.Rules, host: NodeHost) -> MonitoredNode:
@@ -79,11 +80,13 @@ class WorkerSource:
         return mirror
 
     def remove(self, name: str) -> None:
+        """Take a node away from its worker."""
         worker, number = self._places.pop(name)
         del worker.nodes[number]
         worker.send("remove", name)
 
     async def close(self) -> None:
+        """End all workers, and wait for them."""
         for worker in self.workers:
             worker.task.cancel()
         await asyncio.gather(*(worker.task for worker in self.workers), return_exceptions=True)
