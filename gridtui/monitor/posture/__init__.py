@@ -1,7 +1,8 @@
-"""Security posture of a node: findings with fixes, a score, and drift since the previous scan.
+"""The security posture of a node: findings with their fixes, a score, and the drift since the previous scan.
 
-`script` runs on the node, `parse` turns its output into a `Scan`, `assess` evaluates it, and `drift` compares two scans. Connections and
-storage are in `monitor.posture`. See docs/reference/posture.md.
+`script` builds the script that runs on the node, and `parse` turns its output into a `Scan`. `assess` evaluates a
+scan, and `drift` compares two of them. Connecting to nodes and storing scans is the job of `monitor.posture_scans`.
+See docs/reference/posture.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Posture results: findings, score and drift."""
+"""The results of a posture scan: findings, the score, and the drift.
+
+A finding is a security check that has failed. Drift is what has changed on a node since its previous scan.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,9 @@ from enum import IntEnum, StrEnum
 
 from ..._base.compat import renamed_members
 from ...model import NOTHING, Unsupported
+
+_FIRST_EPHEMERAL_PORT = 32768
+"""Linux gives the ports from here on to clients."""
 
 
 class Severity(IntEnum):
@@ -22,6 +28,7 @@ class Severity(IntEnum):
 
     @property
     def word(self) -> str:
+        """The severity as it is shown: `low`, `medium` or `high`."""
         return self.name.lower()
 
 
@@ -54,12 +61,16 @@ class ListeningPort:
 
     @property
     def fleeting(self) -> bool:
-        """Whether this is a UDP port in Linux's ephemeral range. These belong to clients and count neither as services nor as drift."""
-        return self.protocol == "udp" and self.port >= 32768
+        """Whether this is a UDP port in Linux's ephemeral range.
+
+        Such ports belong to clients, so they count neither as services nor as drift.
+        """
+        return self.protocol == "udp" and self.port >= _FIRST_EPHEMERAL_PORT
 
     def __str__(self) -> str:
-        shown = f"[{self.address}]" if ":" in self.address else self.address
-        return f"{self.protocol} {shown}:{self.port}" + (f" ({self.process})" if self.process else "")
+        address = f"[{self.address}]" if ":" in self.address else self.address
+        socket = f"{self.protocol} {address}:{self.port}"
+        return f"{socket} ({self.process})" if self.process else socket
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +93,9 @@ class Finding:
     advice: str = ""
     """Manual fix, if there is no playbook."""
     accepted: bool = False
-    """Listed in `gridtui_posture_accept`: shown but not counted."""
+    """Whether it is listed in `gridtui_posture_accept`. Then it is shown, but does not lower the score."""
     fleeting: bool = False
-    """Appears with time alone (pending updates, a due reboot): counted, but not as drift."""
+    """Whether it appears just because time passes, like pending updates. Then it lowers the score, but is no drift."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +107,7 @@ class UnknownCheck:
     why: str
     """One sanitised line."""
     permission: bool = False
-    """The check needs root."""
+    """Whether the reason is that the check needs root."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,8 +140,9 @@ class Posture:
 
     @property
     def worst(self) -> Finding | None:
-        """The worst counted finding."""
-        return next(iter(self.counted), None)
+        """The worst finding that is not accepted, or None if there is none."""
+        counted = self.counted
+        return counted[0] if counted else None
 
     @property
     def high(self) -> int:
@@ -148,7 +160,9 @@ class SettingChange:
     after: str
 
     def __str__(self) -> str:
-        return f"{self.name}: {self.before or 'none'} → {self.after or 'none'}"
+        before = self.before or "none"
+        after = self.after or "none"
+        return f"{self.name}: {before} → {after}"
 
 
 @renamed_members(mended="resolved")
@@ -170,10 +184,13 @@ class PostureDrift:
 
     @property
     def worse(self) -> tuple[str, ...]:
-        """One line per regression: new findings, unless accepted or `fleeting`, and ports opened to the network. The metric `posture.drift`
-        counts them."""
+        """One line for each change for the worse. The metric `posture.drift` counts them.
+
+        These are the new findings, unless they are accepted or `fleeting`, and the ports opened to the network.
+        """
         titles = [finding.title for finding in self.appeared if not (finding.fleeting or finding.accepted)]
-        return (*titles, *(f"{port} opened" for port in self.opened if port.public))
+        opened = [f"{port} opened" for port in self.opened if port.public]
+        return (*titles, *opened)
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +204,7 @@ class PostureReport:
     error: str = ""
     """Why the scan failed. `posture` is then None or, on request, the stored one."""
     layer: str | None = None
-    """The layer that failed."""
+    """The layer of the connection at which the scan failed, if it did."""
     fresh: bool = False
     """True if just scanned, False if stored."""
     seconds: float = 0.0

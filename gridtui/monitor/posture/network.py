@@ -1,12 +1,13 @@
-"""Parse listening sockets, firewall rules and published container ports.
+"""Parse the sections of a scan about listening sockets, firewall rules and published container ports.
 
-Formats: ss(8) (`-H -n -l -t -u -p`), /proc/net/{tcp,udp}{,6} (proc(5)), the input chains of `nft list ruleset`, the first and last line of
-`iptables -S INPUT`, and DNAT rules of both (for nft prefixed with `FAMILY TABLE/CHAIN`).
+`sections` is the output of scan.sh, split by the names of its sections. The formats are:
+- ss(8) with `-H -n -l -t -u -p`, or else /proc/net/tcp, tcp6, udp and udp6 (proc(5)),
+- a summary of each input chain in `nft list ruleset`, and the first and last line of `iptables -S INPUT`,
+- the DNAT rules of both. Those of nft begin with `FAMILY TABLE/CHAIN`.
 """
 
 from __future__ import annotations
 
-import contextlib
 import ipaddress
 import re
 from collections.abc import Mapping
@@ -17,184 +18,276 @@ from .model import ListeningPort
 from .scan import NOT_REPORTED, Firewall
 
 MAX_PORTS = 512
+_HIGHEST_PORT = 65535
 
-_SS = re.compile(
-    rb"(tcp|udp) +(?:LISTEN|UNCONN) +[0-9]{1,10} +[0-9]{1,10} +(\S{1,80}):([0-9]{1,5}) +\S{1,80}:(?:\*|[0-9]{1,5})(?: +(.*))?"
+_IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
+
+# ---- listening sockets ----
+
+# For example `tcp LISTEN 0 128 0.0.0.0:22 0.0.0.0:* users:(("sshd",pid=812,fd=3))`.
+_SS_ROW = re.compile(
+    rb"(?P<protocol>tcp|udp) +(?:LISTEN|UNCONN) +[0-9]{1,10} +[0-9]{1,10} +"
+    rb"(?P<address>\S{1,80}):(?P<port>[0-9]{1,5}) +"
+    rb"\S{1,80}:(?:\*|[0-9]{1,5})"
+    rb"(?: +(?P<processes>.*))?"
 )
-_USER = re.compile(rb'users:\(\("(.{1,64}?)",pid=([0-9]{1,10}),')
-_UNIT = re.compile(
-    rb"/proc/([0-9]{1,10})/cgroup:[0-9]{1,3}:[a-z=]{0,16}:(?:/\S*)?/([A-Za-z0-9:_.@\\-]{1,128}\.(?:service|socket|scope))(?:/\S*)?"
+_FIRST_PROCESS = re.compile(rb'users:\(\("(?P<name>.{1,64}?)",pid=(?P<pid>[0-9]{1,10}),')
+# For example `/proc/812/cgroup:0::/system.slice/ssh.service`.
+_CGROUP_ROW = re.compile(
+    rb"/proc/(?P<pid>[0-9]{1,10})/cgroup:[0-9]{1,3}:[a-z=]{0,16}:(?:/\S*)?/"
+    rb"(?P<unit>[A-Za-z0-9:_.@\\-]{1,128}\.(?:service|socket|scope))(?:/\S*)?"
 )
-_PROC = re.compile(
-    rb"(tcp|udp)(6?) +[0-9]+: ([0-9A-F]{8}|[0-9A-F]{32}):([0-9A-F]{4}) [0-9A-F]{8,32}:[0-9A-F]{4} (0A|07)(?: .*)?"
+# For example `tcp    0: 0100007F:0016 00000000:0000 0A ...`, which is 127.0.0.1:22.
+_PROC_ROW = re.compile(
+    rb"(?P<protocol>tcp|udp)(?P<ipv6>6?) +[0-9]+: "
+    rb"(?P<address>[0-9A-F]{8}|[0-9A-F]{32}):(?P<port>[0-9A-F]{4}) "
+    rb"[0-9A-F]{8,32}:[0-9A-F]{4} (?P<state>0A|07)(?: .*)?"
 )
-_SSH_SOCKET = re.compile(rb"^(sshd?\.socket) Listen=\S{1,80}:([0-9]{1,5}) \(Stream\)$", re.M)
+_LISTENING_STATES = {b"tcp": b"0A", b"udp": b"07"}
+"""The state in /proc/net of a TCP listener, and of a UDP socket without a peer."""
+# For example `ssh.socket Listen=[::]:22 (Stream)`. The groups are the unit and the port.
+_SSH_SOCKET_ROW = re.compile(rb"^(sshd?\.socket) Listen=\S{1,80}:([0-9]{1,5}) \(Stream\)$", re.M)
 
 
-def ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | Unsupported:
+def parse_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | Unsupported:
     """List up to `MAX_PORTS` listening sockets, sorted by protocol, port and address."""
     if "ports.ss" in sections:
-        units = _units(sections.get("ports.units", b""))
-        listed = [port for line in sections["ports.ss"].split(b"\n") if (port := _ss(line.rstrip(), units))]
+        units = _parse_units(sections.get("ports.units", b""))
+        parsed = [_parse_ss_row(row.rstrip(), units) for row in sections["ports.ss"].split(b"\n")]
     elif "ports.proc" in sections:
-        listed = [port for line in sections["ports.proc"].split(b"\n") if (port := _proc(line.rstrip()))]
+        parsed = [_parse_proc_row(row.rstrip()) for row in sections["ports.proc"].split(b"\n")]
     else:
         return NOT_REPORTED
-    activated = {
-        ("tcp", int(number)): unit.decode() for unit, number in _SSH_SOCKET.findall(sections.get("ports.sshd", b""))
-    }
-    for at, port in enumerate(listed):
-        if port.process in ("", "systemd") and (unit := activated.get((port.protocol, port.port))):
-            listed[at] = replace(port, unit=unit)
-    # Workers and threads that share a socket are listed once.
-    unique = {(port.protocol, port.port, port.address): port for port in reversed(listed)}
-    return tuple(unique[key] for key in sorted(unique))[:MAX_PORTS]
+
+    # With socket activation, systemd listens in place of sshd.
+    ssh_socket_rows = _SSH_SOCKET_ROW.findall(sections.get("ports.sshd", b""))
+    ssh_socket_units = {("tcp", int(number)): unit.decode() for unit, number in ssh_socket_rows}
+
+    ports: dict[tuple[str, int, str], ListeningPort] = {}
+    for port in parsed:
+        if port is None:
+            continue
+        socket_unit = ssh_socket_units.get((port.protocol, port.port))
+        if socket_unit and port.process in ("", "systemd"):
+            port = replace(port, unit=socket_unit)
+        # Workers and threads that share a socket are listed once.
+        ports.setdefault(_get_sort_key(port), port)
+    return tuple(sorted(ports.values(), key=_get_sort_key)[:MAX_PORTS])
 
 
-def _ss(line: bytes, units: Mapping[bytes, str]) -> ListeningPort | None:
-    match = _SS.fullmatch(line)
+def _get_sort_key(port: ListeningPort) -> tuple[str, int, str]:
+    return port.protocol, port.port, port.address
+
+
+def _parse_ss_row(row: bytes, units: Mapping[bytes, str]) -> ListeningPort | None:
+    """Parse one line of ss, or return None if it is invalid. `units` has the systemd unit of each process id."""
+    match = _SS_ROW.fullmatch(row)
     if not match:
         return None
-    address, public = _address(match[2])
-    number = int(match[3])
-    if not address or not 0 < number < 65536:
+    address, public = _parse_ss_address(match["address"])
+    number = int(match["port"])
+    if not address or not 1 <= number <= _HIGHEST_PORT:
         return None
-    user = _USER.match(match[4] or b"")
-    process, unit = (clean(user[1], 32), units.get(user[2], "")) if user else ("", "")
-    return ListeningPort(match[1].decode("ascii"), address, number, public, process, unit)
+
+    process_name = ""
+    unit = ""
+    process = _FIRST_PROCESS.match(match["processes"] or b"")
+    if process:
+        process_name = clean(process["name"], 32)
+        unit = units.get(process["pid"], "")
+    return ListeningPort(match["protocol"].decode("ascii"), address, number, public, process_name, unit)
 
 
-def _units(text: bytes) -> dict[bytes, str]:
+def _parse_units(text: bytes) -> dict[bytes, str]:
+    """Return the systemd unit of each process id, from the lines of the processes' cgroup files."""
     units: dict[bytes, str] = {}
-    for line in text.split(b"\n")[: 2 * MAX_PORTS]:
-        if match := _UNIT.fullmatch(line.rstrip()):
-            units.setdefault(match[1], match[2].decode("ascii"))
+    for row in text.split(b"\n")[: 2 * MAX_PORTS]:
+        if match := _CGROUP_ROW.fullmatch(row.rstrip()):
+            units.setdefault(match["pid"], match["unit"].decode("ascii"))
     return units
 
 
-def _address(text: bytes) -> tuple[str, bool]:
-    """Parse `*`, `0.0.0.0`, `[::]`, `127.0.0.53%lo` or `[fe80::1]%eth0` into (address, is not loopback). An invalid address is ''."""
+def _parse_ss_address(text: bytes) -> tuple[str, bool]:
+    """Return an address of ss without brackets and interface, and whether other machines can reach it.
+
+    The text looks like `*`, `0.0.0.0`, `[::]`, `127.0.0.53%lo` or `[fe80::1]%eth0`. An invalid address gives ''.
+    """
     if text == b"*":
         return "*", True
-    host, _, zone = text.decode("ascii", "replace").replace("[", "").replace("]", "").partition("%")
+    without_brackets = text.decode("ascii", "replace").replace("[", "").replace("]", "")
+    host, _, interface = without_brackets.partition("%")
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
         return "", False
-    return _text(address), not _loopback(address) and zone != "lo"
+    public = not _is_loopback(address) and interface != "lo"
+    return _format_address(address), public
 
 
-def _text(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
-    """Mapped addresses as ss(8) writes them; `str` does so only since Python 3.13."""
+def _format_address(address: _IpAddress) -> str:
+    """Write an address as ss(8) does. For `::ffff:192.0.2.1`, `str` does so only since Python 3.13."""
     mapped = getattr(address, "ipv4_mapped", None)
     return f"::ffff:{mapped}" if mapped else str(address)
 
 
-def _loopback(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
+def _is_loopback(address: _IpAddress) -> bool:
+    """Whether this is a loopback address, also if it is IPv4 mapped into IPv6, like `::ffff:127.0.0.1`."""
     mapped = getattr(address, "ipv4_mapped", None)
     return bool(mapped.is_loopback if mapped else address.is_loopback)
 
 
-def _proc(line: bytes) -> ListeningPort | None:
-    match = _PROC.fullmatch(line)
-    if not match or bool(match[2]) != (len(match[3]) == 32) or (match[1] == b"tcp") != (match[5] == b"0A"):
+def _parse_proc_row(row: bytes) -> ListeningPort | None:
+    """Parse one line of a table in /proc/net. Return None if it is invalid, or not a listening socket."""
+    match = _PROC_ROW.fullmatch(row)
+    if not match:
         return None
-    # 32-bit words in the node's byte order, assumed to be little-endian.
-    raw = bytes.fromhex(match[3].decode("ascii"))
-    words = [raw[index : index + 4][::-1] for index in range(0, len(raw), 4)]
-    address = ipaddress.ip_address(b"".join(words))
-    number = int(match[4], 16)
-    return ListeningPort(match[1].decode("ascii"), _text(address), number, not _loopback(address)) if number else None
+    expected_digits = 32 if match["ipv6"] else 8
+    if len(match["address"]) != expected_digits:
+        return None
+    if match["state"] != _LISTENING_STATES[match["protocol"]]:
+        return None
+    number = int(match["port"], 16)
+    if number == 0:
+        return None
+
+    # The address consists of 32-bit words in the node's byte order, which is assumed to be little-endian.
+    raw = bytes.fromhex(match["address"].decode("ascii"))
+    words = [raw[start : start + 4] for start in range(0, len(raw), 4)]
+    address = ipaddress.ip_address(b"".join(word[::-1] for word in words))
+    protocol = match["protocol"].decode("ascii")
+    return ListeningPort(protocol, _format_address(address), number, public=not _is_loopback(address))
 
 
-_CHAIN = re.compile(
-    r"([a-z0-9]{1,8}) (\S{1,64})\|[^|]{0,64}\|\s*type filter hook input [^|]{0,120}?policy (accept|drop);[^|]{0,40}\|(.{0,400})"
+# ---- the firewall ----
+
+_FIREWALL_SECTIONS = ("firewall.nft", "firewall.iptables", "firewall.ip6tables", "firewall.none")
+# scan.sh's summary of a chain, such as `inet gridtui|input|type filter hook input priority 0; policy drop;|LAST RULE`.
+_NFT_INPUT_CHAIN = re.compile(
+    r"(?P<family>[a-z0-9]{1,8}) (?P<table>\S{1,64})\|[^|]{0,64}\|"
+    r"\s*type filter hook input [^|]{0,120}?policy (?P<policy>accept|drop);[^|]{0,40}\|"
+    r"(?P<last_rule>.{0,400})"
 )
-# An unconditional rule. Counters and logging may precede the verdict.
-_LAST = re.compile(
-    r"(?:counter(?: packets \d+ bytes \d+)? )?(?:log(?: \S+)* )?(?:counter(?: packets \d+ bytes \d+)? )?(?:drop|reject(?: with [a-z0-9 -]+)?)(?: # handle \d+)?(?: comment \".{0,100}\")?"
+_IP_VERSIONS_OF_FAMILY = {"inet": (4, 6), "ip": (4,), "ip6": (6,)}
+# A rule that drops or rejects without a condition. Counters and logging may precede the verdict.
+_NFT_DENIES_ALL = re.compile(
+    r"(?:counter(?: packets \d+ bytes \d+)? )?"
+    r"(?:log(?: \S+)* )?"
+    r"(?:counter(?: packets \d+ bytes \d+)? )?"
+    r"(?:drop|reject(?: with [a-z0-9 -]+)?)"
+    r"(?: # handle \d+)?(?: comment \".{0,100}\")?"
+)
+_IPTABLES_DENIES_ALL = re.compile(
+    rb"-A INPUT(?: -m comment --comment \S{1,64})? -j (?:DROP|REJECT(?: --reject-with [a-z0-9-]+)?)"
 )
 
 
-def firewall(sections: Mapping[str, bytes]) -> Firewall | Unsupported:
+def parse_firewall(sections: Mapping[str, bytes]) -> Firewall | Unsupported:
     """Determine whether an input chain denies by default, through its policy or an unconditional last rule.
 
     Earlier allow rules are not evaluated.
     """
-    if sections.keys().isdisjoint(("firewall.nft", "firewall.iptables", "firewall.ip6tables", "firewall.none")):
+    if not any(name in sections for name in _FIREWALL_SECTIONS):
         return NOT_REPORTED
-    drops: dict[int, str] = {}
-    for line in sections.get("firewall.nft", b"").split(b"\n")[:64]:
-        match = _CHAIN.fullmatch(clean(line.replace(b"\t", b" "), 600).strip())
-        if match and match[1] in ("inet", "ip", "ip6") and (match[3] == "drop" or _LAST.fullmatch(match[4].strip())):
-            for version in (4, 6):
-                if match[1] in ("inet", "ip" if version == 4 else "ip6"):
-                    drops.setdefault(version, f"nft {match[1]} {match[2]}")
-    for version, name in ((4, "iptables"), (6, "ip6tables")):
-        if _dropped(sections.get(f"firewall.{name}", b"")):
-            drops.setdefault(version, name)
-    by = ", ".join(dict.fromkeys(drops.values()))
-    return Firewall(4 in drops, 6 in drops, by)
+
+    denied_by: dict[int, str] = {}  # for IP version 4 and 6, the first rule set that denies it
+    for row in sections.get("firewall.nft", b"").split(b"\n")[:64]:
+        summary = clean(row.replace(b"\t", b" "), 600).strip()
+        chain = _NFT_INPUT_CHAIN.fullmatch(summary)
+        if not chain or chain["family"] not in _IP_VERSIONS_OF_FAMILY:
+            continue
+        if chain["policy"] == "drop" or _NFT_DENIES_ALL.fullmatch(chain["last_rule"].strip()):
+            for version in _IP_VERSIONS_OF_FAMILY[chain["family"]]:
+                denied_by.setdefault(version, f"nft {chain['family']} {chain['table']}")
+
+    for version, program in ((4, "iptables"), (6, "ip6tables")):
+        if _iptables_denies_by_default(sections.get(f"firewall.{program}", b"")):
+            denied_by.setdefault(version, program)
+
+    rule_sets = dict.fromkeys(denied_by.values())  # each name once
+    return Firewall(drops4=4 in denied_by, drops6=6 in denied_by, by=", ".join(rule_sets))
 
 
-_RULE = re.compile(rb"-A INPUT(?: -m comment --comment \S{1,64})? -j (?:DROP|REJECT(?: --reject-with [a-z0-9-]+)?)")
-
-
-def _dropped(text: bytes) -> bool:
+def _iptables_denies_by_default(text: bytes) -> bool:
+    """Whether the chain INPUT denies by default. `text` is its policy, and then its last rule if it has one."""
     rows = [line.strip() for line in text.split(b"\n")[:2]]
-    return rows[0] == b"-P INPUT DROP" or bool(_RULE.fullmatch(rows[-1]))
+    policy = rows[0]
+    last_rule = rows[-1]
+    return policy == b"-P INPUT DROP" or bool(_IPTABLES_DENIES_ALL.fullmatch(last_rule))
 
 
-_PORTS = re.compile(r"\b(tcp|udp) (?:--)?dport ([0-9]{1,5})(?:[-:]([0-9]{1,5}))? ")
-_ADDRESS = re.compile(r"(?:[^!] -d| daddr) ([0-9a-f.:]{2,45})[ /]")
-# A rule that denies by default, not one for a single source or port; or that of ufw-docker.
-_DENIES = re.compile(
-    r"(?:! -s \S+ )?(?:-i \S+ )?(?:-m conntrack --ctstate NEW )?-j (?:DROP|REJECT.*)|.*-j ufw-docker-logging-deny"
+# ---- published container ports ----
+
+# For example `tcp dport 8080-8090 ` in nft, and `tcp --dport 8080:8090 ` in iptables.
+_DESTINATION_PORTS = re.compile(
+    r"\b(?P<protocol>tcp|udp) (?:--)?dport (?P<first>[0-9]{1,5})(?:[-:](?P<last>[0-9]{1,5}))? "
+)
+# For example ` daddr 192.0.2.1 ` in nft, and ` -d 192.0.2.1/32` in iptables, but not the negation `! -d`.
+_DESTINATION_ADDRESS = re.compile(r"(?:[^!] -d| daddr) ([0-9a-f.:]{2,45})[ /]")
+_DOCKER_USER_DENIES = re.compile(
+    # A rule that denies by default, and not only for a single source or port,
+    r"(?:! -s \S+ )?(?:-i \S+ )?(?:-m conntrack --ctstate NEW )?-j (?:DROP|REJECT.*)"
+    # or the rule of the tool ufw-docker.
+    r"|.*-j ufw-docker-logging-deny"
 )
 
 
-def published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | None:
-    """List published container ports that neither the playbook `firewall` nor DOCKER-USER covers; None if the rules were not read.
+def parse_published_ports(sections: Mapping[str, bytes]) -> tuple[ListeningPort, ...] | None:
+    """List the published container ports that no firewall covers. Return None if the rules were not read.
 
-    Docker and podman publish ports with DNAT. These packets are forwarded and bypass all input chains.
+    Docker and podman publish ports with DNAT. These packets are forwarded, and so bypass all input chains.
+    Only the playbook `firewall` or rules in the chain DOCKER-USER cover them.
     """
     if "firewall.dnat" not in sections:
         return None
-    nft, ipv4, ipv6 = (
-        sections.get(f"firewall.dnat.{name}", b"").decode("ascii", "replace").split("\n")[:MAX_PORTS]
-        for name in ("nft", "iptables", "ip6tables")
-    )
-    if "covered" in nft:
+    nft_rules = _read_dnat_rules(sections, "nft")
+    if "covered" in nft_rules:  # by the playbook `firewall`
         return ()
-    listed: set[ListeningPort] = set()
-    nft6 = [rule for rule in nft if "ip6" in rule.split()]
-    nft4 = [rule for rule in nft if "ip6" not in rule.split()]
-    for rules, anywhere in ((nft4 + ipv4, "0.0.0.0"), (nft6 + ipv6, "::")):  # noqa: S104  # only shown
-        docker_covered = _docker_user_denies(rules)
+
+    ipv4_rules = [rule for rule in nft_rules if "ip6" not in rule.split()] + _read_dnat_rules(sections, "iptables")
+    ipv6_rules = [rule for rule in nft_rules if "ip6" in rule.split()] + _read_dnat_rules(sections, "ip6tables")
+
+    ports: set[ListeningPort] = set()
+    for rules, any_address in ((ipv4_rules, "0.0.0.0"), (ipv6_rules, "::")):  # noqa: S104  # only shown
+        is_docker_covered = _docker_user_denies_by_default(rules)
         for rule in rules:
-            if len(listed) < MAX_PORTS and " dnat " in rule.lower() and not (docker_covered and "DOCKER" in rule):
-                listed.update(_rule_ports(rule, anywhere))
-    return tuple(sorted(listed, key=lambda port: (port.protocol, port.port, port.address)))
+            if is_docker_covered and "DOCKER" in rule:
+                continue
+            if " dnat " in rule.lower() and len(ports) < MAX_PORTS:
+                ports.update(_parse_dnat_rule(rule, any_address))
+    return tuple(sorted(ports, key=_get_sort_key))
 
 
-def _rule_ports(rule: str, anywhere: str) -> list[ListeningPort]:
-    numbers = _PORTS.search(rule)
-    bound = _ADDRESS.search(rule)
-    with contextlib.suppress(ValueError):
-        address = ipaddress.ip_address(bound[1] if bound else anywhere)
-        if numbers and not address.is_loopback:
-            span = range(int(numbers[2]), min(int(numbers[3] or numbers[2]), 65535) + 1)
-            return [
-                ListeningPort(numbers[1], str(address), number, True, "published container port")
-                for number in span[:MAX_PORTS]
-            ]
-    return []
+def _read_dnat_rules(sections: Mapping[str, bytes], program: str) -> list[str]:
+    text = sections.get(f"firewall.dnat.{program}", b"").decode("ascii", "replace")
+    return text.split("\n")[:MAX_PORTS]
 
 
-def _docker_user_denies(rules: list[str]) -> bool:
-    for rule in (rule.partition("-A DOCKER-USER ")[2] for rule in rules):
+def _parse_dnat_rule(rule: str, any_address: str) -> list[ListeningPort]:
+    """List the ports that a DNAT rule opens to the network. `any_address` is used if the rule names no address."""
+    port_match = _DESTINATION_PORTS.search(rule)
+    address_match = _DESTINATION_ADDRESS.search(rule)
+    try:
+        address = ipaddress.ip_address(address_match[1] if address_match else any_address)
+    except ValueError:
+        return []
+    if not port_match or address.is_loopback:
+        return []
+
+    first = int(port_match["first"])
+    last = int(port_match["last"] or first)
+    numbers = range(first, min(last, _HIGHEST_PORT) + 1)
+    return [
+        ListeningPort(port_match["protocol"], str(address), number, public=True, process="published container port")
+        for number in numbers[:MAX_PORTS]
+    ]
+
+
+def _docker_user_denies_by_default(rules: list[str]) -> bool:
+    """Whether the chain DOCKER-USER has a rule that denies by default, before any rule that lets everything pass."""
+    for line in rules:
+        _, _, rule = line.partition("-A DOCKER-USER ")  # empty for the rules of other chains
         if rule in ("-j RETURN", "-j ACCEPT"):
-            break
-        if _DENIES.fullmatch(rule):
+            return False
+        if _DOCKER_USER_DENIES.fullmatch(rule):
             return True
     return False

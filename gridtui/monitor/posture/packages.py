@@ -1,6 +1,7 @@
-"""Parse pending security updates, the age of package lists, and automatic-update settings.
+"""Parse the sections of a scan about pending updates, the age of package lists, and automatic updates.
 
-Formats: apt-get(8) `-s dist-upgrade` (`Inst name [old] (new origin [arch])`), `apt-config dump`, and `updateinfo list` of dnf and yum.
+`sections` is the output of scan.sh, split by the names of its sections. The formats are those of
+`apt-get -s dist-upgrade`, `apt-config dump`, and `updateinfo list` of dnf and yum.
 """
 
 from __future__ import annotations
@@ -13,88 +14,148 @@ from .scan import NOT_REPORTED, AutomaticUpdates, Updates
 
 MAX_PACKAGES = 512
 
-_INST = re.compile(
-    rb"Inst ([a-z0-9][a-z0-9+.-]{0,127})(?::[a-z0-9]{1,16})? (?:\[\S{1,128}\] )?\((\S{1,128}) (.{1,400}?)(?:\).*)?"
+# `Inst NAME[:ARCH] [OLD] (NEW ORIGINS [ARCH])`, as in `Inst curl [7.1] (7.2 Debian-Security:12/stable [amd64])`.
+_APT_UPDATE = re.compile(
+    rb"Inst (?P<name>[a-z0-9][a-z0-9+.-]{0,127})(?::[a-z0-9]{1,16})? "
+    rb"(?:\[\S{1,128}\] )?"
+    rb"\(\S{1,128} (?P<origins>.{1,400}?)(?:\).*)?"
 )
-_SECURITY = re.compile(rb"(?i)\bDebian-Security:|[\w-]-security\b|\bsecurity\b|ESM:")
-# dnf 4 and yum: `ADVISORY Important/Sec. package`; dnf 5: `ADVISORY security Important package date`.
-_DNF4 = re.compile(rb"\S{1,64} +(?:[A-Za-z]{1,16}/)?Sec\.? +(\S{1,200})")
-_DNF5 = re.compile(rb"\S{1,64} +security +\S{1,16} +(\S{1,200})(?: +.*)?")
-_NEVRA = re.compile(rb"([A-Za-z0-9][A-Za-z0-9+._-]{0,127}?)-(?:[0-9]{1,9}:)?[^-]{1,64}-[^-]{1,64}")
-_LISTED = re.compile(rb"listed ([0-9]{1,11})")
+_SECURITY_ORIGIN = re.compile(rb"(?i)\bDebian-Security:|[\w-]-security\b|\bsecurity\b|ESM:")
+# dnf 4 and yum print `ADVISORY Important/Sec. PACKAGE`.
+_DNF4_ADVISORY = re.compile(rb"\S{1,64} +(?:[A-Za-z]{1,16}/)?Sec\.? +(?P<package>\S{1,200})")
+# dnf 5 prints `ADVISORY security Important PACKAGE DATE`.
+_DNF5_ADVISORY = re.compile(rb"\S{1,64} +security +\S{1,16} +(?P<package>\S{1,200})(?: +.*)?")
+# `NAME-[EPOCH:]VERSION-RELEASE.ARCH`, as in `openssl-libs-1:3.0.7-27.el9.x86_64`.
+_RPM_PACKAGE = re.compile(rb"(?P<name>[A-Za-z0-9][A-Za-z0-9+._-]{0,127}?)-(?:[0-9]{1,9}:)?[^-]{1,64}-[^-]{1,64}")
+# When package lists were fetched, in seconds since the epoch.
+_FETCH_TIME = re.compile(rb"listed ([0-9]{1,11})")
 
 
-def updates(sections: Mapping[str, bytes], node_time: int | None) -> Updates | Unsupported:
-    """Parse pending updates. File times are compared with `node_time`, the node's own clock."""
-    for manager, reader in (("apt", _apt), ("dnf", _dnf)):
+def parse_updates(sections: Mapping[str, bytes], node_time: int | None) -> Updates | Unsupported:
+    """Parse the pending updates. File times are compared with `node_time`, the node's own clock."""
+    for manager, parser in (("apt", _parse_apt_updates), ("dnf", _parse_dnf_updates)):
         text = sections.get(f"updates.{manager}")
         if text is None:
             continue
         rows = [line.rstrip() for line in text.split(b"\n")[:2048]]
-        times = [int(match[1]) for line in rows if (match := _LISTED.fullmatch(line))]
-        age = None if node_time is None or not times else float(max(0, node_time - max(times)))
         if b"complete" not in rows:
             return Unsupported(f"{manager} failed or timed out")
-        return reader(rows, age)
+        return parser(rows, _find_age_of_lists(rows, node_time))
     return NOT_REPORTED
 
 
-def _apt(rows: list[bytes], age: float | None) -> Updates | Unsupported:
-    lists = [line[5:] for line in rows if line.startswith(b"list ")]
-    if not any(line.endswith(b"_Packages") or b"_Packages." in line for line in lists):
+def _find_age_of_lists(rows: list[bytes], node_time: int | None) -> float | None:
+    """Return how many seconds ago the package lists were last fetched, or None if that is unknown."""
+    matches = [_FETCH_TIME.fullmatch(row) for row in rows]
+    fetch_times = [int(match[1]) for match in matches if match]
+    if node_time is None or not fetch_times:
+        return None
+    return float(max(0, node_time - max(fetch_times)))
+
+
+def _parse_apt_updates(rows: list[bytes], age: float | None) -> Updates | Unsupported:
+    """Parse the names of apt's package lists (`list FILE`), and the updates that it would install (`Inst ...`)."""
+    list_files = [row.removeprefix(b"list ") for row in rows if row.startswith(b"list ")]
+    if not any(file.endswith(b"_Packages") or b"_Packages." in file for file in list_files):
         return Unsupported("no package lists: apt-get update never ran")
-    matches = [match for line in rows if (match := _INST.fullmatch(line))]
-    security = sorted({match[1].decode("ascii") for match in matches if _SECURITY.search(match[3])})
+
+    all_packages = set()
+    security_packages = set()
+    for row in rows:
+        if match := _APT_UPDATE.fullmatch(row):
+            name = match["name"].decode("ascii")
+            all_packages.add(name)
+            if _SECURITY_ORIGIN.search(match["origins"]):
+                security_packages.add(name)
+
     # Sources without a security suite mix security updates with all others.
-    source = any(b"security" in line.lower() for line in lists)
+    has_security_source = any(b"security" in file.lower() for file in list_files)
     return Updates(
-        "apt", tuple(security[:MAX_PACKAGES]), len({match[1] for match in matches}) - len(security), age, source
+        "apt",
+        security=tuple(sorted(security_packages)[:MAX_PACKAGES]),
+        others=len(all_packages - security_packages),
+        age=age,
+        source=has_security_source,
     )
 
 
-def _dnf(rows: list[bytes], age: float | None) -> Updates | Unsupported:
+def _parse_dnf_updates(rows: list[bytes], age: float | None) -> Updates | Unsupported:
+    """Parse the security advisories of dnf or yum. The scan does not ask them for other updates."""
     if age is None:
         return Unsupported("no package lists: dnf makecache never ran")
-    packages = {match[1] for line in rows if (match := _DNF4.fullmatch(line) or _DNF5.fullmatch(line))}
-    names = sorted({match[1].decode("ascii") for package in packages if (match := _NEVRA.fullmatch(package))})
-    return Updates("dnf", tuple(names[:MAX_PACKAGES]), 0, age)
+
+    names = set()
+    for row in rows:
+        advisory = _DNF4_ADVISORY.fullmatch(row) or _DNF5_ADVISORY.fullmatch(row)
+        if not advisory:
+            continue
+        if match := _RPM_PACKAGE.fullmatch(advisory["package"]):
+            names.add(match["name"].decode("ascii"))
+    return Updates("dnf", security=tuple(sorted(names)[:MAX_PACKAGES]), others=0, age=age)
 
 
-_PERIODIC = re.compile(rb'APT::Periodic::(Enable|Unattended-Upgrade|Update-Package-Lists) "([0-9a-z]{1,16})";')
-_TIMERS = (b"dnf-automatic.timer", b"dnf-automatic-install.timer", b"dnf5-automatic.timer")
+_APT_PERIODIC_SETTING = re.compile(
+    rb'APT::Periodic::(?P<name>Enable|Unattended-Upgrade|Update-Package-Lists) "(?P<value>[0-9a-z]{1,16})";'
+)
+_APT_OFF = (b"0", b"no", b"false")
+_DNF_TIMERS = (b"dnf-automatic.timer", b"dnf-automatic-install.timer", b"dnf5-automatic.timer")
+_DNF_APPLIES_UPDATES = (b"apply_updates=yes", b"apply_updates=true", b"apply_updates=1")
 
 
-def automatic(sections: Mapping[str, bytes]) -> AutomaticUpdates | Unsupported:
+def parse_automatic_updates(sections: Mapping[str, bytes]) -> AutomaticUpdates | Unsupported:
+    """Tell whether the node installs security updates by itself."""
     if "automatic.apt" in sections:
-        return _apt_automatic([line.strip() for line in sections["automatic.apt"].split(b"\n")[:64]])
+        lines = sections["automatic.apt"].split(b"\n")[:64]
+        return _parse_unattended_upgrades([line.strip() for line in lines])
     if "automatic.dnf" in sections:
-        rows = [line.split() for line in sections["automatic.dnf"].split(b"\n")[:64]]
-        enabled = [
-            row[0].decode("ascii") for row in rows if len(row) == 2 and row[0] in _TIMERS and row[1] == b"enabled"
-        ]
-        applies = any(
-            b"".join(row).lower() in (b"apply_updates=yes", b"apply_updates=true", b"apply_updates=1") for row in rows
-        )
-        if not enabled:
-            return AutomaticUpdates(False, "no timer of dnf-automatic is enabled")
-        if applies or "dnf-automatic-install.timer" in enabled:
-            return AutomaticUpdates(True, enabled[0])
-        return AutomaticUpdates(False, f"{enabled[0]} does not install updates (apply_updates)")
+        return _parse_dnf_automatic(sections["automatic.dnf"].split(b"\n")[:64])
     return NOT_REPORTED
 
 
-def _apt_automatic(rows: list[bytes]) -> AutomaticUpdates:
-    values = {match[1].decode("ascii"): match[2] for line in rows if (match := _PERIODIC.fullmatch(line))}
-    timer = next((line[6:].decode("ascii", "replace") for line in rows if line.startswith(b"timer ")), "enabled")
-    off = (b"0", b"no", b"false")
+def _parse_unattended_upgrades(rows: list[bytes]) -> AutomaticUpdates:
+    """Tell whether apt installs updates by itself. That needs its program, two settings and its timer."""
     if b"program" not in rows:
         return AutomaticUpdates(False, "unattended-upgrades is not installed")
-    if values.get("Enable", b"1") in off:
+
+    settings = {}
+    for row in rows:
+        if match := _APT_PERIODIC_SETTING.fullmatch(row):
+            settings[match["name"]] = match["value"]
+    if settings.get(b"Enable", b"1") in _APT_OFF:
         return AutomaticUpdates(False, "APT::Periodic::Enable is off")
-    if values.get("Unattended-Upgrade", b"0") in off:
+    if settings.get(b"Unattended-Upgrade", b"0") in _APT_OFF:
         return AutomaticUpdates(False, "APT::Periodic::Unattended-Upgrade is off")
-    if timer not in ("enabled", "static", "enabled-runtime"):
-        return AutomaticUpdates(
-            False, f"apt-daily-upgrade.timer is {timer if re.fullmatch('[a-z-]{1,20}', timer) else 'not enabled'}"
-        )
+
+    timer_state = _find_apt_timer_state(rows)
+    if timer_state not in ("enabled", "static", "enabled-runtime"):
+        shown_state = timer_state if re.fullmatch("[a-z-]{1,20}", timer_state) else "not enabled"
+        return AutomaticUpdates(False, f"apt-daily-upgrade.timer is {shown_state}")
     return AutomaticUpdates(True, "unattended-upgrades")
+
+
+def _find_apt_timer_state(rows: list[bytes]) -> str:
+    """Return the state in the row `timer STATE`. A node without systemd sends no such row, and counts as enabled."""
+    for row in rows:
+        if row.startswith(b"timer "):
+            return row.removeprefix(b"timer ").decode("ascii", "replace")
+    return "enabled"
+
+
+def _parse_dnf_automatic(rows: list[bytes]) -> AutomaticUpdates:
+    """Tell whether dnf-automatic installs updates. The rows look like `TIMER enabled` and `apply_updates = yes`."""
+    enabled_timers = []
+    applies_updates = False
+    for row in rows:
+        words = row.split()
+        if len(words) == 2:
+            timer, state = words
+            if timer in _DNF_TIMERS and state == b"enabled":
+                enabled_timers.append(timer.decode("ascii"))
+        if b"".join(words).lower() in _DNF_APPLIES_UPDATES:
+            applies_updates = True
+
+    if not enabled_timers:
+        return AutomaticUpdates(False, "no timer of dnf-automatic is enabled")
+    if applies_updates or "dnf-automatic-install.timer" in enabled_timers:
+        return AutomaticUpdates(True, enabled_timers[0])
+    return AutomaticUpdates(False, f"{enabled_timers[0]} does not install updates (apply_updates)")

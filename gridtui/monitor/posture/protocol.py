@@ -1,6 +1,7 @@
-"""Build the scan script (scan.sh) and parse its output. Invalid output never raises.
+"""Build the scan script (scan.sh) and parse its output. Invalid output never raises an exception.
 
-The parsers of individual sections are in `network`, `sshd`, `packages` and `system`.
+The output is a series of named sections. Each begins with a marker line that contains the nonce, a random word that is
+new for each scan. The parsers of the single sections are in `network`, `sshd`, `packages` and `system`.
 """
 
 from __future__ import annotations
@@ -8,21 +9,23 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Callable, Mapping
-from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
+from ..._base.scripts import read_stripped_script
 from ...model import Unsupported, clean
 from . import network, packages, sshd, system
 from .scan import Scan, Services, read_unsupported
 
 COMMAND = "exec /bin/sh -c 'q=$(cat); eval \"$q\"'"
-"""Run with `script` as input. Works in any login shell and keeps the script out of `ps`."""
+"""The command that runs the output of `script`, which is its input. It works in any login shell, and keeps the script
+out of `ps`."""
 LIMIT = 512 * 1024
 """Output limit in bytes. The script truncates each section to stay below it."""
 TIMEOUT = 60.0
 """Timeout in seconds. The package manager, systemd-analyze and sudo can each be slow."""
 
+_SCRIPT = Path(__file__).with_name("scan.sh")
 _HEX = re.compile(r"[0-9a-f]{0,32}")
 
 
@@ -36,80 +39,93 @@ def script(nonce: str, *, sudo: bool = False, services: str = "") -> bytes:
     for value in (nonce, services):
         if not _HEX.fullmatch(value):
             raise ValueError(f"invalid nonce or checksum {value!r}")
-    return f"N={nonce} S={int(sudo)} F={services}\n{_script_text()}".encode()
 
-
-@cache
-def _script_text() -> str:
-    return Path(__file__).with_name("scan.sh").read_text(encoding="utf-8")
+    may_sudo = int(sudo)
+    variables = f"NONCE={nonce} MAY_SUDO={may_sudo} CACHED_CHECKSUM={services}\n"
+    return (variables + read_stripped_script(_SCRIPT)).encode()
 
 
 Value = TypeVar("Value")
 
 Sections = Mapping[str, bytes]
-_WIDTHS = {"sshd.effective": 2000, "sshd.options": 2000}
-_WIDTH = 600
-"""Maximum line length in bytes, as in scan.sh. Longer lines could make the regular expressions very slow."""
-_NAME = r"([a-z0-9.]{1,24})(?: \?([ -~]{1,60}))?"
+"""The text of each section, by its name."""
+_MAX_LINE_BYTES = 600
+"""Lines are cut to this length, as in scan.sh. Longer lines could make the regular expressions very slow."""
+_MAX_LINE_BYTES_BY_SECTION = {"sshd.effective": 2000, "sshd.options": 2000}
+_NAME_AND_REASON = r"([a-z0-9.]{1,24})(?: \?([ -~]{1,60}))?"
+"""The rest of a marker line after the nonce: `ports.ss`, or `firewall ?needs root` for an unavailable section."""
 
 
 def parse(text: bytes, nonce: str, now: float, services: Services | None = None) -> Scan | None:
-    """Parse possibly incomplete output. Return None if the script did not run at all.
+    """Parse the script's output, which may be incomplete. Return None if the script did not run at all.
 
     `now` is the controller's clock. The cached `services` are used if the node reports them as unchanged.
     """
     sections, unavailable = split_sections(text[:LIMIT], nonce)
-    who = [*sections.get("who", b"").split(b"\n"), b"", b"", b""]
-    if not re.fullmatch(rb"[0-9]{1,10}", who[0]):
+    who_lines = sections.get("who", b"").split(b"\n")
+    uid, user, timestamp, *_ = [*who_lines, b"", b""]  # missing lines count as empty
+    if not re.fullmatch(rb"[0-9]{1,10}", uid):
         return None
 
-    def read(name: str, reader: Callable[[Sections], Value]) -> Value | Unsupported:
+    def read(name: str, parser: Callable[[Sections], Value]) -> Value | Unsupported:
+        """Return the parser's result, or the reason why this part of the scan is missing."""
         if name in unavailable:
             return unavailable[name]
         try:
-            return reader(sections)
+            return parser(sections)
         except (ValueError, IndexError, KeyError, OverflowError) as error:
-            return Unsupported(f"malformed: {clean(str(error), 60)}")
+            detail = clean(str(error), 60)
+            return Unsupported(f"malformed: {detail}")
 
     container = sections.get("container") == b"yes"
-    node_time = int(who[2]) if re.fullmatch(rb"[0-9]{1,11}", who[2]) else None
+    node_time = int(timestamp) if re.fullmatch(rb"[0-9]{1,11}", timestamp) else None
     return Scan(
         time=now,
-        privileged=who[0] == b"0",
-        user=clean(who[1], 64),
-        os=system.release(sections.get("os", b"")),
+        privileged=uid == b"0",
+        user=clean(user, 64),
+        os=system.parse_os_id(sections.get("os", b"")),
         container=container,
-        ports=read("ports", network.ports),
-        services=read("services", lambda sections: system.services(sections, services)),
-        sshd=read("sshd", sshd.read),
-        firewall=read("firewall", network.firewall),
-        updates=read("updates", lambda sections: packages.updates(sections, node_time)),
-        automatic=read("automatic", packages.automatic),
-        clock=read("clock", lambda sections: system.clock(sections, container)),
-        accounts=read("accounts", system.accounts),
-        sudo=read("sudo", system.sudo),
-        writable=read("writable", system.writable),
-        mandatory=read("mac", lambda sections: system.mandatory(sections, container)),
-        sysctls=read("sysctls", system.sysctls),
-        detection=read("ids", system.detection),
-        reboot=read("reboot", system.reboot),
-        lynis=read("lynis", system.lynis),
-        cpu=system.cost(sections.get("cost", b"")),
-        redirects=system.redirects(sections),
-        published=network.published_ports(sections),
+        ports=read("ports", network.parse_ports),
+        services=read("services", lambda sections: system.parse_services(sections, services)),
+        sshd=read("sshd", sshd.parse_settings),
+        firewall=read("firewall", network.parse_firewall),
+        updates=read("updates", lambda sections: packages.parse_updates(sections, node_time)),
+        automatic=read("automatic", packages.parse_automatic_updates),
+        clock=read("clock", lambda sections: system.parse_clock(sections, container)),
+        accounts=read("accounts", system.parse_accounts),
+        sudo=read("sudo", system.parse_sudoers),
+        writable=read("writable", system.parse_writable_files),
+        mandatory=read("mac", lambda sections: system.parse_access_control(sections, container)),
+        sysctls=read("sysctls", system.parse_sysctls),
+        detection=read("ids", system.parse_intrusion_detection),
+        reboot=read("reboot", system.parse_reboot),
+        lynis=read("lynis", system.parse_lynis),
+        cpu=system.parse_cpu_seconds(sections.get("cost", b"")),
+        redirects=system.parse_redirects(sections),
+        published=network.parse_published_ports(sections),
     )
 
 
 def split_sections(text: bytes, nonce: str) -> tuple[dict[str, bytes], dict[str, Unsupported]]:
-    """Split output into readable sections and unavailable ones. The first section of each name wins."""
-    pieces = re.split(rf"^@{re.escape(nonce)} {_NAME}\n".encode(), text + b"\n", flags=re.M)
+    """Split the output into the text of each readable section, and the reason of each unavailable one.
+
+    If a name occurs twice, its first section counts.
+    """
+    marker = rf"^@{re.escape(nonce)} {_NAME_AND_REASON}\n".encode()
+    # The pieces are the text before the first marker, and then a name, a reason and a body for each section.
+    pieces = re.split(marker, text + b"\n", flags=re.M)
+    names = pieces[1::3]
+    reasons = pieces[2::3]
+    bodies = pieces[3::3]
+
     readable: dict[str, bytes] = {}
     unavailable: dict[str, Unsupported] = {}
-    for name, reason, body in zip(pieces[1::3], pieces[2::3], pieces[3::3], strict=True):
-        key = name.decode("ascii")
+    for raw_name, reason, body in zip(names, reasons, bodies, strict=True):
+        name = raw_name.decode("ascii")
         if reason:
-            unavailable.setdefault(key, read_unsupported(reason.decode("ascii")))
+            unavailable.setdefault(name, read_unsupported(reason.decode("ascii")))
         else:
-            width = _WIDTHS.get(key, _WIDTH)
-            readable.setdefault(key, b"\n".join(line[:width] for line in body.strip(b"\n").split(b"\n")))
+            max_bytes = _MAX_LINE_BYTES_BY_SECTION.get(name, _MAX_LINE_BYTES)
+            lines = [line[:max_bytes] for line in body.strip(b"\n").split(b"\n")]
+            readable.setdefault(name, b"\n".join(lines))
     return readable, unavailable

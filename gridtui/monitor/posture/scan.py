@@ -1,7 +1,7 @@
 """The parsed result of a posture scan, and its stored JSON form.
 
-A part that could not be read is `Unsupported`; one that does not apply (no sshd, a container's kernel) is `NotApplicable`. Field names are the
-keys of the stored form and must not change.
+A part that could not be read is `Unsupported`. A part that does not apply, like sshd's settings on a node without sshd,
+is `NotApplicable`. The names of the fields are the keys of the stored form, so they must not change.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .model import ListeningPort
 NEEDS_ROOT = Unsupported("needs root", obstacle=Obstacle.NEEDS_ROOT)
 """A part that only root can read."""
 _NEEDS_ROOT_CODE = "needs root"
-"""Stands for it in the output of scan.sh and in stored scans. Never reword it."""
+"""How `NEEDS_ROOT` is written in the output of scan.sh and in stored scans. Never reword it."""
 NOT_REPORTED = Unsupported("not reported")
 
 
@@ -40,7 +40,10 @@ class Service:
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """Output of the slow `systemd-analyze security`, cached while the `checksum` of units and their files is unchanged."""
+    """The result of `systemd-analyze security` on one node.
+
+    That command is slow, so the result is reused as long as the `checksum` of the units and their files is the same.
+    """
 
     checksum: str
     units: tuple[Service, ...]
@@ -61,14 +64,20 @@ class Sshd:
 
     settings: Mapping[str, str]
     effective: bool
-    """True if from `sshd -T` for the login user. If parsed from files, unset keywords without a stable default are missing."""
+    """True if the settings come from `sshd -T` for the login user, and False if they were parsed from the files.
+
+    In the second case, a keyword is missing if it is not set and its default depends on sshd's version.
+    """
     other_logins: tuple[MatchBlock, ...] | None = None
-    """With `effective`: the global values of all keywords that are in `Match` blocks, then each block. None where they were not read."""
+    """What applies to other logins. None if the files were not read, or if the settings are not `effective`.
+
+    The first item has the global values of all keywords that occur in `Match` blocks. The blocks themselves follow.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Firewall:
-    """Whether incoming traffic is denied by default."""
+    """Whether a node's firewall denies incoming traffic by default, for IPv4 and for IPv6."""
 
     drops4: bool
     drops6: bool
@@ -84,6 +93,7 @@ class Updates:
     security: tuple[str, ...]
     """Packages with a pending security update."""
     others: int
+    """The number of packages with other pending updates."""
     age: float | None
     """Seconds since the lists were fetched; None when not known."""
     source: bool = True
@@ -92,7 +102,7 @@ class Updates:
 
 @dataclass(frozen=True, slots=True)
 class AutomaticUpdates:
-    """Whether security updates are installed automatically."""
+    """Whether security updates are installed automatically. `how` says by what, or why not."""
 
     on: bool
     how: str = ""
@@ -100,6 +110,8 @@ class AutomaticUpdates:
 
 @dataclass(frozen=True, slots=True)
 class ClockSync:
+    """Whether a node's clock is synchronised. `how` names the time daemon, or says what is wrong."""
+
     synchronised: bool
     how: str = ""
 
@@ -129,6 +141,7 @@ class IntrusionDetection:
     """The intrusion detection that the playbook `ids` sets up."""
 
     there: bool
+    """Whether it is installed and has written a status."""
     changed: int | None = None
     """Number of files that differ from the baseline."""
     baseline: str = ""
@@ -184,21 +197,24 @@ class Scan:
     cpu: float | None = None
     """CPU seconds used on the node, excluding sudo."""
     redirects: tuple[str, ...] | None = None
-    """The `accept_redirects` settings of the interfaces that accept ICMP redirects; None where they were not read."""
+    """The `accept_redirects` settings of the interfaces that accept ICMP redirects; None if they were not read."""
     published: tuple[ListeningPort, ...] | None = None
     """Published container ports that no firewall covers; None where the rules were not read."""
 
 
 def to_json(scan: Scan) -> dict[str, Any]:
-    """Convert dataclasses into objects of their fields, and `Unsupported` and `NotApplicable` into objects with one key."""
-    document: dict[str, Any] = _write(scan)
+    """Return the stored form of a scan.
+
+    A dataclass becomes an object of its fields. `Unsupported` and `NotApplicable` become objects with one key.
+    """
+    document: dict[str, Any] = _encode(scan)
     return document
 
 
 def from_json(document: object) -> Scan | None:
     """Restore a scan. Return None for damaged or outdated data; the node then counts as never scanned."""
     try:
-        scan = _read(Scan, document)
+        scan = _decode(Scan, document)
     except (TypeError, ValueError, KeyError, RecursionError):
         return None
     return scan if isinstance(scan, Scan) else None
@@ -209,11 +225,16 @@ _STORED_NAMES = {"public": "world"}
 
 
 def read_unsupported(why: str) -> Unsupported:
-    """Return the value for a part that scan.sh or a stored scan lacks."""
+    """Turn the reason that scan.sh or a stored scan gives for a missing part into an `Unsupported`."""
     return NEEDS_ROOT if why == _NEEDS_ROOT_CODE else Unsupported(why)
 
 
-def _write(value: Any) -> Any:
+def _get_stored_name(field_name: str) -> str:
+    return _STORED_NAMES.get(field_name, field_name)
+
+
+def _encode(value: Any) -> Any:
+    """Convert a scan, or any part of it, into values that JSON can hold."""
     if isinstance(value, Unsupported):
         if value.obstacle is Obstacle.NEEDS_ROOT:
             return {"unsupported": _NEEDS_ROOT_CODE}
@@ -221,50 +242,76 @@ def _write(value: Any) -> Any:
     if isinstance(value, NotApplicable):
         return {"absent": value.why}
     if is_dataclass(value):
-        return {_STORED_NAMES.get(item.name, item.name): _write(getattr(value, item.name)) for item in fields(value)}
+        return {_get_stored_name(item.name): _encode(getattr(value, item.name)) for item in fields(value)}
     if isinstance(value, tuple):
-        return [_write(item) for item in value]
+        return [_encode(item) for item in value]
     if isinstance(value, Mapping):
         return dict(value)
     return value
 
 
 @cache
-def _hints(kind: type[Any]) -> dict[str, Any]:
-    return get_type_hints(kind)
+def _get_field_types(dataclass_type: type[Any]) -> dict[str, Any]:
+    return get_type_hints(dataclass_type)
 
 
-def _read(kind: Any, value: Any) -> Any:
-    origin = get_origin(kind)
+def _decode(annotation: Any, value: Any) -> Any:
+    """Convert a value from JSON into the type that `annotation` describes. Raises TypeError if it does not fit."""
+    origin = get_origin(annotation)  # `tuple` for `tuple[str, ...]`, and None for a plain class
     if origin in (Union, types.UnionType):
-        return _read_union(get_args(kind), value)
+        return _decode_union(get_args(annotation), value)
     if origin is tuple:
         if not isinstance(value, list):
             raise TypeError(value)
-        return tuple(_read(get_args(kind)[0], item) for item in value)
+        item_type = get_args(annotation)[0]
+        return tuple(_decode(item_type, item) for item in value)
     if origin is not None and issubclass(origin, Mapping):
-        if not isinstance(value, dict) or not all(isinstance(text, str) for pair in value.items() for text in pair):
-            raise TypeError(value)
-        return MappingProxyType(dict(value))
-    if is_dataclass(kind) and isinstance(kind, type):
-        if not isinstance(value, dict):
-            raise TypeError(value)
-        hints = _hints(kind)
-        names = {_STORED_NAMES.get(name, name): name for name in hints}
-        return kind(**{names[key]: _read(hints[names[key]], item) for key, item in value.items()})
-    if kind is float and isinstance(value, int) and not isinstance(value, bool):
+        return _decode_mapping(value)
+    if is_dataclass(annotation) and isinstance(annotation, type):
+        return _decode_dataclass(annotation, value)
+
+    is_whole_number = isinstance(value, int) and not isinstance(value, bool)
+    if annotation is float and is_whole_number:
         return float(value)
-    if type(value) is not kind:
+    if type(value) is not annotation:
         raise TypeError(value)
     return value
 
 
-def _read_union(kinds: tuple[Any, ...], value: Any) -> Any:
-    for kind, key in ((Unsupported, "unsupported"), (NotApplicable, "absent")):
-        if kind in kinds and isinstance(value, dict) and value.keys() == {key}:
-            why = _read(str, value[key])
-            return read_unsupported(why) if kind is Unsupported else NotApplicable(why)
-    if value is None and types.NoneType in kinds:
+def _decode_mapping(value: Any) -> Mapping[str, str]:
+    """Return a read-only copy of a JSON object. Raises TypeError unless all its keys and values are strings."""
+    if not isinstance(value, dict):
+        raise TypeError(value)
+    if not all(isinstance(key, str) and isinstance(item, str) for key, item in value.items()):
+        raise TypeError(value)
+    return MappingProxyType(dict(value))
+
+
+def _decode_dataclass(dataclass_type: type, value: Any) -> Any:
+    """Create a dataclass from a JSON object. Raises KeyError for an unknown key, and TypeError for a wrong type."""
+    if not isinstance(value, dict):
+        raise TypeError(value)
+    field_types = _get_field_types(dataclass_type)
+    field_names = {_get_stored_name(name): name for name in field_types}
+
+    arguments = {}
+    for stored_name, item in value.items():
+        name = field_names[stored_name]
+        arguments[name] = _decode(field_types[name], item)
+    return dataclass_type(**arguments)
+
+
+def _decode_union(alternatives: tuple[Any, ...], value: Any) -> Any:
+    """Convert a value from JSON into one of the alternatives of a type like `Firewall | Unsupported`."""
+    if isinstance(value, dict):
+        if Unsupported in alternatives and value.keys() == {"unsupported"}:
+            return read_unsupported(_decode(str, value["unsupported"]))
+        if NotApplicable in alternatives and value.keys() == {"absent"}:
+            return NotApplicable(_decode(str, value["absent"]))
+    if value is None and types.NoneType in alternatives:
         return None
-    (rest,) = (kind for kind in kinds if kind not in (Unsupported, NotApplicable, types.NoneType))
-    return _read(rest, value)
+
+    # Each union has exactly one alternative for a real value.
+    placeholders = (Unsupported, NotApplicable, types.NoneType)
+    (value_type,) = [alternative for alternative in alternatives if alternative not in placeholders]
+    return _decode(value_type, value)

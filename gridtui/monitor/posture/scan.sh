@@ -1,309 +1,827 @@
 # shellcheck shell=sh disable=SC2086,SC2154
-# Read-only posture scan, in POSIX shell for dash and busybox. The controller prepends these variables:
-#   N  nonce of section markers    S  1 if sudo may be tried    F  checksum of the cached service list
-# q holds this whole script. `@NONCE name` starts a section; `@NONCE name ?reason` marks it as unavailable.
+# Collect the facts about a node's security, for `gridtui posture`. The scan changes nothing on the node.
+#
+# It runs on the node in /bin/sh (dash, bash or busybox). protocol.py builds it and parses its output.
+# Comment lines and indentation are removed before it is sent. These variables are set before it starts:
+#   NONCE            a random word that marks the beginning of each section of the output
+#   MAY_SUDO         1 if the scan may try to become root with sudo
+#   CACHED_CHECKSUM  the checksum of the services that the controller remembers from the last scan, or empty
+#   q                the text of this whole script, including the three variables above (see protocol.COMMAND)
+# These are set only under sudo, which hides who logged in:
+#   U                the login user
+#   C                the login's SSH_CONNECTION
+#   IS_RERUN         1 if the script has started itself again with sudo
+#
+# The output is a series of sections. The line `@NONCE name` begins one, and `@NONCE name ?reason` says that one is
+# unavailable. Each section is cut to a fixed size, so that the whole output stays below protocol.LIMIT.
 LC_ALL=C
 PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:$PATH
 export LC_ALL PATH
+# Patterns such as * are expanded only between `set +f` and `set -f`.
 set -f
+# Error messages are dropped, and no command may wait for input.
 exec 2>/dev/null </dev/null
 
-have() { command -v "$1" >/dev/null; }
-s() { echo; echo "@$N $1"; }
-x() { echo; echo "@$N $1 ?$2"; }
-b() { head -n "$1" | cut -b "1-${2:-400}"; }
+# ---- output ----
 
-# Login user and origin, for sshd's Match blocks. They are passed to a root shell, so validate them.
-: "${U:=$(id -un)}" "${C:=${SSH_CONNECTION:-}}"
-case $U in *[!A-Za-z0-9._-]* | '') U=root ;; esac
-case $C in *[!0-9A-Fa-f:.\ ]* | '') C='127.0.0.1 0 127.0.0.1 22' ;; esac
-R=$(id -u)
-if [ "$R" != 0 ] && [ "$S" = 1 ] && [ -z "${Z:-}" ] && have sudo; then
-  # Try once: sudo logs refusals. Pipe the script, because sudo also logs the whole command line.
-  # shellcheck disable=SC2016
-  printf '%s\n' "Z=1 U=$U C='$C'" "$q" | sudo -n -u root /bin/sh -c 'q=$(cat); eval "$q"' && exit 0
-fi
-T=
-if timeout 5 true; then T='timeout 30'; fi
-
-s who
-echo "$R"
-echo "$U"
-date +%s
-s os
-{ cat /etc/os-release || cat /usr/lib/os-release; } | b 40
-s container
-if [ -e /.dockerenv ] || [ -e /run/.containerenv ] || [ -e /run/systemd/container ]; then echo yes; else echo no; fi
-
-if have ss && o=$(ss -H -n -l -t -u -p) && [ "$o" ]; then
-  s ports.ss
-  echo "$o" | b 600
-  s ports.units
-  set --
-  for p in $(echo "$o" | grep -o 'pid=[0-9]*' | sort -u | head -n 200); do set -- "$@" "/proc/${p#pid=}/cgroup"; done
-  if [ $# -gt 0 ]; then grep -HE '^(0::|[0-9]+:name=systemd:)' "$@" | b 600; fi
-elif [ -r /proc/net/tcp ]; then
-  s ports.proc
-  for f in tcp tcp6 udp udp6; do
-    if [ -r "/proc/net/$f" ]; then
-      grep -E '^ *[0-9]+: [0-9A-F]+:[0-9A-F]{4} [0-9A-F]+:[0-9A-F]{4} (0A|07) ' "/proc/net/$f" | sed "s/^/$f /" | cut -b 1-120 | head -n 300
-    fi
-  done
-else
-  x ports 'cannot read /proc/net'
-fi
-
-# With socket activation systemd holds sshd's ports, whatever sshd_config says.
-s ports.sshd
-for f in ssh.socket sshd.socket; do
-  if $T systemctl -q is-active $f; then $T systemctl show -p Listen $f | sed "s/^/$f /"; fi
-done | b 32
-
-# The options -o, -f and -p of the running sshd, one per line. They override its files: EL8 passes its algorithms this way.
-# Since OpenSSH 8.2 the command line is one string, so it is split before each option.
-sshd_options() {
-  for p in $($T systemctl show -p MainPID sshd.service ssh.service) $(cat /run/sshd.pid); do
-    p=/proc/${p#MainPID=}
-    if grep -qx sshd "$p/comm" && grep -q '^Uid:.0' "$p/status"; then
-      tr '\0' ' ' <"$p/cmdline" | sed 's/ \[listener\].*//; s/ *$//; s/ -/\n-/g' | sed -n 's/^-[46Deq]*\([ofp]\) */-\1/p'
-      return
-    fi
-  done
+# have PROGRAM: succeed if the program is installed.
+have() {
+    command -v "$1" >/dev/null
 }
-D=$(command -v sshd) || D=
-if [ -z "$D" ]; then
-  s sshd.none
-else
-  # A, L and P: client address, local address, local port.
-  A=${C%% *} P=${C##* } L=${C% *}
-  L=${L##* }
-  O=$(sshd_options) k=$IFS IFS='
+
+# begin_section NAME: print the line that begins a section.
+begin_section() {
+    local name="$1"
+    echo # the previous output may lack its last newline
+    echo "@$NONCE $name"
+}
+
+# report_unavailable NAME REASON: print the line that says why a section cannot be collected.
+report_unavailable() {
+    local name="$1"
+    local reason="$2"
+    echo # the previous output may lack its last newline
+    echo "@$NONCE $name ?$reason"
+}
+
+# limit_output LINES [BYTES]: copy the first lines of the input, and of each line at most BYTES (default: 400).
+limit_output() {
+    local max_lines="$1"
+    local max_bytes="${2:-400}"
+    head -n "$max_lines" | cut -b "1-$max_bytes"
+}
+
+# ---- the login ----
+
+# Set login_user and ssh_connection ("CLIENT_ADDRESS CLIENT_PORT LOCAL_ADDRESS LOCAL_PORT"). They decide which of
+# sshd's Match blocks apply. A root shell will evaluate them, so a value with unexpected characters is replaced.
+identify_login() {
+    login_user=${U:-$(id -un)}
+    case $login_user in
+        *[!A-Za-z0-9._-]* | '') login_user=root ;;
+    esac
+
+    ssh_connection=${C:-${SSH_CONNECTION:-}}
+    case $ssh_connection in
+        *[!0-9A-Fa-f:.\ ]* | '') ssh_connection='127.0.0.1 0 127.0.0.1 22' ;;
+    esac
+}
+
+# Succeed if the scan runs as root. `main` sets uid.
+is_root() {
+    [ "$uid" = 0 ]
+}
+
+# Succeed if the scan should try to become root. It tries only once, because sudo logs each refusal.
+should_try_sudo() {
+    ! is_root && [ "$MAY_SUDO" = 1 ] && [ -z "${IS_RERUN:-}" ] && have sudo
+}
+
+# Run this whole script again as root, for the same login. Fail if sudo refuses or needs a password.
+# The script goes through a pipe, because sudo logs its whole command line.
+rerun_as_root() {
+    local variables="IS_RERUN=1 U=$login_user C='$ssh_connection'"
+    # shellcheck disable=SC2016
+    printf '%s\n' "$variables" "$q" | sudo -n -u root /bin/sh -c 'q=$(cat); eval "$q"'
+}
+
+# ---- the node ----
+
+# Section `who`: the uid of the scan, the login user, and the node's time in seconds since the epoch.
+scan_who() {
+    begin_section who
+    echo "$uid"
+    echo "$login_user"
+    date +%s
+}
+
+# Section `os`: the file os-release, which names the distribution.
+scan_os() {
+    begin_section os
+    {
+        cat /etc/os-release || cat /usr/lib/os-release
+    } | limit_output 40
+}
+
+# Section `container`: `yes` if the node is a container, otherwise `no`.
+scan_container() {
+    begin_section container
+    if [ -e /.dockerenv ] || [ -e /run/.containerenv ] || [ -e /run/systemd/container ]; then
+        echo yes
+    else
+        echo no
+    fi
+}
+
+# ---- listening ports ----
+
+# Sections `ports.ss` and `ports.units`, or without ss `ports.proc`: the listening TCP and UDP sockets.
+scan_ports() {
+    local sockets=''
+    # The options mean: no header, numeric, listening, TCP, UDP, with the processes.
+    if have ss && sockets=$(ss -H -n -l -t -u -p) && [ -n "$sockets" ]; then
+        begin_section ports.ss
+        echo "$sockets" | limit_output 600
+        begin_section ports.units
+        print_cgroups_of_listeners "$sockets"
+    elif [ -r /proc/net/tcp ]; then
+        begin_section ports.proc
+        print_sockets_from_proc
+    else
+        report_unavailable ports 'cannot read /proc/net'
+    fi
+}
+
+# print_cgroups_of_listeners SOCKETS: print the cgroup, and so the systemd unit, of each process in the output of ss.
+# A line looks like `/proc/812/cgroup:0::/system.slice/ssh.service`.
+print_cgroups_of_listeners() {
+    local sockets="$1"
+    local pid_field pid
+
+    # Collect the files in "$@", so that one grep reads them all.
+    set --
+    for pid_field in $(echo "$sockets" | grep -o 'pid=[0-9]*' | sort -u | head -n 200); do
+        pid=${pid_field#pid=}
+        set -- "$@" "/proc/$pid/cgroup"
+    done
+
+    if [ $# -gt 0 ]; then
+        # systemd's line begins with `0::` under cgroup v2, and with `1:name=systemd:` or similar under v1.
+        grep -HE '^(0::|[0-9]+:name=systemd:)' "$@" | limit_output 600
+    fi
+}
+
+# Print the listening sockets from the tables in /proc/net. Each line begins with the name of its table.
+print_sockets_from_proc() {
+    # A row begins with its number, the local and the remote ADDRESS:PORT in hexadecimal, and the state.
+    # The state 0A is a listening TCP socket, and 07 is a UDP socket without a peer.
+    local listening='^ *[0-9]+: [0-9A-F]+:[0-9A-F]{4} [0-9A-F]+:[0-9A-F]{4} (0A|07) '
+    local table
+    for table in tcp tcp6 udp udp6; do
+        if [ -r "/proc/net/$table" ]; then
+            grep -E "$listening" "/proc/net/$table" | sed "s/^/$table /" | cut -b 1-120 | head -n 300
+        fi
+    done
+}
+
+# Section `ports.sshd`: the ports on which systemd listens for sshd, as in `ssh.socket Listen=[::]:22 (Stream)`.
+# With socket activation systemd holds sshd's ports, whatever sshd_config says.
+scan_sshd_sockets() {
+    local unit
+    begin_section ports.sshd
+    for unit in ssh.socket sshd.socket; do
+        if $with_timeout systemctl -q is-active "$unit"; then
+            $with_timeout systemctl show -p Listen "$unit" | sed "s/^/$unit /"
+        fi
+    done | limit_output 32
+}
+
+# ---- sshd ----
+
+# Sections `sshd.*`: the settings of sshd, both as sshd itself reports them and as its files have them.
+scan_sshd() {
+    local sshd options settings config_file
+    sshd=$(command -v sshd) || sshd=''
+    if [ -z "$sshd" ]; then
+        begin_section sshd.none
+        return
+    fi
+
+    options=$(print_running_sshd_options)
+    # Put the options into "$@", one for each line. An option may contain spaces.
+    local usual_ifs="$IFS"
+    IFS='
 '
-  set -- $O
-  IFS=$k
-  o=$("$D" "$@" -T -C "user=$U,host=$A,addr=$A,laddr=$L,lport=$P") || o=$("$D" "$@" -T -C "user=$U,host=$A,addr=$A") || o=
-  if [ "$o" ]; then
-    s sshd.effective
-    echo "$o" | b 200 2000
-  fi
-  # Only the files show the Match blocks for other logins.
-  M=/etc/ssh/sshd_config
-  if [ ! -e "$M" ]; then M=/usr/etc/ssh/sshd_config; fi
-  for f; do case $f in -f*) M=${f#-f} ;; esac done
-  if [ -r "$M" ]; then
-    s sshd.options
-    echo "$O" | sed -n 's/^-o//p; s/^-p/Port /p' | b 30 2000
-    s sshd.files
+    set -- $options
+    IFS=$usual_ifs
+
+    read_effective_sshd_settings "$sshd" "$@" # sets `settings`
+    if [ -n "$settings" ]; then
+        begin_section sshd.effective
+        echo "$settings" | limit_output 200 2000
+    fi
+
+    # Only the files show the Match blocks for other logins.
+    find_sshd_config_file "$@" # sets `config_file`
+    if [ -r "$config_file" ]; then
+        begin_section sshd.options
+        # Write the options as lines of sshd_config: `-oCiphers=x` as `Ciphers=x`, and `-p22` as `Port 22`.
+        echo "$options" | sed -n -e 's/^-o//p' -e 's/^-p/Port /p' | limit_output 30 2000
+        begin_section sshd.files
+        print_sshd_files "$config_file"
+    elif [ -z "$settings" ]; then
+        report_unavailable sshd 'needs root'
+    fi
+}
+
+# Print the options -o, -f and -p of the running sshd, one per line. Print nothing if no sshd is found.
+# They override its files: Enterprise Linux 8 passes its algorithms this way.
+print_running_sshd_options() {
+    local candidate pid
+    # systemctl prints `MainPID=812`, and the file has only the number.
+    for candidate in $($with_timeout systemctl show -p MainPID sshd.service ssh.service) $(cat /run/sshd.pid); do
+        pid=${candidate#MainPID=}
+        # The process must really be an sshd that runs as root.
+        if grep -qx sshd "/proc/$pid/comm" && grep -q '^Uid:.0' "/proc/$pid/status"; then
+            tr '\0' ' ' <"/proc/$pid/cmdline" | extract_sshd_options
+            return
+        fi
+    done
+}
+
+# Read sshd's command line from the input, and print its options -o, -f and -p, one per line.
+# For `sshd: /usr/sbin/sshd -D -p 22 -oCiphers=x [listener] 0 of 10-100 startups` that is `-p22` and `-oCiphers=x`.
+extract_sshd_options() {
+    # Since OpenSSH 8.2 the command line is one string, so it is split before each option.
+    local drop_status='s/ \[listener\].*//'
+    local drop_trailing_spaces='s/ *$//'
+    local split_before_options='s/ -/\n-/g'
+    # Flags without a value may stand before the letter: `-Df FILE` is printed as `-fFILE`.
+    local print_wanted_options='s/^-[46Deq]*\([ofp]\) */-\1/p'
+    sed -e "$drop_status" -e "$drop_trailing_spaces" -e "$split_before_options" | sed -n "$print_wanted_options"
+}
+
+# read_effective_sshd_settings SSHD [OPTION...]: ask sshd which settings apply to login_user and ssh_connection.
+# Set `settings` to the output of `sshd -T`. It is empty if sshd fails, as it does without root.
+read_effective_sshd_settings() {
+    local sshd="$1"
+    shift
+
+    # ssh_connection is "CLIENT_ADDRESS CLIENT_PORT LOCAL_ADDRESS LOCAL_PORT".
+    local client_address="${ssh_connection%% *}" # the first word
+    local local_port="${ssh_connection##* }"     # the last word
+    local without_port="${ssh_connection% *}"    # all but the last word
+    local local_address="${without_port##* }"
+    local login="user=$login_user,host=$client_address,addr=$client_address"
+
+    if settings=$("$sshd" "$@" -T -C "$login,laddr=$local_address,lport=$local_port"); then
+        return
+    fi
+    # Try again without the local address and port.
+    settings=$("$sshd" "$@" -T -C "$login") || settings=''
+}
+
+# find_sshd_config_file [OPTION...]: set `config_file` to the main file of an sshd with these options.
+find_sshd_config_file() {
+    local option
+    config_file=/etc/ssh/sshd_config
+    if [ ! -e "$config_file" ]; then
+        config_file=/usr/etc/ssh/sshd_config
+    fi
+    for option in "$@"; do
+        case $option in
+            -f*) config_file=${option#-f} ;; # the option is `-fFILE`
+        esac
+    done
+}
+
+# print_sshd_files MAIN_FILE: print sshd's main file, and then those in sshd_config.d.
+# Each begins with the line `file PATH`. Then comes its content without comments and empty lines, or `unreadable`.
+print_sshd_files() {
+    local main_file="$1"
+    local file
     set +f
-    for f in "$M" /etc/ssh/sshd_config.d/*; do
-      if [ -f "$f" ]; then
-        echo "file $f"
-        # The leading space distinguishes file content from markers.
-        if [ -r "$f" ]; then sed 's/^/ /' "$f" | grep -vE '^ [[:space:]]*(#|$)' | b 300; else echo unreadable; fi
-      fi
+    for file in "$main_file" /etc/ssh/sshd_config.d/*; do
+        [ -f "$file" ] || continue
+        echo "file $file"
+        if [ -r "$file" ]; then
+            # Each line gets a leading space, so that it cannot be mistaken for `file` or `unreadable`.
+            sed 's/^/ /' "$file" | grep -vE '^ [[:space:]]*(#|$)' | limit_output 300
+        else
+            echo unreadable
+        fi
     done
     set -f
-  elif [ -z "$o" ]; then
-    x sshd 'needs root'
-  fi
-fi
+}
 
-if [ "$R" != 0 ]; then
-  x firewall 'needs root'
-else
-  n=1
-  s firewall.dnat
-  if have nft && o=$(nft list ruleset); then
-    n=
-    s firewall.nft
-    # For each input chain: its table, its policy, and its last rule.
-    echo "$o" | awk '
-      /^table /{t = $2 " " $3}
-      /^[ \t]+chain /{c = $2; h = 0}
-      /^[ \t]+type filter hook input /{h = 1; p = $0; l = ""; next}
-      h && /^[ \t]+}$/{print t "|" c "|" p "|" l; h = 0; next}
-      h && NF{l = $0}' | b 60 600
-    s firewall.dnat.nft
-    echo "$o" | awk '
-      /^table /{f = $2; t = $3}
-      /^[ \t]+chain /{c = $2}
-      / drop comment "gridtui: published ports"/{print "covered"}
-      (t ~ /^(netavark|docker-bridges|cni_hostport)$/ || c ~ /^(DOCKER$|DOCKER-INGRESS|NETAVARK-DN-|CNI-DN-)/) &&
-        / dnat / && !/daddr 127\./ && n++ < 200 {$1 = $1; print f, t "/" c, $0}' | b 210 200
-  fi
-  # Query legacy iptables only if it is in use: the query would load its kernel modules.
-  no_nft=$n
-  for i in iptables ip6tables; do
-    k=/proc/net/ip_tables_names
-    if [ "$i" = ip6tables ]; then k=/proc/net/ip6_tables_names; fi
-    if have "$i" && { { [ "$no_nft" ] && "$i" -V | grep -q nf_tables; } || grep -q '^filter$' "$k"; }; then
-      if o=$("$i" -w 3 -S INPUT); then
-        n=
-        s "firewall.$i"
-        echo "$o" | sed -n '1p;$p' | b 2
-      fi
-    fi
-    # Even if nft succeeded: not every nft can show the rules of iptables.
-    if have "$i" && { "$i" -V | grep -q nf_tables || grep -q '^nat$' "$k"; }; then
-      o=$("$i" -w 3 -t nat -S | grep -E '^-A (DOCKER |DOCKER-INGRESS|NETAVARK-DN-|CNI-DN-).*-j DNAT' | grep -v '[^!] -d 127\.') || continue
-      s "firewall.dnat.$i"
-      echo "$o" | b 200 200
-      "$i" -w 3 -S DOCKER-USER | b 100 200
-    fi
-  done
-  if [ "$n" ]; then
-    if have nft; then x firewall 'nft could not list its rules'; else s firewall.none; fi
-  fi
-fi
+# ---- the firewall ----
 
-if have apt-get; then
-  s updates.apt
-  for f in /var/lib/apt/lists /var/lib/apt/lists/partial /var/lib/apt/periodic/update-success-stamp /var/lib/apt/periodic/update-stamp; do
-    if [ -e "$f" ]; then echo "listed $(date -r "$f" +%s)"; fi
-  done
-  # shellcheck disable=SC2010
-  ls /var/lib/apt/lists | grep -E '_(Packages|InRelease|Release)' | sed 's/^/list /' | b 100
-  o=$(nice -n 10 $T apt-get -s -q -o Debug::NoLocking=1 --ignore-hold dist-upgrade) && echo "$o" | grep '^Inst ' | b 500 && echo complete
-elif have dnf || have yum; then
-  if [ "$R" != 0 ]; then
-    x updates 'needs root'
-  else
-    Y=dnf
-    if ! have dnf; then Y=yum; fi
-    s updates.dnf
+# Sections `firewall.*`: how the input chains end, and which ports of containers are published (`firewall.dnat.*`).
+# Container engines publish a port with a DNAT rule, and such packets bypass the input chains.
+scan_firewall() {
+    if ! is_root; then
+        report_unavailable firewall 'needs root'
+        return
+    fi
+
+    local ruleset program
+    local nft_answered=no
+    local iptables_answered=no
+
+    # This empty section says that the scan has looked for published ports.
+    begin_section firewall.dnat
+    if have nft && ruleset=$(nft list ruleset); then
+        nft_answered=yes
+        begin_section firewall.nft
+        echo "$ruleset" | summarise_nft_input_chains | limit_output 60 600
+        begin_section firewall.dnat.nft
+        echo "$ruleset" | select_nft_container_rules | limit_output 210 200
+    fi
+
+    for program in iptables ip6tables; do
+        have "$program" || continue
+        if scan_iptables_input "$program" "$nft_answered"; then
+            iptables_answered=yes
+        fi
+        # This is needed even if nft has answered: not every nft can show the rules of iptables.
+        scan_iptables_container_rules "$program"
+    done
+
+    if [ "$nft_answered" = yes ] || [ "$iptables_answered" = yes ]; then
+        return
+    fi
+    if have nft; then
+        report_unavailable firewall 'nft could not list its rules'
+    else
+        begin_section firewall.none
+    fi
+}
+
+# Read the output of `nft list ruleset`, and print one line for each input chain:
+# `FAMILY TABLE|CHAIN|the line with its policy|its last rule`.
+summarise_nft_input_chains() {
+    awk '
+        /^table / {
+            table = $2 " " $3
+        }
+        /^[ \t]+chain / {
+            chain = $2
+            in_input_chain = 0
+        }
+        /^[ \t]+type filter hook input / {
+            in_input_chain = 1
+            policy_line = $0
+            last_rule = ""
+            next
+        }
+        # A closing brace ends the chain.
+        in_input_chain && /^[ \t]+}$/ {
+            print table "|" chain "|" policy_line "|" last_rule
+            in_input_chain = 0
+            next
+        }
+        in_input_chain && NF > 0 {
+            last_rule = $0
+        }'
+}
+
+# Read the output of `nft list ruleset`, and print the first 200 rules by which Docker or podman publish a port
+# to the network, as `FAMILY TABLE/CHAIN RULE`. Print `covered` if the playbook `firewall` protects such ports.
+select_nft_container_rules() {
+    awk '
+        /^table / {
+            family = $2
+            table = $3
+        }
+        /^[ \t]+chain / {
+            chain = $2
+        }
+        / drop comment "gridtui: published ports"/ {
+            print "covered"
+        }
+        # A rule for 127.x.x.x publishes the port only on the node itself.
+        / dnat / && !/daddr 127\./ {
+            is_container_table = (table ~ /^(netavark|docker-bridges|cni_hostport)$/)
+            is_container_chain = (chain ~ /^(DOCKER$|DOCKER-INGRESS|NETAVARK-DN-|CNI-DN-)/)
+            if ((is_container_table || is_container_chain) && printed < 200) {
+                printed++
+                # Assigning a field makes awk drop the indentation and repeated spaces.
+                $1 = $1
+                print family, table "/" chain, $0
+            }
+        }'
+}
+
+# uses_nftables PROGRAM: succeed if this iptables or ip6tables keeps its rules in nftables. The other kind is "legacy".
+uses_nftables() {
+    local program="$1"
+    "$program" -V | grep -q nf_tables
+}
+
+# has_legacy_table PROGRAM TABLE: succeed if the kernel has loaded this table of legacy iptables or ip6tables.
+# The scan queries a legacy table only then, because the query would load its kernel modules.
+has_legacy_table() {
+    local program="$1"
+    local table="$2"
+    local loaded_tables=/proc/net/ip_tables_names
+    if [ "$program" = ip6tables ]; then
+        loaded_tables=/proc/net/ip6_tables_names
+    fi
+    grep -q "^$table\$" "$loaded_tables"
+}
+
+# scan_iptables_input PROGRAM NFT_ANSWERED: print the section `firewall.PROGRAM`, with the policy and the last rule
+# of the chain INPUT. NFT_ANSWERED is `yes` or `no`. Fail if there is no such section.
+scan_iptables_input() {
+    local program="$1"
+    local nft_answered="$2"
+    local rules
+
+    # Rules that are kept in nftables are needed only if nft has not listed them already.
+    if [ "$nft_answered" = yes ] || ! uses_nftables "$program"; then
+        has_legacy_table "$program" filter || return 1
+    fi
+    # -w 3 waits up to three seconds for the lock of iptables.
+    rules=$("$program" -w 3 -S INPUT) || return 1
+
+    begin_section "firewall.$program"
+    echo "$rules" | sed -n '1p;$p' | limit_output 2 # the first and the last line
+    return 0
+}
+
+# scan_iptables_container_rules PROGRAM: print the section `firewall.dnat.PROGRAM`, if containers publish ports.
+# It has the rules that publish them, and then the chain DOCKER-USER, in which administrators restrict them.
+scan_iptables_container_rules() {
+    local program="$1"
+    local publishes_port='^-A (DOCKER |DOCKER-INGRESS|NETAVARK-DN-|CNI-DN-).*-j DNAT'
+    local only_on_loopback='[^!] -d 127\.' # `! -d` would mean the opposite
+    local rules
+
+    if ! uses_nftables "$program" && ! has_legacy_table "$program" nat; then
+        return
+    fi
+    # The last grep fails if no rule is left.
+    rules=$("$program" -w 3 -t nat -S | grep -E "$publishes_port" | grep -v "$only_on_loopback") || return
+
+    begin_section "firewall.dnat.$program"
+    echo "$rules" | limit_output 200 200
+    "$program" -w 3 -S DOCKER-USER | limit_output 100 200
+}
+
+# ---- updates ----
+
+# Section `updates.apt` or `updates.dnf`: the pending updates, according to the package lists that the node has.
+scan_updates() {
+    if have apt-get; then
+        scan_apt_updates
+    elif ! have dnf && ! have yum; then
+        report_unavailable updates 'neither apt nor dnf'
+    elif is_root; then
+        scan_dnf_updates
+    else
+        report_unavailable updates 'needs root'
+    fi
+}
+
+# print_listed_time PATH: print `listed` and the time of the file's last change, in seconds since the epoch.
+# The latest of these times tells when the package lists were fetched.
+print_listed_time() {
+    local path="$1"
+    echo "listed $(date -r "$path" +%s)"
+}
+
+# Section `updates.apt`: when the lists were fetched, `list NAME` for each of them, and `Inst ...` for each update.
+# The last line is `complete`, unless apt has failed or timed out.
+scan_apt_updates() {
+    local apt=/var/lib/apt
+    local path plan
+    begin_section updates.apt
+
+    for path in $apt/lists $apt/lists/partial $apt/periodic/update-success-stamp $apt/periodic/update-stamp; do
+        if [ -e "$path" ]; then
+            print_listed_time "$path"
+        fi
+    done
+    # shellcheck disable=SC2010
+    ls $apt/lists | grep -E '_(Packages|InRelease|Release)' | sed 's/^/list /' | limit_output 100
+
+    # -s only simulates the upgrade. Updates that are held back count too.
+    if plan=$(nice -n 10 $with_timeout apt-get -s -q -o Debug::NoLocking=1 --ignore-hold dist-upgrade); then
+        echo "$plan" | grep '^Inst ' | limit_output 500 && echo complete
+    fi
+}
+
+# Section `updates.dnf`: when the lists were fetched, and the security advisories that are not installed yet.
+# The last line is `complete`, unless dnf or yum has failed or timed out.
+scan_dnf_updates() {
+    local manager=dnf
+    local newest_list include_held advisories
+    if ! have dnf; then
+        manager=yum
+    fi
+    begin_section updates.dnf
+
     set +f
+    set -- /var/cache/dnf/*/repodata/repomd.xml \
+        /var/cache/libdnf5/*/repodata/repomd.xml \
+        /var/cache/yum/*/*/*/repomd.xml
+    set -f
     # shellcheck disable=SC2012
-    f=$(ls -dt /var/cache/dnf/*/repodata/repomd.xml /var/cache/libdnf5/*/repodata/repomd.xml /var/cache/yum/*/*/*/repomd.xml | head -n 1)
-    set -f
-    if [ "$f" ]; then echo "listed $(date -r "$f" +%s)"; fi
-    # -C: use cached metadata only. Updates that are held back count too.
-    case $(readlink -f "$(command -v $Y)") in */dnf5) A='--setopt=disable_excludes=*' ;; *) A='--disableexcludes=all --disableplugin=versionlock' ;; esac
-    # shellcheck disable=SC2086
-    o=$(nice -n 10 $T "$Y" -q -C $A updateinfo list --security) && echo "$o" | b 500 && echo complete
-  fi
-else
-  x updates 'neither apt nor dnf'
-fi
+    newest_list=$(ls -dt "$@" | head -n 1)
+    if [ -n "$newest_list" ]; then
+        print_listed_time "$newest_list"
+    fi
 
-if have apt-config; then
-  s automatic.apt
-  apt-config dump | grep -E '^APT::Periodic::(Enable|Unattended-Upgrade|Update-Package-Lists) ' | b 8
-  if have unattended-upgrade; then echo program; fi
-  if [ -d /run/systemd/system ]; then echo "timer $(systemctl is-enabled apt-daily-upgrade.timer)"; fi
-elif have dnf || have yum; then
-  s automatic.dnf
-  for f in dnf-automatic.timer dnf-automatic-install.timer dnf5-automatic.timer; do echo "$f $(systemctl is-enabled "$f")"; done
-  grep -E '^[[:space:]]*apply_updates[[:space:]]*=' /etc/dnf/automatic.conf /etc/dnf/dnf5-plugins/automatic.conf | b 4
-else
-  x automatic 'neither apt nor dnf'
-fi
+    # Updates that are held back count too. dnf 5, to which `dnf` may be a link, has another option for that.
+    case $(readlink -f "$(command -v "$manager")") in
+        */dnf5) include_held='--setopt=disable_excludes=*' ;;
+        *) include_held='--disableexcludes=all --disableplugin=versionlock' ;;
+    esac
+    # -C uses only the cached lists.
+    if advisories=$(nice -n 10 $with_timeout "$manager" -q -C $include_held updateinfo list --security); then
+        echo "$advisories" | limit_output 500 && echo complete
+    fi
+}
 
-s clock
-if have timedatectl && [ -d /run/systemd/system ]; then $T timedatectl show -p NTP -p NTPSynchronized | b 4; fi
-set +f
-cat /proc/[0-9]*/comm | grep -xE 'chronyd|ntpd|openntpd|ntpsec|systemd-timesyn|systemd-timesyncd' | sort -u | b 8
-set -f
+# Section `automatic.apt` or `automatic.dnf`: whether updates are installed automatically.
+scan_automatic_updates() {
+    if have apt-config; then
+        scan_unattended_upgrades
+    elif have dnf || have yum; then
+        scan_dnf_automatic
+    else
+        report_unavailable automatic 'neither apt nor dnf'
+    fi
+}
 
-s accounts
-# Lines that begin with + or - refer to NIS, where an empty field means "as in the directory".
-k='NF < 2 || /^[ \t]*[-+#]/ {next} '
-awk -F: "$k"'$3 == 0 {print "uid0 " $1} $2 == "" {print "empty " $1}' /etc/passwd | b 50
-if [ -r /etc/shadow ]; then
-  awk -F: "$k"'$2 == "" {print "empty " $1}' /etc/shadow | b 50
-  echo shadow
-fi
+# Section `automatic.apt`: apt's periodic settings, `program` if unattended-upgrades is installed, and `timer STATE`.
+scan_unattended_upgrades() {
+    begin_section automatic.apt
+    apt-config dump | grep -E '^APT::Periodic::(Enable|Unattended-Upgrade|Update-Package-Lists) ' | limit_output 8
+    if have unattended-upgrade; then
+        echo program
+    fi
+    if is_systemd_running; then
+        echo "timer $(systemctl is-enabled apt-daily-upgrade.timer)"
+    fi
+}
 
-if [ "$R" = 0 ]; then
-  s sudo
-  if have sudo; then
+# Section `automatic.dnf`: `TIMER STATE` for each timer of dnf-automatic, and its setting apply_updates.
+scan_dnf_automatic() {
+    local timer
+    begin_section automatic.dnf
+    for timer in dnf-automatic.timer dnf-automatic-install.timer dnf5-automatic.timer; do
+        echo "$timer $(systemctl is-enabled "$timer")"
+    done
+    grep -E '^[[:space:]]*apply_updates[[:space:]]*=' /etc/dnf/automatic.conf /etc/dnf/dnf5-plugins/automatic.conf |
+        limit_output 4
+}
+
+# Section `reboot`: `file` if the system asks for a reboot, and with rpm the `newest` and the `running` kernel.
+scan_reboot() {
+    local kernels
+    begin_section reboot
+    if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then
+        echo file
+    fi
+    # A container runs the kernel of its host, so its own packages say nothing.
+    if have rpm && [ ! -e /run/.containerenv ] && [ ! -e /.dockerenv ]; then
+        # rpm prints `kernel-core-VERSION DATE`, the latest installation first.
+        if kernels=$(rpm -q --last kernel-core); then
+            echo "$kernels" | sed 's/^kernel-core-\([^ ]*\) .*/newest \1/' | limit_output 1
+            echo "running $(uname -r)"
+        fi
+    fi
+    echo complete
+}
+
+# ---- accounts and files ----
+
+# Section `accounts`: `uid0 NAME` for each account with uid 0, and `empty NAME` for each one without a password.
+# The last line is `shadow` if /etc/shadow was readable.
+scan_accounts() {
+    # Skip comments, and lines that begin with + or -. They refer to NIS, where an empty field means "as in NIS".
+    local skip_other_lines='NF < 2 || /^[ \t]*[-+#]/ { next }'
+    # The fields of a line are NAME:PASSWORD:UID in /etc/passwd, and NAME:PASSWORD in /etc/shadow.
+    # shellcheck disable=SC2016
+    local print_uid0='$3 == 0 { print "uid0 " $1 }'
+    # shellcheck disable=SC2016
+    local print_empty='$2 == "" { print "empty " $1 }'
+
+    begin_section accounts
+    awk -F: "$skip_other_lines $print_uid0 $print_empty" /etc/passwd | limit_output 50
+    if [ -r /etc/shadow ]; then
+        awk -F: "$skip_other_lines $print_empty" /etc/shadow | limit_output 50
+        echo shadow
+    fi
+}
+
+# Section `sudo`: the lines of the sudoers files that allow something without a password.
+scan_sudoers() {
+    local file name
+    if ! is_root; then
+        report_unavailable sudo 'needs root'
+        return
+    fi
+
+    begin_section sudo
+    have sudo || return
     set +f
-    # sudo ignores names with a dot or a tilde (sudoers(5)). A backslash continues a line.
-    for f in /etc/sudoers /etc/sudoers.d/*; do
-      case ${f#/etc/sudoers.d/} in *.* | *~) continue ;; esac
-      if [ -f "$f" ]; then sed -e ':a' -e '/\\$/N; s/\\\n//; ta' "$f" | grep -E 'NOPASSWD|!authenticate' | grep -vE '^[[:space:]]*#' | b 50; fi
+    for file in /etc/sudoers /etc/sudoers.d/*; do
+        name=${file#/etc/sudoers.d/}
+        # sudo ignores names that contain a dot or end with a tilde (sudoers(5)).
+        case $name in
+            *.* | *~) continue ;;
+        esac
+        if [ -f "$file" ]; then
+            print_passwordless_rules "$file"
+        fi
     done
     set -f
-  fi
-else
-  x sudo 'needs root'
-fi
+}
 
-s writable
-for f in /usr/local/sbin /usr/local/bin /usr/sbin /usr/bin /sbin /bin /etc /etc/cron.d /etc/sudoers.d /etc/systemd/system; do
-  if [ -d "$f" ] && [ ! -L "$f" ]; then $T find "$f" -maxdepth 1 ! -type l -perm -0002; fi
-done | b 20
+# print_passwordless_rules FILE: print the lines of a sudoers file that switch the password off, except comments.
+print_passwordless_rules() {
+    local file="$1"
+    # While a line ends with a backslash, sed appends the next line, and removes the backslash and the line break.
+    sed -e ':join' -e '/\\$/N' -e 's/\\\n//' -e 't join' "$file" |
+        grep -E 'NOPASSWD|!authenticate' |
+        grep -vE '^[[:space:]]*#' |
+        limit_output 50
+}
 
-s mac
-read -r o </sys/kernel/security/lsm && echo "lsm $o"
-read -r o </sys/module/apparmor/parameters/enabled && echo "apparmor $o"
-read -r o </sys/fs/selinux/enforce && echo "selinux $o"
+# Section `writable`: the system directories, and the files directly in them, that every user may change.
+scan_writable_files() {
+    local program_folders='/usr/local/sbin /usr/local/bin /usr/sbin /usr/bin /sbin /bin'
+    local config_folders='/etc /etc/cron.d /etc/sudoers.d /etc/systemd/system'
+    local folder
+    begin_section writable
+    for folder in $program_folders $config_folders; do
+        # Links are skipped: their own mode always allows everything.
+        if [ -d "$folder" ] && [ ! -L "$folder" ]; then
+            $with_timeout find "$folder" -maxdepth 1 ! -type l -perm -0002 # 0002: others may write
+        fi
+    done | limit_output 20
+}
 
-s sysctls
-set --
-for f in kernel/randomize_va_space kernel/kptr_restrict kernel/dmesg_restrict kernel/unprivileged_bpf_disabled kernel/yama/ptrace_scope \
-  kernel/sysrq fs/protected_hardlinks fs/protected_symlinks fs/protected_fifos fs/protected_regular fs/suid_dumpable \
-  net/ipv4/tcp_syncookies net/ipv4/ip_forward net/ipv4/conf/all/rp_filter net/ipv4/conf/all/accept_redirects \
-  net/ipv4/conf/all/accept_source_route net/ipv4/conf/all/send_redirects net/ipv4/icmp_echo_ignore_broadcasts \
-  net/ipv6/conf/all/accept_redirects net/ipv6/conf/all/accept_source_route net/ipv6/conf/all/forwarding; do
-  set -- "$@" "/proc/sys/$f"
-done
-# Not `read`: it reads byte by byte, and these files allow only one read.
-grep -sH '' "$@" | b 60
+# ---- the kernel ----
 
-# An interface that does not forward follows its own accept_redirects, even where `all` is 0 (the kernel's ip-sysctl.rst).
-s sysctls.redirects
-set +f
-set -- /proc/sys/net/ipv[46]/conf/*/accept_redirects
-set -f
-for f; do
-  case $f in */conf/all/* | */conf/lo/*) continue ;; esac
-  o='' k=''
-  read -r o <"$f"
-  read -r k <"${f%/*}/forwarding"
-  if [ "$o$k" = 10 ]; then echo "net/${f#*/sys/net/}"; fi
-done | b 60
+# Section `mac` (mandatory access control): the active security modules, and the state of AppArmor and SELinux.
+scan_access_control() {
+    begin_section mac
+    print_first_line lsm /sys/kernel/security/lsm
+    print_first_line apparmor /sys/module/apparmor/parameters/enabled
+    print_first_line selinux /sys/fs/selinux/enforce
+}
 
-s ids
-sed 33q /var/lib/gridtui/ids/status
+# print_first_line LABEL FILE: print the label and the file's first line.
+# Print nothing if the file is unreadable, or if that line does not end with a newline.
+print_first_line() {
+    local label="$1"
+    local file="$2"
+    local line
+    if read -r line <"$file"; then
+        echo "$label $line"
+    fi
+}
 
-s reboot
-if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then echo file; fi
-if have rpm && [ ! -e /run/.containerenv ] && [ ! -e /.dockerenv ] && o=$(rpm -q --last kernel-core); then
-  echo "$o" | sed 's/^kernel-core-\([^ ]*\) .*/newest \1/' | b 1
-  echo "running $(uname -r)"
-fi
-echo complete
+# Section `sysctls`: kernel settings that matter for security, as in `/proc/sys/kernel/sysrq:176`.
+scan_sysctls() {
+    local names='
+        kernel/randomize_va_space kernel/kptr_restrict kernel/dmesg_restrict kernel/unprivileged_bpf_disabled
+        kernel/yama/ptrace_scope kernel/sysrq
+        fs/protected_hardlinks fs/protected_symlinks fs/protected_fifos fs/protected_regular fs/suid_dumpable
+        net/ipv4/tcp_syncookies net/ipv4/ip_forward net/ipv4/conf/all/rp_filter net/ipv4/conf/all/accept_redirects
+        net/ipv4/conf/all/accept_source_route net/ipv4/conf/all/send_redirects net/ipv4/icmp_echo_ignore_broadcasts
+        net/ipv6/conf/all/accept_redirects net/ipv6/conf/all/accept_source_route net/ipv6/conf/all/forwarding'
+    local name
+    begin_section sysctls
 
-if [ -r /var/log/lynis-report.dat ]; then
-  s lynis
-  grep -E '^(hardening_index|report_datetime_end|lynis_version)=' /var/log/lynis-report.dat | b 8
-elif [ "$R" != 0 ]; then
-  x lynis 'needs root'
-else
-  s lynis.none
-fi
+    # Collect the files in "$@", so that one grep prints them all, each with its name.
+    set --
+    for name in $names; do
+        set -- "$@" "/proc/sys/$name"
+    done
+    # The shell's `read` would not work: it reads byte by byte, and these files allow only one read.
+    grep -sH '' "$@" | limit_output 60
+}
 
-# Last, because it can be slow: a timeout then loses only this section.
-if [ -d /run/systemd/system ] && have systemd-analyze; then
-  # shellcheck disable=SC2012
-  f=$({
+# Section `sysctls.redirects`: the settings by which single interfaces accept ICMP redirects.
+# A line looks like `net/ipv4/conf/eth0/accept_redirects`. An interface that does not forward follows its own setting,
+# even where `all` is 0 (the kernel's ip-sysctl.rst).
+scan_redirects() {
+    local file accepts forwards
+    begin_section sysctls.redirects
+
+    set +f
+    set -- /proc/sys/net/ipv[46]/conf/*/accept_redirects
+    set -f
+    for file in "$@"; do
+        case $file in
+            */conf/all/* | */conf/lo/*) continue ;;
+        esac
+        accepts=''
+        forwards=''
+        read -r accepts <"$file"
+        read -r forwards <"${file%/*}/forwarding" # in the same directory
+        if [ "$accepts" = 1 ] && [ "$forwards" = 0 ]; then
+            echo "${file#/proc/sys/}"
+        fi
+    done | limit_output 60
+}
+
+# ---- services and security tools ----
+
+# Succeed if the node was booted with systemd.
+is_systemd_running() {
+    [ -d /run/systemd/system ]
+}
+
+# Section `clock`: whether systemd considers the clock synchronised, and the names of the running time daemons.
+scan_clock() {
+    # The kernel cuts the name of a process to 15 characters.
+    local daemons='chronyd|ntpd|openntpd|ntpsec|systemd-timesyn|systemd-timesyncd'
+    begin_section clock
+    if have timedatectl && is_systemd_running; then
+        $with_timeout timedatectl show -p NTP -p NTPSynchronized | limit_output 4
+    fi
+    set +f
+    cat /proc/[0-9]*/comm | grep -xE "$daemons" | sort -u | limit_output 8
+    set -f
+}
+
+# Section `ids`: the status file of the intrusion detection that the playbook `ids` sets up.
+scan_intrusion_detection() {
+    begin_section ids
+    # Print the first 33 lines. That is one more than a valid status may have (see probes/ids.py).
+    sed 33q /var/lib/gridtui/ids/status
+}
+
+# Section `lynis`: the result of the last run of the audit tool Lynis, or `lynis.none`.
+scan_lynis() {
+    local report=/var/log/lynis-report.dat
+    if [ -r "$report" ]; then
+        begin_section lynis
+        grep -E '^(hardening_index|report_datetime_end|lynis_version)=' "$report" | limit_output 8
+    elif is_root; then
+        begin_section lynis.none
+    else
+        report_unavailable lynis 'needs root'
+    fi
+}
+
+# Section `services`: a checksum of the units, and then how well `systemd-analyze security` finds each one sandboxed.
+# That is slow. So if the checksum equals CACHED_CHECKSUM, print only the checksum, as the section `services.same`.
+scan_services() {
+    local checksum exposures
+    if ! is_systemd_running || ! have systemd-analyze; then
+        begin_section services.none
+        return
+    fi
+
+    checksum=$(list_units_and_their_files | cksum | tr -cd '0-9')
+    if [ "$checksum" = "$CACHED_CHECKSUM" ]; then
+        begin_section services.same
+        echo "$checksum"
+    elif exposures=$(nice -n 10 $with_timeout systemd-analyze security --no-pager) && [ -n "$exposures" ]; then
+        begin_section services
+        echo "$checksum"
+        echo "$exposures" | limit_output 400 160
+    else
+        report_unavailable services 'systemd-analyze security returned no output'
+    fi
+}
+
+# Print the names of all services, and a listing of the unit files. It changes when a unit is added or edited.
+list_units_and_their_files() {
     systemctl list-units --type=service --all --plain --no-legend --no-pager | cut -d ' ' -f 1
     ls -lLR /etc/systemd/system /usr/lib/systemd/system
-  } | cksum | tr -cd '0-9')
-  if [ "$f" = "$F" ]; then
-    s services.same
-    echo "$f"
-  elif o=$(nice -n 10 $T systemd-analyze security --no-pager) && [ "$o" ]; then
-    s services
-    echo "$f"
-    echo "$o" | b 400 160
-  else
-    x services 'systemd-analyze security returned no output'
-  fi
-else
-  s services.none
-fi
-s cost
-times
-s end
-exit 0
+}
+
+# ---- the whole scan ----
+
+# Print all sections, as root if possible, and exit. Set these variables for the other functions:
+#   uid           the user id under which the scan runs
+#   with_timeout  the words to put before a command that may hang; empty if the node has no working `timeout`
+main() {
+    identify_login
+    uid=$(id -u)
+    if should_try_sudo && rerun_as_root; then
+        exit 0
+    fi
+
+    with_timeout=''
+    if timeout 5 true; then
+        with_timeout='timeout 30'
+    fi
+
+    scan_who
+    scan_os
+    scan_container
+    scan_ports
+    scan_sshd_sockets
+    scan_sshd
+    scan_firewall
+    scan_updates
+    scan_automatic_updates
+    scan_clock
+    scan_accounts
+    scan_sudoers
+    scan_writable_files
+    scan_access_control
+    scan_sysctls
+    scan_redirects
+    scan_intrusion_detection
+    scan_reboot
+    scan_lynis
+    # This comes last, because it can be slow. If the scan times out, only this section is lost.
+    scan_services
+
+    # The CPU time that the scan has used.
+    begin_section cost
+    times
+    begin_section end
+    exit 0
+}
+
+main

@@ -1,14 +1,15 @@
 """Parse sshd's settings from `sshd -T` or, without root, from its files.
 
-`sshd -T` prints one `keyword value` per line. In sshd_config(5) the first value of a keyword wins, `Include` is expanded in place, and
-`Match` blocks apply only to some logins. Command-line options override the files.
+`sections` is the output of scan.sh, split by the names of its sections. `sshd -T` prints one `keyword value` per line.
+In sshd_config(5) the first value of a keyword wins, `Include` is expanded in place, and `Match` blocks apply only to
+some logins. A block's criteria are the text after `Match`. Options on sshd's command line override the files.
 """
 
 from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from types import MappingProxyType
 
@@ -76,144 +77,187 @@ _ALIASES = {
 _LISTS = frozenset({"port", "listenaddress", "allowusers", "allowgroups", "denyusers", "denygroups"})
 """Keywords whose repeated values accumulate."""
 _ALGORITHMS = frozenset({"ciphers", "macs", "kexalgorithms", "hostkeyalgorithms"})
-_LINE = re.compile(r"([A-Za-z0-9]{1,40})(?:[ \t]*=[ \t]*|[ \t]+)(.{1,2000})")
-_DEPTH = 8
-_LINES = 4000
+# `Keyword value` or `Keyword=value`.
+_SETTING = re.compile(r"(?P<keyword>[A-Za-z0-9]{1,40})(?:[ \t]*=[ \t]*|[ \t]+)(?P<value>.{1,2000})")
+_MAX_INCLUDE_DEPTH = 8
+_MAX_LINES = 4000
 
 
-def read(sections: Mapping[str, bytes]) -> Sshd | Unsupported | NotApplicable:
+def parse_settings(sections: Mapping[str, bytes]) -> Sshd | Unsupported | NotApplicable:
+    """Return sshd's settings. They come from `sshd -T` if that has worked, and otherwise from its files."""
     if "sshd.none" in sections:
         return NotApplicable("no sshd")
     if "sshd.effective" in sections:
-        settings = dict(_merge(_pairs(sections["sshd.effective"].split(b"\n"))))
+        lines = sections["sshd.effective"].split(b"\n")
+        settings = _collect_settings(_parse_lines(lines))
         if "passwordauthentication" not in settings:
             return Unsupported("malformed: sshd -T")
         # sshd -T omits unset lists.
         settings = {"allowusers": "", "allowgroups": "", **settings}
-        return Sshd(MappingProxyType(settings), True, _read_match_blocks(sections))
+        return Sshd(MappingProxyType(settings), effective=True, other_logins=_parse_match_blocks(sections))
     if "sshd.files" in sections:
-        return _files(sections["sshd.files"], sections.get("sshd.options", b""))
+        return _parse_settings_from_files(sections)
     return NOT_REPORTED
 
 
-def _pairs(lines: list[bytes]) -> Iterator[tuple[str, str]]:
-    for line in lines[:_LINES]:
-        match = _LINE.fullmatch(clean(line.strip().replace(b"\t", b" "), 2100))
-        if match:
-            name = match[1].lower()
-            yield _ALIASES.get(name, name), match[2].strip().strip('"')
+def _parse_lines(lines: list[bytes]) -> Iterator[tuple[str, str]]:
+    """Yield the keyword and the value of each valid line. Keywords are in lower case, and aliases are resolved."""
+    for line in lines[:_MAX_LINES]:
+        text = clean(line.strip().replace(b"\t", b" "), 2100)
+        if match := _SETTING.fullmatch(text):
+            keyword = match["keyword"].lower()
+            value = match["value"].strip().strip('"')
+            yield _ALIASES.get(keyword, keyword), value
 
 
-def _merge(pairs: Iterator[tuple[str, str]]) -> dict[str, str]:
+def _collect_settings(pairs: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return the value of each of the `KEYWORDS` among the pairs. The first value wins, except that lists add up."""
     settings: dict[str, str] = {}
-    for name, value in pairs:
-        if name in KEYWORDS:
-            if name not in settings:
-                settings[name] = value
-            elif name in _LISTS:
-                settings[name] = f"{settings[name]} {value}"
+    for keyword, value in pairs:
+        if keyword not in KEYWORDS:
+            continue
+        if keyword not in settings:
+            settings[keyword] = value
+        elif keyword in _LISTS:
+            settings[keyword] += f" {value}"
     if settings.get("permitrootlogin") == "without-password":  # deprecated alias
         settings["permitrootlogin"] = "prohibit-password"
     return settings
 
 
 class _ConfigTree:
-    """Walks the configuration files as sshd does. `uncertain` collects keywords that are unknown or depend on the login."""
+    """sshd's configuration files. `walk` reads them in the order of sshd, and fills the attributes as it goes."""
 
     def __init__(self, files: Mapping[str, list[bytes] | None]) -> None:
         self.files = files
+        """The lines of each file by its path, or None if the file is unreadable."""
         self.uncertain: set[str] = set()
+        """The keywords whose value may depend on the login."""
         self.incomplete = False
-        """An unconditionally included file was unreadable, so only the values set before it are certain."""
+        """Whether a file that applies to all logins was unreadable. Then only the values set before it are certain."""
         self.blocks: dict[str, list[tuple[str, str]]] = {}
         """The keywords and values of each `Match` block, by its criteria."""
-        self._left = _LINES
+        self._lines_left = _MAX_LINES
 
-    def walk(self, path: str, depth: int = 0, conditional: str = "") -> Iterator[tuple[str, str]]:
-        """Yield the global settings. `conditional` has the criteria of the block that includes this file."""
-        rows = self.files.get(path)
-        if rows is None or depth > _DEPTH:
-            self._mark_unreadable(conditional)
+    def walk(self, path: str, depth: int = 0, outer_criteria: str = "") -> Iterator[tuple[str, str]]:
+        """Yield the keywords and values that a file and its includes set for all logins. The others go to `blocks`.
+
+        `outer_criteria` are those of the `Match` block that includes this file, or '' if there is none.
+        """
+        lines = self.files.get(path)
+        if lines is None or depth > _MAX_INCLUDE_DEPTH:
+            self._mark_unreadable(outer_criteria)
             return
-        within = conditional
-        for name, value in _pairs(rows):
-            self._left -= 1
-            if self._left < 0:
-                self._mark_unreadable("")
+
+        criteria = outer_criteria
+        for keyword, value in _parse_lines(lines):
+            self._lines_left -= 1
+            if self._lines_left < 0:
+                self.incomplete = True
                 return
-            if name == "match":
-                within = conditional if value.lower() == "all" else f"{conditional} {value}".strip()
-            elif name == "include":
+
+            if keyword == "match" and value.lower() == "all":
+                criteria = outer_criteria  # `Match all` ends a block
+            elif keyword == "match":
+                criteria = f"{outer_criteria} {value}".strip()
+            elif keyword == "include":
                 for pattern in value.split():
-                    yield from self._include(pattern.strip('"'), depth, within)
-            elif not within:
-                if not self.incomplete:
-                    yield name, value
-            else:
-                self.uncertain.add(name)  # overrides the global value for matching logins
-                self.blocks.setdefault(within, []).append((name, value))
+                    yield from self._include(pattern.strip('"'), depth, criteria)
+            elif criteria:
+                self.uncertain.add(keyword)  # overrides the global value for matching logins
+                self.blocks.setdefault(criteria, []).append((keyword, value))
+            elif not self.incomplete:
+                yield keyword, value
 
-    def _include(self, pattern: str, depth: int, within: str) -> Iterator[tuple[str, str]]:
-        full = pattern if pattern.startswith("/") else f"/etc/ssh/{pattern}"
-        paths = sorted(path for path in self.files if fnmatch.fnmatchcase(path, full))
-        if not paths and not full.startswith("/etc/ssh/sshd_config.d/"):
-            self._mark_unreadable(within)  # the scan does not read this location
+    def _include(self, pattern: str, depth: int, criteria: str) -> Iterator[tuple[str, str]]:
+        """Walk the files that match the pattern of an `Include` line, in alphabetical order."""
+        absolute_pattern = pattern if pattern.startswith("/") else f"/etc/ssh/{pattern}"
+        paths = sorted(path for path in self.files if fnmatch.fnmatchcase(path, absolute_pattern))
+        if not paths and not absolute_pattern.startswith("/etc/ssh/sshd_config.d/"):
+            self._mark_unreadable(criteria)  # the scan does not read this location
         for path in paths:
-            yield from self.walk(path, depth + 1, within)
+            yield from self.walk(path, depth + 1, criteria)
 
-    def _mark_unreadable(self, conditional: str) -> None:
-        if conditional:
+    def _mark_unreadable(self, criteria: str) -> None:
+        """Note that an included file is unknown. In a `Match` block, it could set any keyword for some logins."""
+        if criteria:
             self.uncertain |= set(KEYWORDS)
         else:
             self.incomplete = True
 
 
-def _walk_files(text: bytes, options: bytes) -> tuple[_ConfigTree, dict[str, str]] | None:
-    """Return the walked tree and the global settings; None if the main file is unreadable."""
+def _split_files(text: bytes) -> dict[str, list[bytes] | None]:
+    """Split the section `sshd.files` into the lines of each file. An unreadable file has None in place of its lines.
+
+    A file begins with `file PATH`. Then comes `unreadable`, or its content with a space before each line.
+    """
     files: dict[str, list[bytes] | None] = {}
     path = ""
-    for line in text.split(b"\n")[:_LINES]:
+    for line in text.split(b"\n")[:_MAX_LINES]:
         if line.startswith(b"file "):
-            path = clean(line[5:], 256)
+            path = clean(line.removeprefix(b"file "), 256)
             files.setdefault(path, [])
         elif line == b"unreadable":
             files[path] = None
-        elif line.startswith(b" ") and (rows := files.get(path)) is not None:
-            rows.append(line)
-    main = next(iter(files), "")
-    if not main or files[main] is None:
+        elif line.startswith(b" "):
+            content = files.get(path)
+            if content is not None:
+                content.append(line)
+    return files
+
+
+def _walk_files(sections: Mapping[str, bytes]) -> tuple[_ConfigTree, dict[str, str]] | None:
+    """Return the walked files and the settings outside of `Match` blocks. None if the main file is unreadable."""
+    files = _split_files(sections.get("sshd.files", b""))
+    main_file = next(iter(files), "")  # the scan sends it first
+    if not main_file or files[main_file] is None:
         return None
+
     tree = _ConfigTree(files)
-    settings = _merge(chain(_pairs(options.split(b"\n")), tree.walk(main)))
-    for name, value in _DEFAULTS.items():
-        if name not in settings and not tree.incomplete:
-            settings[name] = value
+    options = _parse_lines(sections.get("sshd.options", b"").split(b"\n"))
+    settings = _collect_settings(chain(options, tree.walk(main_file)))
+    if not tree.incomplete:
+        for keyword, default in _DEFAULTS.items():
+            settings.setdefault(keyword, default)
     return tree, settings
 
 
-def _read_match_blocks(sections: Mapping[str, bytes]) -> tuple[MatchBlock, ...] | None:
-    walked = _walk_files(sections.get("sshd.files", b""), sections.get("sshd.options", b""))
+def _parse_match_blocks(sections: Mapping[str, bytes]) -> tuple[MatchBlock, ...] | None:
+    """Return the `Match` blocks of the files, or None if the main file is unreadable.
+
+    If there are any, a block without criteria comes first. It has the global values of the keywords that they set.
+    """
+    walked = _walk_files(sections)
     if walked is None:
         return None
     tree, settings = walked
     if not tree.blocks:
         return ()
-    outside = {name: value for name, value in settings.items() if name in tree.uncertain}
-    blocks = {"": outside} | {criteria: _merge(iter(pairs)) for criteria, pairs in tree.blocks.items()}
+
+    global_values = {keyword: value for keyword, value in settings.items() if keyword in tree.uncertain}
+    blocks = [_make_block("", global_values)]
+    for criteria, pairs in tree.blocks.items():
+        blocks.append(_make_block(criteria, _collect_settings(pairs)))
+    return tuple(blocks)
+
+
+def _make_block(criteria: str, settings: Mapping[str, str]) -> MatchBlock:
     # sshd accepts `Yes`, and `sshd -T` prints `yes`.
-    return tuple(
-        MatchBlock(clean(criteria, 200), MappingProxyType({name: value.lower() for name, value in values.items()}))
-        for criteria, values in blocks.items()
-    )
+    lower_case = {keyword: value.lower() for keyword, value in settings.items()}
+    return MatchBlock(clean(criteria, 200), MappingProxyType(lower_case))
 
 
-def _files(text: bytes, options: bytes) -> Sshd | Unsupported:
-    walked = _walk_files(text, options)
+def _parse_settings_from_files(sections: Mapping[str, bytes]) -> Sshd | Unsupported:
+    """Return those settings that the files determine for certain, and for all logins."""
+    walked = _walk_files(sections)
     if walked is None:
         return NEEDS_ROOT
     tree, settings = walked
-    for name in tuple(settings):
-        # `+`, `-` and `^` modify sshd's built-in list, which is unknown.
-        if name in tree.uncertain or (name in _ALGORITHMS and settings[name][:1] in "+-^"):
-            del settings[name]
-    return Sshd(MappingProxyType(settings), False)
+
+    certain = {}
+    for keyword, value in settings.items():
+        # A list that begins with `+`, `-` or `^` modifies sshd's built-in list, which is unknown.
+        modifies_default = keyword in _ALGORITHMS and value[:1] in "+-^"
+        if keyword not in tree.uncertain and not modifies_default:
+            certain[keyword] = value
+    return Sshd(MappingProxyType(certain), effective=False)

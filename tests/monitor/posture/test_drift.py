@@ -84,9 +84,12 @@ def test_a_removed_firewall() -> None:
         (GOOD, replace(GOOD, ports=Unsupported("gone"))),
         (replace(GOOD, ports=Unsupported("gone")), GOOD),
         (GOOD, replace(GOOD, sshd=Sshd({"port": "22"}, False))),
-        (replace(GOOD, sshd=Sshd({"port": "22"}, False)), replace(GOOD, sshd=Sshd({**SSHD, "x11forwarding": "yes"}, True))),
+        (
+            replace(GOOD, sshd=Sshd({"port": "22"}, False)),
+            replace(GOOD, sshd=Sshd({**SSHD, "x11forwarding": "yes"}, True)),
+        ),
     ],
-)  # fmt: skip
+)
 def test_unknown_values_are_not_drift(before: Scan, after: Scan) -> None:
     assert not drift(before, after)
 

@@ -199,21 +199,48 @@ def test_inapplicable_checks_do_not_count() -> None:
     ("changes", "id", "expected"),
     [
         # A password on top of a key is no way in by itself.
-        ({"sshd": sshd(passwordauthentication="yes", authenticationmethods="publickey,password")}, "ssh-password", None),
-        ({"sshd": sshd(passwordauthentication="yes", authenticationmethods="publickey password")}, "ssh-password", "PasswordAuthentication yes"),
+        (
+            {"sshd": sshd(passwordauthentication="yes", authenticationmethods="publickey,password")},
+            "ssh-password",
+            None,
+        ),
+        (
+            {"sshd": sshd(passwordauthentication="yes", authenticationmethods="publickey password")},
+            "ssh-password",
+            "PasswordAuthentication yes",
+        ),
         ({"sshd": sshd(kbdinteractiveauthentication="yes", usepam="no")}, "ssh-password", None),
         ({"sshd": sshd(permitrootlogin="yes")}, "ssh-root-password", None),
         ({"ports": (REDIS,)}, "ports-dangerous", None),
         ({"ports": (REDIS,)}, "ports-unfiltered", None),
-        ({"ports": (replace(REDIS, public=False, address="127.0.0.1"),), "firewall": Firewall(False, False)}, "ports-dangerous", None),
-        ({"ports": (ListeningPort("udp", "0.0.0.0", 41641, True), ListeningPort("udp", "0.0.0.0", 68, True)), "firewall": Firewall(False, False)}, "ports-unfiltered", None),
+        (
+            {"ports": (replace(REDIS, public=False, address="127.0.0.1"),), "firewall": Firewall(False, False)},
+            "ports-dangerous",
+            None,
+        ),
+        (
+            {
+                "ports": (ListeningPort("udp", "0.0.0.0", 41641, True), ListeningPort("udp", "0.0.0.0", 68, True)),
+                "firewall": Firewall(False, False),
+            },
+            "ports-unfiltered",
+            None,
+        ),
         ({"ports": (replace(SSH_PORT, port=2222),), "firewall": Firewall(False, False)}, "ports-unfiltered", None),
-        ({"ports": (ListeningPort("tcp", "0.0.0.0", 2222, True),), "sshd": sshd(port="22 2222"), "firewall": Firewall(False, False)}, "ports-unfiltered", None),
+        (
+            {
+                "ports": (ListeningPort("tcp", "0.0.0.0", 2222, True),),
+                "sshd": sshd(port="22 2222"),
+                "firewall": Firewall(False, False),
+            },
+            "ports-unfiltered",
+            None,
+        ),
         ({"updates": Updates("apt", ("a", "b"), 0, 1.0, source=False)}, "updates-security", "2: a, b"),
         ({"detection": IntrusionDetection(True, 0, "changed")}, "ids-changed", "the baseline itself is changed"),
         ({"services": Services("1", (Service("nginx.service", 8.9),)), "ports": (WEB,)}, "services-exposed", None),
     ],
-)  # fmt: skip
+)
 def test_borderline_cases(changes: dict[str, Any], id: str, expected: str | None) -> None:
     assert found(replace(GOOD, **changes)).get(id) == expected
 
@@ -230,9 +257,20 @@ def test_the_order_of_findings() -> None:
 
 @pytest.mark.parametrize(
     ("score", "high", "letter"),
-    [(100, False, "A"), (90, False, "A"), (89, False, "B"), (75, False, "B"), (60, False, "C"), (40, False, "D"), (0, False, "F"),
-     (100, True, "C"), (75, True, "C"), (40, True, "D"), (0, True, "F")],
-)  # fmt: skip
+    [
+        (100, False, "A"),
+        (90, False, "A"),
+        (89, False, "B"),
+        (75, False, "B"),
+        (60, False, "C"),
+        (40, False, "D"),
+        (0, False, "F"),
+        (100, True, "C"),
+        (75, True, "C"),
+        (40, True, "D"),
+        (0, True, "F"),
+    ],
+)
 def test_grades(score: int, high: bool, letter: str) -> None:
     assert grade(score, high) == letter
 

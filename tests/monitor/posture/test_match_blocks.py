@@ -26,10 +26,15 @@ def scan_config(folder: Path, config: str) -> Scan:
         f"HostKey {keygen(folder / 'key')}\nKbdInteractiveAuthentication no\n{config}"
     )
     script = posture.script(nonce := posture.new_nonce()).decode()
-    part = script[script.index("D=$(command -v sshd)") :].partition("\nfi\n")[0]
-    head = script[: script.index(': "${U:=')]
-    setup = f"U=admin C='192.0.2.1 9 192.0.2.2 22'; sshd_options() {{ echo -f{file}; }}; s who; echo 0"
-    done = subprocess.run(["sh"], input=f"{head}\n{setup}\n{part}\nfi\ns end".encode(), capture_output=True, check=True)
+    functions = script.removesuffix("main\n")
+    steps = f"""
+        login_user=admin ssh_connection='192.0.2.1 9 192.0.2.2 22'
+        print_running_sshd_options() {{ echo -f{file}; }}
+        begin_section who; echo 0
+        scan_sshd
+        begin_section end
+    """
+    done = subprocess.run(["sh", "-c", functions + steps], capture_output=True, check=True)
     scan = posture.parse(done.stdout, nonce, 0.0)
     assert scan is not None
     return scan

@@ -21,22 +21,28 @@ from gridtui.monitor.posture.scan import (
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        (b"tcp LISTEN 0 128 0.0.0.0:22 0.0.0.0:* users:((\"sshd\",pid=1,fd=3))", ListeningPort("tcp", "0.0.0.0", 22, True, "sshd", "ssh.service")),
+        (
+            b'tcp LISTEN 0 128 0.0.0.0:22 0.0.0.0:* users:(("sshd",pid=1,fd=3))',
+            ListeningPort("tcp", "0.0.0.0", 22, True, "sshd", "ssh.service"),
+        ),
         (b"udp UNCONN 0 0 127.0.0.53%lo:53 0.0.0.0:*", ListeningPort("udp", "127.0.0.53", 53, False)),
         (b"tcp LISTEN 0 9 *:80 *:*", ListeningPort("tcp", "*", 80, True)),
         (b"tcp LISTEN 0 9 [::ffff:127.0.0.1]:80 *:*", ListeningPort("tcp", "::ffff:127.0.0.1", 80, False)),
         (b"tcp LISTEN 0 9 [fe80::1]%eth0:80 [::]:*", ListeningPort("tcp", "fe80::1", 80, True)),
         (b"tcp LISTEN 0 9 [::1]:631 [::]:*", ListeningPort("tcp", "::1", 631, False)),
-        (b"tcp LISTEN 0 9 0.0.0.0:8 0.0.0.0:* users:((\"a\x1b[2J\",pid=1,fd=3))", ListeningPort("tcp", "0.0.0.0", 8, True, "a·[2J", "ssh.service")),
+        (
+            b'tcp LISTEN 0 9 0.0.0.0:8 0.0.0.0:* users:(("a\x1b[2J",pid=1,fd=3))',
+            ListeningPort("tcp", "0.0.0.0", 8, True, "a·[2J", "ssh.service"),
+        ),
         (b"tcp ESTAB 0 0 10.0.0.1:22 10.0.0.2:5000", None),
         (b"tcp LISTEN 0 9 0.0.0.0:0 0.0.0.0:*", None),
         (b"tcp LISTEN 0 9 0.0.0.0:70000 0.0.0.0:*", None),
         (b"tcp LISTEN 0 9 999.0.0.0:70 0.0.0.0:*", None),
         (b"u_str LISTEN 0 9 /run/x 1 * 0", None),
     ],
-)  # fmt: skip
+)
 def test_a_line_of_ss(line: bytes, expected: ListeningPort | None) -> None:
-    found = network.ports({"ports.ss": line, "ports.units": b"/proc/1/cgroup:0::/system.slice/ssh.service"})
+    found = network.parse_ports({"ports.ss": line, "ports.units": b"/proc/1/cgroup:0::/system.slice/ssh.service"})
     assert found == ((expected,) if expected else ())
 
 
@@ -45,22 +51,28 @@ def test_a_line_of_ss(line: bytes, expected: ListeningPort | None) -> None:
     [
         (b"tcp    0: 0B00007F:8F49 00000000:0000 0A 0", ListeningPort("tcp", "127.0.0.11", 36681, False)),
         (b"tcp    1: 00000000:0016 00000000:0000 0A 0", ListeningPort("tcp", "0.0.0.0", 22, True)),
-        (b"tcp6    0: 00000000000000000000000001000000:0016 00000000000000000000000000000000:0000 0A 0", ListeningPort("tcp", "::1", 22, False)),
-        (b"tcp6    0: 0000000000000000FFFF00000100007F:0016 00000000000000000000000000000000:0000 0A 0", ListeningPort("tcp", "::ffff:127.0.0.1", 22, False)),
+        (
+            b"tcp6    0: 00000000000000000000000001000000:0016 00000000000000000000000000000000:0000 0A 0",
+            ListeningPort("tcp", "::1", 22, False),
+        ),
+        (
+            b"tcp6    0: 0000000000000000FFFF00000100007F:0016 00000000000000000000000000000000:0000 0A 0",
+            ListeningPort("tcp", "::ffff:127.0.0.1", 22, False),
+        ),
         (b"udp  9: 0100000A:0035 00000000:0000 07 0", ListeningPort("udp", "10.0.0.1", 53, True)),
         (b"tcp    1: 00000000:0016 00000000:0000 07 0", None),
         (b"udp    1: 00000000:0016 00000000:0000 0A 0", None),
         (b"tcp6    1: 00000000:0016 00000000:0000 0A 0", None),
         (b"tcp    1: 0000000g:0016 00000000:0000 0A 0", None),
     ],
-)  # fmt: skip
+)
 def test_a_line_of_proc(line: bytes, expected: ListeningPort | None) -> None:
-    assert network.ports({"ports.proc": line}) == ((expected,) if expected else ())
+    assert network.parse_ports({"ports.proc": line}) == ((expected,) if expected else ())
 
 
 def test_sockets_are_listed_once() -> None:
     line = b'tcp LISTEN 0 9 0.0.0.0:80 0.0.0.0:* users:(("nginx",pid=%d,fd=3))'
-    found = network.ports({"ports.ss": b"\n".join(line % number for number in range(1, 9))})
+    found = network.parse_ports({"ports.ss": b"\n".join(line % number for number in range(1, 9))})
     assert isinstance(found, tuple) and len(found) == 1
 
 
@@ -71,31 +83,50 @@ CHAIN = b"%b|INPUT|\t\ttype filter hook input priority filter; policy %b;|\t\t%b
     ("sections", "expected"),
     [
         ({"firewall.none": b""}, Firewall(False, False)),
-        ({"firewall.nft": CHAIN % (b"inet gridtui", b"drop", b"counter packets 0 bytes 0 drop")}, Firewall(True, True, "nft inet gridtui")),
-        ({"firewall.nft": CHAIN % (b"inet firewalld", b"accept", b"reject with icmpx admin-prohibited")}, Firewall(True, True, "nft inet firewalld")),
-        ({"firewall.nft": CHAIN % (b"inet own", b"accept", b'limit rate 5/minute log prefix "drop: "')}, Firewall(False, False)),
+        (
+            {"firewall.nft": CHAIN % (b"inet gridtui", b"drop", b"counter packets 0 bytes 0 drop")},
+            Firewall(True, True, "nft inet gridtui"),
+        ),
+        (
+            {"firewall.nft": CHAIN % (b"inet firewalld", b"accept", b"reject with icmpx admin-prohibited")},
+            Firewall(True, True, "nft inet firewalld"),
+        ),
+        (
+            {"firewall.nft": CHAIN % (b"inet own", b"accept", b'limit rate 5/minute log prefix "drop: "')},
+            Firewall(False, False),
+        ),
         ({"firewall.nft": CHAIN % (b"inet own", b"accept", b"tcp dport 25 drop")}, Firewall(False, False)),
-        ({"firewall.nft": CHAIN % (b"inet own", b"accept", b"log drop # handle 7")}, Firewall(True, True, "nft inet own")),
+        (
+            {"firewall.nft": CHAIN % (b"inet own", b"accept", b"log drop # handle 7")},
+            Firewall(True, True, "nft inet own"),
+        ),
         ({"firewall.nft": CHAIN % (b"ip filter", b"drop", b"")}, Firewall(True, False, "nft ip filter")),
-        ({"firewall.nft": CHAIN % (b"ip filter", b"drop", b"") + b"\n" + CHAIN % (b"ip6 filter", b"drop", b"")},
-         Firewall(True, True, "nft ip filter, nft ip6 filter")),
+        (
+            {"firewall.nft": CHAIN % (b"ip filter", b"drop", b"") + b"\n" + CHAIN % (b"ip6 filter", b"drop", b"")},
+            Firewall(True, True, "nft ip filter, nft ip6 filter"),
+        ),
         ({"firewall.nft": CHAIN % (b"bridge filter", b"drop", b"")}, Firewall(False, False)),
         ({"firewall.nft": b""}, Firewall(False, False)),
-        ({"firewall.iptables": b"-P INPUT DROP\n-A INPUT -j x", "firewall.ip6tables": b"-P INPUT ACCEPT\n-A INPUT -j REJECT --reject-with icmp6-adm-prohibited"},
-         Firewall(True, True, "iptables, ip6tables")),
+        (
+            {
+                "firewall.iptables": b"-P INPUT DROP\n-A INPUT -j x",
+                "firewall.ip6tables": b"-P INPUT ACCEPT\n-A INPUT -j REJECT --reject-with icmp6-adm-prohibited",
+            },
+            Firewall(True, True, "iptables, ip6tables"),
+        ),
         ({"firewall.iptables": b"-P INPUT ACCEPT\n-A INPUT -p tcp --dport 25 -j DROP"}, Firewall(False, False)),
         ({}, Unsupported("not reported")),
     ],
-)  # fmt: skip
+)
 def test_default_deny_detection(sections: dict[str, bytes], expected: object) -> None:
-    assert network.firewall(sections) == expected
+    assert network.parse_firewall(sections) == expected
 
 
 def files(main: bytes, *dropins: bytes) -> Sshd | Unsupported | NotApplicable:
     parts = [b"file /etc/ssh/sshd_config", *(b" " + line for line in main.split(b"\n"))]
     for number, text in enumerate(dropins):
         parts += [b"file /etc/ssh/sshd_config.d/%d.conf" % number, *(b" " + line for line in text.split(b"\n"))]
-    return sshd.read({"sshd.files": b"\n".join(parts)})
+    return sshd.parse_settings({"sshd.files": b"\n".join(parts)})
 
 
 INCLUDE = b"Include /etc/ssh/sshd_config.d/*.conf\n"
@@ -135,12 +166,15 @@ def test_files_of_sshd_are_read_as_sshd_does(
 
 
 def test_a_file_that_cannot_be_read_leaves_what_follows_unknown() -> None:
-    text = b"file /etc/ssh/sshd_config\n Include /etc/ssh/sshd_config.d/*.conf\n X11Forwarding no\nfile /etc/ssh/sshd_config.d/a.conf\nunreadable"
-    found = sshd.read({"sshd.files": text})
+    text = (
+        b"file /etc/ssh/sshd_config\n Include /etc/ssh/sshd_config.d/*.conf\n"
+        b" X11Forwarding no\nfile /etc/ssh/sshd_config.d/a.conf\nunreadable"
+    )
+    found = sshd.parse_settings({"sshd.files": text})
     assert isinstance(found, Sshd) and not found.settings
-    assert sshd.read({"sshd.files": b"file /etc/ssh/sshd_config\nunreadable"}) == NEEDS_ROOT
-    assert sshd.read({"sshd.none": b""}) == NotApplicable("no sshd")
-    assert isinstance(sshd.read({"sshd.effective": b"nonsense"}), Unsupported)
+    assert sshd.parse_settings({"sshd.files": b"file /etc/ssh/sshd_config\nunreadable"}) == NEEDS_ROOT
+    assert sshd.parse_settings({"sshd.none": b""}) == NotApplicable("no sshd")
+    assert isinstance(sshd.parse_settings({"sshd.effective": b"nonsense"}), Unsupported)
 
 
 APT = b"listed 100\nlist x_Packages\nlist deb_dists_bookworm-security_main_Packages\n%b\ncomplete"
@@ -159,7 +193,7 @@ APT = b"listed 100\nlist x_Packages\nlist deb_dists_bookworm-security_main_Packa
     ],
 )  # fmt: skip
 def test_a_pending_update_of_apt(line: bytes, security: tuple[str, ...], others: int) -> None:
-    assert packages.updates({"updates.apt": APT % line}, 160) == Updates("apt", security, others, 60.0)
+    assert packages.parse_updates({"updates.apt": APT % line}, 160) == Updates("apt", security, others, 60.0)
 
 
 @pytest.mark.parametrize(
@@ -169,15 +203,29 @@ def test_a_pending_update_of_apt(line: bytes, security: tuple[str, ...], others:
         ({"updates.apt": b"list x_Packages"}, Unsupported("apt failed or timed out")),
         ({"updates.apt": b"list x_Packages\ncomplete"}, Updates("apt", (), 0, None, source=False)),
         ({"updates.dnf": b"complete"}, Unsupported("no package lists: dnf makecache never ran")),
-        ({"updates.dnf": b"listed 100\nFEDORA-2024-1 Important/Sec. openssh-server-9.6p1-1.fc40.x86_64\nFEDORA-2024-2 bugfix x-1-1.noarch\ncomplete"},
-         Updates("dnf", ("openssh-server",), 0, 100.0)),
-        ({"updates.dnf": b"listed 100\nFEDORA-2024-3 security Moderate bind-libs-32:9.18-1.fc41.x86_64 2024-10-01 00:00:00\ncomplete"},
-         Updates("dnf", ("bind-libs",), 0, 100.0)),
+        (
+            {
+                "updates.dnf": (
+                    b"listed 100\nFEDORA-2024-1 Important/Sec. openssh-server-9.6p1-1.fc40.x86_64\n"
+                    b"FEDORA-2024-2 bugfix x-1-1.noarch\ncomplete"
+                )
+            },
+            Updates("dnf", ("openssh-server",), 0, 100.0),
+        ),
+        (
+            {
+                "updates.dnf": (
+                    b"listed 100\n"
+                    b"FEDORA-2024-3 security Moderate bind-libs-32:9.18-1.fc41.x86_64 2024-10-01 00:00:00\ncomplete"
+                )
+            },
+            Updates("dnf", ("bind-libs",), 0, 100.0),
+        ),
         ({}, Unsupported("not reported")),
     ],
-)  # fmt: skip
+)
 def test_updates(sections: dict[str, bytes], expected: object) -> None:
-    assert packages.updates(sections, 200) == expected
+    assert packages.parse_updates(sections, 200) == expected
 
 
 @pytest.mark.parametrize(
@@ -193,7 +241,7 @@ def test_updates(sections: dict[str, bytes], expected: object) -> None:
     ],
 )
 def test_unattended_upgrades(text: bytes, on: bool) -> None:
-    found = packages.automatic({"automatic.apt": text})
+    found = packages.parse_automatic_updates({"automatic.apt": text})
     assert isinstance(found, AutomaticUpdates) and found.on is on and found.how
 
 
@@ -213,7 +261,7 @@ def test_unattended_upgrades(text: bytes, on: bool) -> None:
     ],
 )
 def test_lines_of_sudoers(line: bytes, counts: bool) -> None:
-    assert bool(system.sudo({"sudo": line})) is counts
+    assert bool(system.parse_sudoers({"sudo": line})) is counts
 
 
 @pytest.mark.parametrize(
@@ -230,19 +278,22 @@ def test_lines_of_sudoers(line: bytes, counts: bool) -> None:
     ],
 )
 def test_mandatory_access_control(text: bytes, container: bool, expected: object) -> None:
-    assert system.mandatory({"mac": text}, container) == expected
+    assert system.parse_access_control({"mac": text}, container) == expected
 
 
 def test_services_that_systemd_rates() -> None:
-    text = "123\nUNIT EXPOSURE PREDICATE HAPPY\nssh.service 9.6 UNSAFE 😨\ngetty@tty1.service  9.6 UNSAFE :-{\nx.service 99.9 UNSAFE x\n"
-    found = system.services({"services": text.encode()}, None)
+    text = (
+        "123\nUNIT EXPOSURE PREDICATE HAPPY\nssh.service 9.6 UNSAFE 😨\n"
+        "getty@tty1.service  9.6 UNSAFE :-{\nx.service 99.9 UNSAFE x\n"
+    )
+    found = system.parse_services({"services": text.encode()}, None)
     assert not isinstance(found, Unsupported | NotApplicable)
     assert [(unit.unit, unit.exposure) for unit in found.units] == [("ssh.service", 9.6), ("getty@tty1.service", 9.6)]
-    assert system.services({"services.none": b""}, None) == NotApplicable("no systemd")
-    assert isinstance(system.services({"services": b"\x1b[2J\nssh.service 9.6 UNSAFE"}, None), Unsupported)
+    assert system.parse_services({"services.none": b""}, None) == NotApplicable("no systemd")
+    assert isinstance(system.parse_services({"services": b"\x1b[2J\nssh.service 9.6 UNSAFE"}, None), Unsupported)
 
 
 def test_scan_cost() -> None:
-    assert system.cost(b"0m0.010s 0m0.020s\n1m0.500s 0m0.070s") == pytest.approx(60.6)
-    assert system.cost(b"0m0.010s") is None
-    assert system.cost(b"") is None
+    assert system.parse_cpu_seconds(b"0m0.010s 0m0.020s\n1m0.500s 0m0.070s") == pytest.approx(60.6)
+    assert system.parse_cpu_seconds(b"0m0.010s") is None
+    assert system.parse_cpu_seconds(b"") is None

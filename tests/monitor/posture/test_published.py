@@ -36,7 +36,7 @@ OPEN = ["tcp 0.0.0.0:80"]
     ],
 )
 def test_rules(program: str, rules: str, expected: list[str]) -> None:
-    found = network.published_ports({"firewall.dnat": b"", f"firewall.dnat.{program}": rules.encode()})
+    found = network.parse_published_ports({"firewall.dnat": b"", f"firewall.dnat.{program}": rules.encode()})
     assert [str(port).partition(" (")[0] for port in found or ()] == expected
 
 
@@ -46,8 +46,8 @@ def test_a_published_port_is_reported_once(firewall: bool, proxy: bool) -> None:
     port = ListeningPort("tcp", "0.0.0.0", 6379, True)
     listening = (replace(port, process="docker-proxy"),) if proxy else ()
     answer = Scan(ports=listening, firewall=Firewall(firewall, firewall), published=(port,))
-    assert checks.unfiltered_ports(answer) == "tcp 0.0.0.0:6379"
-    assert checks.dangerous_ports(answer) == "Redis at tcp 0.0.0.0:6379"
+    assert checks.check_unfiltered_ports(answer) == "tcp 0.0.0.0:6379"
+    assert checks.check_dangerous_ports(answer) == "Redis at tcp 0.0.0.0:6379"
 
 
 def test_a_port_is_drift_only_if_the_rules_were_read_before() -> None:

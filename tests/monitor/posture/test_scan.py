@@ -66,7 +66,8 @@ def test_no_answer_is_none() -> None:
 def test_text_of_the_node_begins_no_section() -> None:
     """Markers with another nonce or in mid-line are plain text. The first of two equal sections wins."""
     text = (
-        b"@%(n)b who\n0\nroot\n1795298517\n\n@%(n)b writable\n/usr/bin/a\n@0000000000000000 sudo\n/usr/bin/b @%(n)b sudo\n"
+        b"@%(n)b who\n0\nroot\n1795298517\n\n@%(n)b writable\n"
+        b"/usr/bin/a\n@0000000000000000 sudo\n/usr/bin/b @%(n)b sudo\n"
         b"\n@%(n)b writable\n\n@%(n)b end\n"
     ) % {b"n": NONCE.encode()}
     answer = posture.parse(text, NONCE, NOW)

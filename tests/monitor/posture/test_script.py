@@ -36,8 +36,28 @@ def test_each_shell_answers_every_part(shell: tuple[str, ...]) -> None:
     assert len(text) < posture.LIMIT / 4
     found, refused = split_sections(text, nonce)
     parts = {name.split(".")[0] for name in (*found, *refused)}
-    wanted = {"who", "os", "container", "ports", "sshd", "firewall", "updates", "automatic", "clock", "accounts", "sudo", "writable",
-              "mac", "sysctls", "ids", "reboot", "lynis", "services", "cost", "end"}  # fmt: skip
+    wanted = {
+        "who",
+        "os",
+        "container",
+        "ports",
+        "sshd",
+        "firewall",
+        "updates",
+        "automatic",
+        "clock",
+        "accounts",
+        "sudo",
+        "writable",
+        "mac",
+        "sysctls",
+        "ids",
+        "reboot",
+        "lynis",
+        "services",
+        "cost",
+        "end",
+    }
     assert parts == wanted
     answer = posture.parse(text, nonce, time.time())
     assert answer is not None and answer.user and answer.cpu is not None

@@ -177,8 +177,14 @@ def test_scans_work_without_a_state_directory(monkeypatch: pytest.MonkeyPatch, t
 
 @pytest.mark.parametrize(
     ("value", "ids"),
-    [(["ssh-x11", "ids-missing"], {"ssh-x11", "ids-missing"}), ("ssh-x11, ids-missing", {"ssh-x11", "ids-missing"}), (None, set()), (7, set()), ({"a": 1}, set())],
-)  # fmt: skip
+    [
+        (["ssh-x11", "ids-missing"], {"ssh-x11", "ids-missing"}),
+        ("ssh-x11, ids-missing", {"ssh-x11", "ids-missing"}),
+        (None, set()),
+        (7, set()),
+        ({"a": 1}, set()),
+    ],
+)
 def test_accepted_findings_in_the_inventory(value: object, ids: set[str]) -> None:
     assert get_accepted(Node("n", "n", vars={"gridtui_posture_accept": value})) == ids
 
@@ -255,7 +261,7 @@ async def test_a_check_tries_sudo_only_where_it_worked(file: Path, privileged: b
         record.add("a", replace(GOOD, privileged=privileged))
     line = _Line(ShellError("no channel"))
     await PostureRound(record, ["a"], True, None).build_queries()["a"](NODES["a"], line)
-    assert (b" S=1 " in line.input.split(b"\n")[0]) is tried
+    assert (b" MAY_SUDO=1 " in line.input.split(b"\n")[0]) is tried
 
 
 async def test_check_skips_scans_when_out_of_time(file: Path) -> None:
@@ -269,7 +275,7 @@ async def test_check_skips_scans_when_out_of_time(file: Path) -> None:
 
 @pytest.mark.slow
 def test_checks_of_this_machine(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Through the local transport: the first check schedules, a later one scans, and the next uses the stored result."""
+    """With the local transport, the first check schedules, a later one scans, and the next uses the stored result."""
     monkeypatch.chdir(file.parent)
     monkeypatch.delenv("GRIDTUI_INVENTORY", raising=False)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(file.parent))
@@ -294,7 +300,8 @@ def test_checks_of_this_machine(file: Path, monkeypatch: pytest.MonkeyPatch) -> 
 def test_check_imports_posture_only_when_due() -> None:
     code = (
         "import sys, gridtui.fleet.interface, gridtui.monitor, gridtui.fleet.check\n"
-        "print(*(name for name in sys.modules if name.startswith('gridtui.monitor.posture.') or name == 'gridtui.monitor.posture_scans'))"
+        "print(*(name for name in sys.modules if name.startswith('gridtui.monitor.posture.') or "
+        "name == 'gridtui.monitor.posture_scans'))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert done.stdout.split() == []
