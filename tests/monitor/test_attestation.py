@@ -14,11 +14,12 @@ import pytest
 import yaml
 
 from gridtui import inventory
+from gridtui._base.scripts import read_stripped_script
 from gridtui.fleet import Fleet
 from gridtui.model import Node
 from gridtui.monitor import watcher
 from gridtui.monitor.attestation import forget_baseline
-from gridtui.monitor.attestation.attest import _load_script, evaluate_quote
+from gridtui.monitor.attestation.attest import SCRIPT, evaluate_quote
 from gridtui.monitor.attestation.events import read_events
 from gridtui.monitor.attestation.quotes import SELECTION, Quote, QuoteError
 from gridtui.monitor.probes import parse_facts
@@ -59,7 +60,7 @@ class SoftwareTpm:
         ).stdout
 
     def quote(self, selection=SELECTION):
-        return self.run(_load_script(), NONCE.hex(), selection, "log")
+        return self.run(read_stripped_script(SCRIPT), NONCE.hex(), selection, "log")
 
     def close(self):
         if self._process:

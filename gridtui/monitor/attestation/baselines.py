@@ -1,4 +1,8 @@
-"""Store each enrolled node's key and measurements in `<state>/attest/NODE.json`. All functions block and raise StateError."""
+"""Store the baseline of each enrolled node in `<state>/attest/NODE.json`.
+
+A baseline is the key of the node's TPM and its boot measurements at the time of its enrolment. Later boots are compared
+with it. All functions block, and raise StateError.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +21,12 @@ from .events import BootEvent, BootEvents
 
 @dataclass(frozen=True, slots=True)
 class Baseline:
+    """What a node's TPM has reported about one boot."""
+
     key: str
     """The fingerprint of the TPM's key."""
     values: Mapping[int, str]
+    """The value of each register (PCR) by its number, in hexadecimal."""
     events: BootEvents
     time: float
 
@@ -28,35 +35,42 @@ def fingerprint(key: bytes) -> str:
     return hashlib.sha256(key).hexdigest()
 
 
-def _path(node: str) -> Path:
-    return state_folder() / "attest" / f"{quote(node, safe='')}.json"
+def _get_path(node: str) -> Path:
+    escaped_name = quote(node, safe="")
+    return state_folder() / "attest" / f"{escaped_name}.json"
 
 
 def is_enrolled(node: str) -> bool:
-    return os.path.exists(_path(node))
+    return os.path.exists(_get_path(node))
 
 
 def load_baseline(node: str) -> Baseline | None:
-    data = files.read_json(_path(node))
+    """Return a node's baseline, or None if the node is not enrolled."""
+    path = _get_path(node)
+    data = files.read_json(path)
     if data is None:
         return None
     try:
         values = {int(pcr): str(value) for pcr, value in data["values"].items()}
-        events = {int(pcr): [BootEvent(*map(str, event)) for event in own] for pcr, own in data["events"].items()}
+        events = {}
+        for pcr, entries in data["events"].items():
+            events[int(pcr)] = [BootEvent(str(digest), str(text)) for digest, text in entries]
         return Baseline(str(data["key"]), values, events, float(data["time"]))
     except (KeyError, TypeError, ValueError, AttributeError):
-        raise StateError(f"{_path(node)} is damaged", hint=f"fix: gridtui attest --forget -w {node}") from None
+        raise StateError(f"{path} is damaged", hint=f"fix: gridtui attest --forget -w {node}") from None
 
 
 def store_baseline(node: str, baseline: Baseline) -> str:
-    """Store the baseline and return "", or return another node that is enrolled with the same key."""
-    path = _path(node)
+    """Store a node's baseline and return ''.
+
+    If another node is enrolled with the same key, store nothing and return the name of that node.
+    """
+    path = _get_path(node)
     with files.lock("attest", timeout=30.0), files.translate_errors(path, "be written"):
         path.parent.mkdir(mode=0o700, exist_ok=True)
-        for other in path.parent.glob("*.json"):
-            with other.open("rb") as file:
-                if other != path and baseline.key.encode() in file.read(100):  # the key comes first
-                    return unquote(other.stem)
+        other_node = _find_other_node_with_key(path, baseline.key)
+        if other_node:
+            return other_node
         files.write_json(
             path,
             {
@@ -70,9 +84,19 @@ def store_baseline(node: str, baseline: Baseline) -> str:
     return ""
 
 
+def _find_other_node_with_key(own_path: Path, key: str) -> str:
+    """Return a node whose baseline has this key and is not the file `own_path`, or '' if there is none."""
+    for path in own_path.parent.glob("*.json"):
+        with path.open("rb") as file:
+            beginning = file.read(100)  # the key comes first, so the long rest need not be read
+        if path != own_path and key.encode() in beginning:
+            return unquote(path.stem)
+    return ""
+
+
 def forget_baseline(node: str) -> bool:
-    """Return whether the node was enrolled."""
+    """Delete a node's baseline, and return whether it had one."""
     enrolled = is_enrolled(node)
-    with files.translate_errors(_path(node), "be removed"):
-        _path(node).unlink(missing_ok=True)
+    with files.translate_errors(_get_path(node), "be removed"):
+        _get_path(node).unlink(missing_ok=True)
     return enrolled
