@@ -1,6 +1,8 @@
-"""Notifications. `alerts` decides what to send, `outbox` stores and delivers it, `services` sends it, and `live` follows a monitor.
+"""Send notifications about problems, reboots and ended jobs.
 
-Checks, dashboards, the background monitor and dispatchers share one state file, so each message is sent once.
+`alerts` decides what to announce, `messages` words it, `outbox` stores and delivers it, and `services` sends it.
+`live` feeds the outbox from checks and monitors. Checks, dashboards, the background monitor and dispatchers share one
+state file (see `state`), so each message is sent once.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Feed the outbox from checks and from a running monitor.
 
-Observers debounce differently and would contradict each other, so only the holder of an inventory's lock tracks its problems.
+Several observers (checks, dashboards, the background monitor) may watch the same inventory. They confirm problems at
+different speeds, and would contradict each other. So each inventory has a lock, and only its holder tracks problems.
+The scope is the key of an inventory, both in the name of that lock and in the outbox.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import time
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ..._base.store import spare
@@ -29,7 +32,7 @@ from ..health import CONTROLLER, CheckReport
 from ..health.policies import Policy, PolicyResult, bind_policies, evaluate_policies
 from ..mutes import MuteStore
 from ..reboots import list_reboots
-from .alerts import INVENTORY, STORAGE, Findings, Message, Problem, find_problems
+from .alerts import INVENTORY, STORAGE, Findings, Key, Message, Problem, find_problems
 from .outbox import Outbox, describe_self
 
 if TYPE_CHECKING:
@@ -39,81 +42,107 @@ if TYPE_CHECKING:
 POLL_INTERVAL = 1.0
 IDLE_POLLS = 4
 """Without services and policies, the notifier waits this many intervals."""
-SETTLE_TIME, MAX_DELAY = 3.0, 30.0
-"""Seconds without a change after which a message is composed, so that a failing rack causes one; and the longest wait for that."""
+SETTLE_TIME = 3.0
+"""Seconds without a change after which a message is composed. So a failing rack causes only one message."""
+MAX_DELAY = 30.0
+"""Seconds after which a message is composed even if the changes go on."""
 IDLE_INTERVAL = 5.0
 """Seconds between looks for retries, escalations and digests."""
 WARM_UP = 15.0
 """Seconds until a monitor has all metrics. Before that, a missing problem is not a recovery."""
 HEARTBEAT_INTERVAL = 60.0
 ABANDONED_AFTER = 30.0
-"""Seconds. A monitor touches its lock at every poll."""
+"""Seconds after which an untouched lock counts as abandoned. A monitor touches its lock at every poll."""
 
 
-def _scope(inventory: Inventory) -> str:
+def _get_scope(inventory: Inventory) -> str:
     return identify(find_origin(inventory))
 
 
+def _get_lock_path(scope: str) -> Path:
+    return state_folder() / f"notify-{scope}.lock"
+
+
 def _list_nodes(inventory: Inventory) -> Container[str] | None:
+    """Return the names of all nodes, or None if a part of the inventory could not be read."""
     return None if inventory.left_out else list_node_names(inventory)
 
 
 def _is_abandoned(scope: str) -> bool:
     """Whether the holder of the lock is stopped, like a dashboard after Ctrl-Z."""
     try:
-        lock = state_folder() / f"notify-{scope}.lock"
-        is_own = lock.read_bytes() == b"%d\n" % os.getpid()  # it has just been continued, and its verdicts are old
-        age = time.time() - lock.stat().st_mtime
-        return not is_own and abs(age) > ABANDONED_AFTER  # negative if the clock was set back
+        lock = _get_lock_path(scope)
+        holder_pid = lock.read_bytes()
+        age = time.time() - lock.stat().st_mtime  # negative if the clock was set back
     except OSError:
         return True
+    if holder_pid == b"%d\n" % os.getpid():
+        return False  # this very process has just been continued, and its verdicts are old
+    return abs(age) > ABANDONED_AFTER
 
 
 def _add_own_problems(findings: Findings, outbox: Outbox, inventory_error: str = "") -> Findings:
-    """Add what is wrong with gridtui itself. Blocks."""
+    """Return the findings together with what is wrong with gridtui itself. Blocks."""
     subject = describe_self()
     texts = {}
-    if not outbox.dry_run and (fault := outbox.find_storage_fault()):
-        texts[STORAGE] = f"cannot store its state: {fault}"
+    storage_fault = "" if outbox.dry_run else outbox.find_storage_fault()
+    if storage_fault:
+        texts[STORAGE] = f"cannot store its state: {storage_fault}"
     if inventory_error:
         texts[INVENTORY] = f"still monitors the previous nodes: {inventory_error}"
-    own = [Problem(subject, rule, State.WARNING, clean(text), time.time()) for rule, text in texts.items()]
 
-    def is_fine(key: tuple[str, str]) -> bool:
-        return key[1] in (STORAGE, INVENTORY) or findings.is_fine(key)
+    problems = dict(findings.problems)
+    for rule, text in texts.items():
+        problem = Problem(subject, rule, State.WARNING, clean(text), time.time())
+        problems[problem.key] = problem
 
-    problems = {**findings.problems, **{problem.key: problem for problem in own}}
+    def is_fine(key: Key) -> bool:
+        # The two rules have just been checked, so they hold unless they are among the problems.
+        _, reason_key = key
+        return reason_key in (STORAGE, INVENTORY) or findings.is_fine(key)
+
     return replace(findings, problems=problems, is_fine=is_fine)
 
 
 def add_report(
     outbox: Outbox, inventory: Inventory, report: CheckReport, selection: str = "", thresholds: Sequence[str] = ()
 ) -> list[Message]:
-    """Track the result of a check. With `thresholds` of its own (`METRIC=RANGE`), it has its own problems."""
+    """Track the result of a check, and return the messages that it has queued.
+
+    A check with `thresholds` of its own (`METRIC=RANGE`) has its own set of problems. While another observer holds the
+    inventory's lock, the check tracks only the rules of these thresholds.
+    """
     verdicts = {CONTROLLER: Verdict(CONTROLLER, State.OK, report.time)}
     verdicts |= {node.name: node.verdict for node in report.all}
-    scope = _scope(inventory)
-    own = {re.split("[:=]", text)[0].strip() for text in thresholds}
+    scope = _get_scope(inventory)
+    own_rules = {re.split("[:=]", threshold)[0].strip() for threshold in thresholds}  # `disk` for `disk:/home=80`
+
     with ExitStack() as stack:
         try:
             stack.enter_context(spare.lock(f"notify-{scope}", timeout=0.2))
-            alone = True
+            is_in_charge = True
         except LockedError:
-            alone = outbox.dry_run or _is_abandoned(scope)
-        findings = find_problems(verdicts, report.policies, selection, lambda rule: alone or rule in own)
+            is_in_charge = outbox.dry_run or _is_abandoned(scope)
+
+        findings = find_problems(
+            verdicts, report.policies, selection, sees=lambda rule: is_in_charge or rule in own_rules
+        )
         findings = replace(findings, rules={node.name: node.rules for node in report.nodes if node.rules})
-        if alone and any(node.parts.get("reboots") for node in report.nodes):
+        if is_in_charge and any(node.parts.get("reboots") for node in report.nodes):
             mutes = MuteStore(inventory.nodes)
             mutes.refresh()
-            recent = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
-            findings = replace(findings, reboots=list_reboots(recent, mutes))
-        if alone or thresholds:
+            recent_reboots = ((node.verdict, node.parts.get("reboots", ())) for node in report.nodes)
+            findings = replace(findings, reboots=list_reboots(recent_reboots, mutes))
+        if is_in_charge or thresholds:
             findings = _add_own_problems(findings, outbox)
         return outbox.add_findings(" ".join([scope, *thresholds]), findings, _list_nodes(inventory))
 
 
 class LiveNotifier:
-    """Notifies about a monitor's alerts, and logs changes of policies. The file with the services may be created or corrected later."""
+    """Sends notifications about a running monitor's alerts, and logs when a policy changes its state.
+
+    The file with the services may be created or corrected while it runs.
+    """
 
     def __init__(
         self,
@@ -129,22 +158,30 @@ class LiveNotifier:
         self._inventory = inventory
         self._monitor = monitor
         self._precedence = precedence
-        self._bound: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
+        self._policy_members: tuple[Inventory, Mapping[Policy, list[str]]] | None = None
+        """The nodes of each policy, after the inventory in which they were found."""
         self._policy_states: dict[str, State] = {}
         self._lock = ExitStack()
         self._locked_file: tuple[int, int] | None = None
         """The identity of the lock that this process holds in the state directory."""
         self._warm_at = time.monotonic() + WARM_UP
-        self._seen: object = None
-        self._changed_at = self._unsent_since = self._looked_at = 0.0
+        self._last_summary: object = None
+        """What the previous poll found. `_is_due` compares it to notice changes."""
+        self._changed_at = 0.0
+        self._unsent_since = 0.0
+        """The time of the oldest change that the outbox has not got yet, or 0."""
+        self._passed_on_at = 0.0
+        """When the findings were last due for the outbox."""
         self._delivery: asyncio.Task[None] | None = None
         self._reported: set[str] = set()
         self._has_work = True
 
     async def run(self) -> None:
+        """Poll the monitor until this task is cancelled."""
         with self._lock:
             while True:
-                await wait_for_tick(POLL_INTERVAL * (1 if self._has_work else IDLE_POLLS))
+                interval = POLL_INTERVAL if self._has_work else POLL_INTERVAL * IDLE_POLLS
+                await wait_for_tick(interval)
                 try:
                     await self._poll()
                 except Exception as error:  # whatever the cause, later alerts must be tried
@@ -159,121 +196,179 @@ class LiveNotifier:
             self._log(text)
 
     async def _poll(self) -> None:
+        """Evaluate the policies. If this process is the one that notifies, pass the problems on when they are due."""
         settings = self._settings.notify
         monitor = self._monitor
-        configured = bool(settings.file) or await asyncio.to_thread(settings.path.exists)
-        self._has_work = configured or bool(self._settings.policies)
+        is_configured = bool(settings.file) or await asyncio.to_thread(settings.path.exists)
+        self._has_work = is_configured or bool(self._settings.policies)
         if not self._has_work:
             return
+
         inventory = self._inventory()
-        verdicts = {name: monitor.verdict(name) for name in monitor.nodes} | {CONTROLLER: monitor.controller}
+        verdicts = {name: monitor.verdict(name) for name in monitor.nodes}
+        verdicts[CONTROLLER] = monitor.controller
         policies = self._evaluate_policies(inventory, verdicts)
-        if not configured:
+        if not is_configured:
             return
-        scope = _scope(inventory)
+
+        scope = _get_scope(inventory)
         if monitor.is_catching_up or not await asyncio.to_thread(self._claim, scope):
             return
-        findings = find_problems(verdicts, policies, "", lambda _: True)
+        findings = self._collect_findings(verdicts, policies)
+        if not self._is_due(_summarise(findings, policies)):
+            return
+
+        outbox = await asyncio.to_thread(Outbox, settings)
+        if not outbox.services or monitor.is_catching_up:
+            return
+        findings = await asyncio.to_thread(_add_own_problems, findings, outbox, self._inventory_error())
+        await asyncio.to_thread(lambda: outbox.add_findings(scope, findings, _list_nodes(inventory)))
+        if self._delivery is None or self._delivery.done():
+            self._delivery = asyncio.create_task(self._deliver(outbox))
+
+    def _collect_findings(self, verdicts: Mapping[str, Verdict], policies: Sequence[PolicyResult]) -> Findings:
+        """Return the monitor's current problems. Nothing counts as recovered before it has been measured."""
+        monitor = self._monitor
+        findings = find_problems(verdicts, policies, selection="", sees=lambda rule: True)
         is_warm = time.monotonic() >= self._warm_at
-        is_fine = findings.is_fine
-        waiting = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
+        incomplete_nodes = {name for name in monitor.nodes if not monitor.watch(name).is_complete}
+
+        def is_fine(key: Key) -> bool:
+            subject, _ = key
+            return is_warm and subject not in incomplete_nodes and findings.is_fine(key)
+
+        # Until a node's commands have run, the problems that they measure are only remembered from earlier.
         remembered = {
-            key for key in findings.problems if key[0] in waiting and key[1].startswith((*FROM_COMMANDS, CHECK))
+            (subject, reason_key)
+            for subject, reason_key in findings.problems
+            if subject in incomplete_nodes and reason_key.startswith((*FROM_COMMANDS, CHECK))
         }
-        findings = replace(
+        recent_reboots = ((verdicts[name], monitor.watch(name).reboots) for name in monitor.nodes)
+        return replace(
             findings,
-            is_fine=lambda key: is_warm and key[0] not in waiting and is_fine(key),
+            is_fine=is_fine,
             rules={name: monitor.watch(name).rules for name in monitor.nodes},
             doubtful=findings.doubtful | remembered,
-            reboots=list_reboots(
-                ((verdicts[name], monitor.watch(name).reboots) for name in monitor.nodes), monitor.mutes
-            ),
+            reboots=list_reboots(recent_reboots, monitor.mutes),
         )
-        problems = {key: (problem.state, problem.muted) for key, problem in findings.problems.items()}
-        if not self._is_due((problems, [policy.matching for policy in policies], findings.explained, findings.reboots)):
-            return
-        outbox = await asyncio.to_thread(Outbox, settings)
-        if outbox.services and not monitor.is_catching_up:
-            findings = await asyncio.to_thread(_add_own_problems, findings, outbox, self._inventory_error())
-            await asyncio.to_thread(lambda: outbox.add_findings(scope, findings, _list_nodes(inventory)))
-            if self._delivery is None or self._delivery.done():
-                self._delivery = asyncio.create_task(self._deliver(outbox))
 
     def _claim(self, scope: str) -> bool:
-        """Return whether this process notifies."""
-        must_yield = self._precedence.must_yield()
-        path = state_folder() / f"notify-{scope}.lock"
+        """Take or keep the inventory's lock, and return whether this process is the one that notifies.
+
+        A dashboard gives the lock up when the background monitor asks for it.
+        """
+        if self._precedence.must_yield():
+            self._release_lock()
+            return False
+
+        path = _get_lock_path(scope)
         # The file may have been deleted, or the inventory may be another one.
         is_held = self._locked_file is not None and self._locked_file == identify_file(path)
-        if must_yield or not is_held:
-            self._lock.close()
-            self._locked_file = None
-            if must_yield:
-                return False
+        if not is_held:
+            self._release_lock()
             try:
-                if self._lock.enter_context(spare.lock(path.stem)):
+                is_in_state_folder = self._lock.enter_context(spare.lock(path.stem)) is not None
+                if is_in_state_folder:
                     self._locked_file = identify_file(path)
             except LockedError:
                 self._precedence.request()
                 return _is_abandoned(scope)
+
         with suppress(OSError):
-            os.utime(path)
+            os.utime(path)  # shows that the lock is not abandoned
         return True
 
+    def _release_lock(self) -> None:
+        self._lock.close()
+        self._locked_file = None
+
     def _evaluate_policies(self, inventory: Inventory, verdicts: Mapping[str, Verdict]) -> list[PolicyResult]:
-        if self._bound is None or self._bound[0] is not inventory:
-            try:
-                members, warnings = bind_policies(self._settings, inventory)
-            except SettingsError as error:
-                members, warnings = {}, [f"policies are ignored: {error}"]
-            self._bound = inventory, members
-            for text in warnings:
-                self._report_once(text)
-        results = evaluate_policies(self._bound[1], verdicts)
+        """Return the result of each policy, and log those whose state has changed."""
+        results = evaluate_policies(self._find_policy_members(inventory), verdicts)
         for result in results:
-            if result.state is not self._policy_states.get(result.policy.name, State.OK):
-                self._policy_states[result.policy.name] = result.state
-                self._log(
-                    f"policy {result.policy.name}: {result.state.name}; {result.text}", result.state is not State.OK
-                )
+            name = result.policy.name
+            if result.state is not self._policy_states.get(name, State.OK):
+                self._policy_states[name] = result.state
+                self._log(f"policy {name}: {result.state.name}; {result.text}", alarm=result.state is not State.OK)
         return results
 
-    def _is_due(self, current: object) -> bool:
+    def _find_policy_members(self, inventory: Inventory) -> Mapping[Policy, list[str]]:
+        """Return the nodes of each policy. They are looked up again only when the inventory has been reloaded."""
+        if self._policy_members is not None:
+            cached_inventory, cached_members = self._policy_members
+            if cached_inventory is inventory:
+                return cached_members
+
+        try:
+            members, warnings = bind_policies(self._settings, inventory)
+        except SettingsError as error:
+            members = {}
+            warnings = [f"policies are ignored: {error}"]
+        self._policy_members = (inventory, members)
+        for warning in warnings:
+            self._report_once(warning)
+        return members
+
+    def _is_due(self, summary: object) -> bool:
+        """Whether it is time to pass the findings to the outbox. `summary` differs whenever they have changed.
+
+        After a change, that is once they have settled. Without changes, it is every `IDLE_INTERVAL`.
+        """
         now = time.monotonic()
-        if current != self._seen:
-            self._seen, self._changed_at, self._unsent_since = current, now, self._unsent_since or now
+        if summary != self._last_summary:
+            self._last_summary = summary
+            self._changed_at = now
+            if not self._unsent_since:
+                self._unsent_since = now
+
         if self._unsent_since:
-            due = now - self._changed_at >= SETTLE_TIME or now - self._unsent_since >= MAX_DELAY
+            has_settled = now - self._changed_at >= SETTLE_TIME
+            is_due = has_settled or now - self._unsent_since >= MAX_DELAY
         else:
-            due = now - self._looked_at >= IDLE_INTERVAL
-        if due:
+            is_due = now - self._passed_on_at >= IDLE_INTERVAL
+        if is_due:
             self._unsent_since = 0.0
-            self._looked_at = now
-        return due
+            self._passed_on_at = now
+        return is_due
 
     async def _deliver(self, outbox: Outbox) -> None:
+        """Send the queued messages in a thread, and log what fails."""
         try:
-            for text in await asyncio.to_thread(outbox.deliver):
-                self._log(text)
+            for failure in await asyncio.to_thread(outbox.deliver):
+                self._log(failure)
         except GridtuiError as error:
             self._report_once(f"cannot notify: {error}")
 
 
-async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) -> None:
-    """Serve the dead man's switch of the background monitor. A dashboard does not: it would hide that the monitor has died."""
+def _summarise(findings: Findings, policies: Sequence[PolicyResult]) -> object:
+    """Return a value that changes when there is news. It leaves out the texts, whose numbers change all the time."""
+    problem_states = {key: (problem.state, problem.muted) for key, problem in findings.problems.items()}
+    policy_nodes = [policy.matching for policy in policies]
+    return problem_states, policy_nodes, findings.explained, findings.reboots
 
-    def beat(first: bool) -> list[str]:
+
+async def send_heartbeats(settings: NotifySettings, log: Callable[[str], None]) -> None:
+    """Request the heartbeat URLs every minute, so that their server notices when the background monitor dies.
+
+    A dashboard must not call this, because its requests would hide that. An error is logged only when it begins.
+    """
+
+    def send_heartbeat(is_first: bool) -> list[str]:
+        """Request the URLs once, and return the errors. Blocks."""
         try:
             outbox = Outbox(settings)
-            errors = outbox.ping("start") if first else []
-            return errors + outbox.ping("failure" if outbox.is_failing() else "success")
+            errors = outbox.ping("start") if is_first else []
+            tag = "failure" if outbox.is_failing() else "success"
+            return errors + outbox.ping(tag)
         except GridtuiError as error:
             return [f"cannot request the heartbeat URLs: {error}"]
 
-    reported = None
+    is_first = True
+    previous_errors: set[str] = set()
     while True:
-        errors = await asyncio.to_thread(beat, reported is None)
-        for text in set(errors).difference(reported or ()):
-            log(text)
-        reported = errors
+        errors = set(await asyncio.to_thread(send_heartbeat, is_first))
+        for new_error in errors - previous_errors:
+            log(new_error)
+        is_first = False
+        previous_errors = errors
         await asyncio.sleep(HEARTBEAT_INTERVAL)

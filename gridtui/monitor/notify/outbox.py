@@ -1,191 +1,46 @@
-"""`notifications.json`: the tracked problems, and the messages that a service has not accepted yet. All methods block.
+"""Queue notifications in `notifications.json`, and deliver them to the services. All methods block.
 
-Nothing here fails because the file does: `store.spare` keeps the state elsewhere, and in doubt a message is repeated.
+`state` describes what the file holds: the tracked problems, and the messages that a service has not accepted yet.
+Nothing here fails because the file does. `store.spare` then keeps a spare copy of the state elsewhere, and in doubt a
+message is repeated.
 """
 
 from __future__ import annotations
 
 import os
+import stat
 import time
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass, field, fields
-from typing import Any, TypeVar
+from typing import Any
 
-from ..._base.clocks import ClockMark
 from ..._base.store import files, spare
 from ...errors import LockedError, SettingsError, StateError, UsageError
 from ...model import State, amounts, clean, duration
 from ...settings import NotifySettings, Settings, state_folder
-from ..health.objects import find_stored_objects
-from ..health.old_wording import derive_title
 from ..reboots import take_unreported
 from . import alerts, services
 from .alerts import Findings, Key, Line, Message, Problem
+from .messages import compose, describe_reboots
 from .services import ESCALATION, HEARTBEATS, Service
+from .state import NotifyState, ServiceFailure, migrate_version_1
+
+__all__ = ["NotifyState", "Outbox", "ServiceFailure", "describe_self", "diagnose"]
 
 NAME = "notifications"
 DELIVERY_LOCK = f"{NAME}-delivery"
 LOCK_TIMEOUT = 10.0
-FIRST_RETRY, LAST_RETRY = 2.0, 300.0
-"""Seconds; the pause doubles."""
 SKIP_AFTER = 5
-"""Failures after which a service is offered the next message too, because it may reject only this one."""
+"""After this many failures a service is offered the next message too, because it may reject only the first one."""
 MAX_MESSAGES = 1000
-MAX_NUMBER = 1e11
-"""No valid time or count is larger."""
-
-Record = TypeVar("Record")
-
-
-@dataclass(slots=True)
-class ServiceFailure:
-    attempts: int = 0
-    time: float = 0.0
-    error: str = ""
-
-    def is_due(self, now: float) -> bool:
-        return not 0 <= now - self.time < min(LAST_RETRY, FIRST_RETRY * 2 ** min(self.attempts - 1, 10))
-
-
-@dataclass(slots=True)
-class NotifyState:
-    problems: dict[str, dict[Key, Problem]] = field(default_factory=dict)
-    """By inventory."""
-    events: list[Line] = field(default_factory=list)
-    """Lines for the next message."""
-    jobs: dict[str, float] = field(default_factory=dict)
-    """The end time of each submission that is in `events` or was announced."""
-    sent: list[tuple[float, bool]] = field(default_factory=list)
-    """When the latest messages were composed, and whether they were critical."""
-    count: int = 0
-    messages: list[Message] = field(default_factory=list)
-    failures: dict[str, ServiceFailure] = field(default_factory=dict)
-    """By service id."""
-    reboots: dict[str, float] = field(default_factory=dict)
-    """Those that are in `events` or were announced."""
-    clock: ClockMark = field(default_factory=ClockMark.take)
-    """The setting of the clock to which all times refer."""
-
-    def to_json(self) -> dict[str, Any]:
-        return {
-            "schema": 2,
-            **{item.name: getattr(self, item.name) for item in fields(self)},
-            "problems": {scope: list(map(asdict, known.values())) for scope, known in self.problems.items() if known},
-            # Earlier releases read these pairs, and ignore the titles.
-            "events": [(line.state, line.text) for line in self.events],
-            "titles": {line.text: line.title for line in self.events},
-            "messages": list(map(asdict, self.messages)),
-            "failures": {id: asdict(failure) for id, failure in self.failures.items()},
-        }
-
-    @classmethod
-    def from_json(cls, document: Any) -> NotifyState:
-        """Raises LookupError, TypeError, ValueError or AttributeError for invalid content."""
-        _require_plain_values(document)
-        return cls(
-            {
-                scope: {problem.key: problem for problem in (_build(Problem, entry) for entry in known)}
-                for scope, known in document["problems"].items()
-            },
-            _read_events(document),
-            dict(document["jobs"]),
-            [(float(at), critical) for at, critical in document["sent"]],
-            int(document["count"]),
-            [_build(Message, entry) for entry in document["messages"]],
-            {id: _build(ServiceFailure, entry) for id, entry in document["failures"].items()},
-            {key: float(when) for key, when in document.get("reboots", {}).items()},
-            ClockMark.from_json(document.get("clock")),
-        )
-
-    def correct_times(self, now: float) -> None:
-        """Keep the age of everything if the clock was set. Where that cannot be measured, nothing has happened after `now`."""
-        jump = self.clock.measure_jump()
-        current = ClockMark.take()
-        if jump or current.boot != self.clock.boot:
-            self.clock = current
-
-        def correct(when: float) -> float:
-            if not when:
-                return when
-            return max(1.0, min(when + jump, now))  # 0 means never
-
-        for known in self.problems.values():
-            for problem in known.values():
-                problem.since = correct(problem.since)
-                problem.announced = correct(problem.announced)
-                problem.resolved = correct(problem.resolved)
-        self.reboots = {key: correct(when) for key, when in self.reboots.items()}
-        # These only delay messages, so their users ignore times from the future.
-        self.sent = [(at + jump, critical) for at, critical in self.sent]
-        for failure in self.failures.values():
-            failure.time += jump
-
-    def merge(self, other: NotifyState) -> None:
-        """Add a state that has developed separately. Where the two disagree about a problem, it is announced again."""
-        for scope in self.problems.keys() | other.problems.keys():
-            ours = self.problems.get(scope, {})
-            theirs = other.problems.get(scope, {})
-            merged = ours | theirs
-            alerts.repeat(problem for key, problem in merged.items() if ours.get(key) != theirs.get(key))
-            self.problems[scope] = merged
-        waiting = {message.body for message in self.messages}
-        self.messages += [message for message in other.messages if message.body not in waiting]
-        known = {(line.state, line.text) for line in self.events}
-        self.events += [line for line in other.events if (line.state, line.text) not in known]
-        self.jobs |= other.jobs
-        self.reboots |= other.reboots
-        self.count = max(self.count, other.count)
-
-
-def _read_events(document: Any) -> list[Line]:
-    titles = document.get("titles", {})
-    lines = []
-    for state, text in document["events"]:
-        title = titles.get(text) or derive_title(str(text))
-        lines.append(Line(State(state), str(title), str(text)))
-    return lines
-
-
-_FIELD_TYPES: dict[object, type | tuple[type, ...]] = {
-    "str": str,
-    "int": int,
-    "bool": bool,
-    "float": (int, float),
-    "State": State,
-    "list[str]": list,
-}
-
-
-def _build(kind: type[Record], values: dict[str, Any]) -> Record:
-    """Create a dataclass from stored values. One of a wrong type would fail later, and at every attempt to notify."""
-    if "state" in values:
-        values = values | {"state": State(values["state"])}
-    record: Any = kind(**values)
-    for item in fields(record):
-        if not isinstance(getattr(record, item.name), _FIELD_TYPES[item.type]):
-            raise TypeError(item.name)
-    return record  # type: ignore[no-any-return]
-
-
-def _require_plain_values(value: Any) -> None:
-    """Raise ValueError for numbers and texts that JSON can hold, but that cannot be stored again or shown as a time."""
-    if isinstance(value, dict):
-        value = [*value, *value.values()]
-    if isinstance(value, list):
-        for item in value:
-            _require_plain_values(item)
-    elif isinstance(value, str):
-        value.encode()
-    elif isinstance(value, int | float) and not abs(value) < MAX_NUMBER:
-        raise ValueError(value)
 
 
 def _repeat_if_outdated(state: NotifyState) -> None:
     """Announce all problems again if `state` is from a file that cannot be written.
 
-    A process that has ended may have called them resolved, and taken its spare copy with it.
+    The file may be outdated then: a process may have called the problems resolved, and have kept that only in a spare
+    copy, which was lost when the process ended.
     """
     file = spare.VitalFile(NAME)
     if file.has_copy():
@@ -199,28 +54,15 @@ def _repeat_if_outdated(state: NotifyState) -> None:
 
 def describe_self() -> str:
     """Return the subject of gridtui's own problems."""
-    return f"gridtui on {os.uname().nodename}"
-
-
-def _add_objects(document: dict[str, Any]) -> dict[str, Any]:
-    """Migrate version 1, which has one problem per rule."""
-    with suppress(KeyError, TypeError, AttributeError):  # reported by `read`
-        document["problems"] = {
-            scope: [
-                entry | {"object": name, "known_critical": entry["state"] == State.CRITICAL and not entry["pending"]}
-                for entry in known
-                for name in find_stored_objects(entry["rule"], entry["text"])
-            ]
-            for scope, known in document["problems"].items()
-        }
-    return document
+    hostname = os.uname().nodename
+    return f"gridtui on {hostname}"
 
 
 class Outbox:
     """The problems and messages that all processes of a user share. Raises SettingsError for invalid settings."""
 
     def __init__(self, settings: NotifySettings, clock: Callable[[], float] = time.time, dry_run: bool = False) -> None:
-        """A dry run stores nothing."""
+        """Read the list of services. A dry run stores nothing."""
         self.settings = settings
         self._clock = clock
         self.dry_run = dry_run
@@ -230,7 +72,7 @@ class Outbox:
         if self.services and all(service.tag for service in self.services):
             raise SettingsError(f"{settings.path} has only escalation services", hint="add a URL without a tag")
         try:
-            self._quiet = amounts.parse_hours(settings.quiet_hours) if settings.quiet_hours else None
+            self._quiet_hours = amounts.parse_hours(settings.quiet_hours) if settings.quiet_hours else None
         except UsageError as error:
             raise SettingsError(f"notify.quiet_hours: {error.message}", hint=error.hint) from None
 
@@ -242,14 +84,15 @@ class Outbox:
             )
 
     def read(self) -> NotifyState:
-        """Raises StateError. A damaged file is set aside."""
+        """Return the stored state. Raises StateError, and moves the file aside if it is damaged."""
         file = spare.VitalFile(NAME)
-        state = self._parse(file.read([_add_objects]))
+        state = self._parse(file.read([migrate_version_1]))
         if state is None:
             raise file.set_aside("it has invalid content")
         return state
 
     def _parse(self, document: Any) -> NotifyState | None:
+        """Return the state in a document, or None if it is invalid. No document gives an empty state."""
         if document is None:
             return NotifyState()
         try:
@@ -258,48 +101,62 @@ class Outbox:
             return None
 
     def _load(self) -> NotifyState:
-        """Return the best state that can be had."""
-        for _ in range(2):  # a spare copy may take the place of a damaged file
+        """Like `read`, but return an empty state if none can be read."""
+        for _ in range(2):  # once a damaged file is out of the way, a spare copy may take its place
             with suppress(StateError):
                 return self.read()
         return NotifyState()
 
     @contextmanager
     def _edit(self) -> Iterator[NotifyState]:
+        """Lock and load the state, let the caller change it, and store it if it has changed."""
         if self.dry_run:
             yield self.read()
             return
+
         file = spare.VitalFile(NAME)
         with ExitStack() as stack:
-            with suppress(LockedError):  # its holder hangs, or was suspended
+            with suppress(LockedError):  # go on without the lock if its holder hangs, or was suspended
                 stack.enter_context(spare.lock(NAME, LOCK_TIMEOUT))
             state = self._load()
-            before = repr(state)
+            as_loaded = repr(state)
             state.correct_times(self._clock())
-            overtaken = file.read_overtaken_copy()
-            if overtaken and (other := self._parse(overtaken)):
-                other.correct_times(self._clock())
-                state.merge(other)
-            for text in spare.take_damage_reports():
-                title = clean(f"WARNING {describe_self()}")
-                state.events.append(Line(State.WARNING, title, clean(f"{title}: {text}")))
+
+            # A spare copy is overtaken if the file has changed since it was made. Then each may have news.
+            overtaken_copy = file.read_overtaken_copy()
+            other_state = self._parse(overtaken_copy) if overtaken_copy else None
+            if other_state:
+                other_state.correct_times(self._clock())
+                state.merge(other_state)
+
+            for report in spare.take_damage_reports():
+                subject = describe_self()
+                title = clean(f"WARNING {subject}")
+                state.events.append(Line(State.WARNING, title, clean(f"{title}: {report}")))
+
             yield state
-            if repr(state) != before or overtaken:
-                with suppress(StateError):  # a spare copy has it, and `find_storage_fault` tells
+
+            if repr(state) != as_loaded or overtaken_copy:
+                with suppress(StateError):  # a spare copy has the state then, and `find_storage_fault` reports it
                     file.write(state.to_json())
 
     def find_storage_fault(self) -> str:
-        """Return why the state directory fails; '' if it works, and again has everything that was kept elsewhere."""
+        """Return why the state directory cannot be used.
+
+        Return '' if it works, and again has everything that was kept in spare copies.
+        """
         if spare.VitalFile(NAME).read_overtaken_copy():
             with self._edit():
-                pass  # merges the copy, which would otherwise be dropped
+                pass  # this merges the copy, which would otherwise be dropped
         return spare.find_fault()
 
     # ---- composing ----
 
     def add_findings(self, scope: str, findings: Findings, nodes: Container[str] | None) -> list[Message]:
-        """Track an inventory's problems, and queue and return the messages that are due. `nodes` is the whole inventory,
-        or None if a part of it cannot be read.
+        """Track the problems of one observation, and queue and return the messages that are due.
+
+        `scope` identifies the inventory. `nodes` has the names of all its nodes, or is None if a part of it cannot be
+        read. The problems of other nodes are closed.
         """
         with self._edit() as state:
             now = self._clock()
@@ -309,69 +166,111 @@ class Outbox:
             if nodes is not None:
                 alerts.close_removed(known, nodes, now)
             alerts.track(known, findings, now)
-            state.events += alerts.describe_reboots(take_unreported(state.reboots, findings.reboots, now))
+            new_reboots = take_unreported(state.reboots, findings.reboots, now)
+            state.events += describe_reboots(new_reboots)
+
             messages = self._announce(state, known, now)
-            overdue = alerts.list_overdue(known, findings, now - self.settings.escalate_after)
-            can_escalate = any(service.tag == ESCALATION for service in self.services)
-            if overdue and can_escalate and not self._is_quiet(now, True):
-                prefix = f"Not acknowledged for {duration(self.settings.escalate_after)}: "
-                messages.append(self._queue(state, alerts.compose(overdue, (), now, prefix), ESCALATION))
-                for problem in overdue:
-                    problem.escalated = True
-            return messages
+            overdue = alerts.list_overdue(known, findings, before=now - self.settings.escalate_after)
+            return messages + self._escalate(state, overdue, now)
+
+    def _escalate(self, state: NotifyState, overdue: list[Problem], now: float) -> list[Message]:
+        """Queue a message about unacknowledged problems for the escalation services. Return it, or an empty list."""
+        can_escalate = any(service.tag == ESCALATION for service in self.services)
+        if not overdue or not can_escalate or self._is_quiet(now, critical=True):
+            return []
+
+        waited = duration(self.settings.escalate_after)
+        message = compose(overdue, (), now, prefix=f"Not acknowledged for {waited}: ")
+        self._queue(state, message, ESCALATION)
+        for problem in overdue:
+            problem.escalated = True
+        return [message]
 
     def add_jobs(self, ended: Mapping[str, tuple[float, State, str, str]], complete: bool, send_now: bool) -> None:
-        """Announce submissions, unless that was done before. `ended` has the end time, state, title and text of each.
+        """Announce that submissions of jobs have ended, unless that was done before.
 
-        If `ended` is `complete`, others are forgotten. `send_now` ignores the rate limit, for a process that ends.
+        `ended` has the end time, state, title and text of each. If it is `complete`, all other submissions are
+        forgotten. `send_now` ignores the rate limit; it is for a process that is about to exit.
         """
         with self._edit() as state:
-            for key, (at, outcome, title, text) in ended.items():
-                if state.jobs.get(key) != at:
+            end_times = {}
+            for key, (ended_at, outcome, title, text) in ended.items():
+                end_times[key] = ended_at
+                if state.jobs.get(key) != ended_at:
                     state.events.append(Line(outcome, title, text))
-            state.jobs = ({} if complete else state.jobs) | {key: at for key, (at, *_) in ended.items()}
+            if complete:
+                state.jobs = end_times
+            else:
+                state.jobs |= end_times
             self._announce(state, {}, self._clock(), send_now)
 
     def _announce(
         self, state: NotifyState, known: dict[Key, Problem], now: float, send_now: bool = False
     ) -> list[Message]:
-        unsent_changes = alerts.list_unsent_changes(known)
-        if not (unsent_changes or state.events):
-            return []
-        state.sent = [(at, urgent) for at, urgent in state.sent if 0 <= now - at < self.settings.period]
-        critical = any(problem.state is State.CRITICAL and not problem.resolved for problem in unsent_changes)
-        # Warnings must not delay a critical alert.
-        counted = [at for at, urgent in state.sent if urgent or not critical]
+        """Queue and return the messages about the waiting events, and about the changes of the `known` problems.
+
+        Quiet hours hold them back. So does the rate limit, except for urgent changes, or with `send_now`.
+        """
+        changes = alerts.list_unsent_changes(known)
         events = state.events
-        limit = self.settings.limit
-        if len(counted) >= limit and not send_now:
-            unsent_changes = alerts.list_urgent(known)
-            events = []
-        if self._is_quiet(now, critical) or not (unsent_changes or events):
+        if not changes and not events:
             return []
+
+        # The rate limit counts only the messages of the last period.
+        state.sent = [(at, was_critical) for at, was_critical in state.sent if 0 <= now - at < self.settings.period]
+        critical = any(problem.state is State.CRITICAL and not problem.resolved for problem in changes)
+        if not send_now and self._is_limit_reached(state, critical):
+            changes = alerts.list_urgent(known)
+            events = []
+        if self._is_quiet(now, critical) or not (changes or events):
+            return []
+
         state.sent.append((now, critical))
-        note = ""
-        if len(state.sent) >= limit and known and not send_now:
-            until = time.strftime("%H:%M", time.localtime(state.sent[-limit][0] + self.settings.period + 59))
-            note = f"Further changes are held until {until}, except the first CRITICAL of a node."
-        messages = [self._queue(state, alerts.compose(unsent_changes, events, now, note=note))]
-        ended = [problem for problem in unsent_changes if problem.resolved and problem.escalated]
-        if ended:
-            messages.append(self._queue(state, alerts.compose(ended, (), now), ESCALATION))
-        alerts.mark_announced(known, unsent_changes, now)
+        note = self._warn_of_limit(state) if known and not send_now else ""
+        messages = [self._queue(state, compose(changes, events, now, note=note))]
+        # Those who got an escalation also learn of its end.
+        ended_escalations = [problem for problem in changes if problem.resolved and problem.escalated]
+        if ended_escalations:
+            messages.append(self._queue(state, compose(ended_escalations, (), now), ESCALATION))
+
+        alerts.mark_announced(known, changes, now)
         if events:
             state.events = []
         return messages
 
+    def _is_limit_reached(self, state: NotifyState, critical: bool) -> bool:
+        """Whether the rate limit holds back the next message, which may be `critical`."""
+        counted = state.sent
+        if critical:
+            # Warnings must not delay a critical alert.
+            counted = [(at, was_critical) for at, was_critical in state.sent if was_critical]
+        return len(counted) >= self.settings.limit
+
+    def _warn_of_limit(self, state: NotifyState) -> str:
+        """Return a note that says until when the rate limit holds back further messages, or '' if it does not."""
+        limit = self.settings.limit
+        if len(state.sent) < limit:
+            return ""
+        oldest_counted_at, _ = state.sent[-limit]
+        free_at = oldest_counted_at + self.settings.period
+        until = time.strftime("%H:%M", time.localtime(free_at + 59))  # rounded up to a whole minute
+        return f"Further changes are held until {until}, except the first CRITICAL of a node."
+
     def _is_quiet(self, now: float, critical: bool) -> bool:
+        """Whether the quiet hours hold back a message. With the setting `wake`, a critical one is sent anyway."""
+        if self._quiet_hours is None or (critical and self.settings.wake):
+            return False
         local = time.localtime(now)
-        quiet = self._quiet is not None and amounts.is_within_hours(60 * local.tm_hour + local.tm_min, *self._quiet)
-        return quiet and not (critical and self.settings.wake)
+        minute_of_day = 60 * local.tm_hour + local.tm_min
+        return amounts.is_within_hours(minute_of_day, *self._quiet_hours)
 
     def _queue(self, state: NotifyState, message: Message, tag: str = "") -> Message:
-        message.id = state.count = state.count + 1
-        message.tag, message.body = tag, f"{message.body}, gridtui message {message.id}"
-        state.messages = [*state.messages[1 - MAX_MESSAGES :], message]
+        """Give a message its serial number, queue it for the services with this tag, and return it."""
+        state.count += 1
+        message.id = state.count
+        message.tag = tag
+        message.body += f", gridtui message {message.id}"
+        state.messages = [*state.messages, message][-MAX_MESSAGES:]
         return message
 
     # ---- delivering ----
@@ -383,54 +282,72 @@ class Outbox:
         ]
 
     def deliver(self, now: bool = False) -> list[str]:
-        """Send what is due, or with `now` everything, and return the new errors. Does nothing while another process delivers."""
+        """Send the queued messages, and return the new errors. Does nothing while another process delivers.
+
+        A service that has failed gets a pause before the next attempt, unless `now` is true.
+        """
+        if not self.services:
+            return []
+
         errors: list[str] = []
-        offered = None
-        # A process that found the lock taken relies on its holder, who therefore looks again.
-        while self.services and (state := self._load()).messages and state.count != offered:
-            offered = state.count
+        last_offered_number = None
+        # Repeat while messages are added. A process that finds the lock taken relies on its holder to send them.
+        while True:
+            state = self._load()
+            if not state.messages or state.count == last_offered_number:
+                return errors
+            last_offered_number = state.count
+
             with ExitStack() as stack:
                 try:
                     stack.enter_context(spare.lock(DELIVERY_LOCK))
                 except LockedError:
                     if not files.is_holder_stopped(state_folder() / f"{DELIVERY_LOCK}.lock"):
-                        break
+                        return errors
                 pool = stack.enter_context(ThreadPoolExecutor(len(self.services)))
-                errors += filter(None, pool.map(lambda service: self._deliver_to(service, now), self.services))
-        return errors
+                results = pool.map(lambda service: self._deliver_to(service, now), self.services)
+                errors += [error for error in results if error]
 
-    def _deliver_to(self, service: Service, now: bool) -> str:
+    def _deliver_to(self, service: Service, ignore_pause: bool) -> str:
+        """Send a service the messages that wait for it. Return a text for the log if a new error occurs, or ''."""
         state = self._load()
         deadline = time.monotonic() + self.settings.timeout
-        failure = state.failures.get(service.id, ServiceFailure())
-        if failure.attempts and not (now or failure.is_due(self._clock())):
+        previous = state.failures.get(service.id, ServiceFailure())
+        if previous.attempts and not ignore_pause and not previous.is_due(self._clock()):
             return ""
-        error = ""
-        allowed = 1 + (failure.attempts >= SKIP_AFTER)
-        for message in [message for message in state.messages if service in self.list_receivers(message)]:
-            failed = services.send(service, message.title, message.body, message.state, self.settings.timeout)
-            if failed:
-                error = failed
-                allowed = allowed - 1
+
+        waiting = [message for message in state.messages if service in self.list_receivers(message)]
+        failures_left = 2 if previous.attempts >= SKIP_AFTER else 1
+        last_error = ""
+        for message in waiting:
+            error = services.send(service, message.title, message.body, message.state, self.settings.timeout)
+            if error:
+                last_error = error
+                failures_left -= 1
             else:
                 self._mark_delivered(service, message)
-            if not allowed or time.monotonic() > deadline:
+            if failures_left == 0 or time.monotonic() > deadline:
                 break
+
         with self._edit() as state:
             state.failures.pop(service.id, None)
-            if error:
-                state.failures[service.id] = ServiceFailure(failure.attempts + 1, self._clock(), error)
-        return f"cannot notify {service.label}: {error}; will retry" if error and error != failure.error else ""
+            if last_error:
+                state.failures[service.id] = ServiceFailure(previous.attempts + 1, self._clock(), last_error)
+        if last_error and last_error != previous.error:
+            return f"cannot notify {service.label}: {last_error}; will retry"
+        return ""
 
     def _mark_delivered(self, service: Service, sent: Message) -> None:
+        """Store that a service has accepted a message, and drop the messages that all their services have."""
         with self._edit() as state:
             for message in state.messages:
-                if (message.id, message.body) == (sent.id, sent.body):  # merged states may share ids
+                # The id is not enough, because merged states may share ids.
+                if message.id == sent.id and message.body == sent.body:
                     message.delivered.append(service.id)
             state.messages = [message for message in state.messages if self.list_receivers(message)]
 
     def is_failing(self) -> bool:
-        """Whether the heartbeat must report failure: a service does not accept messages, or the state cannot be stored."""
+        """Whether the heartbeat must report a failure: a service accepts no messages, or the state cannot be stored."""
         if self.find_storage_fault():
             return True
         failures = self._load().failures
@@ -438,12 +355,18 @@ class Outbox:
 
     def ping(self, tag: str) -> list[str]:
         """Request the heartbeat URLs of one tag, and return the errors."""
-        errors = ((service, services.ping(service)) for service in self.heartbeats if service.tag == tag)
-        return [f"cannot request the heartbeat URL {service.label}: {error}" for service, error in errors if error]
+        errors = []
+        for heartbeat in self.heartbeats:
+            if heartbeat.tag != tag:
+                continue
+            error = services.ping(heartbeat)
+            if error:
+                errors.append(f"cannot request the heartbeat URL {heartbeat.label}: {error}")
+        return errors
 
 
 def diagnose(settings: Settings) -> Sequence[tuple[bool, str, str]]:
-    """Check the setup without sending anything: whether each part is fine, a description and a fix."""
+    """Check the setup without sending anything. Return for each part whether it is fine, a description and a fix."""
     from shlex import quote
 
     path = settings.notify.path
@@ -452,15 +375,20 @@ def diagnose(settings: Settings) -> Sequence[tuple[bool, str, str]]:
         failures = outbox.read().failures
     except (SettingsError, StateError) as error:
         return [(False, error.message, error.hint)]
-    findings = []
-    if (outbox.services or outbox.heartbeats) and path.stat().st_mode & 0o007:
-        findings.append((False, f"other users can read {path}", f"chmod 600 {quote(str(path))}"))
+
+    results = []
+    has_urls = bool(outbox.services or outbox.heartbeats)
+    if has_urls and path.stat().st_mode & stat.S_IRWXO:
+        quoted_path = quote(str(path))
+        results.append((False, f"other users can read {path}", f"chmod 600 {quoted_path}"))
+
     for service in outbox.services:
         try:
             services.load_plugin(service)
         except SettingsError as error:
-            findings.append((False, f"{service.label}: {error.message}", error.hint))
-        else:
-            error_text = failures[service.id].error if service.id in failures else ""
-            findings.append((not error_text, f"{service.label}: {error_text or 'valid URL'}", "gridtui notify --test"))
-    return findings
+            results.append((False, f"{service.label}: {error.message}", error.hint))
+            continue
+        last_error = failures[service.id].error if service.id in failures else ""
+        description = last_error or "valid URL"
+        results.append((not last_error, f"{service.label}: {description}", "gridtui notify --test"))
+    return results

@@ -1,4 +1,8 @@
-"""The file that lists notification services and heartbeat URLs, and sending to them. The URLs are secrets: messages name their line."""
+"""Read the file that lists the notification services and heartbeat URLs, and send to them.
+
+A service is a URL of the library Apprise, such as `ntfys://TOPIC`. A heartbeat URL is requested regularly, so that
+whoever serves it can raise an alarm when the requests stop. The URLs are secrets, so messages name only their line.
+"""
 
 from __future__ import annotations
 
@@ -18,28 +22,37 @@ from ..._base.store import files
 from ...errors import SettingsError, UsageError
 from ...model import State, clean
 from ...settings import NotifySettings, decode_text
-from .alerts import shorten
+from .messages import shorten
 
 if TYPE_CHECKING:
     import apprise
 
 ESCALATION = "escalation"
+"""The tag of services that get only the critical problems which nobody has acknowledged in time."""
 HEARTBEATS = ("start", "success", "failure")
+"""The tags of heartbeat URLs."""
 MAX_BYTES = 100_000
 HEARTBEAT_TIMEOUT = 5.0
-_LINE = re.compile(r"""(?:([\w ,-]+?)\s*=\s*)?["']?(([A-Za-z0-9]+)://.*?)["']?(?:\s+#.*)?""")
-_TYPES = {State.OK: "success", State.WARNING: "warning", State.CRITICAL: "failure", State.UNKNOWN: "warning"}
+# `[TAG =] URL [# comment]`. The URL may be in quotes.
+_LINE = re.compile(r"""(?:(?P<tag>[\w ,-]+?)\s*=\s*)?["']?(?P<url>(?P<scheme>[A-Za-z0-9]+)://.*?)["']?(?:\s+#.*)?""")
+_APPRISE_TYPES = {State.OK: "success", State.WARNING: "warning", State.CRITICAL: "failure", State.UNKNOWN: "warning"}
+_MIN_SECRET_LENGTH = 4
+"""Shorter parts of a URL are not removed from error messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class Service:
+    """One line of the file: a notification service or a heartbeat URL."""
+
     url: str = field(repr=False)
     tag: str
     """Empty, `ESCALATION` or one of `HEARTBEATS`."""
     label: str
+    """Names the service without showing its URL, as in `ntfys (line 3)`."""
 
     @property
     def id(self) -> str:
+        """Identifies the service in the state file, without revealing its URL."""
         return hashlib.sha256(self.url.encode()).hexdigest()[:8]
 
 
@@ -54,44 +67,56 @@ def read_services(settings: NotifySettings) -> list[Service]:
             return []
         raise SettingsError(f"cannot read {path}: {error.strerror}") from None
     if len(data) > MAX_BYTES:
-        raise SettingsError(f"{path} is larger than {MAX_BYTES // 1000} kB", hint="check notify.file")
+        max_kilobytes = MAX_BYTES // 1000
+        raise SettingsError(f"{path} is larger than {max_kilobytes} kB", hint="check notify.file")
+
     services: dict[tuple[str, str], Service] = {}
-    for number, line in enumerate(map(str.strip, decode_text(data, str(path)).splitlines()), 1):
+    lines = [line.strip() for line in decode_text(data, str(path)).splitlines()]
+    for number, line in enumerate(lines, 1):
         if line and not line.startswith(("#", ";")):
             service = _parse_line(line, path, number)
-            services.setdefault((service.url, service.tag), service)
+            services.setdefault((service.url, service.tag), service)  # a repeated line counts once
     return list(services.values())
 
 
 def _parse_line(line: str, path: Path, number: int) -> Service:
+    """Parse one line of the file. `path` and the line's `number` are used in messages. Raises SettingsError."""
     match = _LINE.fullmatch(line)
     if not match:
         raise SettingsError(f"{path}, line {number}: invalid URL", hint="write one Apprise URL per line")
-    tag = (match[1] or "").lower()
-    url = match[2]
-    scheme = match[3].lower()
-    if tag not in ("", ESCALATION, *HEARTBEATS):
-        raise SettingsError(
-            f"{path}, line {number}: unknown tag", hint=f"use {', '.join((ESCALATION, *HEARTBEATS))}, or no tag"
-        )
+
+    tag = (match["tag"] or "").lower()
+    scheme = match["scheme"].lower()
+    known_tags = (ESCALATION, *HEARTBEATS)
+    if tag and tag not in known_tags:
+        choices = ", ".join(known_tags)
+        raise SettingsError(f"{path}, line {number}: unknown tag", hint=f"use {choices}, or no tag")
     if tag in HEARTBEATS and scheme not in ("http", "https"):
         raise SettingsError(f"{path}, line {number}: invalid {tag} URL", hint="it must begin with https:// or http://")
-    return Service(url, tag, f"{tag or scheme} (line {number})")
+
+    kind = tag or scheme
+    return Service(match["url"], tag, label=f"{kind} (line {number})")
 
 
 def parse_url(text: str) -> str:
-    """Return the Apprise URL that a user has entered. Raises UsageError, which does not repeat it."""
-    with suppress(SettingsError):
-        if text.strip().isprintable() and not (service := _parse_line(text.strip(), Path(), 1)).tag:
-            load_plugin(service)
-            return service.url
+    """Validate an Apprise URL that a user has entered, and return it. Raises UsageError, which does not show it."""
+    line = text.strip()
+    if line.isprintable():
+        with suppress(SettingsError):
+            service = _parse_line(line, Path(), 1)
+            if not service.tag:
+                load_plugin(service)
+                return service.url
     raise UsageError(
         "invalid notification URL", hint="use an Apprise URL, such as ntfys://TOPIC, or jsons://HOST/PATH for a webhook"
     )
 
 
 def add_service(settings: NotifySettings, url: str, undo: ExitStack) -> Service | None:
-    """Append a URL to the file, unless it is there. `undo` takes it back. Raises SettingsError or StateError."""
+    """Append a URL to the file, and return its service. Return None if the file has it already.
+
+    Closing `undo` restores the file. Raises SettingsError or StateError.
+    """
     path = settings.path
     text = ""
     with files.translate_errors(path, "be written"):
@@ -103,19 +128,24 @@ def add_service(settings: NotifySettings, url: str, undo: ExitStack) -> Service 
         else:
             before = path.read_bytes()
             text = decode_text(before, str(path))
-            undo.callback(files.write, path, before, path.stat().st_mode & 0o777)
+            permissions = path.stat().st_mode & 0o777
+            undo.callback(files.write, path, before, permissions)
     files.write(path, "\n".join([*text.splitlines(), url, ""]))
     return read_services(settings)[-1]
 
 
 @lru_cache(256)
 def load_plugin(service: Service) -> apprise.NotifyBase:
-    """One object per service, because it keeps the pace that the service allows. Raises SettingsError."""
+    """Return Apprise's object that sends to a service. Raises SettingsError.
+
+    There is only one for each service, because it keeps to the rate of messages that the service allows.
+    """
     import apprise
 
     warnings.filterwarnings("ignore", "'imghdr' is deprecated", DeprecationWarning)  # imported by a plugin
     asset = apprise.AppriseAsset(service_timeout=0)  # its timeout would abandon a thread that may still deliver
-    asset.app_id = asset.app_desc = "gridtui"
+    asset.app_id = "gridtui"
+    asset.app_desc = "gridtui"
     plugin = apprise.Apprise.instantiate(service.url, asset)
     if not plugin:
         raise SettingsError("invalid URL, or a service that Apprise does not support", hint="see `apprise --details`")
@@ -131,36 +161,52 @@ def send(service: Service, title: str, body: str, state: State, timeout: float) 
     import apprise
 
     # A slow service has usually accepted the message. With Apprise's 4 s, each retry would deliver it again.
-    plugin.socket_read_timeout = plugin.socket_connect_timeout = timeout
+    plugin.socket_read_timeout = timeout
+    plugin.socket_connect_timeout = timeout
+
+    # By default (UPSTREAM), Apprise would pass on a text that is too long for the service.
     if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:
         plugin.overflow_mode = apprise.OverflowMode.TRUNCATE
-    if plugin.title_maxlen <= 0:  # Apprise would put it before the text, where it displaces a problem from an SMS
+    if plugin.title_maxlen <= 0:
+        # The service has no titles. Apprise would put it before the text, where it displaces a problem from an SMS.
         title = ""
     if plugin.overflow_mode == apprise.OverflowMode.TRUNCATE:  # unless the URL has `overflow=split`
         body = shorten(body, partial(_fits, plugin, title))
-    with apprise.Apprise(plugin).notify(body, title, _TYPES[state], body_format="text") as result:
-        return "" if result else _redact(next((entry.message for entry in result.logs()), "not accepted"), service)
+
+    with apprise.Apprise(plugin).notify(body, title, _APPRISE_TYPES[state], body_format="text") as result:
+        if result:
+            return ""
+        # Read the log to its end: an unfinished iterator would keep one of Apprise's locks.
+        log = list(result.logs())
+        reason = log[0].message if log else "not accepted"
+        return _redact(reason, service)
 
 
 def _fits(plugin: Any, title: str, body: str) -> bool:
-    """Whether Apprise sends all of `body`. The limits apply after it has converted the text to the service's format."""
+    """Whether Apprise would send all of `body` to the service of this plugin.
+
+    The limits apply after it has converted the text to the service's format.
+    """
     from apprise import NotifyFormat
     from apprise.conversion import convert_between
 
-    converted = convert_between(NotifyFormat.TEXT, plugin.resolve_format(NotifyFormat.TEXT), body)  # type: ignore[no-untyped-call]
+    service_format = plugin.resolve_format(NotifyFormat.TEXT)
+    converted = convert_between(NotifyFormat.TEXT, service_format, body)  # type: ignore[no-untyped-call]
     length = len(converted)
     if plugin.body_max_line_count > 0:
         line_breaks = converted.count("\n")
         if line_breaks >= plugin.body_max_line_count:
             return False
         length += line_breaks  # they become CR LF
-    if plugin.overflow_amalgamate_title:  # one limit holds for both
+    if plugin.overflow_amalgamate_title:  # the title counts towards the limit of the body
         length += len(title) + plugin.overflow_max_display_count_width + plugin.overflow_buffer
     return bool(length <= plugin.body_maxlen)
 
 
 def send_test(service: Service, timeout: float) -> str:
-    return send(service, "gridtui test", f"This is a test from gridtui on {os.uname().nodename}.", State.OK, timeout)
+    """Send a test message, and return why that failed, or ''. Blocks."""
+    hostname = os.uname().nodename
+    return send(service, "gridtui test", f"This is a test from gridtui on {hostname}.", State.OK, timeout)
 
 
 def ping(service: Service) -> str:
@@ -171,23 +217,30 @@ def ping(service: Service) -> str:
 
     try:
         url = urlsplit(service.url)
+        # urllib does not understand `USER:PASSWORD@` in a URL, so the login moves into a header.
         login, _, host = url.netloc.rpartition("@")
         request = Request(url._replace(netloc=host).geturl())  # noqa: S310  # the scheme is checked
         if login:
-            secret = b64encode(unquote_to_bytes(login if ":" in login else f"{login}:")).decode()
+            user_and_password = login if ":" in login else f"{login}:"
+            secret = b64encode(unquote_to_bytes(user_and_password)).decode()
             request.add_unredirected_header("Authorization", f"Basic {secret}")
         urlopen(request, timeout=HEARTBEAT_TIMEOUT).close()  # noqa: S310
     except HTTPError as error:
         error.close()
         return f"HTTP status {error.code}"
     except (OSError, ValueError, HTTPException) as error:
-        return _redact(str(getattr(error, "reason", error)), service)
+        reason = getattr(error, "reason", error)
+        return _redact(str(reason), service)
     return ""
 
 
 def _redact(text: str, service: Service) -> str:
-    parts = re.split(r"[:/@?&=,]", service.url.partition("://")[2])
-    for part in sorted({*parts, *map(unquote, parts)}, key=len, reverse=True):
-        if len(part) >= 4:
-            text = re.sub(rf"(?<![A-Za-z0-9]){re.escape(part)}(?![A-Za-z0-9])", "…", text)
+    """Sanitise an error message, and replace the parts of the service's URL in it with `…`. Any may be a secret."""
+    _, _, after_scheme = service.url.partition("://")
+    parts = re.split(r"[:/@?&=,]", after_scheme)
+    spellings = {*parts, *map(unquote, parts)}
+    for secret in sorted(spellings, key=len, reverse=True):
+        if len(secret) >= _MIN_SECRET_LENGTH:
+            as_whole_word = rf"(?<![A-Za-z0-9]){re.escape(secret)}(?![A-Za-z0-9])"
+            text = re.sub(as_whole_word, "…", text)
     return clean(text.rstrip("."), 200)

@@ -1,4 +1,7 @@
-"""The outbox with a state directory that is full, unusable or damaged. tests/servers has the same with real processes."""
+"""The outbox with a state directory that is full, unusable or damaged.
+
+tests/servers has the same with real processes.
+"""
 
 import errno
 import json

@@ -1,4 +1,7 @@
-"""A message that is longer than its service allows. Apprise's real plugins cut it; only their last step, sending, is replaced."""
+"""A message that is longer than its service allows.
+
+Apprise's real plugins cut it; only their last step, sending, is replaced.
+"""
 
 import html
 import re
