@@ -1,7 +1,7 @@
 """Prometheus as the source of reachability, samples and facts. Nothing here contacts a node.
 
-`reader` sends the queries of `promql` through `client`, finds each node's target with `targets` and converts the results with `samples`.
-`live` repeats that for a monitor.
+`reader` sends the queries of `promql` through `client`. It finds each node's target with `targets`, and converts the
+results with `samples`. `live` repeats that for a monitor.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ _UNAVAILABLE = {
     "units.restarts",
     "packages.broken",
 }
+"""The fields of a selection that Prometheus cannot provide."""
 
 
 class PrometheusError(GridtuiError):
@@ -29,4 +30,5 @@ def require_fields(fields: Iterable[str]) -> None:
     """Raise SelectionError for a field that only SSH provides. Otherwise `-x users>0` would exclude no node."""
     missing = {name for name in fields if name in _UNAVAILABLE or name.startswith(FROM_COMMANDS)}
     if missing:
-        raise SelectionError(f"`{min(missing)}` is not available from Prometheus", hint="use `gridtui --source ssh`")
+        first = min(missing)
+        raise SelectionError(f"`{first}` is not available from Prometheus", hint="use `gridtui --source ssh`")

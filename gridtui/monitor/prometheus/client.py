@@ -18,7 +18,7 @@ from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import SplitResult, urlencode, urlsplit
 
 from ...errors import SettingsError, UsageError
 from ...model import clean
@@ -27,49 +27,79 @@ from . import PrometheusError
 
 TIMEOUT = 30.0
 """Seconds per query."""
-MAX_REPLY = 128 << 20
+_MEBIBYTE = 1024 * 1024
+MAX_REPLY = 128 * _MEBIBYTE
 """Bytes per query, after decompression."""
 
 Labels = dict[str, str]
 
+_DEFAULT_PORT = 9090
+_MAX_VALUE = 1e20
+"""No machine has a value this large."""
+_MAX_CREDENTIALS_BYTES = 64 * 1024
+_GZIP_FORMAT = 31
+"""The value of zlib's `wbits` that expects a gzip header."""
 _PAGE = re.compile(r"(/classic)?/(graph|query|targets|alerts|metrics|api/v1(/.*)?)$")
+"""The end of a URL that was copied from a page of Prometheus, such as `/graph`."""
 _CHECK_URL = "check the URL and its path prefix"
-_NARROW = "select fewer targets with prometheus.selector"
-_HINTS = {**dict.fromkeys((401, 403), "check prometheus.credentials_file"), 404: _CHECK_URL, 422: _NARROW}
+_CHECK_CREDENTIALS = "check prometheus.credentials_file"
+_SELECT_FEWER = "select fewer targets with prometheus.selector"
+_HINTS_BY_STATUS = {401: _CHECK_CREDENTIALS, 403: _CHECK_CREDENTIALS, 404: _CHECK_URL, 422: _SELECT_FEWER}
 
 
 def parse_source(source: str, secure: bool = False) -> str:
-    """Return the base URL of `prometheus=URL`. `secure` makes HTTPS the default. Raises UsageError."""
-    kind, _, text = (part.strip() for part in source.partition("="))
-    text = re.split(r"[?#]", text)[0]
-    try:
-        parts = urlsplit(text if "://" in text else f"//{text}")
-        host = (parts.hostname or "").encode("idna").decode()
-        port = parts.port
-    except ValueError:
-        parts = urlsplit("")
-        host = ""
-        port = None
-    scheme = parts.scheme or ("https" if secure or port == 443 else "http")
-    valid = kind == "prometheus" and host and scheme in ("http", "https") and re.fullmatch("[!-~]+", host + parts.path)
-    if "@" in (text if valid else source):
+    """Return the base URL in a source `prometheus=URL`. Raises UsageError.
+
+    A URL without a scheme gets HTTP, or HTTPS if `secure` is true or its port is 443. Its default port is 9090.
+    """
+    kind, _, url = source.partition("=")
+    url = re.split(r"[?#]", url.strip())[0]  # without its query and fragment
+    parts, host, port = _split_url(url)
+    default_scheme = "https" if secure or port == 443 else "http"
+    scheme = parts.scheme or default_scheme
+
+    is_printable_ascii = re.fullmatch("[!-~]+", host + parts.path)
+    is_valid = kind.strip() == "prometheus" and host and scheme in ("http", "https") and is_printable_ascii
+    # The message about an invalid source shows it, so then no part of it may look like a password.
+    checked_text = url if is_valid else source
+    if "@" in checked_text:
         raise UsageError("invalid source: the URL contains credentials", hint="use prometheus.credentials_file")
-    if not valid:
-        raise UsageError(f"invalid source `{clean(source, 80)}`", hint="use `ssh` or `prometheus=http://HOST:9090`")
-    port = port or (None if parts.scheme else 9090)
-    place = (f"[{host}]" if ":" in host else host) + (f":{port}" if port else "")
-    return f"{scheme}://{place}{_PAGE.sub('', parts.path.rstrip('/'))}"
+    if not is_valid:
+        shown = clean(source, 80)
+        raise UsageError(f"invalid source `{shown}`", hint="use `ssh` or `prometheus=http://HOST:9090`")
+
+    if not port and not parts.scheme:
+        port = _DEFAULT_PORT
+    address = f"[{host}]" if ":" in host else host
+    if port:
+        address += f":{port}"
+    path_prefix = _PAGE.sub("", parts.path.rstrip("/"))
+    return f"{scheme}://{address}{path_prefix}"
+
+
+def _split_url(url: str) -> tuple[SplitResult, str, int | None]:
+    """Return the parts of a URL whose scheme is optional, its host in ASCII, and its port. All empty if invalid."""
+    try:
+        parts = urlsplit(url if "://" in url else f"//{url}")
+        host = (parts.hostname or "").encode("idna").decode()
+        return parts, host, parts.port
+    except ValueError:
+        return urlsplit(""), "", None
 
 
 class PrometheusClient:
-    """Queries raise PrometheusError. They pass each series to a callback, and may do so before they fail."""
+    """Sends queries to one Prometheus server.
+
+    A query passes each series of its result to a callback. It raises PrometheusError if it fails, which may happen
+    after it has passed some series.
+    """
 
     def __init__(self, source: str, settings: PrometheusSettings) -> None:
         """Raises UsageError or SettingsError."""
-        self.url = parse_source(source, bool(settings.credentials_file or settings.ca_file))
+        self.url = parse_source(source, secure=bool(settings.credentials_file or settings.ca_file))
         self._parts = urlsplit(self.url)
         self.host = self._parts.hostname or ""
-        self._credentials = settings.credentials_file
+        self._credentials_file = settings.credentials_file
         self._tls = None
         if self._parts.scheme == "https":
             try:
@@ -81,87 +111,104 @@ class PrometheusClient:
     def query(
         self, text: str, at: float | None, add: Callable[[Labels, float], None], timeout: float = TIMEOUT
     ) -> None:
-        """Evaluate an expression at a time of the server's clock. Skips NaN and values that no machine has."""
+        """Evaluate an expression, and call `add` with the labels and the value of each series.
 
-        def convert(labels: Labels, series: Mapping[str, Any]) -> None:
-            value = float(series["value"][1])
-            if abs(value) < 1e20:
+        `at` is a time on the server's clock; None means now. NaN and absurdly large values are skipped.
+        """
+
+        def on_series(labels: Labels, series: Mapping[str, Any]) -> None:
+            value = float(series["value"][1])  # the pair is [time, value]
+            if abs(value) < _MAX_VALUE:
                 add(labels, value)
 
-        self._request("query", {"query": text, **({"time": f"{at:.3f}"} if at else {})}, convert, timeout)
+        form = {"query": text}
+        if at:
+            form["time"] = f"{at:.3f}"
+        self._request("query", form, on_series, timeout)
 
     def query_range(
         self, text: str, end: float, step: float, count: int, add: Callable[[Labels, dict[int, float]], None]
     ) -> None:
-        """Evaluate an expression `count` times until `end`. Values are keyed by their position."""
+        """Evaluate an expression `count` times, `step` seconds apart, the last time at `end`.
+
+        Call `add` with the labels of each series, and its values by their position from 0 to `count - 1`.
+        """
         start = end - (count - 1) * step
 
-        def convert(labels: Labels, series: Mapping[str, Any]) -> None:
-            values = ((round((when - start) / step), float(value)) for when, value in series["values"])
-            add(labels, {position: value for position, value in values if abs(value) < 1e20})
+        def on_series(labels: Labels, series: Mapping[str, Any]) -> None:
+            values = {}
+            for timestamp, value_text in series["values"]:
+                position = round((timestamp - start) / step)
+                value = float(value_text)
+                if abs(value) < _MAX_VALUE:
+                    values[position] = value
+            add(labels, values)
 
         form = {"query": text, "start": f"{start:.3f}", "end": f"{end:.3f}", "step": f"{step:g}"}
-        self._request("query_range", form, convert, TIMEOUT / 6)
+        self._request("query_range", form, on_series, TIMEOUT / 6)
 
     def build_error(self, reason: str, hint: str = "") -> PrometheusError:
-        return PrometheusError(f"cannot query Prometheus: {clean(reason, 200)} ({self.url})", hint=hint)
+        shown = clean(reason, 200)
+        return PrometheusError(f"cannot query Prometheus: {shown} ({self.url})", hint=hint)
 
     def _request(
-        self, path: str, form: Mapping[str, str], add: Callable[[Labels, Mapping[str, Any]], None], timeout: float
+        self,
+        path: str,
+        form: Mapping[str, str],
+        on_series: Callable[[Labels, Mapping[str, Any]], None],
+        timeout: float,
     ) -> None:
-        # Without a hook in Python, the parser would hold the interpreter lock, and so the event loop, for the whole reply.
-        def consume(item: dict[str, Any]) -> Any:
-            labels = item.get("metric")
-            if type(labels) is not dict:
-                return item
-            "".join(labels.values())  # raises unless all are text
-            add(labels, item)
-            return None
-
+        """Post a query to a path of the API. Call `on_series` with the labels and the JSON object of each series."""
         response, body = self._post(path, urlencode({**form, "timeout": f"{timeout:g}"}), timeout)
-        status = f"HTTP {response.status} {response.reason}"
-        hint = _HINTS.get(response.status, "")
         location = response.getheader("Location")
         if location:
-            raise self.build_error(f"redirected to {location.partition('?')[0]}", _CHECK_URL)
+            without_query, _, _ = location.partition("?")
+            raise self.build_error(f"redirected to {without_query}", _CHECK_URL)
+
+        status = f"HTTP {response.status} {response.reason}"
+        hint = _HINTS_BY_STATUS.get(response.status, "")
         try:
-            reply = json.loads(body, object_hook=consume)
+            reply = _parse_reply(body, on_series)
             if response.status != 200 or reply["status"] != "success":
                 raise self.build_error(str(reply.get("error") or status), hint)
-            if any(reply["data"]["result"]):
+            if any(reply["data"]["result"]):  # each real series has been replaced by None
                 raise ValueError("not a list of series")
-            # Other warnings mean that a remote store did not answer. VictoriaMetrics sets `isPartial`.
-            warnings = [text for text in reply.get("warnings") or () if not text.startswith("PromQL ")]
+            # Warnings that are not about PromQL mean that a remote store did not answer.
+            all_warnings = reply.get("warnings") or ()
+            warnings = [text for text in all_warnings if not text.startswith("PromQL ")]
         except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
             if response.status != 200:
                 raise self.build_error(status, hint) from None
-            kind = "a web page" if body[:100].lstrip().startswith(b"<") else "not a query result"
-            raise self.build_error(f"the reply is {kind}", _CHECK_URL) from None
-        if warnings or reply.get("isPartial"):
-            raise self.build_error(": ".join(["partial reply", *warnings[:1]]))
+            is_html = body[:100].lstrip().startswith(b"<")
+            reason = "the reply is a web page" if is_html else "the reply is not a query result"
+            raise self.build_error(reason, _CHECK_URL) from None
+
+        if warnings:
+            raise self.build_error(f"partial reply: {warnings[0]}")
+        if reply.get("isPartial"):  # as VictoriaMetrics reports it
+            raise self.build_error("partial reply")
 
     def _post(self, path: str, form: str, timeout: float) -> tuple[http.client.HTTPResponse, bytes]:
+        """Post an encoded form to a path of the API, and return the response and its decompressed body."""
         headers = {"Content-Type": "application/x-www-form-urlencoded", "Accept-Encoding": "gzip"}
-        if self._credentials:
+        if self._credentials_file:
             headers["Authorization"] = self._read_credentials()
-        connection = (
-            http.client.HTTPSConnection(self._parts.netloc, timeout=timeout, context=self._tls)
-            if self._tls
-            else http.client.HTTPConnection(self._parts.netloc, timeout=timeout)
-        )
+        connection = self._create_connection(timeout)
+
+        # A socket's timeout does not end a reply that trickles in. So a timer shuts the socket down.
         expired = threading.Event()
 
-        def abort() -> None:  # a socket's timeout does not end a reply that trickles
+        def abort() -> None:
             expired.set()
             with suppress(OSError):
-                socket.socket.shutdown(link, socket.SHUT_RDWR)
+                socket.socket.shutdown(connected_socket, socket.SHUT_RDWR)  # the plain socket's method, also for TLS
 
         timer = threading.Timer(timeout, abort)
         timer.daemon = True
         try:
             with closing(connection):
                 connection.connect()
-                link = connection.sock
+                connected_socket = connection.sock
                 timer.start()
                 connection.request("POST", f"{self._parts.path}/api/v1/{path}", form, headers)
                 with connection.getresponse() as response:
@@ -169,7 +216,7 @@ class PrometheusClient:
             if expired.is_set():
                 raise TimeoutError
             if response.getheader("Content-Encoding") == "gzip":
-                body = zlib.decompressobj(wbits=31).decompress(body, MAX_REPLY + 1)
+                body = zlib.decompressobj(wbits=_GZIP_FORMAT).decompress(body, MAX_REPLY + 1)
         except ssl.SSLCertVerificationError as error:
             raise self.build_error(f"invalid certificate: {error.verify_message}", "check prometheus.ca_file") from None
         except (OSError, ValueError, http.client.HTTPException, zlib.error) as error:
@@ -178,22 +225,52 @@ class PrometheusClient:
             raise self.build_error(getattr(error, "strerror", None) or "incomplete or invalid HTTP reply") from None
         finally:
             timer.cancel()
+
         if len(body) > MAX_REPLY:
-            raise self.build_error(f"the reply exceeds {MAX_REPLY >> 20} MB", _NARROW)
+            max_megabytes = MAX_REPLY // _MEBIBYTE
+            raise self.build_error(f"the reply exceeds {max_megabytes} MB", _SELECT_FEWER)
         return response, body
 
+    def _create_connection(self, timeout: float) -> http.client.HTTPConnection:
+        if self._tls:
+            return http.client.HTTPSConnection(self._parts.netloc, timeout=timeout, context=self._tls)
+        return http.client.HTTPConnection(self._parts.netloc, timeout=timeout)
+
     def _read_credentials(self) -> str:
-        """Read for each request, because tokens are rotated."""
+        """Return the header `Authorization` for the token or the `USER:PASSWORD` in the credentials file.
+
+        The file is read for each request, because tokens are rotated.
+        """
         try:
-            with Path(self._credentials).expanduser().open("rb") as file:
-                secret = file.read(1 << 16)
+            with Path(self._credentials_file).expanduser().open("rb") as file:
+                secret = file.read(_MAX_CREDENTIALS_BYTES)
         except OSError as error:
-            raise self.build_error(f"cannot read {self._credentials}: {error.strerror}") from None
+            raise self.build_error(f"cannot read {self._credentials_file}: {error.strerror}") from None
         if secret.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # as PowerShell writes
             secret = secret.decode("utf-16", "replace").encode()
         secret = secret.removeprefix(codecs.BOM_UTF8).strip()
-        if b":" in secret and not re.search(rb"^Bearer |[\0\r\n]", secret):
-            return f"Basic {base64.b64encode(secret).decode()}"
-        if token := re.fullmatch(rb"(?:Bearer )?([!-~]+)", secret):
-            return f"Bearer {token[1].decode()}"
-        raise self.build_error(f"invalid {self._credentials}", "write one line with a token or USER:PASSWORD")
+
+        is_one_line = not re.search(rb"[\0\r\n]", secret)
+        if b":" in secret and is_one_line and not secret.startswith(b"Bearer "):
+            return "Basic " + base64.b64encode(secret).decode()
+        if match := re.fullmatch(rb"(?:Bearer )?(?P<token>[!-~]+)", secret):
+            return "Bearer " + match["token"].decode()
+        raise self.build_error(f"invalid {self._credentials_file}", "write one line with a token or USER:PASSWORD")
+
+
+def _parse_reply(body: bytes, on_series: Callable[[Labels, Mapping[str, Any]], None]) -> Any:
+    """Parse a reply's JSON. Each series is passed to `on_series` at once, and is None in the returned document.
+
+    Without such a hook in Python, the parser would hold the interpreter lock, and so block the event loop, for the
+    whole reply.
+    """
+
+    def on_object(item: dict[str, Any]) -> Any:
+        labels = item.get("metric")
+        if type(labels) is not dict:
+            return item  # not a series
+        "".join(labels.values())  # a fast way to raise TypeError unless all values are text
+        on_series(labels, item)
+        return None
+
+    return json.loads(body, object_hook=on_object)

@@ -1,4 +1,7 @@
-"""Feed a monitor from Prometheus."""
+"""Feed a monitor from Prometheus, in place of SSH.
+
+A scrape is one reading of a node by Prometheus. An `Examination` is what one of our polls has found for one node.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from dataclasses import replace
 
 from ..._base.cancellation import time_limit
 from ...events import NodeRebooted
-from ...model import Node, PingMethod
+from ...model import Node, PingMethod, Sample
 from .. import health
 from ..monitor import Monitor
 from ..oneshot import Examination
@@ -25,34 +28,54 @@ UPTIME_TOLERANCE = 2.0
 
 
 class ScrapedNode(MonitoredNode):
-    """Its `node.interval` is the actual time between samples, which plots, recording and job placement read."""
+    """A monitored node whose samples come from Prometheus.
+
+    Its `node.interval` is the actual time between its samples. Plots, the recording and job placement read that.
+    """
 
     def __init__(self, node: Node, rules: health.Rules, host: NodeHost, wake: asyncio.Event) -> None:
         super().__init__(replace(node, interval=None), rules, host, PingMethod.NONE)
         self._wake = wake
-        self._scrape = 0.0
-        self._boots = 0
+        """Setting it makes the source poll at once."""
+        self._last_scrape = 0.0
+        """The time of the scrape that was applied last, or 0."""
+        self._boot_count = 0
+        """Serves as the boot id, which Prometheus does not have."""
 
     def observe(self, exam: Examination, interval: float) -> None:
-        """Apply a result. Rules see each scrape once."""
-        before = self._scrape
-        self._scrape = (exam.counters or {})["scrape"]
-        if before and before == self._scrape and not self.outage:
+        """Apply the result of a poll. `interval` is the time between this node's samples.
+
+        A scrape that was already applied is skipped, so that the rules see each one once.
+        """
+        previous_scrape = self._last_scrape
+        self._last_scrape = (exam.counters or {})["scrape"]
+        is_repeated = previous_scrape and previous_scrape == self._last_scrape
+        if is_repeated and not self.outage:
             return
+
         if exam.reach.failed:
             self.mark_down(exam.reach.failed, exam.reach.error)
-        elif exam.sample is None or exam.facts is None:
+            return
+        if exam.sample is None or exam.facts is None:
             self.mark_unknown(exam.reach.error)
-        else:
-            if interval != self.sample_interval:
-                self.node = replace(self.node, interval=interval)
-            uptime = self.sample.metrics.get("uptime", 0.0) if self.sample else 0.0
-            if exam.sample.metrics.get("uptime", uptime) < uptime - UPTIME_TOLERANCE:
-                self._boots += 1
-                self._host.emit(NodeRebooted(exam.sample.time, self.node.name))
-            self.add_sample(replace(exam.sample, boot_id=str(self._boots)))
-            if self.facts is None or self.facts != replace(exam.facts, time=self.facts.time):
-                self.set_facts(exam.facts)
+            return
+
+        if interval != self.sample_interval:
+            self.node = replace(self.node, interval=interval)
+        if self._has_rebooted(exam.sample):
+            self._boot_count += 1
+            self._host.emit(NodeRebooted(exam.sample.time, self.node.name))
+        self.add_sample(replace(exam.sample, boot_id=str(self._boot_count)))
+
+        # Facts that differ only in their time have not changed.
+        if self.facts is None or self.facts != replace(exam.facts, time=self.facts.time):
+            self.set_facts(exam.facts)
+
+    def _has_rebooted(self, new_sample: Sample) -> bool:
+        """Whether the uptime has fallen since the previous sample."""
+        old_uptime = self.sample.metrics.get("uptime", 0.0) if self.sample else 0.0
+        new_uptime = new_sample.metrics.get("uptime", old_uptime)
+        return new_uptime < old_uptime - UPTIME_TOLERANCE
 
     def update(self, node: Node, rules: health.Rules) -> None:
         super().update(replace(node, interval=self.node.interval), rules)
@@ -62,7 +85,7 @@ class ScrapedNode(MonitoredNode):
 
 
 class PrometheusSource:
-    """A `NodeSource` that polls between `start` and `close`."""
+    """A `NodeSource` that polls Prometheus between `start` and `close`, and updates all nodes of a monitor."""
 
     method = PingMethod.NONE
 
@@ -71,7 +94,7 @@ class PrometheusSource:
         self._nodes: dict[str, ScrapedNode] = {}
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._first = True
+        self._is_first_poll = True
 
     def start(self, monitor: Monitor) -> None:
         self._task = asyncio.create_task(self._run(monitor))
@@ -90,6 +113,7 @@ class PrometheusSource:
             await asyncio.wait([self._task])
 
     async def _run(self, monitor: Monitor) -> None:
+        """Poll at every interval, or earlier when woken. While polls fail, all nodes count as unobserved."""
         while True:
             started = time.monotonic()
             self._wake.clear()
@@ -97,17 +121,20 @@ class PrometheusSource:
                 await self._poll()
                 monitor.source_problem = ""
             except Exception as error:  # whatever the cause, old values must not stay on the screen
-                text = str(error) if isinstance(error, PrometheusError) else f"internal error: {error!r}"
-                monitor.source_problem = text
-                async for node in self._walk(list(self._nodes.values())):
-                    node.mark_unobserved(text)
+                problem = str(error) if isinstance(error, PrometheusError) else f"internal error: {error!r}"
+                monitor.source_problem = problem
+                async for node in self._iter_in_batches(list(self._nodes.values())):
+                    node.mark_unobserved(problem)
+
             spent = time.monotonic() - started
+            interval = self._reader.interval
+            shortest_pause = min(spent, interval) / 2  # a slow server gets a pause too
             with suppress(TimeoutError):
-                # A slow server gets a pause too.
-                async with time_limit(max(self._reader.interval - spent, min(spent, self._reader.interval) / 2)):
+                async with time_limit(max(interval - spent, shortest_pause)):
                     await self._wake.wait()
 
     async def _poll(self) -> None:
+        """Read all nodes from Prometheus once. If its targets serve as the inventory, first adopt their changes."""
         reader = self._reader
         listing = await run_detached(reader.list_targets)
         if reader.inventory and reader.reload:
@@ -115,19 +142,23 @@ class PrometheusSource:
             if inventory != reader.inventory:
                 reader.inventory = inventory
                 await reader.reload()
-        self._wake.clear()
+
+        self._wake.clear()  # this poll includes the nodes that were added until now
         nodes = list(self._nodes.values())
         exams = await run_detached(lambda: reader.read(listing, [scraped.node for scraped in nodes]))
-        async for scraped in self._walk(nodes):
-            scraped.observe(exam := exams[scraped.node.name], reader.choose_interval(listing, exam))
-        if self._first:
-            self._first = False
+        async for scraped in self._iter_in_batches(nodes):
+            exam = exams[scraped.node.name]
+            scraped.observe(exam, reader.choose_interval(listing, exam))
+
+        if self._is_first_poll:
+            self._is_first_poll = False
             with suppress(PrometheusError):
                 await run_detached(lambda: reader.load_charts(listing, exams.values()))
 
-    async def _walk(self, nodes: list[ScrapedNode]) -> AsyncIterator[ScrapedNode]:
-        for count, scraped in enumerate(nodes):
-            if count % BATCH == 0:
+    async def _iter_in_batches(self, nodes: list[ScrapedNode]) -> AsyncIterator[ScrapedNode]:
+        """Yield the nodes, and let other tasks run before each batch. Skip nodes that were removed meanwhile."""
+        for index, scraped in enumerate(nodes):
+            if index % BATCH == 0:
                 await asyncio.sleep(0)
             if self._nodes.get(scraped.node.name) is scraped:
                 yield scraped

@@ -1,4 +1,8 @@
-"""Read the state of all nodes from Prometheus, with at most nine queries."""
+"""Read the state of all nodes from Prometheus, with at most nine queries.
+
+A target is one machine as Prometheus knows it, and its key is its value of the identifying label (see `targets`).
+A scrape is one reading of a target by Prometheus. Each result of a query names its expression in the label `FIELD`.
+"""
 
 from __future__ import annotations
 
@@ -34,17 +38,18 @@ T = TypeVar("T")
 CONTACT_TIMEOUT = 5.0
 """Seconds for the first query, which reads no data."""
 MIN_STALE_AGE = 60.0
-"""Seconds; remote write delivers late. With long scrape intervals, data is stale after three of them."""
+"""Seconds after which data is stale, or three scrape intervals if that is longer. Remote write delivers late."""
 MAX_TARGETS = 20_000
 MAX_CHART_POINTS = 12_000
-"""Per metric, for all nodes together."""
+"""The most past values that are read of one metric, for all nodes together."""
 MIN_CHART_POINTS = 24
-"""Per node."""
+"""If each node would get fewer past values than this, none are read."""
 _LATE = "no reply within the time limit"
 _NO_TRIPS = RoundTrips(PingMethod.NONE)
 
 
 def _start_thread(work: Callable[[], T]) -> Future[T]:
+    """Run a function in a daemon thread, and return the future of its result."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
@@ -65,22 +70,25 @@ async def run_detached(work: Callable[[], T]) -> T:
 
 @dataclass(frozen=True, slots=True)
 class TargetListing:
-    """The targets at `time` on the server's `clock`."""
+    """The targets that Prometheus has at one moment."""
 
     time: float
+    """That moment, on the server's clock."""
     clock: ClockOffset
+    """How far the server's clock is from ours."""
     targets: Mapping[str, ExporterTarget]
     intervals: Mapping[str, float]
-    """Seconds between scrapes, where known."""
+    """The seconds between the scrapes of each target, where known."""
 
     @property
     def window(self) -> int:
         """Seconds that contain two scrapes of each target. A short window costs the server less."""
-        return int(min(MAX_WINDOW, MIN_STALE_AGE + 3 * max(self.intervals.values(), default=0.0)))
+        longest_interval = max(self.intervals.values(), default=0.0)
+        return int(min(MAX_WINDOW, MIN_STALE_AGE + 3 * longest_interval))
 
 
 class PrometheusReader:
-    """One server. All methods except `examine` block; they raise PrometheusError."""
+    """Reads nodes from one Prometheus server. All methods except `examine` block; they raise PrometheusError."""
 
     def __init__(self, settings: Settings, reload: Callable[[], Awaitable[object]] | None = None) -> None:
         """Raises UsageError or SettingsError."""
@@ -91,25 +99,32 @@ class PrometheusReader:
         self._intervals: dict[str, float] = {}
         self.url = self._client.url
         self.identity = [self.url, settings.prometheus.selector, self._label]
-        """Distinguishes stored state."""
+        """Tells the stored state of this source apart from that of others."""
         self.interval = settings.prometheus.interval
         self.inventory: Inventory | None = None
         """The targets as nodes, if they replace an inventory."""
         self.discovery_error: PrometheusError | None = None
         self.reload = reload
-        """Adopts a changed `inventory`."""
+        """Called to make the monitor adopt a changed `inventory`."""
         self.charts: Mapping[tuple[str, str], Sequence[float]] = {}
         """Values from before monitoring began, by node and metric."""
-        self._charts_end = self._charts_step = 0.0
-        """The time of their last values, and the seconds between them."""
+        self._charts_end = 0.0
+        """The time of the last value in each of the `charts`."""
+        self._charts_step = 0.0
+        """The seconds between their values."""
         if not MIN_INTERVAL <= self.interval <= MAX_INTERVAL:
             raise SettingsError(f"invalid prometheus.interval {self.interval:g}", hint="try 15")
 
     def discover(self, timeout: float | None = None) -> Inventory:
-        """Use the targets as the inventory. A failure is stored instead of raised, because a check reports it as its result."""
+        """Use the targets as the inventory, and return it.
+
+        A failure gives an empty inventory. It is stored in `discovery_error` and not raised, because a check reports it
+        as its result.
+        """
         self.inventory = from_nodes(())
         try:
-            self.inventory = self.build_inventory(_start_thread(self.list_targets).result(timeout))
+            listing = _start_thread(self.list_targets).result(timeout)
+            self.inventory = self.build_inventory(listing)
         except TimeoutError:
             self.discovery_error = self._client.build_error(_LATE)
         except PrometheusError as error:
@@ -117,75 +132,100 @@ class PrometheusReader:
         return self.inventory
 
     def require_nodes(self) -> None:
+        """Raise the error of `discover`, if it has failed."""
         if self.discovery_error:
             raise self.discovery_error
 
     def build_inventory(self, listing: TargetListing) -> Inventory:
-        nodes, skipped = build_nodes(listing.targets.values(), self._label)
-        warnings = [f"{self.url}: skipped target `{clean(key, 80)}`: invalid node name" for key in skipped[:10]]
-        built = from_nodes(nodes)
-        return replace(built, nodes=MappingProxyType(ReloadedNodes(built.nodes)), warnings=tuple(warnings))
+        """Return an inventory with one node for each target, and warnings about the first targets that were skipped."""
+        nodes, skipped_keys = build_nodes(listing.targets.values(), self._label)
+        shown_keys = [clean(key, 80) for key in skipped_keys[:10]]
+        warnings = tuple(f"{self.url}: skipped target `{key}`: invalid node name" for key in shown_keys)
+        inventory = from_nodes(nodes)
+        return replace(inventory, nodes=MappingProxyType(ReloadedNodes(inventory.nodes)), warnings=warnings)
 
     def list_targets(self) -> TargetListing:
+        """Ask the server for its time and its node_exporter targets. Having none, or too many, is an error."""
         now, clock = self._read_clock()
-        scrapes: list[Scrape] = []
-        names: dict[ScrapeKey, set[str]] = {}
-        intervals: dict[str, float] = {}
+        scrapes, nodenames, intervals = self._read_scrapes(now)
+        not_up = {scrape.key for scrape in scrapes if scrape.state != "up"}
+        nodenames |= self._recall_names(not_up - nodenames.keys(), now)
 
-        def add(labels: Labels, value: float) -> None:
-            kind = labels.pop(FIELD, "")
-            key = self._identify(labels)
-            if kind == "name":
-                names.setdefault(key, set()).add(labels.get("nodename", ""))
-            elif kind == "interval":
-                intervals[key[0]] = min(MAX_WINDOW, max(1, round(value)))
-            elif kind in ("up", "down", "gone"):
-                scrapes.append(Scrape(key, kind, 0.0 if kind == "gone" else value, labels))
-
-        self._client.query(self._queries.build_targets(), now, add)
-        names |= self._recall_names({scrape.key for scrape in scrapes if scrape.state != "up"} - names.keys(), now)
-        targets = find_targets(scrapes, names, self._client.host)
+        targets = find_targets(scrapes, nodenames, self._client.host)
         if all(target.state == "gone" for target in targets.values()):
             hint = "wait for the first scrape, or check prometheus.selector and prometheus.label"
             raise self._client.build_error("no node_exporter is scraped", hint)
         if len(targets) > MAX_TARGETS:
             raise self._client.build_error(f"more than {MAX_TARGETS} nodes", "set prometheus.selector")
-        # One long pause is a missed scrape, not a new interval.
-        before = self._intervals
+
+        # One long pause is a missed scrape, not a new interval. So use the shorter of the last two.
+        previous = self._intervals
         self._intervals = intervals
-        return TargetListing(
-            now, clock, targets, {key: min(new, before.get(key, new)) for key, new in intervals.items()}
-        )
+        steady_intervals = {key: min(interval, previous.get(key, interval)) for key, interval in intervals.items()}
+        return TargetListing(now, clock, targets, steady_intervals)
+
+    def _read_scrapes(self, now: float) -> tuple[list[Scrape], dict[ScrapeKey, set[str]], dict[str, float]]:
+        """Return the scrapes of all exporters, the host names that node_exporters report, and the scrape intervals."""
+        scrapes: list[Scrape] = []
+        nodenames: dict[ScrapeKey, set[str]] = {}
+        intervals: dict[str, float] = {}
+
+        def on_result(labels: Labels, value: float) -> None:
+            field = labels.pop(FIELD, "")
+            scrape_key = self._identify(labels)
+            if field == "name":
+                nodenames.setdefault(scrape_key, set()).add(labels.get("nodename", ""))
+            elif field == "interval":
+                target_key, _, _ = scrape_key
+                intervals[target_key] = min(MAX_WINDOW, max(1, round(value)))
+            elif field in ("up", "down"):
+                scrapes.append(Scrape(scrape_key, state=field, time=value, labels=labels))
+            elif field == "gone":
+                scrapes.append(Scrape(scrape_key, state=field, time=0.0, labels=labels))
+
+        self._client.query(self._queries.build_targets(), now, on_result)
+        return scrapes, nodenames, intervals
 
     def _identify(self, labels: Labels) -> ScrapeKey:
         return labels.get(self._label, ""), labels.get("job", ""), labels.get("instance", "")
 
     def _read_clock(self) -> tuple[float, ClockOffset]:
-        times: list[float] = []
-        sent = time.time()
-        self._client.query("vector(time())", None, lambda _, value: times.append(value), CONTACT_TIMEOUT)
-        if not times:
+        """Return the server's time, and how far its clock is from ours."""
+        results: list[float] = []
+        sent_at = time.time()
+        self._client.query("vector(time())", None, lambda _, value: results.append(value), CONTACT_TIMEOUT)
+        if not results:
             raise self._client.build_error("the reply is empty")
-        half = (time.time() - sent) / 2
-        return times[0], ClockOffset(times[0] - sent - half, half)
+
+        # Assume that the server has read its clock in the middle of the round trip.
+        half_trip = (time.time() - sent_at) / 2
+        server_time = results[0]
+        return server_time, ClockOffset(server_time - sent_at - half_trip, half_trip)
 
     def _recall_names(self, silent: set[ScrapeKey], now: float) -> dict[ScrapeKey, set[str]]:
-        """Find the nodenames that targets had before they went down. Asks once per outage, because it reads a day."""
-        known = self._past_names
-        past = {key: known.get(key, set()) for key in silent}
+        """Find the host names that these targets reported before they went down.
 
-        def add(labels: Labels, _: float) -> None:
-            if past.get(key := self._identify(labels)) == set():
-                past[key] = {labels.get("nodename", "")}
+        The query reads a whole day, so its answer is remembered for as long as a target stays down.
+        """
+        past_names = {key: self._past_names.get(key, set()) for key in silent}
 
-        new = silent - known.keys()
-        if new:
-            self._client.query(self._queries.build_past_names({instance for _, _, instance in new}), now, add)
-        self._past_names = past
-        return {key: names for key, names in past.items() if names}
+        def on_result(labels: Labels, _: float) -> None:
+            key = self._identify(labels)
+            if key in past_names and not past_names[key]:
+                past_names[key] = {labels.get("nodename", "")}
+
+        newly_silent = silent - self._past_names.keys()
+        if newly_silent:
+            instances = {instance for _, _, instance in newly_silent}
+            self._client.query(self._queries.build_past_names(instances), now, on_result)
+        self._past_names = past_names
+        return {key: names for key, names in past_names.items() if names}
 
     async def examine(self, nodes: Mapping[str, Node], max_runtime: float | None) -> dict[str, Examination]:
-        """Pass all nodes of the inventory: a match can be ambiguous because of any of them."""
+        """List the targets and `read` the nodes, within a time limit.
+
+        Pass all nodes of the inventory, because any of them can make the target of another one ambiguous.
+        """
         try:
             async with time_limit(max_runtime):
                 return await run_detached(lambda: self.read(self.list_targets(), nodes.values()))
@@ -193,15 +233,21 @@ class PrometheusReader:
             raise self._client.build_error(_LATE) from None
 
     def read(self, listing: TargetListing, nodes: Collection[Node]) -> dict[str, Examination]:
-        """In `counters`, `scrape` identifies the scrape (0 if there is none) and `target` is the target's key."""
+        """Return the reachability, the sample and the facts of each node, at the time of the listing.
+
+        In a result's `counters`, `scrape` is the time of the scrape (0 if there is none), and `target` is its key.
+        """
         series: defaultdict[str, NodeSeries] = defaultdict(NodeSeries)
 
-        def add(labels: Labels, value: float) -> None:
-            series[labels.pop(self._label, "")].add(labels.pop(FIELD, ""), labels, value)
+        def on_result(labels: Labels, value: float) -> None:
+            target_key = labels.pop(self._label, "")
+            field = labels.pop(FIELD, "")
+            series[target_key].add(field, labels, value)
 
         for query in self._queries.build_samples(listing.window):
-            self._client.query(query, listing.time, add)
+            self._client.query(query, listing.time, on_result)
         self._read_gpus(listing, series)
+
         matches = match_targets(nodes, listing.targets.values(), self._label)
         exams = {node.name: self._examine_node(node, matches.get(node.name, ()), listing, series) for node in nodes}
         while series:  # freeing all at once would hold the interpreter lock
@@ -209,83 +255,130 @@ class PrometheusReader:
         return exams
 
     def _read_gpus(self, listing: TargetListing, series: defaultdict[str, NodeSeries]) -> None:
-        owners: defaultdict[str, set[str]] = defaultdict(set)
+        """Query the GPUs, and add their values to the `series` of their machines' targets."""
+        keys_by_host: defaultdict[str, set[str]] = defaultdict(set)
         for target in listing.targets.values():
-            for name in {split_instance(target.key)[0], *target.nodenames}:
-                owners[name].add(target.key)
+            host, _ = split_instance(target.key)
+            for name in {host, *target.nodenames}:
+                keys_by_host[name].add(target.key)
 
-        def add(labels: Labels, value: float) -> None:
-            key = labels.get(self._label, "")
-            hostname = labels.get("Hostname") or labels.get("hostname", "")
-            for keys in (listing.targets.keys() & {key}, owners[split_instance(key)[0]], owners[hostname.lower()]):
-                if len(keys) == 1:
-                    series[min(keys)].add("gpu", labels, value)
+        def on_result(labels: Labels, value: float) -> None:
+            # dcgm-exporter is a target of its own. Find its machine by its key, its host, or the name that it reports.
+            gpu_key = labels.get(self._label, "")
+            if gpu_key in listing.targets:
+                series[gpu_key].add("gpu", labels, value)
+                return
+            scraped_host, _ = split_instance(gpu_key)
+            reported_host = labels.get("Hostname") or labels.get("hostname", "")
+            for host in (scraped_host, reported_host.lower()):
+                if len(keys_by_host[host]) == 1:
+                    (target_key,) = keys_by_host[host]
+                    series[target_key].add("gpu", labels, value)
                     return
 
-        self._client.query(self._queries.build_gpus(), listing.time, add)
+        self._client.query(self._queries.build_gpus(), listing.time, on_result)
 
     def _examine_node(
         self, node: Node, keys: Sequence[str], listing: TargetListing, series: defaultdict[str, NodeSeries]
     ) -> Examination:
-        def without_data(reason: str) -> Examination:
-            reach = Reach(time.time(), None, clean(reason, 300), PingMethod.NONE, pending=True)
-            return Examination(node, reach, _NO_TRIPS, counters={"scrape": 0})
+        """Build the result of one node. `keys` are its targets from `match_targets`; it needs exactly one."""
+        shown_target = _describe_target(node, keys)
+        obstacle = self._find_obstacle(keys, shown_target, listing)
+        if obstacle:
+            return _build_unobserved(node, obstacle)
 
-        shown = "<vault>" if node.encrypted & {"address", "labels"} else clean(", ".join(filter(None, keys[:3])), 150)
-        if not keys:
-            return without_data("not scraped by Prometheus")
-        if len(keys) > 1:
-            return without_data(f"ambiguous Prometheus target {shown}; fix: set `{self._label}` in gridtui_labels")
         target = listing.targets[keys[0]]
-        limit = max(MIN_STALE_AGE, 3 * listing.intervals.get(target.key, MAX_WINDOW))
-        if len(target.nodenames) > 1:
-            return without_data(f"several machines are {shown}; fix: set prometheus.selector or prometheus.label")
-        if target.state == "gone":
-            return without_data("no longer scraped by Prometheus")
-        if listing.time - target.time > limit:
-            return without_data(f"stale: not scraped for over {duration(limit)}")
-        reach = Reach(target.time - listing.clock.offset, method=PingMethod.NONE)
+        scraped_at = target.time - listing.clock.offset  # on our clock
+        reach = Reach(scraped_at, method=PingMethod.NONE)
         exam = Examination(node, reach, _NO_TRIPS, counters={"scrape": target.time, "target": target.key})
         if target.state == "down":
-            return replace(exam, reach=replace(reach, failed=Layer.EXPORTER, error=f"Prometheus cannot scrape {shown}"))
+            down = replace(reach, failed=Layer.EXPORTER, error=f"Prometheus cannot scrape {shown_target}")
+            return replace(exam, reach=down)
+
         parts, metrics = convert_series(series[target.key], listing.clock)
         if not metrics:
-            return without_data("no metrics in Prometheus")
-        sample = Sample(node.name, reach.time, "", parts | {"target": shown}, metrics)
-        return replace(exam, sample=sample, facts=build_facts(node.name, series[target.key], reach.time))
+            return _build_unobserved(node, "no metrics in Prometheus")
+        sample = Sample(node.name, scraped_at, "", parts | {"target": shown_target}, metrics)
+        return replace(exam, sample=sample, facts=build_facts(node.name, series[target.key], scraped_at))
+
+    def _find_obstacle(self, keys: Sequence[str], shown_target: str, listing: TargetListing) -> str:
+        """Return why Prometheus tells nothing about a node with these targets, or '' if it has a recent scrape."""
+        if not keys:
+            return "not scraped by Prometheus"
+        if len(keys) > 1:
+            return f"ambiguous Prometheus target {shown_target}; fix: set `{self._label}` in gridtui_labels"
+
+        target = listing.targets[keys[0]]
+        if len(target.nodenames) > 1:
+            return f"several machines are {shown_target}; fix: set prometheus.selector or prometheus.label"
+        if target.state == "gone":
+            return "no longer scraped by Prometheus"
+        max_age = max(MIN_STALE_AGE, 3 * listing.intervals.get(target.key, MAX_WINDOW))
+        if listing.time - target.time > max_age:
+            return "stale: not scraped for over " + duration(max_age)
+        return ""
 
     def choose_interval(self, listing: TargetListing, exam: Examination) -> float:
-        """Return the seconds between a node's samples."""
-        return max(self.interval, listing.intervals.get((exam.counters or {}).get("target", ""), 0.0))
+        """Return the seconds between a node's samples: our own interval, or that of its scrapes if that is longer."""
+        target_key = (exam.counters or {}).get("target", "")
+        return max(self.interval, listing.intervals.get(target_key, 0.0))
 
     def load_charts(self, listing: TargetListing, exams: Collection[Examination]) -> None:
-        """Fill `charts` for the nodes with the usual interval, unless there are too many targets."""
+        """Fill `charts` with past values, for the nodes that have the most common interval.
+
+        With too many targets, nothing is loaded.
+        """
         exams = [exam for exam in exams if exam.sample]
-        if not exams or (count := min(BUFFER_LENGTH, MAX_CHART_POINTS // len(listing.targets))) < MIN_CHART_POINTS:
+        if not exams:
             return
-        ((step, _),) = Counter(self.choose_interval(listing, exam) for exam in exams).most_common(1)
-        names = {
+        count = min(BUFFER_LENGTH, MAX_CHART_POINTS // len(listing.targets))
+        if count < MIN_CHART_POINTS:
+            return
+
+        intervals = Counter(self.choose_interval(listing, exam) for exam in exams)
+        step, _ = intervals.most_common(1)[0]
+        nodes_by_target = {
             exam.counters["target"]: exam.node.name
             for exam in exams
             if exam.counters and self.choose_interval(listing, exam) == step
         }
         charts = {}
 
-        def add(labels: Labels, values: dict[int, float]) -> None:
-            if values and (name := names.get(labels.get(self._label))):
-                positions = range(max(0, min(values)), count)
-                charts[name, labels.get(FIELD, "")] = array("f", (values.get(at, math.nan) for at in positions))
+        def on_result(labels: Labels, values: dict[int, float]) -> None:
+            node = nodes_by_target.get(labels.get(self._label))
+            if node and values:
+                metric = labels.get(FIELD, "")
+                first_position = max(0, min(values))
+                points = [values.get(position, math.nan) for position in range(first_position, count)]
+                charts[node, metric] = array("f", points)
 
-        self._client.query_range(self._queries.build_charts(listing.window), listing.time - step, step, count, add)
-        self._charts_end = listing.time - step
+        end = listing.time - step
+        self._client.query_range(self._queries.build_charts(listing.window), end, step, count, on_result)
+        self._charts_end = end
         self._charts_step = step
         self.charts = charts
 
     def extend_history(self, node: str, history: LiveHistory) -> LiveHistory:
-        """Put the node's `charts` before its values, until the buffer has dropped any."""
+        """Return a node's history with its `charts` in front. A series whose buffer is full gets none."""
         series = dict(history.series)
-        for name, (times, values, interval) in history.series.items():
-            if len(times) < BUFFER_LENGTH and (earlier := self.charts.get((node, name))):
-                before = [self._charts_end - back * self._charts_step for back in reversed(range(len(earlier)))]
-                series[name] = TimedValues([*before, *times], [*earlier, *values], interval)
+        for metric, (times, values, interval) in history.series.items():
+            earlier_values = self.charts.get((node, metric))
+            if earlier_values and len(times) < BUFFER_LENGTH:
+                steps_back = reversed(range(len(earlier_values)))
+                earlier_times = [self._charts_end - steps * self._charts_step for steps in steps_back]
+                series[metric] = TimedValues([*earlier_times, *times], [*earlier_values, *values], interval)
         return history._replace(series=series)
+
+
+def _describe_target(node: Node, keys: Sequence[str]) -> str:
+    """Name a node's target, or its first candidates, unless that could reveal what the inventory encrypts."""
+    if node.encrypted & {"address", "labels"}:
+        return "<vault>"
+    first_keys = [key for key in keys[:3] if key]
+    return clean(", ".join(first_keys), 150)
+
+
+def _build_unobserved(node: Node, reason: str) -> Examination:
+    """Return the result of a node about which Prometheus tells nothing. It is neither up nor down."""
+    reach = Reach(time.time(), failed=None, error=clean(reason, 300), method=PingMethod.NONE, pending=True)
+    return Examination(node, reach, _NO_TRIPS, counters={"scrape": 0})

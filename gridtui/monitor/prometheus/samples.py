@@ -1,4 +1,8 @@
-"""Convert one node's query results into the values that the probes produce. Field names are those of `promql`."""
+"""Convert one node's query results into the values that the probes would produce over SSH.
+
+A sample has `parts`, which are objects like the list of file systems, and `metrics`, which are single numbers by name.
+A field is the name of one expression in `promql`, such as `load1` or `MemTotal`.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ from .client import Labels
 from .promql import FIELD, PRESSURES
 
 _MISSING = Unsupported("not in Prometheus")
-_PLAIN = {
+_COPIED_FIELDS = {
     "load": "load1",
     "load5": "load5",
     "load15": "load15",
@@ -22,42 +26,56 @@ _PLAIN = {
     "procs.running": "procs_running",
     "uptime": "uptime",
 }
-_MODES = {
+"""The metrics that need no conversion, each with its field."""
+_CPU_MODES = {
     "cpu": ("user", "nice", "system", "irq", "softirq", "steal"),
     "cpu.user": ("user", "nice"),
     "cpu.system": ("system", "irq", "softirq"),
     "cpu.iowait": ("iowait",),
     "cpu.steal": ("steal",),
 }
+"""The modes of CPU time that each metric adds up."""
+_MEBIBYTE = 1024 * 1024
 
 
 @dataclass(slots=True)
 class NodeSeries:
-    """One node's results by field: plain `values`, and `rows` that have further labels."""
+    """One node's query results."""
 
     values: dict[str, float] = field(default_factory=dict)
+    """The fields that have one number for the node."""
     rows: dict[str, list[tuple[Labels, float]]] = field(default_factory=dict)
+    """The fields that have further labels, like one number for each disk."""
 
     def add(self, name: str, labels: Labels, value: float) -> None:
+        """Store one result of a field. `labels` are those besides the node and the field."""
         if not labels:
             self.values[name] = value
-        elif len(rows := self.rows.setdefault(name, [])) < MAX_DEVICES:
+            return
+        rows = self.rows.setdefault(name, [])
+        if len(rows) < MAX_DEVICES:
             rows.append((labels, value))
 
     def index(self, name: str, label: str) -> dict[str, float]:
+        """Return the numbers of a field by the value of one label, for example by `device`."""
         return {labels.get(label, ""): value for labels, value in self.rows.get(name, ())}
 
-    def text(self, name: str, label: str) -> str:
-        return clean(self.rows[name][0][0].get(label, ""), 128) if name in self.rows else ""
+    def get_text(self, name: str, label: str) -> str:
+        """Return the value of a label in the first row of a field, or '' if there is none."""
+        if name not in self.rows:
+            return ""
+        labels, _ = self.rows[name][0]
+        return clean(labels.get(label, ""), 128)
 
-    def count(self, name: str) -> int:
+    def get_count(self, name: str) -> int:
+        """Return the number of a field as a whole number. It is 0 if it is missing or negative."""
         return max(0, int(self.values.get(name, 0)))
 
 
 def convert_series(series: NodeSeries, server: clock.ClockOffset) -> tuple[dict[str, Any], dict[str, float]]:
-    """Return the parts and metrics of a sample. `server` is the clock of Prometheus."""
+    """Return the parts and the metrics of a node's sample. `server` is how far Prometheus's clock is from ours."""
     values = series.values
-    metrics = {metric: values[name] for metric, name in _PLAIN.items() if name in values}
+    metrics = {metric: values[name] for metric, name in _COPIED_FIELDS.items() if name in values}
     parts: dict[str, Any] = {
         "cpu": _read_cpu(series, metrics),
         "disks": _read_devices(series, metrics, disks.Disk, {"disk.read": sum, "disk.write": sum, "disk.busy": max}),
@@ -65,27 +83,28 @@ def convert_series(series: NodeSeries, server: clock.ClockOffset) -> tuple[dict[
         "users": None,
     }
 
-    def add(name: str, part: Any, measure: Callable[[Any], Mapping[str, float]]) -> None:
+    def add_part(name: str, part: Any, measure: Callable[[Any], Mapping[str, float]]) -> None:
+        """Add a part, and the metrics that `measure` derives from it."""
         parts[name] = part
         if part and not isinstance(part, Unsupported):
             metrics.update(measure(part))
 
-    stalls = [_percent(values[name]) if name in values else None for name in PRESSURES]
-    add("pressure", pressure.Pressure(*stalls) if values.keys() & PRESSURES else None, pressure.metrics)
-    add("memory", _read_memory(series), memory.metrics)
-    add("filesystems", _read_filesystems(series), filesystems.metrics)
-    add("temperatures", _read_temperatures(series), temperatures.metrics)
-    add("gpus", _read_gpus(series), gpus.metrics)
-    add("power", _read_power(series), power.metrics)
+    add_part("pressure", _read_pressure(series), pressure.metrics)
+    add_part("memory", _read_memory(series), memory.metrics)
+    add_part("filesystems", _read_filesystems(series), filesystems.metrics)
+    add_part("temperatures", _read_temperatures(series), temperatures.metrics)
+    add_part("gpus", _read_gpus(series), gpus.metrics)
+    add_part("power", _read_power(series), power.metrics)
     if "reboot_required" in values:
-        add("reboot", reboot.Reboot(bool(values["reboot_required"])), reboot.metrics)
-    if "clock" in values:  # read at some point of the scrape
-        half = values.get("duration", 0.0) / 2
-        add("clock", clock.ClockOffset(values["clock"] - half + server.offset, half + server.error), clock.metrics)
-    parts = {name: part or _MISSING for name, part in parts.items()} | {"units": _MISSING}
-    if "failed" in values:  # also counts units whose names the exporter omits, such as mounts
-        parts["units"] = tuple(units.Unit(clean(name, 256), "") for name in sorted(series.index("unit", "name")))
-        metrics["units.failed"] = max(values["failed"], float(len(parts["units"])))
+        add_part("reboot", reboot.Reboot(bool(values["reboot_required"])), reboot.metrics)
+    if "clock" in values:
+        add_part("clock", _read_clock(series, server), clock.metrics)
+
+    parts = {name: part or _MISSING for name, part in parts.items()}
+    # This comes afterwards, because an empty list of failed units does not mean that it is missing.
+    parts["units"] = _read_failed_units(series, metrics)
+
+    # The part `memory` has 0 for a missing field. That must not become a metric.
     if "SwapTotal" not in values or "SwapFree" not in values:
         metrics = {name: value for name, value in metrics.items() if not name.startswith("swap")}
     if "MemFree" not in values:
@@ -94,46 +113,57 @@ def convert_series(series: NodeSeries, server: clock.ClockOffset) -> tuple[dict[
 
 
 def build_facts(node: str, series: NodeSeries, now: float) -> Facts:
+    """Describe a node's hardware and operating system, as far as its exporters do."""
     return Facts(
         node,
         now,
-        hostname=series.text("uname", "nodename"),
-        os=series.text("os", "id"),
-        os_version=series.text("os", "version_id"),
-        os_name=series.text("os", "pretty_name"),
-        kernel=series.text("uname", "release"),
-        arch=series.text("uname", "machine"),
-        virt=series.text("virt", "virtualization_type"),
-        vendor=drop_placeholder(series.text("dmi", "system_vendor")),
-        product=drop_placeholder(series.text("dmi", "product_name")),
-        cpu_model=series.text("model", "model_name"),
-        cpus=min(series.count("cpus"), cpu.CORES),
-        cores=series.count("cores"),
-        sockets=series.count("sockets"),
-        memory=series.count("MemTotal"),
+        hostname=series.get_text("uname", "nodename"),
+        os=series.get_text("os", "id"),
+        os_version=series.get_text("os", "version_id"),
+        os_name=series.get_text("os", "pretty_name"),
+        kernel=series.get_text("uname", "release"),
+        arch=series.get_text("uname", "machine"),
+        virt=series.get_text("virt", "virtualization_type"),
+        vendor=drop_placeholder(series.get_text("dmi", "system_vendor")),
+        product=drop_placeholder(series.get_text("dmi", "product_name")),
+        cpu_model=series.get_text("model", "model_name"),
+        cpus=min(series.get_count("cpus"), cpu.CORES),
+        cores=series.get_count("cores"),
+        sockets=series.get_count("sockets"),
+        memory=series.get_count("MemTotal"),
         gpus=tuple(gpu.name for gpu in _read_gpus(series)),
     )
 
 
-def _percent(ratio: float) -> float:
+def _to_percent(ratio: float) -> float:
     return min(100.0, max(0.0, 100 * ratio))
 
 
 def _read_cpu(series: NodeSeries, metrics: dict[str, float]) -> cpu.Cpu | None:
-    count = series.count("cpus")
+    """Return the usage of the CPUs, or None if their number is unknown. Also add its numbers to `metrics`."""
+    count = series.get_count("cpus")
     if not count:
         return None
     if "load" in metrics:
         metrics["load.cpu"] = metrics["load"] / count
-    modes = series.index("mode", "mode")
-    total = sum(modes.values())
-    if total:
-        for metric, names in _MODES.items():
-            metrics[metric] = _percent(sum(modes.get(name, 0.0) for name in names) / total)
-        if "core" in series.values:
-            metrics["cpu.core"] = max(metrics["cpu"], _percent(series.values["core"]))
-    share, user, system, iowait, steal = map(metrics.get, _MODES)
-    return cpu.Cpu(count, share, user, system, iowait, steal)
+
+    time_by_mode = series.index("mode", "mode")
+    total_time = sum(time_by_mode.values())
+    if total_time:
+        for metric, modes in _CPU_MODES.items():
+            time_in_modes = sum(time_by_mode.get(mode, 0.0) for mode in modes)
+            metrics[metric] = _to_percent(time_in_modes / total_time)
+        if "core" in series.values:  # the busiest core
+            metrics["cpu.core"] = max(metrics["cpu"], _to_percent(series.values["core"]))
+
+    return cpu.Cpu(
+        count,
+        share=metrics.get("cpu"),
+        user=metrics.get("cpu.user"),
+        system=metrics.get("cpu.system"),
+        iowait=metrics.get("cpu.iowait"),
+        steal=metrics.get("cpu.steal"),
+    )
 
 
 def _read_devices(
@@ -142,67 +172,130 @@ def _read_devices(
     build: Callable[..., object],
     totals: Mapping[str, Callable[[Iterable[float]], float]],
 ) -> tuple[object, ...]:
-    columns = {metric: series.index(metric, "device") for metric in totals}
-    metrics.update({metric: totals[metric](column.values()) for metric, column in columns.items() if column})
-    names = sorted({name for column in columns.values() for name in column})
-    return tuple(build(clean(name, 64), *(column.get(name) for column in columns.values())) for name in names)
+    """Return the node's disks or network interfaces, and add their totals to `metrics`.
+
+    `totals` has the metrics to read, each with the function that combines the values of all devices.
+    `build` creates a device from its name and its value of each of these metrics, which may be None.
+    """
+    columns = []
+    device_names: set[str] = set()
+    for metric, combine in totals.items():
+        value_by_device = series.index(metric, "device")
+        if value_by_device:
+            metrics[metric] = combine(value_by_device.values())
+        columns.append(value_by_device)
+        device_names.update(value_by_device)
+
+    devices = []
+    for name in sorted(device_names):
+        values = [column.get(name) for column in columns]
+        devices.append(build(clean(name, 64), *values))
+    return tuple(devices)
+
+
+def _read_pressure(series: NodeSeries) -> pressure.Pressure | None:
+    """Return for how much of the time tasks wait for CPU, memory and I/O. None if the node reports none of that."""
+    values = series.values
+    if not any(name in values for name in PRESSURES):
+        return None
+    percentages = [_to_percent(values[name]) if name in values else None for name in PRESSURES]
+    return pressure.Pressure(*percentages)
+
+
+def _read_clock(series: NodeSeries, server: clock.ClockOffset) -> clock.ClockOffset:
+    """Return how far the node's clock is from ours. The field `clock` compares it with the clock of Prometheus."""
+    # The node has read its clock at some point of the scrape. Assume the middle.
+    half_scrape = series.values.get("duration", 0.0) / 2
+    offset = series.values["clock"] - half_scrape + server.offset
+    return clock.ClockOffset(offset, half_scrape + server.error)
+
+
+def _read_failed_units(series: NodeSeries, metrics: dict[str, float]) -> tuple[units.Unit, ...] | Unsupported:
+    """Return the systemd units that have failed, and add their number to `metrics`."""
+    if "failed" not in series.values:
+        return _MISSING
+    failed = tuple(units.Unit(clean(name, 256), "") for name in sorted(series.index("unit", "name")))
+    # The exporter's own count also includes units whose names it omits, such as mounts.
+    metrics["units.failed"] = max(series.values["failed"], float(len(failed)))
+    return failed
 
 
 def _read_memory(series: NodeSeries) -> memory.MemoryUsage | None:
-    count = series.count
-    total = count("MemTotal")
+    """Return the usage of memory and swap, or None if the total or the available memory is unknown."""
+    total = series.get_count("MemTotal")
     if not total or "MemAvailable" not in series.values:
         return None
+    zfs_cache = series.get_count("arc")  # ZFS gives it back on demand, but the kernel counts it as used
+    swap_total = series.get_count("SwapTotal")
     return memory.MemoryUsage(
-        total,
-        min(total, count("MemAvailable") + count("arc")),
-        count("MemFree"),
-        count("Buffers"),
-        count("Cached") + count("arc"),
-        count("SwapTotal"),
-        min(count("SwapFree"), count("SwapTotal")),
+        total=total,
+        available=min(total, series.get_count("MemAvailable") + zfs_cache),
+        unused=series.get_count("MemFree"),
+        buffers=series.get_count("Buffers"),
+        cached=series.get_count("Cached") + zfs_cache,
+        swap_total=swap_total,
+        swap_free=min(series.get_count("SwapFree"), swap_total),
     )
 
 
 def _read_filesystems(series: NodeSeries) -> tuple[filesystems.FileSystem, ...]:
-    unused, free, inodes, inodes_free, read_only = (
-        series.index(name, "mountpoint") for name in ("free_bytes", "avail_bytes", "files", "files_free", "readonly")
-    )
-    systems = [
-        filesystems.FileSystem(
-            clean(mount, 256),
-            clean(labels.get("fstype", ""), 32),
-            clean(labels.get("device", mount), 256),
-            bool(read_only.get(mount)),
-            int(size),
-            int(max(0, size - unused.get(mount, free[mount]))),
-            int(free[mount]) if 0 <= free[mount] <= size else 0,
-            int(inodes.get(mount, 0)) or None,
-            int(inodes_free[mount]) if mount in inodes_free else None,
+    """Return the node's file systems. One that is mounted in several places is listed once."""
+    unused_bytes = series.index("free_bytes", "mountpoint")  # including the space that is reserved for root
+    available_bytes = series.index("avail_bytes", "mountpoint")
+    inodes = series.index("files", "mountpoint")
+    free_inodes = series.index("files_free", "mountpoint")
+    read_only = series.index("readonly", "mountpoint")
+
+    mounted = []
+    for labels, size in series.rows.get("size_bytes", ()):
+        mount = labels.get("mountpoint", "")
+        if mount not in available_bytes or size <= 0:
+            continue
+        available = available_bytes[mount]
+        unused = unused_bytes.get(mount, available)
+        system = filesystems.FileSystem(
+            mount=clean(mount, 256),
+            type=clean(labels.get("fstype", ""), 32),
+            device=clean(labels.get("device", mount), 256),
+            read_only=bool(read_only.get(mount)),
+            size=int(size),
+            used=int(max(0, size - unused)),
+            free=int(available) if 0 <= available <= size else 0,
+            inodes=int(inodes.get(mount, 0)) or None,
+            inodes_free=int(free_inodes[mount]) if mount in free_inodes else None,
         )
-        for labels, size in series.rows.get("size_bytes", ())
-        if (mount := labels.get("mountpoint", "")) in free and size > 0
-    ]
-    distinct: dict[tuple[str, int], filesystems.FileSystem] = {}  # bind mounts count once
-    for system in sorted(systems, key=lambda system: (system.read_only, len(system.mount), system.mount)):
+        mounted.append(system)
+
+    # Of several bind mounts, keep the writable one with the shortest path.
+    mounted.sort(key=lambda system: (system.read_only, len(system.mount), system.mount))
+    distinct: dict[tuple[str, int], filesystems.FileSystem] = {}
+    for system in mounted:
         distinct.setdefault((system.device, system.size), system)
     return tuple(distinct.values())
 
 
 def _read_temperatures(series: NodeSeries) -> tuple[temperatures.Temperature, ...]:
-    celsius, limits = (
-        {
-            clean(" ".join(labels[key] for key in sorted(labels)), 64): value
-            for labels, value in series.rows.get(name, ())
-        }
-        for name in ("temp", "critical")
-    )
-    sensors = (temperatures.Temperature(name, celsius[name], limits.get(name)) for name in sorted(celsius))
-    return tuple(filter(temperatures.is_connected, sensors))
+    """Return the temperature of each connected sensor, with its critical limit if that is known."""
+    celsius = _index_by_sensor(series, "temp")
+    limits = _index_by_sensor(series, "critical")
+    sensors = [temperatures.Temperature(name, celsius[name], limits.get(name)) for name in sorted(celsius)]
+    return tuple(sensor for sensor in sensors if temperatures.is_connected(sensor))
+
+
+def _index_by_sensor(series: NodeSeries, field_name: str) -> dict[str, float]:
+    """Return the numbers of a field by the name of their sensor, which consists of the values of all its labels."""
+    values = {}
+    for labels, value in series.rows.get(field_name, ()):
+        sensor = " ".join(labels[key] for key in sorted(labels))
+        values[clean(sensor, 64)] = value
+    return values
 
 
 def _read_power(series: NodeSeries) -> power.Power | Unsupported | None:
-    """The exporter mirrors the files that the probe parses."""
+    """Return the state of the batteries and power supplies, or None if the node reports none.
+
+    The exporter mirrors the files in /sys/class/power_supply. So this rebuilds the lines that the probe parses.
+    """
     lines = []
     for labels, _ in series.rows.get("supply", ())[: power.MAX_SUPPLIES]:
         supply = labels.get("power_supply", "")
@@ -211,24 +304,48 @@ def _read_power(series: NodeSeries) -> power.Power | Unsupported | None:
             value = series.index(name, "power_supply").get(supply)
             if value is not None:
                 files[name] = f"{value:.0f}"
-        lines += [f"/sys/class/power_supply/{clean(supply, 64)}/{name}:{text}" for name, text in files.items()]
-    return power.parse("\n".join(lines).encode()) if lines else None
+        folder = "/sys/class/power_supply/" + clean(supply, 64)
+        lines += [f"{folder}/{name}:{text}" for name, text in files.items()]
+    if not lines:
+        return None
+    return power.parse("\n".join(lines).encode())
 
 
 def _read_gpus(series: NodeSeries) -> tuple[gpus.Gpu, ...]:
-    cards: dict[int, tuple[Labels, dict[str, float]]] = {}
+    """Return the NVIDIA GPUs that dcgm-exporter reports. Each row of the field `gpu` has one value of one GPU."""
+    labels_by_gpu: dict[int, Labels] = {}
+    values_by_gpu: dict[int, dict[str, float]] = {}
     for labels, value in series.rows.get("gpu", ()):
         number = labels.get("gpu", "")
-        if number.isdecimal() and len(number) < 4 and value >= 0:
-            cards.setdefault(int(number), (labels, {}))[1][labels.get(FIELD, "")] = value
-    readings = []
-    for index, (labels, values) in sorted(cards.items()):
-        used, free, reserved = (
-            int(values[name]) << 20 if name in values else None for name in ("FB_USED", "FB_FREE", "FB_RESERVED")
-        )
-        total = None if used is None or free is None else used + free + (reserved or 0)
-        model = clean(labels.get("modelName", "NVIDIA GPU"), 64)
-        uuid = clean(labels.get("UUID", ""), 64)
-        share, celsius, watts = map(values.get, ("GPU_UTIL", "GPU_TEMP", "POWER_USAGE"))
-        readings.append(gpus.Gpu(model, uuid, share, total, used, free, celsius, watts, index))
-    return tuple(readings)
+        if number.isdecimal() and len(number) <= 3 and value >= 0:
+            index = int(number)
+            labels_by_gpu.setdefault(index, labels)
+            values = values_by_gpu.setdefault(index, {})
+            values[labels.get(FIELD, "")] = value
+    return tuple(_build_gpu(index, labels_by_gpu[index], values_by_gpu[index]) for index in sorted(labels_by_gpu))
+
+
+def _build_gpu(index: int, labels: Labels, values: Mapping[str, float]) -> gpus.Gpu:
+    """Create a GPU from dcgm-exporter's values. Those that begin with FB (frame buffer) are its memory in MiB."""
+
+    def get_bytes(name: str) -> int | None:
+        return int(values[name]) * _MEBIBYTE if name in values else None
+
+    used = get_bytes("FB_USED")
+    free = get_bytes("FB_FREE")
+    reserved = get_bytes("FB_RESERVED") or 0
+    total = None
+    if used is not None and free is not None:
+        total = used + free + reserved
+
+    return gpus.Gpu(
+        name=clean(labels.get("modelName", "NVIDIA GPU"), 64),
+        uuid=clean(labels.get("UUID", ""), 64),
+        share=values.get("GPU_UTIL"),
+        memory=total,
+        memory_used=used,
+        memory_free=free,
+        celsius=values.get("GPU_TEMP"),
+        watts=values.get("POWER_USAGE"),
+        index=index,
+    )

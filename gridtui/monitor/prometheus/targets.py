@@ -1,4 +1,9 @@
-"""Recognise node_exporter among the scraped targets, match targets to nodes, and turn targets into nodes. No I/O."""
+"""Recognise node_exporter among the targets of Prometheus, match targets to nodes, and make nodes of them. No I/O.
+
+Prometheus scrapes (reads) many kinds of exporters. Each has the labels `job` and `instance`, which is like `HOST:PORT`.
+The identifying label tells machines apart. It is the setting prometheus.label, usually `instance`, and its value is a
+target's key. A nodename is the host name that a machine reports for itself.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from ...inventory.gridtui_vars import is_reserved
 from ...inventory.names import PatternError, check_name
@@ -16,192 +22,348 @@ from ...model import Node, clean, login_key
 from .client import Labels
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
-_DEFAULT_PORT = "9100"
+_NODE_EXPORTER_PORT = "9100"
 _NODE_JOB = re.compile(r"(.*/)?nodes?|.*node[-_]?exporter.*", re.IGNORECASE)
-_LABEL = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,63}")
+"""The usual names of node_exporter's job, such as `node`, `monitoring/nodes` and `node-exporter`."""
+_LABEL_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]{0,63}")
+# For example `web1:9100`, `[::1]:9100` or `http://web1:9100/metrics`.
+_INSTANCE = re.compile(r"(?:https?://)?(?:\[(?P<ipv6>.+)\]|(?P<host>[^:/]+))(?::(?P<port>\d+)(?:/.*)?)?")
 _STATES = ("up", "down", "gone")
-"""Best first. `gone` was scraped within the last hour."""
+"""Best first. A target that is `gone` is no longer scraped, but was within the last hour."""
+_MAX_LAG = 45
+"""Seconds by which a replica of Prometheus may be behind another one and still be preferred."""
+_MAX_NAME_LENGTH = 253
+_MAX_LABELS = 64
+_MAX_CANDIDATES = 16
+"""How many targets with the same name are considered for a node."""
 
 ScrapeKey = tuple[str, str, str]
-"""The identifying label, job and instance."""
+"""The values of the identifying label, of `job` and of `instance`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scrape:
-    """One series of `up`."""
+    """The latest scrape of one exporter, of any kind. It is one series of the metric `up`."""
 
     key: ScrapeKey
     state: str
+    """`up`, `down` or `gone`."""
     time: float
     labels: Labels
 
 
 @dataclass(frozen=True, slots=True)
 class ExporterTarget:
-    """All scrapes of node_exporter with one value of the identifying label."""
+    """One machine as Prometheus knows it: all scrapes of node_exporter with one value of the identifying label."""
 
     key: str
     host: str
-    """As seen from this machine; '' if unknown."""
+    """Its name or address as seen from this machine; '' if unknown."""
     nodenames: frozenset[str] = frozenset()
     """More than one if different machines share the key."""
     labels: Mapping[str, str] = field(default_factory=dict)
     state: str = "up"
     time: float = field(default=0.0, compare=False)
-    """Of the last scrape, on the server's clock."""
+    """The time of the last scrape, on the server's clock."""
 
 
 def split_instance(instance: str) -> tuple[str, str]:
-    """Return the host in one spelling, and the port or ''."""
-    match = re.fullmatch(r"(?:https?://)?(?:\[(.+)\]|([^:/]+))(?::(\d+)(?:/.*)?)?", instance)
-    host, port = (match[1] or match[2], match[3] or "") if match else (instance, "")
+    """Split an instance like `Web1:9100` into its host, in a normalised spelling, and its port or ''."""
+    host = instance
+    port = ""
+    if match := _INSTANCE.fullmatch(instance):
+        host = match["ipv6"] or match["host"]
+        port = match["port"] or ""
     if ":" in host:
         with suppress(ValueError):
             host = str(ipaddress.IPv6Address(host))
     return host.lower().removesuffix("."), port
 
 
-def find_targets(
-    scrapes: Sequence[Scrape], names: Mapping[ScrapeKey, Collection[str]], server: str
-) -> dict[str, ExporterTarget]:
-    """`names` has the nodenames of the scrapes that are known to be node_exporter. `server` is the host of Prometheus."""
-    ports = {(job, split_instance(instance)[1]) for _, job, instance in names}
-    jobs = {job for job, _ in ports}
-    mixed = {scrape.key[1] for scrape in scrapes if scrape.state == "up" and scrape.key not in names}
-
-    def is_presumed(scrape: Scrape) -> bool:
-        """A target without metrics is judged by its port and its job."""
-        job = scrape.key[1]
-        port = split_instance(scrape.key[2])[1]
-        by_job = job not in mixed and (job in jobs or _NODE_JOB.fullmatch(job[:200]) is not None)
-        return scrape.state == "down" and (by_job or port == _DEFAULT_PORT or (job, port) in ports)
-
-    grouped: dict[str, list[Scrape]] = {}
-    for scrape in scrapes:
-        if scrape.key[0] and (scrape.key in names or is_presumed(scrape)):
-            grouped.setdefault(scrape.key[0], []).append(scrape)
-    targets = []
-    for key, group in sorted(grouped.items()):
-        group = [scrape for scrape in group if scrape.state != "gone"] or group
-        # The same replica each time, so that a pair does not deliver two samples per interval, unless it lags.
-        newest = max(scrape.time for scrape in group)
-        best = min(
-            group,
-            key=lambda scrape: (_STATES.index(scrape.state), scrape.time < newest - 45, sorted(scrape.labels.items())),
-        )
-        nodenames = frozenset(name.lower() for scrape in group for name in names.get(scrape.key, ()) if name)
-        host = split_instance(key)[0]
-        if host in LOOPBACK and not (server in LOOPBACK and nodenames <= {_get_hostname()}):
-            host = min(nodenames.difference(LOOPBACK), default="")  # the loopback address of another machine
-        labels = min(sorted(scrape.labels.items()) for scrape in group)
-        targets.append(ExporterTarget(key, host, nodenames, dict(labels), best.state, best.time))
-    # A relabelled target leaves its old series behind.
-    current = {name for target in targets if target.state != "gone" for name in (target.host, *target.nodenames)}
-    return {
-        target.key: target
-        for target in targets
-        if target.state != "gone" or current.isdisjoint((target.host, *target.nodenames))
-    }
+def _get_host(instance: str) -> str:
+    host, _ = split_instance(instance)
+    return host
 
 
-def _get_hostname() -> str:
+def _get_port(instance: str) -> str:
+    _, port = split_instance(instance)
+    return port
+
+
+def _get_own_hostname() -> str:
     return os.uname().nodename.lower()
 
 
-def _is_qualified(name: str) -> bool:
-    return "." in name and not re.fullmatch(r"[\d.]+|.*:.*", name)
+# ---- finding the targets ----
 
 
-def _shorten(names: Iterable[str]) -> list[str]:
-    return [name.partition(".")[0] for name in names if _is_qualified(name)]
+def find_targets(
+    scrapes: Sequence[Scrape], names: Mapping[ScrapeKey, Collection[str]], server: str
+) -> dict[str, ExporterTarget]:
+    """Combine the scrapes of node_exporter into targets, and return these by their key.
+
+    `names` has the nodenames of the scrapes that are known to be node_exporter. `server` is the host of Prometheus.
+    """
+    scrapes_by_key: dict[str, list[Scrape]] = {}
+    for scrape in _select_node_exporters(scrapes, names):
+        key, _, _ = scrape.key
+        if key:
+            scrapes_by_key.setdefault(key, []).append(scrape)
+    targets = [_build_target(key, scrapes_by_key[key], names, server) for key in sorted(scrapes_by_key)]
+
+    # A relabelled target leaves its old series behind. So drop a gone target if a current one has one of its names.
+    current_names: set[str] = set()
+    for target in targets:
+        if target.state != "gone":
+            current_names.update((target.host, *target.nodenames))
+    return {
+        target.key: target
+        for target in targets
+        if target.state != "gone" or current_names.isdisjoint((target.host, *target.nodenames))
+    }
+
+
+def _select_node_exporters(scrapes: Sequence[Scrape], known: Collection[ScrapeKey]) -> list[Scrape]:
+    """Return the scrapes that are `known` to be node_exporter, and those that are down and probably are."""
+    known_jobs = {job for _, job, _ in known}
+    known_jobs_and_ports = {(job, _get_port(instance)) for _, job, instance in known}
+    other_exporters = [scrape.key for scrape in scrapes if scrape.state == "up" and scrape.key not in known]
+    jobs_with_other_exporters = {job for _, job, _ in other_exporters}
+
+    def is_probably_node_exporter(scrape: Scrape) -> bool:
+        """Judge an exporter that is down, and so has no metrics, by its port and its job."""
+        _, job, instance = scrape.key
+        port = _get_port(instance)
+        if port == _NODE_EXPORTER_PORT or (job, port) in known_jobs_and_ports:
+            return True
+        if job in jobs_with_other_exporters:
+            return False
+        return job in known_jobs or _NODE_JOB.fullmatch(job[:200]) is not None
+
+    selected = []
+    for scrape in scrapes:
+        is_known = scrape.key in known
+        if is_known or (scrape.state == "down" and is_probably_node_exporter(scrape)):
+            selected.append(scrape)
+    return selected
+
+
+def _build_target(
+    key: str, scrapes: list[Scrape], names: Mapping[ScrapeKey, Collection[str]], server: str
+) -> ExporterTarget:
+    """Combine all scrapes with one key. There are several if two jobs or replicas of Prometheus scrape a machine."""
+    current_scrapes = [scrape for scrape in scrapes if scrape.state != "gone"]
+    if current_scrapes:
+        scrapes = current_scrapes
+
+    nodenames: set[str] = set()
+    for scrape in scrapes:
+        nodenames.update(name.lower() for name in names.get(scrape.key, ()) if name)
+
+    host = _get_host(key)
+    if host in LOOPBACK:
+        is_this_machine = server in LOOPBACK and nodenames <= {_get_own_hostname()}
+        if not is_this_machine:
+            host = min(nodenames.difference(LOOPBACK), default="")
+
+    best = _choose_scrape(scrapes)
+    labels = min(sorted(scrape.labels.items()) for scrape in scrapes)  # the same choice each time
+    return ExporterTarget(key, host, frozenset(nodenames), dict(labels), best.state, best.time)
+
+
+def _choose_scrape(scrapes: list[Scrape]) -> Scrape:
+    """Choose the scrape of a target that has the best state.
+
+    Among replicas it is the same one each time, unless that one lags. A pair would otherwise deliver two samples in
+    each interval.
+    """
+    newest = max(scrape.time for scrape in scrapes)
+
+    def rank(scrape: Scrape) -> tuple[int, bool, list[tuple[str, str]]]:
+        is_lagging = scrape.time < newest - _MAX_LAG
+        return _STATES.index(scrape.state), is_lagging, sorted(scrape.labels.items())
+
+    return min(scrapes, key=rank)
+
+
+# ---- matching targets to nodes ----
 
 
 def match_targets(nodes: Collection[Node], targets: Collection[ExporterTarget], label: str) -> dict[str, list[str]]:
-    """Return one key per matched node. An ambiguous node has its candidates, followed by ''. Others are absent.
+    """Find the target of each node, and return lists of target keys by node name.
 
-    A node's own `label` decides. Otherwise stronger evidence comes first, and must be unique in both directions.
+    A matched node has one key. An ambiguous node has its candidates, followed by ''. Other nodes are absent.
+    If a node has the identifying `label` itself, that decides. Otherwise names are compared, the strongest evidence
+    first, and a match must be unique in both directions.
     """
-    keys = {target.key for target in targets}
-    pinned = {node.name: key for node in nodes if (key := node.labels.get(label, "")) in keys or ":" in key}
-    matched = {name: [key] for name, key in pinned.items() if key in keys}
-    nodes = [node for node in nodes if node.name not in pinned]
-    spellings = {
-        node.name: [split_instance(node.name)[0], split_instance(node.address)[0]]
-        + ([*LOOPBACK, _get_hostname()] if node.local else [])
-        for node in nodes
-    }
-
-    def list_names(node: Node) -> list[str]:
-        # A port on this machine is usually a tunnel or a virtual machine.
-        forwarded = not node.local and node.port not in (None, 22)
-        return [name for name in spellings[node.name] if not (forwarded and name in LOOPBACK)]
-
-    # Only one side is shortened at a time: web1.a is not web1.b.
-    steps: tuple[tuple[Callable[[Node], Iterable[str]], Callable[[ExporterTarget], Iterable[str]]], ...] = (
-        (lambda node: [node.name], lambda target: [target.key]),
-        (lambda node: list_names(node)[:1], lambda target: [target.host]),
-        (list_names, lambda target: [target.host]),
-        (list_names, lambda target: target.nodenames.difference(LOOPBACK)),
-        (list_names, lambda target: _shorten([target.host])),
-        (
-            lambda node: _shorten(list_names(node)),
-            lambda target: [target.host, *(() if _is_qualified(target.host) else target.nodenames)],
-        ),
-        (list_names, lambda target: set(_shorten(target.nodenames)).difference(LOOPBACK)),
-    )
+    matched, unmatched = _match_by_label(nodes, targets, label)
     ambiguous: dict[str, set[str]] = {}
-    for of_node, of_target in steps:
-        nodes = [node for node in nodes if node.name not in matched]
-        if not nodes:
+    for comparison in _list_comparisons(unmatched):
+        unmatched = [node for node in unmatched if node.name not in matched]
+        if not unmatched:
             break
-        taken = {key for (key,) in matched.values()}
-        index: dict[str, list[str]] = {}
-        for target in targets:
-            for word in of_target(target) if target.key not in taken else ():
-                index.setdefault(word, []).append(target.key)
-        wanted = {node.name: {key for word in of_node(node) for key in index.get(word, ())[:16]} for node in nodes}
-        for name, candidates in wanted.items():
-            candidates &= ambiguous.get(name, candidates)
-        # Aliases with the same login are one machine.
-        claims = Counter(key for key, _ in {(key, login_key(node)[1:]) for node in nodes for key in wanted[node.name]})
-        for name, candidates in wanted.items():
-            if len(candidates) == 1 and claims[min(candidates)] == 1:
-                matched[name] = list(candidates)
-            elif candidates:
-                ambiguous[name] = candidates
-    return {name: [*sorted(candidates), ""] for name, candidates in ambiguous.items()} | matched
+        taken_keys = set(matched.values())
+        free_targets = [target for target in targets if target.key not in taken_keys]
+        candidates = _find_candidates(unmatched, free_targets, comparison)
+        # Weaker evidence may only choose among the candidates that stronger evidence has left.
+        for name in candidates.keys() & ambiguous.keys():
+            candidates[name] &= ambiguous[name]
+
+        claims = _count_claims(unmatched, candidates)
+        for name, keys in candidates.items():
+            if not keys:
+                continue
+            first_key = min(keys)
+            if len(keys) == 1 and claims[first_key] == 1:
+                matched[name] = first_key
+            else:
+                ambiguous[name] = keys
+
+    results = {name: [*sorted(keys), ""] for name, keys in ambiguous.items()}
+    return results | {name: [key] for name, key in matched.items()}
+
+
+def _match_by_label(
+    nodes: Collection[Node], targets: Collection[ExporterTarget], label: str
+) -> tuple[dict[str, str], list[Node]]:
+    """Return the target's key for each node that names it in its `label`, and the nodes that name no target."""
+    keys = {target.key for target in targets}
+    matched = {}
+    others = []
+    for node in nodes:
+        key = node.labels.get(label, "")
+        if key in keys:
+            matched[node.name] = key
+        elif ":" not in key:  # a value like `HOST:PORT` names a target even if that is missing
+            others.append(node)
+    return matched, others
+
+
+class _Comparison(NamedTuple):
+    """One way to match: a node and a target belong together if these functions return a common name for them."""
+
+    of_node: Callable[[Node], Iterable[str]]
+    of_target: Callable[[ExporterTarget], Iterable[str]]
+
+
+def _list_comparisons(nodes: list[Node]) -> list[_Comparison]:
+    """Return the ways to match these nodes to targets, the strongest evidence first."""
+    hosts_by_node = {node.name: _list_hosts(node) for node in nodes}
+
+    def hosts(node: Node) -> list[str]:
+        return hosts_by_node[node.name]
+
+    def list_names_for_short_node(target: ExporterTarget) -> list[str]:
+        return [target.host] if _is_qualified(target.host) else [target.host, *target.nodenames]
+
+    return [
+        _Comparison(lambda node: [node.name], lambda target: [target.key]),
+        _Comparison(lambda node: hosts(node)[:1], lambda target: [target.host]),
+        _Comparison(hosts, lambda target: [target.host]),
+        _Comparison(hosts, lambda target: target.nodenames.difference(LOOPBACK)),
+        # The rest ignores the domain, but only of one side at a time: web1.a is not web1.b.
+        _Comparison(hosts, lambda target: _strip_domains([target.host])),
+        _Comparison(lambda node: _strip_domains(hosts(node)), list_names_for_short_node),
+        _Comparison(hosts, lambda target: set(_strip_domains(target.nodenames)).difference(LOOPBACK)),
+    ]
+
+
+def _list_hosts(node: Node) -> list[str]:
+    """Return the host names under which Prometheus may know a node: first its name, then its address."""
+    hosts = [_get_host(node.name), _get_host(node.address)]
+    if node.local:
+        return [*hosts, *LOOPBACK, _get_own_hostname()]
+    if node.port not in (None, 22):
+        # Another port on this machine is usually a tunnel or a virtual machine, and not this machine itself.
+        return [host for host in hosts if host not in LOOPBACK]
+    return hosts
+
+
+def _is_qualified(name: str) -> bool:
+    """Whether this is a host name with a domain, like `web1.example.org`. An IP address is not."""
+    is_address = re.fullmatch(r"[\d.]+|.*:.*", name)
+    return "." in name and not is_address
+
+
+def _strip_domains(names: Iterable[str]) -> list[str]:
+    """Return `web1` for `web1.example.org`. Names without a domain are left out."""
+    return [name.partition(".")[0] for name in names if _is_qualified(name)]
+
+
+def _find_candidates(nodes: list[Node], targets: list[ExporterTarget], comparison: _Comparison) -> dict[str, set[str]]:
+    """Return for each node the keys of the targets with which it has a name in common."""
+    keys_by_name: dict[str, list[str]] = {}
+    for target in targets:
+        for name in comparison.of_target(target):
+            keys_by_name.setdefault(name, []).append(target.key)
+
+    candidates = {}
+    for node in nodes:
+        keys: set[str] = set()
+        for name in comparison.of_node(node):
+            keys.update(keys_by_name.get(name, ())[:_MAX_CANDIDATES])
+        candidates[node.name] = keys
+    return candidates
+
+
+def _count_claims(nodes: list[Node], candidates: Mapping[str, set[str]]) -> Counter[str]:
+    """Count for each target's key how many machines have it as a candidate. Nodes with the same login count as one."""
+    claims = set()
+    for node in nodes:
+        for key in candidates[node.name]:
+            login = login_key(node)[1:]  # everything but the node's name
+            claims.add((key, login))
+    return Counter(key for key, _ in claims)
+
+
+# ---- targets as an inventory ----
 
 
 def build_nodes(targets: Collection[ExporterTarget], label: str) -> tuple[list[Node], list[str]]:
-    """Return one node per target, and the keys that are not safe as names. Labels never become variables."""
-    hosts = Counter(target.host for target in targets)
+    """Return one node per target, and the keys of the targets that were skipped because they have no safe name.
+
+    A node is named after its target's host if that identifies it. Otherwise it is named after the key, and SSH cannot
+    be used for it. `label` is the identifying label. Labels never become variables.
+    """
+    targets_per_host = Counter(target.host for target in targets)
     nodes: dict[str, Node] = {}
     skipped = []
     for target in targets:
-        unique = bool(target.host) and hosts[target.host] == 1 and len(target.nodenames) < 2
-        name = target.host if unique else re.sub(r"[\[\]]", "", target.key)
-        if name in nodes or clean(target.key, 253) != target.key or not _is_safe(name):
+        has_own_host = bool(target.host) and targets_per_host[target.host] == 1 and len(target.nodenames) <= 1
+        name = target.host if has_own_host else target.key.replace("[", "").replace("]", "")
+        is_key_clean = clean(target.key, _MAX_NAME_LENGTH) == target.key
+        if name in nodes or not is_key_clean or not _is_safe_name(name):
             skipped.append(target.key)
             continue
-        labels = {
-            f"label.{key}" if is_reserved(key) else key: clean(value, 200)
-            for key, value in list(target.labels.items())[:64]
-            if _LABEL.fullmatch(key)
-        }
+
+        labels = _convert_labels(target.labels)
         group = re.sub(r"\W", "_", labels.get("job", ""), flags=re.ASCII)
+        if group in ("", "all"):
+            group = "ungrouped"
         nodes[name] = Node(
             name,
             name,
-            local=unique and target.host in LOOPBACK and bool(target.nodenames),
-            groups=("ungrouped" if group in ("", "all") else group,),
+            local=has_own_host and target.host in LOOPBACK and bool(target.nodenames),
+            groups=(group,),
             labels=labels | {label: target.key},
-            problem="" if unique else f"the SSH address of {name} is unknown; fix: add the node to an inventory",
+            problem="" if has_own_host else f"the SSH address of {name} is unknown; fix: add the node to an inventory",
         )
     return list(nodes.values()), skipped
 
 
-def _is_safe(name: str) -> bool:
+def _convert_labels(target_labels: Mapping[str, str]) -> dict[str, str]:
+    """Return a target's valid labels as labels of a node. A name that gridtui reserves gets the prefix `label.`."""
+    labels = {}
+    for name, value in list(target_labels.items())[:_MAX_LABELS]:
+        if _LABEL_NAME.fullmatch(name):
+            new_name = f"label.{name}" if is_reserved(name) else name
+            labels[new_name] = clean(value, 200)
+    return labels
+
+
+def _is_safe_name(name: str) -> bool:
+    """Whether an inventory would accept this as the name of a node."""
     try:
-        return len(check_name(name)) <= 253
+        return len(check_name(name)) <= _MAX_NAME_LENGTH
     except PatternError:
         return False
