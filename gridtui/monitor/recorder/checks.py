@@ -1,16 +1,18 @@
 """Record the results of `check`, so that cron alone gives a history.
 
-A check stores one slot of values, its events, and the states that differ from the recorded ones. Regular checks of the same nodes share a
-segment. Nothing tells a check its schedule, so it is learnt: two equal pauses in a row are the interval, and a longer pause is a gap.
+A check stores one slot (a step of ten seconds) of values, its events, and the states that differ from the recorded
+ones. Regular checks of the same nodes share a segment, which is a period that counts as recorded without a gap.
+Nothing tells a check its schedule, so it is learnt: two equal pauses in a row are the interval, and a longer pause is
+a gap.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ...errors import LockedError, StateError
 from ...events import Event, VerdictChanged
@@ -38,7 +40,7 @@ def record_check(
     with suppress(LockedError), closing(RecordingWriter(path, settings, for_check=True)) as writer:
         try:
             _write_report(writer, inventory, report, events)
-            if writer.is_guest:
+            if writer.is_guest:  # a suspended monitor owns the recording, and may still add to past hours
                 return
             while writer.compact(report.time):
                 pass
@@ -51,80 +53,129 @@ def record_check(
 
 
 def _write_report(writer: RecordingWriter, inventory: Inventory, report: CheckReport, events: Sequence[Event]) -> None:
+    """Write the nodes, values, events and changed states of one check."""
     now = report.time
     writer.store_nodes(inventory.nodes.values(), [str(source) for source in inventory.sources])
     after_gap = _choose_segment(writer, [node.name for node in report.nodes], now)
+
     reaches = {node.name: node.reach or Reach(now, pending=True) for node in report.nodes}
     batch = WriteBatch(until=now + report.seconds, start=int(now) // STEP)
     batch.events = [(event, reaches.get(event.node or "")) for event in events]
-    values = [[node.metrics.get(metric, codec.NAN) for metric in codec.RECORDED] for node in report.nodes]
-    if values:
-        batch.slots.append(b"".join(map(codec.encode, values)))
+    if report.nodes:
+        batch.slots.append(b"".join(_encode_metrics(node.metrics) for node in report.nodes))
         batch.objects.append({node.name: codec.encode_objects(measure_objects(node.parts)) for node in report.nodes})
-    changed = {event.node for event in events if isinstance(event, VerdictChanged) and event.time <= now}
+
+    # An event about a change already has the node's new state.
+    nodes_with_event = {event.node for event in events if isinstance(event, VerdictChanged) and event.time <= now}
     recorded = _summarise_recorded(writer, now)
     for node in report.nodes:
-        verdict, reach = node.verdict, reaches[node.name]
-        outdated = recorded.get(node.name) != _summarise(verdict, reach) or (after_gap and verdict.reasons)
-        if outdated and node.name not in changed:
+        if node.name in nodes_with_event:
+            continue
+        verdict = node.verdict
+        reach = reaches[node.name]
+        has_changed = recorded.get(node.name) != _summarise(verdict, reach)
+        if has_changed or (after_gap and verdict.reasons):
             confirmed = tuple(reason for reason in verdict.reasons if not reason.soft)
-            batch.states.append((now, node.name, (replace(verdict, reasons=confirmed), reach)))
+            snapshot = (replace(verdict, reasons=confirmed), reach)
+            batch.states.append((now, node.name, snapshot))
     writer.add(batch)
 
 
+def _encode_metrics(metrics: Mapping[str, float]) -> bytes:
+    return codec.encode([metrics.get(name, codec.NAN) for name in codec.RECORDED])
+
+
 def _choose_segment(writer: RecordingWriter, names: Sequence[str], now: float) -> bool:
-    """Continue the segment of the previous check of these nodes, or start one. Returns whether a gap lies before this check."""
-    database = writer.database
-    rows = database.rows(
-        "SELECT id, value FROM spans CROSS JOIN about ON name = ? || id WHERE nodes = ? ORDER BY id DESC LIMIT 1",
-        (CHECKS, writer.pack_ids(names)),
-    )
-    span, previous = (rows[0][0], serialiser.loads(rows[0][1])) if rows else (0, {"time": 0, "pause": 0, "interval": 0})
+    """Make the writer continue the segment of the previous check of these nodes, or start a new one.
+
+    Return whether a gap lies before this check.
+    """
+    segment_id, previous = _find_previous_check(writer, names)
     pause = now - previous["time"]
-    interval = previous["interval"]
-    regular = _is_similar(pause, previous["pause"]) and _MIN_INTERVAL <= pause <= get_longest_pause(MAX_CHECK_INTERVAL)
-    if regular and not _is_similar(pause, interval):
-        interval = round(pause / STEP) * STEP
-    after_gap = not -MIN_GAP <= pause <= get_longest_pause(interval)  # simultaneous checks end in any order
+    interval = _learn_interval(pause, previous["pause"], previous["interval"])
+    # The pause can be negative, because simultaneous checks end in any order.
+    after_gap = not -MIN_GAP <= pause <= get_longest_pause(interval)
     # Compacting an hour of a segment again would replace its earlier values.
-    compacted = database.value(
-        "SELECT 1 FROM pieces WHERE tier = ? AND start = ? AND span = ?",
-        (FINE.number, int(now) // FINE.window * SLOTS_PER_HOUR, span),
+    first_slot_of_hour = int(now) // FINE.window * SLOTS_PER_HOUR
+    is_hour_compacted = writer.database.value(
+        "SELECT 1 FROM pieces WHERE tier = ? AND start = ? AND span = ?", (FINE.number, first_slot_of_hour, segment_id)
     )
-    if after_gap or compacted or interval != previous["interval"]:
-        writer.add_segment(names, now if after_gap else min(now, previous["time"]))
+
+    if after_gap:
+        writer.add_segment(names, now)
+    elif is_hour_compacted or interval != previous["interval"]:
+        writer.add_segment(names, min(now, previous["time"]))  # it begins where the old one ends
     else:
-        writer.span = span
+        writer.span = segment_id
+
     if abs(pause) < _MIN_INTERVAL:
         pause = previous["pause"]
-    writer.set_about(f"{CHECKS}{writer.span}", serialiser.dumps({"time": now, "pause": pause, "interval": interval}))
+    schedule = {"time": now, "pause": pause, "interval": interval}
+    writer.set_about(f"{CHECKS}{writer.span}", serialiser.dumps(schedule))
     return after_gap
 
 
+def _find_previous_check(writer: RecordingWriter, names: Sequence[str]) -> tuple[int, dict[str, Any]]:
+    """Return the id of the latest segment of checks of exactly these nodes, and its schedule.
+
+    The schedule has the `time` of the last check, the `pause` before it, and the `interval` that was learnt.
+    If there is no such segment, all these numbers are 0.
+    """
+    rows = writer.database.rows(
+        "SELECT id, value FROM spans CROSS JOIN about ON name = ? || id WHERE nodes = ? ORDER BY id DESC LIMIT 1",
+        (CHECKS, writer.pack_ids(names)),
+    )
+    if not rows:
+        return 0, {"time": 0, "pause": 0, "interval": 0}
+    segment_id, schedule = rows[0]
+    return segment_id, serialiser.loads(schedule)
+
+
+def _learn_interval(pause: float, previous_pause: float, known_interval: float) -> float:
+    """Return the interval of the checks. It changes only after two similar pauses that do not fit the known one."""
+    is_plausible = _MIN_INTERVAL <= pause <= get_longest_pause(MAX_CHECK_INTERVAL)
+    if _is_similar(pause, previous_pause) and is_plausible and not _is_similar(pause, known_interval):
+        return round(pause / STEP) * STEP
+    return known_interval
+
+
 def _is_similar(pause: float, other: float) -> bool:
+    """Whether two pauses differ by at most one slot plus 2 %."""
     return abs(pause - other) <= STEP + other / 50
 
 
 def _summarise(verdict: Verdict, reach: Reach) -> object:
-    """Return a state without the texts and numbers that differ in every check."""
+    """Return a node's state for comparisons, without the texts and numbers that differ in every check."""
     problems = {(reason.key, reason.state) for reason in verdict.reasons if not reason.soft}
-    mute = verdict.mute and (verdict.mute.kind, verdict.mute.until)
+    mute = (verdict.mute.kind, verdict.mute.until) if verdict.mute else None
     return verdict.state, verdict.layer, verdict.blamed, verdict.maintenance, mute, problems, reach.up
 
 
 def _summarise_recorded(writer: RecordingWriter, now: float) -> dict[str, object]:
-    """Return each node's last state of today. Every day gets a snapshot, because old rows expire."""
+    """Return the summary of each node's last state of today.
+
+    Earlier days are ignored, so that every day gets a snapshot. That is needed because old rows expire.
+    """
+    start_of_day = now // DAY * DAY
     rows = writer.database.rows(
         "SELECT name, (SELECT body FROM happened WHERE node = nodes.id AND time BETWEEN ? AND ? AND kind IN (?, ?)"
         " ORDER BY time DESC, id DESC LIMIT 1) FROM nodes",
-        (now // DAY * DAY, now, int(serialiser.RowKind.CHANGED), int(serialiser.RowKind.STATE)),
+        (start_of_day, now, int(serialiser.RowKind.CHANGED), int(serialiser.RowKind.STATE)),
     )
-    return {name: _summarise(*serialiser.read_state(name, now, serialiser.loads(body))) for name, body in rows if body}
+    summaries = {}
+    for name, body in rows:
+        if body:
+            verdict, reach = serialiser.read_state(name, now, serialiser.loads(body))
+            summaries[name] = _summarise(verdict, reach)
+    return summaries
 
 
 def _prune(writer: RecordingWriter, now: float) -> None:
-    """Prune once an hour. Ages count from the previous time, so a clock that is wrong for less than an hour erases nothing."""
-    previous = float(writer.database.value("SELECT value FROM about WHERE name = 'pruned'") or 0)
-    if abs(now - previous) >= MIN_STEADY_TIME:
-        writer.prune(previous, now - previous)
+    """Delete old data, once an hour.
+
+    Ages count from the time of the previous pruning. So a clock that is wrong for less than an hour erases nothing.
+    """
+    pruned_at = float(writer.database.value("SELECT value FROM about WHERE name = 'pruned'") or 0)
+    if abs(now - pruned_at) >= MIN_STEADY_TIME:
+        writer.prune(pruned_at, steady=now - pruned_at)
         writer.set_about("pruned", str(now))

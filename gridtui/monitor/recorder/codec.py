@@ -1,7 +1,11 @@
 """Encode metric values as one byte each, and merge and compress columns of them.
 
-Percentages are stored to 0.5, temperatures to 0.6 °C, and rates, load and round trips logarithmically to 2.5 to 4.5 %. That is finer than a
-plot shows. Two bytes per value gave 1 % precision at 1.7 times the size.
+A code is such a byte, and 0 means "no value". A slot is one step of time. A column has the codes of one series for
+consecutive slots. A series is a metric such as `cpu`, or the metric of one object such as `disk:/home`. A piece has the
+columns of one node. The journal is the table with the newest values, stored by slot and not yet by node.
+
+Percentages are stored to 0.5, and temperatures to 0.6 °C. Rates, load and round trips are stored logarithmically, to
+2.5 to 4.5 %. That is finer than a plot shows. Two bytes per value gave 1 % precision at 1.7 times the size.
 """
 
 from __future__ import annotations
@@ -20,7 +24,10 @@ from ...model import clean
 NAN = math.nan
 MAX_CODE = 255
 PEAK = "^"
-"""Before a name: the highest value that went into each mean. Without this column, the peaks equal the means."""
+"""Begins the name of a column of peaks: `^cpu` has the highest value that went into each mean in `cpu`.
+
+Where a piece has no such column, the peaks equal the means.
+"""
 
 Piece = Mapping[str, bytes]
 """Columns of equal length by name, with one byte per slot."""
@@ -38,226 +45,320 @@ class ByteScale:
     is_linear: bool = False
 
     def add_up(self, codes: bytes) -> float:
-        """Return the sum of the values. No byte may be 0."""
+        """Return the sum of the values that these bytes stand for. No byte may be 0."""
         if self.is_linear:
-            return self.values[1] * len(codes) + (self.values[2] - self.values[1]) * (sum(codes) - len(codes))
+            # This shortcut is faster. Each value is the lowest one, plus `code - 1` steps.
+            lowest = self.values[1]
+            step = self.values[2] - lowest
+            count = len(codes)
+            return lowest * count + step * (sum(codes) - count)
         return sum(map(self.values.__getitem__, codes))
 
 
 def _linear(metric: str, step: float, low: float = 0.0) -> ByteScale:
-    def encode(value: float) -> int:
-        if value != value:
-            return 0
-        return 1 + min(MAX_CODE - 1, max(0, round(min(max(value - low, 0.0), 1e9) / step)))
+    """Create a scale on which code 1 stands for `low`, and each further code for one `step` more."""
 
-    return ByteScale(metric, encode, (NAN, *(round(low + step * code, 6) for code in range(MAX_CODE))), True)
+    def encode(value: float) -> int:
+        if value != value:  # NaN
+            return 0
+        above_low = min(max(value - low, 0.0), 1e9)  # `round` cannot take infinity
+        return 1 + min(MAX_CODE - 1, round(above_low / step))
+
+    values = [round(low + step * steps, 6) for steps in range(MAX_CODE)]
+    return ByteScale(metric, encode, (NAN, *values), is_linear=True)
 
 
 def _logarithmic(metric: str, low: float, ratio: float) -> ByteScale:
-    width = math.log(ratio)
+    """Create a scale on which code 1 stands for zero, 2 for `low`, and each further code for `ratio` times as much."""
+    log_ratio = math.log(ratio)
 
     def encode(value: float) -> int:
-        if value != value:
+        if value != value:  # NaN
             return 0
         if value < low * 0.5:
             return 1
-        return 2 + min(MAX_CODE - 2, max(0, round(math.log(min(value, 1e300) / low) / width)))
+        finite_value = min(value, 1e300)  # `round` cannot take infinity
+        steps = round(math.log(finite_value / low) / log_ratio)
+        return 2 + min(MAX_CODE - 2, max(0, steps))
 
-    return ByteScale(metric, encode, (NAN, 0.0, *(low * ratio**code for code in range(MAX_CODE - 1))))
+    values = [low * ratio**steps for steps in range(MAX_CODE - 1)]
+    return ByteScale(metric, encode, (NAN, 0.0, *values))
 
 
 SCALES: tuple[ByteScale, ...] = (
-    _logarithmic("rtt", 1e-5, 1.065),
-    _linear("loss", 0.5),
-    _linear("cpu", 0.5),
-    _linear("mem", 0.5),
-    _logarithmic("load", 0.01, 1.05),
-    _linear("disk", 0.5),
-    _logarithmic("net.rx", 10.0, 1.09),
-    _logarithmic("net.tx", 10.0, 1.09),
-    _logarithmic("disk.read", 10.0, 1.09),
-    _logarithmic("disk.write", 10.0, 1.09),
-    _linear("gpu", 0.5),
-    _linear("temp", 0.6, -30.0),
+    _logarithmic("rtt", low=1e-5, ratio=1.065),
+    _linear("loss", step=0.5),
+    _linear("cpu", step=0.5),
+    _linear("mem", step=0.5),
+    _logarithmic("load", low=0.01, ratio=1.05),
+    _linear("disk", step=0.5),
+    _logarithmic("net.rx", low=10.0, ratio=1.09),
+    _logarithmic("net.tx", low=10.0, ratio=1.09),
+    _logarithmic("disk.read", low=10.0, ratio=1.09),
+    _logarithmic("disk.write", low=10.0, ratio=1.09),
+    _linear("gpu", step=0.5),
+    _linear("temp", step=0.6, low=-30.0),
 )
-"""In storage order. The journal has exactly these; further series go by name, like those of objects."""
+"""The metrics that every node has, in the order in which they are stored. Further series are stored with their name."""
 
 RECORDED: tuple[str, ...] = tuple(scale.metric for scale in SCALES)
 INDEX = {name: index for index, name in enumerate(RECORDED)}
 COUNT = len(SCALES)
 SERIES_NAMES = frozenset({*RECORDED, "echoes"})
 
-_SCALES = {scale.metric: scale for scale in SCALES}
-_SCALES |= {"gpu.mem.used": _SCALES["mem"], "gpu.temp": _SCALES["temp"]}
-_ENCODE = tuple(scale.encode for scale in SCALES)
+_SCALE_BY_METRIC = {scale.metric: scale for scale in SCALES}
+_SCALE_BY_METRIC["gpu.mem.used"] = _SCALE_BY_METRIC["mem"]
+_SCALE_BY_METRIC["gpu.temp"] = _SCALE_BY_METRIC["temp"]
+_ENCODERS = tuple(scale.encode for scale in SCALES)
 
 
 def encode(values: Sequence[float]) -> bytes:
     """Encode one node's values, given in the order of `RECORDED`."""
-    return bytes([code(value) for code, value in zip(_ENCODE, values, strict=True)])
+    return bytes([encoder(value) for encoder, value in zip(_ENCODERS, values, strict=True)])
 
 
 def find_scale(name: str) -> ByteScale:
     """Return the scale of a metric, of an object's series such as `disk:/home`, or of their peaks. Raises KeyError."""
-    return _SCALES[name.removeprefix(PEAK).partition(":")[0]]
+    metric, _, _ = name.removeprefix(PEAK).partition(":")
+    return _SCALE_BY_METRIC[metric]
 
 
 def encode_objects(values: Mapping[str, float]) -> dict[str, int]:
+    """Encode one value of each of these series, whose names are like `disk:/home`."""
     return {name: find_scale(name).encode(value) for name, value in values.items()}
 
 
 def decode(name: str, codes: bytes) -> list[float]:
+    """Decode a column of the series with this name, with NaN for gaps."""
     values = find_scale(name).values
     return [values[code] for code in codes]
 
 
 def decode_series(name: str, column: Callable[[str], bytes]) -> list[float]:
-    """Decode a series, with NaN for gaps. `column` returns the bytes with a name.
+    """Like `decode`, but also for the series `echoes`, which is not stored. `column` returns a column by its name.
 
     `echoes` is `rtt`, but infinite where all pings were lost: such a slot has a `loss` and no `rtt`.
     """
     if name != "echoes":
         return decode(name, column(name))
-    values = _SCALES["rtt"].values
-    return [
-        math.inf if loss and not code else values[code]
-        for code, loss in zip(column("rtt"), column("loss"), strict=True)
-    ]
+    rtt_values = _SCALE_BY_METRIC["rtt"].values
+    echoes = []
+    for rtt_code, loss_code in zip(column("rtt"), column("loss"), strict=True):
+        if loss_code and not rtt_code:
+            echoes.append(math.inf)
+        else:
+            echoes.append(rtt_values[rtt_code])
+    return echoes
+
+
+def count_slots(piece: Piece) -> int:
+    """Return the length of a piece's columns, or 0 if it has none."""
+    for column in piece.values():
+        return len(column)
+    return 0
 
 
 def downsample(name: str, codes: bytes, each: int) -> bytes:
-    """Average each group of `each` bytes, ignoring gaps; of peaks, take the highest. An incomplete last group is dropped."""
+    """Shrink a column by combining every `each` slots into one. An incomplete last group is dropped.
+
+    A group gives the mean of its values, ignoring gaps. In a column of peaks, it gives the highest value.
+    """
     scale = find_scale(name)
     is_peak = name.startswith(PEAK)
-    out = bytearray(len(codes) // each)
-    begin, end = len(codes) - len(codes.lstrip(b"\0")), len(codes.rstrip(b"\0"))  # checks leave most slots empty
-    for start in range(begin // each * each, min(end, len(out) * each), each):
+    result = bytearray(len(codes) // each)
+
+    # Skip the groups before the first value and after the last one. Checks leave most slots empty.
+    first_value = len(codes) - len(codes.lstrip(b"\0"))
+    end_of_values = len(codes.rstrip(b"\0"))
+    begin = first_value - first_value % each
+    end = min(end_of_values, len(result) * each)
+
+    for start in range(begin, end, each):
         known = codes[start : start + each].replace(b"\0", b"")
-        if known:
-            is_plain = is_peak or known.count(known[0]) == len(known)
-            out[start // each] = max(known) if is_plain else scale.encode(scale.add_up(known) / len(known))
-    return bytes(out)
+        if not known:
+            continue
+        if is_peak or known.count(known[0]) == len(known):  # if all codes are equal, any of them is the mean
+            result[start // each] = max(known)
+        else:
+            result[start // each] = scale.encode(scale.add_up(known) / len(known))
+    return bytes(result)
 
 
 def shrink_piece(piece: Piece, each: int) -> Piece:
-    """Return the means and peaks of each `each` slots."""
+    """Combine every `each` slots of a piece into one. The result has the means and the peaks of each series."""
     return {name: downsample(name, codes, each) for name, codes in add_peaks(piece).items()}
 
 
 def add_peaks(piece: Piece) -> Piece:
-    return {PEAK + name: codes for name, codes in piece.items() if not name.startswith(PEAK)} | dict(piece)
+    """Return a piece with a column of peaks for every series. A missing one is a copy of the series itself."""
+    default_peaks = {PEAK + name: codes for name, codes in piece.items() if not name.startswith(PEAK)}
+    return default_peaks | dict(piece)
 
 
 def merge_pieces(pieces: Iterable[tuple[int, Piece]], first: int, slots: int) -> Piece:
-    """Merge pieces, each with its first slot, into `slots` slots from `first`. Overlaps, caused by a clock set back, are averaged."""
-    every = list(pieces)
-    columns = {name: bytearray(slots) for _, piece in every for name in piece}
-    for start, piece in every:
+    """Merge pieces into one that has `slots` slots, beginning with slot `first`.
+
+    `pieces` are pairs of a first slot and a piece. They overlap if the clock was set back, and are then averaged.
+    """
+    all_pieces = list(pieces)
+    columns: dict[str, bytearray] = {}
+    for _, piece in all_pieces:
+        for name in piece:
+            if name not in columns:
+                columns[name] = bytearray(slots)
+
+    for start, piece in all_pieces:
         for name, column in columns.items():
-            codes = piece.get(name) or piece.get(name.removeprefix(PEAK))
+            codes = piece.get(name) or piece.get(name.removeprefix(PEAK))  # missing peaks equal the means
             if codes:
                 _merge_column(column, name, start - first, codes)
     return {name: bytes(column) for name, column in columns.items()}
 
 
-def _merge_column(column: bytearray, name: str, at: int, codes: bytes) -> None:
-    """Merge `codes` into `column` at slot `at`, dropping values outside it."""
-    if at < 0:
-        codes = codes[-at:]
-        at = 0
-    codes = codes[: max(0, len(column) - at)]
-    there = column[at : at + len(codes)]
-    if codes.count(0) == len(codes):
+def _merge_column(column: bytearray, name: str, offset: int, codes: bytes) -> None:
+    """Write `codes` into `column` at an offset, which may be negative. What lies outside the column is dropped."""
+    if offset < 0:
+        codes = codes[-offset:]
+        offset = 0
+    room = max(0, len(column) - offset)
+    codes = codes[:room]
+    length = len(codes)
+    if codes.count(0) == length:
+        return  # there are no new values
+
+    existing = column[offset : offset + length]
+    if existing.count(0) == length:  # there are no old values
+        column[offset : offset + length] = codes
         return
-    if there.count(0) == len(there):
-        column[at : at + len(codes)] = codes
-        return
-    for offset, (old, new) in enumerate(zip(there, codes, strict=True), at):
-        column[offset] = downsample(name, bytes((old, new)), 2)[0] if old and new else old or new
+
+    for position, (old, new) in enumerate(zip(existing, codes, strict=True), offset):
+        if old and new:
+            combined = downsample(name, bytes((old, new)), 2)
+            column[position] = combined[0]
+        elif new:
+            column[position] = new
 
 
 def repeat_values(columns: Sequence[bytearray], begin: int, end: int, most: int) -> None:
-    """Between `begin` and `end`, copy each slot of a node into up to `most` following slots in which no metric has a value."""
-    used = 0
+    """Fill the gaps in one node's columns between the slots `begin` and `end`.
+
+    Each slot with values is copied into up to `most` following slots, as long as no column has a value in those.
+    """
+    # Combine the columns with a bitwise OR. In the result, a byte is 0 only if the slot is empty in all of them.
+    combined = 0
     for column in columns:
-        used |= int.from_bytes(column[begin:end])
-    for match in re.finditer(rb"[^\0]\0{1,%d}" % most, used.to_bytes(end - begin)):
-        at = begin + match.start()
+        combined |= int.from_bytes(column[begin:end])
+    used_slots = combined.to_bytes(end - begin)
+
+    value_and_gap = rb"[^\0]\0{1,%d}" % most
+    for match in re.finditer(value_and_gap, used_slots):
+        start = begin + match.start()
         length = len(match[0])
         for column in columns:
-            column[at : at + length] = column[at : at + 1] * length
+            column[start : start + length] = column[start : start + 1] * length
 
 
 DEFLATE_LEVEL = 6
+_RAW_DEFLATE = -15
+"""The value of zlib's `wbits` for data without a header and a checksum."""
+MAX_BLOB_BYTES = 64 * 1024 * 1024
+_MAX_COLUMN_BYTES = 1024 * 1024
 
 
 def pack(columns: Iterable[bytes]) -> bytes:
     """Concatenate and deflate columns. Delta encoding gains nothing, because quantisation has removed the noise."""
-    packer = zlib.compressobj(DEFLATE_LEVEL, zlib.DEFLATED, -15)
+    packer = zlib.compressobj(DEFLATE_LEVEL, zlib.DEFLATED, _RAW_DEFLATE)
     return packer.compress(b"".join(columns)) + packer.flush()
 
 
 def pack_piece(piece: Piece) -> tuple[int, bytes, str | None]:
-    """Return `slots`, `body` and `names` of a row of the table `pieces`."""
-    slots = len(next(iter(piece.values())))
-    names = [name for name, codes in piece.items() if name not in RECORDED and codes.count(0) < slots]
-    names = [name for name in names if not name.startswith(PEAK) or piece[name] != piece.get(name[1:])]
-    body = pack(piece.get(name) or bytes(slots) for name in (*RECORDED, *names))
-    return slots, body, json.dumps(names) if names else None
+    """Return the cells `slots`, `body` and `names` for a row of the table `pieces`.
+
+    The body has the columns of `RECORDED`, and then those that `names` lists in JSON.
+    """
+    slots = count_slots(piece)
+    extra_names = []
+    for name, codes in piece.items():
+        if name in RECORDED or codes.count(0) == slots:  # it is always stored, or it has no values
+            continue
+        peaks_equal_means = name.startswith(PEAK) and codes == piece.get(name.removeprefix(PEAK))
+        if not peaks_equal_means:
+            extra_names.append(name)
+
+    body = pack(piece.get(name) or bytes(slots) for name in (*RECORDED, *extra_names))
+    names = json.dumps(extra_names) if extra_names else None
+    return slots, body, names
 
 
 def unpack_piece(slots: int, body: bytes, names: str | None, wanted: frozenset[str] | None = None) -> Piece:
     """Undo `pack_piece`, optionally only for some series; see `is_wanted`. Raises StateError."""
     content = inflate(body, slots)
-    count, columns = _locate_columns(names, wanted)
-    if len(content) < count * slots:
+    column_count, wanted_columns = _locate_columns(names, wanted)
+    if len(content) < column_count * slots:
         raise StateError("the recording is damaged: a column is missing")
-    return {name: content[at * slots : (at + 1) * slots] for at, name in columns}
+    return {name: content[index * slots : (index + 1) * slots] for index, name in wanted_columns}
 
 
 def is_wanted(name: str, wanted: frozenset[str] | None) -> bool:
-    """`wanted` has names of series, and prefixes such as `disk:` for all objects. None wants everything."""
+    """Whether a series has a known metric, and is among the `wanted` ones.
+
+    `wanted` has names of series, and prefixes such as `disk:` for all objects of a metric. None wants everything.
+    """
     metric, colon, _ = name.partition(":")
-    return metric in _SCALES and (wanted is None or name in wanted or metric + colon in wanted)
+    if metric not in _SCALE_BY_METRIC:
+        return False
+    return wanted is None or name in wanted or metric + colon in wanted
 
 
 @lru_cache(4096)
 def _locate_columns(names: str | None, wanted: frozenset[str] | None) -> tuple[int, list[tuple[int, str]]]:
+    """Return how many columns a piece with this cell `names` has, and the index and name of each wanted one."""
     try:
-        every = [*RECORDED, *(clean(name) for name in json.loads(names or "[]"))]
+        extra_names = [clean(name) for name in json.loads(names or "[]")]
     except (ValueError, TypeError, RecursionError):
         raise StateError("the recording is damaged: invalid names of columns") from None
-    return len(every), [(at, name) for at, name in enumerate(every) if is_wanted(name.removeprefix(PEAK), wanted)]
+    all_names = [*RECORDED, *extra_names]
+    located = [(index, name) for index, name in enumerate(all_names) if is_wanted(name.removeprefix(PEAK), wanted)]
+    return len(all_names), located
 
 
 def unpack(blob: bytes, length: int) -> list[bytes]:
     """Inflate a blob into columns of `length` bytes. Raises StateError."""
     content = inflate(blob, length)
-    return [content[at : at + length] for at in range(0, len(content), length)]
+    return [content[start : start + length] for start in range(0, len(content), length)]
 
 
 def inflate(blob: bytes, length: int = 1) -> bytes:
-    """Inflate an untrusted blob, with a size limit, to a multiple of `length` bytes. Raises StateError."""
-    if not 0 < length <= 1 << 20 or len(blob) > 1 << 26:
+    """Inflate an untrusted blob, with a size limit. Raises StateError unless its size is a multiple of `length`."""
+    if not 0 < length <= _MAX_COLUMN_BYTES or len(blob) > MAX_BLOB_BYTES:
         raise StateError("the recording is damaged: invalid block size")
-    unpacker = zlib.decompressobj(-15)
+    unpacker = zlib.decompressobj(_RAW_DEFLATE)
     try:
-        content = unpacker.decompress(blob, 1 << 26)
+        content = unpacker.decompress(blob, MAX_BLOB_BYTES)
     except zlib.error as error:
         raise StateError(f"the recording is damaged: {error}") from error
-    if not unpacker.eof or unpacker.unconsumed_tail or len(content) % length:
+    is_complete = unpacker.eof and not unpacker.unconsumed_tail
+    if not is_complete or len(content) % length != 0:
         raise StateError("the recording is damaged: block length mismatch")
     return content
 
 
 def pack_objects(slots: Sequence[Mapping[int, Mapping[str, int]]]) -> bytes | None:
-    """Return `objects` of a row of the journal. Each slot has the bytes of objects by node id and name."""
-    columns: dict[int, dict[str, bytearray]] = {}
-    for at, slot in enumerate(slots):
-        for node, codes in slot.items():
+    """Return the cell `objects` for a row of the journal, or None if there are no objects.
+
+    Each of the `slots` has the codes of the objects' series, by node id and then by name.
+    """
+    columns_by_node: dict[int, dict[str, bytearray]] = {}
+    for position, slot in enumerate(slots):
+        for node_id, codes in slot.items():
             for name, code in codes.items():
-                columns.setdefault(node, {}).setdefault(name, bytearray(len(slots)))[at] = code
-    return pack([json.dumps(columns, default=bytearray.hex).encode()]) if columns else None
+                columns = columns_by_node.setdefault(node_id, {})
+                column = columns.setdefault(name, bytearray(len(slots)))
+                column[position] = code
+    if not columns_by_node:
+        return None
+    document = json.dumps(columns_by_node, default=bytearray.hex)
+    return pack([document.encode()])
 
 
 def unpack_journal(
@@ -267,29 +368,36 @@ def unpack_journal(
     node_ids: Sequence[int],
     wanted: frozenset[str] | None = None,
 ) -> Callable[[int], Piece]:
-    """Return a function that gives `slots` slots from `first` for each index of `node_ids`, the ids of the segment's nodes.
+    """Unpack the journal's rows of one segment, and return a function that extracts one node's piece from them.
 
-    The rows have `start`, `slots`, `body` and `objects`. Raises StateError, or built-in errors for invalid cells.
+    The rows have the cells `start`, `slots`, `body` and `objects`. The function takes an index into `node_ids`, the
+    segment's nodes. Its piece has `slots` slots from `first`. Raises StateError, or built-in errors for invalid cells.
     """
-    width = COUNT * len(node_ids)
-    records = [bytes(width)] * slots
+    # A record is one slot: the codes of all metrics of the first node, then those of the second node, and so on.
+    record_size = COUNT * len(node_ids)
+    records = [bytes(record_size)] * slots
+    wants_objects = wanted is None or not wanted.issubset(RECORDED)
     objects: list[tuple[int, dict[str, dict[str, str]]]] = []
-    for start, count, body, packed in rows:
-        for at, record in enumerate(unpack(body, width)[:count], start - first):
-            if 0 <= at < slots:
-                records[at] = record
-        if packed and (wanted is None or not wanted.issubset(RECORDED)):
-            objects.append((start, json.loads(inflate(packed))))
+    for start, count, body, packed_objects in rows:
+        for position, record in enumerate(unpack(body, record_size)[:count], start - first):
+            if 0 <= position < slots:
+                records[position] = record
+        if packed_objects and wants_objects:
+            objects.append((start, json.loads(inflate(packed_objects))))
+
     content = b"".join(records)
-    metrics = [(at, name) for at, name in enumerate(RECORDED) if is_wanted(name, wanted)]
+    wanted_metrics = [(offset, name) for offset, name in enumerate(RECORDED) if is_wanted(name, wanted)]
 
     def read_node(index: int) -> Piece:
-        own = [(start, nodes.get(str(node_ids[index]), {})) for start, nodes in objects]
-        pieces = (
-            (start, {clean(name): bytes.fromhex(codes) for name, codes in series.items() if is_wanted(name, wanted)})
-            for start, series in own
-        )
-        columns = {name: content[index * COUNT + at :: width] for at, name in metrics}
-        return {**columns, **merge_pieces(pieces, first, slots)}
+        # A metric's column is the byte at the same offset of every record.
+        columns = {name: content[index * COUNT + offset :: record_size] for offset, name in wanted_metrics}
+        node_key = str(node_ids[index])
+        object_pieces = [(start, _read_objects(by_node.get(node_key, {}), wanted)) for start, by_node in objects]
+        return {**columns, **merge_pieces(object_pieces, first, slots)}
 
     return read_node
+
+
+def _read_objects(hex_columns: Mapping[str, str], wanted: frozenset[str] | None) -> Piece:
+    """Decode the wanted columns of one node's objects, which the journal stores in hexadecimal."""
+    return {clean(name): bytes.fromhex(codes) for name, codes in hex_columns.items() if is_wanted(name, wanted)}

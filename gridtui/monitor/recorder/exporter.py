@@ -1,7 +1,8 @@
 """Export part of a recording to a standalone file.
 
-Redaction replaces names of nodes, groups and users, addresses, ports, labels and all texts. Numbers, times, states, layers and rule names
-are unchanged.
+Redaction replaces the names of nodes, groups and users, addresses, ports, labels and all texts. Numbers, times, states,
+layers and the names of rules are unchanged. `serialiser` explains the one-letter keys of the stored JSON, and `schema`
+explains slots, segments, pieces and tiers.
 """
 
 from __future__ import annotations
@@ -9,100 +10,120 @@ from __future__ import annotations
 import math
 import os
 import re
+import sqlite3
 import tempfile
-from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 from ..._base.store.database import Database
 from ...errors import StateError
-from . import codec as packing
-from . import serialiser
+from . import codec, serialiser
 from .recording import Recording
 from .schema import CHECKS, MIGRATIONS, TIERS, StorageTier
 from .serialiser import RowKind
-from .writer import ADD_PIECE
+from .writer import ADD_PIECE, pack_node_ids
 
-_RULE = re.compile(r"[a-z]+(\.[a-z]+)*", re.ASCII)
-_FACTS = ("time", "os", "os_version", "arch", "cpus", "cores", "sockets", "memory")
+NODES_PER_CHUNK = 200
+"""The values of this many nodes are copied at a time. That limits the use of memory."""
+_RULE_NAME = re.compile(r"[a-z]+(\.[a-z]+)*", re.ASCII)
+"""The name of a rule, like `disk` or `units.failed`. In a reason's key, the name of an object may follow."""
+_HARMLESS_FACTS = ("time", "os", "os_version", "arch", "cpus", "cores", "sockets", "memory")
 """Facts that do not identify a machine."""
+_INSERT_EVENT = "INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, 1, ?)"
 
 
 class _Anonymiser:
-    """Replaces equal texts with equal placeholders within one export."""
+    """Replaces names and texts with placeholders such as `node01` and `user2`. Equal texts get equal placeholders."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        every = list(names)
-        width = max(2, len(str(len(every))))
-        self._nodes = {name: f"node{number:0{width}}" for number, name in enumerate(every, 1)}
-        self._numbers = {name: number for number, name in enumerate(every, 1)}
+        """`names` are the nodes of the export."""
+        all_names = list(names)
+        digits = max(2, len(str(len(all_names))))
+        self._node_names = {name: f"node{number:0{digits}}" for number, name in enumerate(all_names, 1)}
+        self._node_numbers = {name: number for number, name in enumerate(all_names, 1)}
         self._placeholders: dict[str, dict[str, str]] = {}
 
     def redact_name(self, name: str) -> str:
-        if name not in self._nodes:  # a parent that was never recorded
-            return self._placeholder("other", name)
-        return self._nodes[name]
+        """Return the placeholder of a node's name."""
+        if name not in self._node_names:  # a parent that was never recorded
+            return self._replace("other", name)
+        return self._node_names[name]
 
-    def _placeholder(self, kind: str, text: str) -> str:
+    def _replace(self, kind: str, text: str) -> str:
+        """Return the placeholder of a text: `kind`, and a number that counts the different texts of this kind."""
         assigned = self._placeholders.setdefault(kind, {})
-        return assigned.setdefault(text, f"{kind}{len(assigned) + 1}")
+        next_number = len(assigned) + 1
+        return assigned.setdefault(text, f"{kind}{next_number}")
+
+    def _invent_address(self, name: str) -> str:
+        """Return an address for a node in 198.18.0.0/15, which is reserved for tests."""
+        subnet, host = divmod(self._node_numbers[name], 250)
+        return f"198.18.{subnet % 250}.{host + 1}"
 
     def redact_node(self, name: str, data: Mapping[str, Any]) -> str:
-        number = self._numbers[name]
-        redacted: dict[str, Any] = {"address": f"198.18.{number // 250 % 250}.{number % 250 + 1}"}
+        """Return the redacted JSON of a node's description."""
+        redacted: dict[str, Any] = {"address": self._invent_address(name)}
         for key in ("local", "maintenance", "interval", "ping_interval"):
             if key in data:
                 redacted[key] = data[key]
         if data.get("user"):
-            redacted["user"] = self._placeholder("user", str(data["user"]))
+            redacted["user"] = self._replace("user", str(data["user"]))
         if data.get("parent"):
             redacted["parent"] = self.redact_name(str(data["parent"]))
-        redacted["groups"] = [self._placeholder("group", str(group)) for group in data.get("groups", ())]
+        redacted["groups"] = [self._replace("group", str(group)) for group in data.get("groups", ())]
         labels = dict(data.get("labels", {}))
         redacted["labels"] = {
-            self._placeholder("label", str(key)): self._placeholder("value", str(value))
-            for key, value in labels.items()
+            self._replace("label", str(key)): self._replace("value", str(value)) for key, value in labels.items()
         }
         return serialiser.dumps(redacted)
 
     def redact_series(self, name: str) -> str:
+        """Replace the mount point in the name of a series like `disk:/home`. Other names are returned unchanged."""
         metric, _, mount = name.partition(":")
-        is_named = metric.endswith("disk") and mount
-        return f"{metric}:{self._placeholder('part', f'disk:{mount}')}" if is_named else name
+        if not mount or not metric.endswith("disk"):  # its peaks are called `^disk`
+            return name
+        placeholder = self._replace("part", f"disk:{mount}")
+        return f"{metric}:{placeholder}"
 
     def redact_facts(self, data: Mapping[str, Any]) -> str:
-        return serialiser.dumps({key: data[key] for key in _FACTS if key in data})
+        return serialiser.dumps({key: data[key] for key in _HARMLESS_FACTS if key in data})
 
     def redact_event(self, kind: int, data: dict[str, Any]) -> str:
+        """Return the redacted JSON of a row of the table `happened`. `data` is its body, and is changed."""
         if kind == RowKind.NOTED:
-            return serialiser.dumps(
-                {"text": self._placeholder("note ", str(data.get("text"))), "alarm": data.get("alarm", 0)}
-            )
-        for key in ("v", "w"):
+            text = self._replace("note ", str(data.get("text")))
+            return serialiser.dumps({"text": text, "alarm": data.get("alarm", 0)})
+
+        for key in ("v", "w"):  # the verdict, and the one before
             if key in data:
                 self._redact_verdict(data[key])
-        if "e" in data.get("c", {}):
-            data["c"]["e"] = self._placeholder("text ", str(data["c"]["e"]))
-            data["c"].pop("k", None)  # it may have a port
+        reach = data.get("c", {})
+        if "e" in reach:  # its error message
+            reach["e"] = self._replace("text ", str(reach["e"]))
+            reach.pop("k", None)  # its TCP failure, which may have a port
         return serialiser.dumps(data)
 
-    def _redact_verdict(self, data: dict[str, Any]) -> None:
-        if "b" in data:
-            data["b"] = self.redact_name(str(data["b"]))
-        if "u" in data:
-            kind, since, until, who, _ = data["u"]
-            data["u"] = [kind, since, until, self._placeholder("user", str(who)) if who else "", ""]
-        for reason in data.get("r", ()):
-            rule = _RULE.match(str(reason[0]))
-            word = rule.group() if rule else "rule"
-            if reason[0] != word:
-                reason[0] = f"{word}:{self._placeholder('part', str(reason[0]))}"
-            reason[2] = f"{word}: {self._placeholder('text ', str(reason[2]))}"
+    def _redact_verdict(self, verdict: dict[str, Any]) -> None:
+        """Redact a stored verdict in place: the blamed node (b), the mute (u) and the reasons (r)."""
+        if "b" in verdict:
+            verdict["b"] = self.redact_name(str(verdict["b"]))
+        if "u" in verdict:
+            kind, since, until, who, _why = verdict["u"]
+            redacted_who = self._replace("user", str(who)) if who else ""
+            verdict["u"] = [kind, since, until, redacted_who, ""]
+        for reason in verdict.get("r", ()):
+            self._redact_reason(reason)
 
-
-NODES_PER_CHUNK = 200
-"""Limits memory use."""
+    def _redact_reason(self, reason: list[Any]) -> None:
+        """Redact a stored reason in place. It begins with its key, such as `disk:/home`, its state and its text."""
+        key = reason[0]
+        match = _RULE_NAME.match(str(key))
+        rule = match[0] if match else "rule"
+        if key != rule:
+            reason[0] = f"{rule}:" + self._replace("part", str(key))
+        text = reason[2]
+        reason[2] = f"{rule}: " + self._replace("text ", str(text))
 
 
 def export_recording(
@@ -115,7 +136,7 @@ def export_recording(
         with tempfile.TemporaryDirectory(prefix=".gridtui-export-", dir=path.parent) as folder:
             database = Database.open("recording", MIGRATIONS, Path(folder))
             try:
-                _copy(recording, database, since, until, names, redacted)
+                _Export(recording, since, until, names, redacted).write_to(database)
                 # Without WAL, the file also opens in a read-only directory.
                 database.value("PRAGMA journal_mode = DELETE")
             finally:
@@ -123,78 +144,114 @@ def export_recording(
             os.replace(Path(folder, "recording.db"), path)
         return path.stat().st_size
     except OSError as error:
-        raise StateError(f"{path} cannot be written: {error.strerror or error}") from error
+        reason = error.strerror or error
+        raise StateError(f"{path} cannot be written: {reason}") from error
 
 
-def _copy(
-    recording: Recording, database: Database, since: float, until: float, names: Sequence[str], redacted: bool
-) -> None:
-    redactor = _Anonymiser(names) if redacted else None
-    source = recording.database
-    numbers = {recording.get_node_id(name): name for name in names}
-    with database.write() as cursor:
-        cursor.execute("INSERT INTO about VALUES ('exported', ?)", ("redacted" if redacted else "plain",))
-        for number, body, facts in source.rows("SELECT id, body, facts FROM nodes"):
-            name = numbers.get(number)
+class _Export:
+    """Copies a period of some nodes from a recording into another database. The nodes keep their ids."""
+
+    def __init__(self, recording: Recording, since: float, until: float, names: Sequence[str], redacted: bool) -> None:
+        self._recording = recording
+        self._since = since
+        self._until = until
+        self._names = names
+        self._names_by_id = {recording.get_node_id(name): name for name in names}
+        self._anonymiser = _Anonymiser(names) if redacted else None
+
+    def write_to(self, database: Database) -> None:
+        """Fill an empty recording."""
+        with database.write() as cursor:
+            mode = "redacted" if self._anonymiser else "plain"
+            cursor.execute("INSERT INTO about VALUES ('exported', ?)", (mode,))
+            self._copy_nodes(cursor)
+            self._copy_segments(cursor)
+            self._copy_initial_states(cursor)
+            self._copy_events(cursor)
+
+        for tier in TIERS:
+            for first, slots in self._iter_windows(tier):
+                self._copy_values(database, tier, first, slots)
+
+    def _copy_nodes(self, cursor: sqlite3.Cursor) -> None:
+        """Copy the description and the facts of each exported node."""
+        anonymiser = self._anonymiser
+        for node_id, body, facts in self._recording.database.rows("SELECT id, body, facts FROM nodes"):
+            name = self._names_by_id.get(node_id)
             if name is None:
                 continue
-            if redactor:
-                body = redactor.redact_node(name, serialiser.loads(body))
-                facts = redactor.redact_facts(serialiser.loads(facts)) if facts else None
-            shown = redactor.redact_name(name) if redactor else name
-            cursor.execute("INSERT INTO nodes VALUES (?, ?, ?, ?)", (number, shown, body, facts))
-        for span, segment in enumerate(recording.list_segments(since, until, recording.until), 1):
-            begin = max(since, segment.since)
-            end = min(until, segment.until)
-            ids = array("I", [number for number, name in numbers.items() if segment.includes(name)])
-            if begin < end and ids:
-                cursor.execute(
-                    "INSERT INTO spans VALUES (?, ?, ?, ?)", (span, begin, end, packing.pack([ids.tobytes()]))
-                )
-                if segment.checked:
-                    schedule = serialiser.dumps({"interval": segment.interval})
-                    cursor.execute("INSERT INTO about VALUES (?, ?)", (f"{CHECKS}{span}", schedule))
-        for name, states in recording.states(names, since, since).items():
+            if anonymiser:
+                body = anonymiser.redact_node(name, serialiser.loads(body))
+                facts = anonymiser.redact_facts(serialiser.loads(facts)) if facts else None
+                name = anonymiser.redact_name(name)
+            cursor.execute("INSERT INTO nodes VALUES (?, ?, ?, ?)", (node_id, name, body, facts))
+
+    def _copy_segments(self, cursor: sqlite3.Cursor) -> None:
+        """Copy the segments that have exported nodes, cut to the period."""
+        segments = self._recording.list_segments(self._since, self._until, self._recording.until)
+        for segment_id, segment in enumerate(segments, 1):
+            begin = max(self._since, segment.since)
+            end = min(self._until, segment.until)
+            node_ids = [node_id for node_id, name in self._names_by_id.items() if segment.includes(name)]
+            if begin >= end or not node_ids:
+                continue
+            cursor.execute("INSERT INTO spans VALUES (?, ?, ?, ?)", (segment_id, begin, end, pack_node_ids(node_ids)))
+            if segment.checked:
+                schedule = serialiser.dumps({"interval": segment.interval})
+                cursor.execute("INSERT INTO about VALUES (?, ?)", (f"{CHECKS}{segment_id}", schedule))
+
+    def _copy_initial_states(self, cursor: sqlite3.Cursor) -> None:
+        """Store the state that each node has at the beginning of the period."""
+        for name, states in self._recording.states(self._names, self._since, self._since).items():
+            node_id = self._recording.get_node_id(name)
             for time, (verdict, reach) in states:
                 body = serialiser.encode_state(verdict, reach)
-                if redactor:
-                    body = redactor.redact_event(RowKind.STATE, serialiser.loads(body))
-                cursor.execute(_INSERT_EVENT, (max(time, since), recording.get_node_id(name), int(RowKind.STATE), body))
-        rows = source.rows(
-            "SELECT time, node, kind, body FROM happened WHERE time > ? AND time <= ? ORDER BY time, id", (since, until)
+                self._insert_event(cursor, max(time, self._since), node_id, int(RowKind.STATE), body)
+
+    def _copy_events(self, cursor: sqlite3.Cursor) -> None:
+        """Copy the period's events and states of the exported nodes, and those that belong to no node."""
+        rows = self._recording.database.rows(
+            "SELECT time, node, kind, body FROM happened WHERE time > ? AND time <= ? ORDER BY time, id",
+            (self._since, self._until),
         )
-        for time, node, kind, body in rows:
-            if node is None or node in numbers:
-                if redactor:
-                    body = redactor.redact_event(kind, serialiser.loads(body))
-                cursor.execute(_INSERT_EVENT, (time, node, kind, body))
-    for tier in TIERS:
-        for first, slots in _iter_windows(recording, tier, since, until):
-            for at in range(0, len(names), NODES_PER_CHUNK):
-                pieces = recording.merge_pieces(tier, first, slots, names[at : at + NODES_PER_CHUNK])
-                lead = max(0, int(since) // tier.step - first)
-                rest = min(slots, math.ceil(until / tier.step) - first)
-                with database.write() as cursor:
-                    for name, piece in pieces.items():
-                        cells = packing.pack_piece(_prepare_piece(piece, lead, rest, redactor))
-                        cursor.execute(ADD_PIECE, (tier.number, recording.get_node_id(name), first, 0, *cells))
+        for time, node_id, kind, body in rows:
+            if node_id is None or node_id in self._names_by_id:
+                self._insert_event(cursor, time, node_id, kind, body)
 
+    def _insert_event(self, cursor: sqlite3.Cursor, time: float, node_id: int | None, kind: int, body: str) -> None:
+        if self._anonymiser:
+            body = self._anonymiser.redact_event(kind, serialiser.loads(body))
+        cursor.execute(_INSERT_EVENT, (time, node_id, kind, body))
 
-_INSERT_EVENT = "INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, 1, ?)"
+    def _iter_windows(self, tier: StorageTier) -> Iterator[tuple[int, int]]:
+        """Yield the first slot and the length of each of a tier's windows (hours or days) that overlaps the period."""
+        oldest = self._recording.oldest(tier)
+        if oldest is None:
+            return
+        slots = tier.window // tier.step
+        begin = max(self._since, oldest)
+        end = min(self._until, self._recording.until + tier.window)
+        for window in range(int(begin) // tier.window, math.ceil(end / tier.window)):
+            yield window * slots, slots
 
+    def _copy_values(self, database: Database, tier: StorageTier, first: int, slots: int) -> None:
+        """Copy the values of one window of a tier, as one piece for each node."""
+        # Only this part of the window lies in the period.
+        begin = max(0, int(self._since) // tier.step - first)
+        end = min(slots, math.ceil(self._until / tier.step) - first)
 
-def _iter_windows(recording: Recording, tier: StorageTier, since: float, until: float) -> Iterator[tuple[int, int]]:
-    """Yield the first slot and length of each window that overlaps the period."""
-    oldest = recording.oldest(tier)
-    if oldest is None:
-        return
-    slots = tier.window // tier.step
-    begin = int(max(since, oldest)) // tier.window
-    for window in range(begin, math.ceil(min(until, recording.until + tier.window) / tier.window)):
-        yield window * slots, slots
+        for offset in range(0, len(self._names), NODES_PER_CHUNK):
+            names = self._names[offset : offset + NODES_PER_CHUNK]
+            pieces = self._recording.merge_pieces(tier, first, slots, names)
+            with database.write() as cursor:
+                for name, piece in pieces.items():
+                    cells = codec.pack_piece(self._prepare_piece(piece, begin, end))
+                    cursor.execute(ADD_PIECE, (tier.number, self._recording.get_node_id(name), first, 0, *cells))
 
-
-def _prepare_piece(piece: packing.Piece, lead: int, rest: int, redactor: _Anonymiser | None) -> packing.Piece:
-    """Blank the slots outside the exported period, and redact mount points."""
-    rename = redactor.redact_series if redactor else str
-    return {rename(name): bytes(lead) + codes[lead:rest] + bytes(len(codes) - rest) for name, codes in piece.items()}
+    def _prepare_piece(self, piece: codec.Piece, begin: int, end: int) -> codec.Piece:
+        """Blank a piece's slots before `begin` and from `end` on, and redact the mount points in its names."""
+        prepared = {}
+        for name, codes in piece.items():
+            new_name = self._anonymiser.redact_series(name) if self._anonymiser else name
+            prepared[new_name] = bytes(begin) + codes[begin:end] + bytes(len(codes) - end)
+        return prepared

@@ -1,7 +1,11 @@
-"""Collect events and one value per metric every ten seconds (a slot), and write them in a thread.
+"""Record a running monitor: collect its events and one value per metric every ten seconds, and write them in a thread.
 
-The event loop spends about 40 µs per node and slot. If the disk is full or the file is locked, data is buffered for an hour and monitoring
-continues.
+Such a step of ten seconds is a slot, and slots are numbered from the epoch. A segment is a period of uninterrupted
+recording with the same nodes. A batch is the data that is written in one transaction. A snapshot has the state of every
+node, so that a replay can start from it.
+
+The event loop spends about 40 µs per node and slot. If the disk is full or the file is locked, data is buffered for an
+hour and monitoring continues.
 """
 
 from __future__ import annotations
@@ -31,9 +35,9 @@ from .schema import DAY, FINE, STEP
 from .writer import SLOTS_PER_HOUR, RecordingWriter, WriteBatch
 
 RECENT_SLOTS = 90
-"""15 minutes: more than the longest plot at the default intervals."""
+"""How many slots `RecentHistory` has. These 15 minutes are more than the longest plot at the default intervals."""
 MAX_PLOTTED_AGE = 300.0
-"""Seconds for which a live plot shows the value of a check. An older one would pass for a measurement of the last minutes."""
+"""Seconds for which a live plot shows the value of a check. An older one would be mistaken for a recent measurement."""
 RECENT_EVENTS = 1000
 """The size of the event log."""
 
@@ -50,30 +54,44 @@ class RecentHistory:
         self._first = int(until) // STEP + 1 - RECENT_SLOTS
 
     def values(self, name: str, metric: str, interval: float, count: int) -> Sequence[float]:
-        """Return up to `count` values ending at `until`, oldest first: the newest of each `interval`, or NaN. Leading gaps are omitted."""
+        """Return up to `count` values of a node that are `interval` seconds apart and end at `until`, oldest first.
+
+        Each is the newest value in its interval, or NaN if there is none. Gaps before the first value are omitted.
+        """
         columns = self._columns.get(name)
         if columns is None or count <= 0 or metric not in SERIES_NAMES:
             return ()
-        values = decode_series(metric, lambda name: columns[codec.INDEX[name]])
-        begin = self.until / STEP - self._first
-        step = interval / STEP
-        oldest = next((at for at, value in enumerate(values) if value == value), None)
+        values = decode_series(metric, lambda column_name: columns[codec.INDEX[column_name]])
+        oldest = _find_first_value(values)
         if oldest is None:
             return ()
-        count = min(count, math.ceil((begin - oldest) / step))
+
+        # Positions and lengths are measured in slots from here on.
+        newest = self.until / STEP - self._first
+        slots_per_interval = interval / STEP
+        count = min(count, math.ceil((newest - oldest) / slots_per_interval))
+        bounds = [max(0, math.floor(newest - back * slots_per_interval) + 1) for back in range(count, -1, -1)]
+
         resampled = []
-        # An interval shorter than a slot repeats the slot's value.
-        ends = [max(0, math.floor(begin - back * step) + 1) for back in range(count, -1, -1)]
-        for before, end in pairwise(ends):
-            at = end - 1
-            while at > before and values[at] != values[at]:
-                at -= 1
-            resampled.append(values[at])
+        for begin, end in pairwise(bounds):
+            # Look for the last value before `end`. An interval shorter than a slot repeats the slot's value.
+            position = end - 1
+            while position > begin and math.isnan(values[position]):
+                position -= 1
+            resampled.append(values[position])
         return resampled
 
 
+def _find_first_value(values: Sequence[float]) -> int | None:
+    """Return the index of the first value that is not NaN, or None."""
+    for index, value in enumerate(values):
+        if not math.isnan(value):
+            return index
+    return None
+
+
 FLUSH_INTERVAL = 60.0
-"""Seconds; the most that a power failure can lose."""
+"""Seconds between writes. That is the most that a power failure can lose."""
 MAX_PENDING_SLOTS = SLOTS_PER_HOUR
 MAX_PENDING_EVENTS = 10_000
 PRUNE_INTERVAL = 3600.0
@@ -89,6 +107,8 @@ Result = TypeVar("Result")
 
 
 class SampleSource(Protocol):
+    """What a `Recorder` needs from the monitor that it records."""
+
     def read_values(self, name: str) -> Sequence[float]:
         """Return one value per metric of `RECORDED` since the last call; NaN if there is none."""
 
@@ -96,7 +116,11 @@ class SampleSource(Protocol):
 
 
 class Recorder:
-    """Records between `start` and `close`. `on_notice(text, alarm)` is called when recording stops or resumes."""
+    """Records a monitor's nodes between `start` and `close`.
+
+    `on_notice(text, alarm)` is called when recording stops or resumes. `sources` names the inventory's files.
+    `precedence` lets the background monitor take the recording over from a dashboard.
+    """
 
     def __init__(
         self,
@@ -127,26 +151,35 @@ class Recorder:
         self._thread = ThreadPoolExecutor(1, "history")
         self._writer: RecordingWriter | None = None
         self._batch = WriteBatch()
+        """The batch that is being filled."""
         self._pending: list[WriteBatch] = []
-        self._began = 0.0
+        """The finished batches that are not written yet, oldest first."""
+        self._started_at = 0.0
         self._last_slot = 0
         self._has_snapshot = False
-        self._before: dict[str, Verdict] = {}
-        """The verdict at the start of this slot, where it has changed since."""
+        self._verdicts_at_slot_start: dict[str, Verdict] = {}
+        """The verdict that a node had at the start of this slot, if it has changed since."""
         self._first_verdicts: dict[str, Verdict] = {}
-        """During the first slot: the nodes that began unobserved. Their first event continues from a remembered verdict instead."""
+        """During the first slot, the verdicts of the nodes that were not observed yet at the start.
+
+        Their first event does not have that verdict as the one before, but a verdict that the monitor has remembered.
+        """
         self._controller_changed = False
-        """An outage of the source changes the nodes' states without an event for each."""
+        """Whether a snapshot is due: an outage of the source changes the nodes' states without an event for each."""
         self._chunk_pause = CHUNK_PAUSE
-        self._steady_since = self._flushed_at = time.monotonic()
-        self._pruned_at = self._steady_since - PRUNE_INTERVAL / 2
+        now = time.monotonic()
+        self._steady_since = now
+        """When the wall clock has last jumped."""
+        self._flushed_at = now
+        self._pruned_at = now - PRUNE_INTERVAL / 2
         self._task: asyncio.Task[None] | None = None
         self._writing: asyncio.Task[None] | None = None
-        """A separate task, so that a slow disk does not cause missed slots."""
+        """Writing is a separate task, so that a slow disk does not cause missed slots."""
 
     async def start(self) -> None:
-        self._last_slot = self._slot() - 1
-        self._began = self._clock()
+        """Begin a segment, and start the task that collects the values."""
+        self._last_slot = self._get_current_slot() - 1
+        self._started_at = self._clock()
         self._start_segment()
         verdicts = {name: self._source.status(name).verdict for name in self._nodes}
         self._first_verdicts = {name: verdict for name, verdict in verdicts.items() if not verdict.known}
@@ -161,120 +194,166 @@ class Recorder:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._task = None
+
         self._chunk_pause = 0.0
         with contextlib.suppress(TimeoutError, GridtuiError):
             async with time_limit(CLOSE_TIMEOUT):
                 await self._release_if_lost()
                 writer = await self._in_thread(self._open)
-                if self._slot() > self._last_slot:
-                    await self._collect_slot(self._slot())
+                if self._get_current_slot() > self._last_slot:
+                    await self._collect_slot(self._get_current_slot())
                 await self._write(writer)
                 await self._in_thread(writer.close)
-        if self._writer is not None:
+
+        if self._writer is not None:  # in case the steps above have failed; closing twice does no harm
             self._thread.submit(self._writer.close)
         self._thread.shutdown(wait=False)
 
     def set_nodes(self, nodes: Mapping[str, Node]) -> None:
         """Record these nodes from now on, in a new segment."""
-        for name in self._nodes.keys() - nodes.keys():  # otherwise replays would show their last state forever
-            status = self._source.status(name)
-            self._batch.states.append((self._clock(), name, (status.verdict, status.reach)))
+        # Record the final state of each removed node. Otherwise replays would show its previous one forever.
+        for name in self._nodes.keys() - nodes.keys():
+            self._add_state(name, self._source.status(name))
         self._queue_batch()
         self._batch.begins = self._clock()
         self._nodes = nodes
 
     def add_event(self, event: Event) -> None:
+        """Add an event of the monitor to the current batch. New facts and statuses are stored, but not as events."""
         if isinstance(event, FactsReceived):
             if event.node in self._nodes:
                 self._batch.facts[event.node] = event.facts
             return
-        if isinstance(event, VerdictChanged):
-            self._before.setdefault(event.node, self._first_verdicts.get(event.node, event.before))
-        if isinstance(event, MessageLogged) and event.is_controller_verdict:
-            self._controller_changed = True
         if isinstance(event, StatusUpdated):
             if event.node in self._nodes:
-                self._batch.states.append((self._clock(), event.node, (event.status.verdict, event.status.reach)))
+                self._add_state(event.node, event.status)
             return
-        reach = self._source.status(event.node).reach if event.node in self._nodes and event.node else None
+
+        if isinstance(event, VerdictChanged):
+            verdict_before = self._first_verdicts.get(event.node, event.before)
+            self._verdicts_at_slot_start.setdefault(event.node, verdict_before)
+        if isinstance(event, MessageLogged) and event.is_controller_verdict:
+            self._controller_changed = True
+
+        reach = None
+        if event.node and event.node in self._nodes:
+            reach = self._source.status(event.node).reach
         self._batch.events.append((event, reach))
-        del self._batch.events[:-MAX_PENDING_EVENTS]
+        del self._batch.events[:-MAX_PENDING_EVENTS]  # keep only the newest
+
+    def _add_state(self, name: str, status: Status) -> None:
+        self._batch.states.append((self._clock(), name, (status.verdict, status.reach)))
 
     # ---- collection ----
 
     async def _report_crash(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run the work of a task. If a bug ends it, tell the user; monitoring continues."""
         try:
             await work()
         except Exception as error:
-            # Report the bug; monitoring continues.
-            self._set_error(f"internal error: {type(error).__name__}: {error}", alarm=True)
+            error_type = type(error).__name__
+            self._set_error(f"internal error: {error_type}: {error}", alarm=True)
             raise
 
     async def _record(self) -> None:
+        """Collect the values after each slot, and start a write when one is due. Runs until it is cancelled."""
         await self._load_recent()
         self._schedule_flush()
         while True:
             # Wake slightly late, so that the wall clock has passed the end of the slot.
-            await self._pause(STEP - self._clock() % STEP + 0.05)
-            slot = self._slot() - 1
-            if slot == self._last_slot:
+            rest_of_slot = STEP - self._clock() % STEP
+            await self._pause(rest_of_slot + 0.05)
+            finished_slot = self._get_current_slot() - 1
+            if finished_slot == self._last_slot:
                 continue  # the clock was set back by less than a slot; values go into the next one
-            await self._collect_slot(slot)
-            due = time.monotonic() - self._flushed_at >= FLUSH_INTERVAL
-            due |= await self._is_file_lost()
-            due |= bool(self._writer and self._precedence and await asyncio.to_thread(self._must_yield))
-            if due or self._batch.events or self._batch.states or slot % SLOTS_PER_HOUR == SLOTS_PER_HOUR - 1:
+            await self._collect_slot(finished_slot)
+            if await self._is_flush_due(finished_slot):
                 self._schedule_flush()
 
+    async def _is_flush_due(self, finished_slot: int) -> bool:
+        """Whether to write now. Values can wait for `FLUSH_INTERVAL`, unless the hour has ended. Events cannot wait.
+
+        A write also replaces a lost file, and hands the recording over to the background monitor.
+        """
+        is_time = time.monotonic() - self._flushed_at >= FLUSH_INTERVAL
+        is_file_lost = await self._is_file_lost()
+        must_hand_over = bool(self._writer and self._precedence and await asyncio.to_thread(self._must_yield))
+        has_news = bool(self._batch.events or self._batch.states)
+        has_hour_ended = (finished_slot + 1) % SLOTS_PER_HOUR == 0
+        return is_time or is_file_lost or must_hand_over or has_news or has_hour_ended
+
     async def _is_file_lost(self) -> bool:
+        """Whether a file of the open recording was deleted or replaced."""
+        if self._writer is None:
+            return False
         # Not in the writer's thread, which may be busy for longer than a slot.
-        return self._writer is not None and await asyncio.to_thread(self._writer.find_lost_file) is not None
+        lost_file = await asyncio.to_thread(self._writer.find_lost_file)
+        return lost_file is not None
 
     def _schedule_flush(self) -> None:
+        """Start a task that writes the collected data, unless one is still running."""
         self._flushed_at = time.monotonic()
         if self._writing is None or self._writing.done():
             self._writing = asyncio.create_task(self._report_crash(self._flush))
 
-    def _slot(self) -> int:
+    def _get_current_slot(self) -> int:
         return int(self._clock()) // STEP
 
     async def _collect_slot(self, slot: int) -> None:
+        """Add the values of all nodes for one slot to the current batch, and a snapshot if one is due."""
         if slot != self._last_slot + 1:
             # A clock jump or suspend starts a new segment, even if it overlaps an old one.
             self._start_segment()
             self._steady_since = time.monotonic()
         elif slot % SLOTS_PER_HOUR == 0:
-            self._queue_batch()
-        if not self._has_snapshot or slot * STEP // DAY != self._last_slot * STEP // DAY:
-            await self._snapshot_states(slot * STEP, self._before)
+            self._queue_batch()  # hours are compacted one by one, so a batch must not span two
+
+        is_new_day = slot * STEP // DAY != self._last_slot * STEP // DAY
+        if not self._has_snapshot or is_new_day:
+            await self._snapshot_states(slot * STEP, self._verdicts_at_slot_start)
         elif self._controller_changed:
             self._controller_changed = False
             await self._snapshot_states(self._clock(), {})
-        self._before.clear()
+        self._verdicts_at_slot_start.clear()
         self._first_verdicts.clear()
-        encoded = {}
-        objects = {}
-        async for name in self._iter_names():
-            encoded[name] = codec.encode(self._source.read_values(name))
-            is_current = encoded[name][codec.INDEX["mem"]] != 0
-            if is_current and (sample := self._source.status(name).sample):
-                objects[name] = codec.encode_objects(measure_objects(sample.parts))
+
+        values, objects = await self._encode_values()
         if not self._batch.slots:
             self._batch.start = slot
         # The nodes may have changed meanwhile.
-        self._batch.slots.append(b"".join(encoded.get(name) or bytes(codec.COUNT) for name in self._nodes))
+        self._batch.slots.append(b"".join(values.get(name) or bytes(codec.COUNT) for name in self._nodes))
         self._batch.objects.append({name: codes for name, codes in objects.items() if name in self._nodes})
         self._last_slot = slot
 
-    async def _snapshot_states(self, now: float, before: Mapping[str, Verdict]) -> None:
-        """Record every node's state, as a starting point for replays."""
-        states = []
+    async def _encode_values(self) -> tuple[dict[str, bytes], dict[str, dict[str, int]]]:
+        """Return by node the encoded values of the metrics `RECORDED`, and those of single file systems and GPUs."""
+        values = {}
+        objects = {}
+        async for name in self._iter_names():
+            codes = codec.encode(self._source.read_values(name))
+            values[name] = codes
+            has_current_sample = codes[codec.INDEX["mem"]] != 0  # 0 means no value
+            if has_current_sample:
+                sample = self._source.status(name).sample
+                if sample:
+                    objects[name] = codec.encode_objects(measure_objects(sample.parts))
+        return values, objects
+
+    async def _snapshot_states(self, at: float, earlier_verdicts: Mapping[str, Verdict]) -> None:
+        """Record the state of every node at a time, as a starting point for replays.
+
+        `earlier_verdicts` has the verdict at that time for the nodes that have changed since.
+        """
+        states = {}
         async for name in self._iter_names():
             status = self._source.status(name)
-            was = before.get(name)
-            state = (was, Reach(now, was.layer, pending=not was.known)) if was else (status.verdict, status.reach)
-            states.append((now, name, state))
-        self._batch.states += [state for state in states if state[1] in self._nodes]
+            earlier = earlier_verdicts.get(name)
+            if earlier:
+                states[name] = (earlier, Reach(at, earlier.layer, pending=not earlier.known))
+            else:
+                states[name] = (status.verdict, status.reach)
+        # The nodes may have changed meanwhile.
+        self._batch.states += [(at, name, state) for name, state in states.items() if name in self._nodes]
         self._has_snapshot = True
 
     async def _iter_names(self) -> AsyncIterator[str]:
@@ -287,21 +366,31 @@ class Recorder:
     def _queue_batch(self) -> None:
         """Queue the current batch for writing, dropping the oldest slots if too many are pending."""
         batch = self._batch
-        # After a suspend, the segment ends with the slot in which the machine fell asleep.
-        batch.until, batch.nodes = min(self._clock(), (self._last_slot + 2) * STEP + 1), self._nodes.values()
+        # After a suspend, the segment ends with the slot in which the machine fell asleep. It follows the last one.
+        end_of_next_slot = (self._last_slot + 2) * STEP
+        batch.until = min(self._clock(), end_of_next_slot + 1)
+        batch.nodes = self._nodes.values()
         self._batch = WriteBatch()
         self._pending.append(batch)
-        while len(self._pending) > 1 and sum(len(batch.slots) for batch in self._pending) > MAX_PENDING_SLOTS:
-            oldest = self._pending.pop(0)
-            following = self._pending[0]
-            following.events[:0] = oldest.events
-            del following.events[:-MAX_PENDING_EVENTS]
-            names = {node.name for node in following.nodes}
-            following.states[:0] = [state for state in oldest.states[-MAX_PENDING_EVENTS:] if state[1] in names]
-            if following.begins is None:
-                following.begins = oldest.begins
+
+        while len(self._pending) > 1 and sum(len(pending.slots) for pending in self._pending) > MAX_PENDING_SLOTS:
+            self._drop_oldest_values()
+
+    def _drop_oldest_values(self) -> None:
+        """Drop the oldest pending batch. The next one inherits its events, its states and the start of its segment."""
+        oldest = self._pending.pop(0)
+        heir = self._pending[0]
+        heir.events[:0] = oldest.events
+        del heir.events[:-MAX_PENDING_EVENTS]  # keep only the newest
+
+        names = {node.name for node in heir.nodes}
+        newest_states = oldest.states[-MAX_PENDING_EVENTS:]
+        heir.states[:0] = [(at, name, state) for at, name, state in newest_states if name in names]
+        if heir.begins is None:
+            heir.begins = oldest.begins
 
     def _start_segment(self) -> None:
+        """Make the data from now on a new segment, which begins with a snapshot."""
         if self._batch.slots or self._batch.events or self._batch.facts:
             self._queue_batch()
         self._batch.begins = self._clock()
@@ -310,6 +399,7 @@ class Recorder:
     # ---- writing ----
 
     async def _flush(self) -> None:
+        """Write all collected data, and then compact and prune the recording. A failure is reported, not raised."""
         try:
             await self._release_if_lost()
             writer = await self._in_thread(self._open)
@@ -337,7 +427,8 @@ class Recorder:
             return
         text = f"{lost} was deleted or replaced; recording starts again, and earlier history may be lost"
         spare.report_damage(lost, text)
-        # The new file needs what is otherwise written only once.
+
+        # The new file needs what is otherwise written only once: the start of a segment, a snapshot, and the facts.
         oldest = self._pending[0] if self._pending else self._batch
         if oldest.begins is None and oldest.slots:
             oldest.begins = oldest.start * STEP
@@ -349,21 +440,26 @@ class Recorder:
         self._on_notice(clean(text), True)
 
     def _close_lost_writer(self) -> Path | None:
+        """If a file of the recording was deleted or replaced, close the writer and return that file's path."""
         if self._writer is None:
             return None
         lost = self._writer.find_lost_file()
         if lost:
-            writer = self._writer
-            self._writer = None
-            writer.close()
+            self._close_writer(self._writer)
         return lost
 
+    def _close_writer(self, writer: RecordingWriter) -> None:
+        """Close the writer, so that `_open` creates a new one. That holds even if closing fails."""
+        self._writer = None
+        writer.close()
+
     def _open(self) -> RecordingWriter:
-        # Assigned in the thread: the awaiting task may be cancelled, which would leak the lock.
+        """Return the writer, and create it if needed. Raises LockedError if another process records, or should."""
         if self._writer is None:
             if self._must_yield():
                 raise LockedError("the background monitor does that")
             try:
+                # It is assigned here in the thread. The awaiting task may be cancelled, which would leak the lock.
                 self._writer = RecordingWriter(self._path(), self._settings)
             except LockedError:
                 if self._precedence:
@@ -372,15 +468,16 @@ class Recorder:
         return self._writer
 
     def _must_yield(self) -> bool:
+        """Whether the background monitor has asked to take the recording over. Blocks."""
         return self._precedence is not None and self._precedence.must_yield()
 
     def _release_if_requested(self) -> None:
+        """Close the recording if the background monitor has asked for it."""
         if self._writer and self._must_yield():
-            writer = self._writer
-            self._writer = None
-            writer.close()
+            self._close_writer(self._writer)
 
     async def _write(self, writer: RecordingWriter) -> None:
+        """Write the current batch and all pending ones, oldest first."""
         self._queue_batch()
         while self._pending:
             batch = self._pending[0]
@@ -388,24 +485,29 @@ class Recorder:
             self._pending.remove(batch)
 
     def _add(self, writer: RecordingWriter, batch: WriteBatch) -> None:
+        """Write one batch, and first start a segment if it needs one. Runs in the writer's thread."""
         if batch.written:
             return  # written by a call whose task was cancelled
         if batch.begins is not None or not writer.begun:
-            writer.begin(batch.nodes, batch.until if batch.begins is None else batch.begins, self._sources)
+            segment_start = batch.until if batch.begins is None else batch.begins
+            writer.begin(batch.nodes, segment_start, self._sources)
             batch.begins = None
         writer.add(batch)
         batch.written = True
 
     async def _compact_and_prune(self, writer: RecordingWriter) -> None:
-        more = True
-        while more:
-            more = await self._in_thread(writer.compact, self._clock())
+        """Compact all finished hours and days in short steps, and once an hour delete old data."""
+        has_more = True
+        while has_more:
+            has_more = await self._in_thread(writer.compact, self._clock())
             await asyncio.sleep(COMPACTION_PAUSE)
         if time.monotonic() - self._pruned_at >= PRUNE_INTERVAL:
             self._pruned_at = time.monotonic()
-            await self._in_thread(writer.prune, self._clock(), time.monotonic() - self._steady_since)
+            steady_seconds = time.monotonic() - self._steady_since
+            await self._in_thread(writer.prune, self._clock(), steady_seconds)
 
     async def _try_recover(self, writer: RecordingWriter, error: StateError) -> bool:
+        """Start a new file if the error means that the old one is damaged. Return whether that was done."""
         try:
             return await self._in_thread(writer.recover, error)
         except StateError:
@@ -416,25 +518,25 @@ class Recorder:
             self.recent = await self._in_thread(self._read_recent)
 
     def _read_recent(self) -> RecentHistory | None:
+        """Read the last minutes of values and the latest events, or return None if there is no recording yet."""
         path = self._path()
         if not path.exists():
             return None
         with Recording.open(path) as recording:
             now = self._clock()
-            last = int(now) // STEP
-            columns = recording.fill_columns(
-                FINE, last + 1 - RECENT_SLOTS, RECENT_SLOTS, self._nodes, now, MAX_PLOTTED_AGE
-            )
+            first_slot = int(now) // STEP + 1 - RECENT_SLOTS
+            columns = recording.fill_columns(FINE, first_slot, RECENT_SLOTS, self._nodes, now, MAX_PLOTTED_AGE)
             # Skip later events from another dashboard; this process sees them itself.
-            events = recording.newest(self._began, RECENT_EVENTS)
-            return RecentHistory(
-                now, columns, [event for event in events if event.node is None or event.node in self._nodes]
-            )
+            events = recording.newest(self._started_at, RECENT_EVENTS)
+            own_events = [event for event in events if event.node is None or event.node in self._nodes]
+            return RecentHistory(now, columns, own_events)
 
     async def _in_thread(self, work: Callable[..., Result], *arguments: object) -> Result:
+        """Call a function in the one thread that uses the recording."""
         return await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
 
     def _set_error(self, text: str, alarm: bool) -> None:
+        """Note why this process does not record, and tell the user once. `alarm` means that data is being lost."""
         self.lost = alarm
         if text != self.error:
             self.error = text

@@ -1,6 +1,12 @@
 """Read series, events and node states from a recording.
 
-Files are untrusted: texts are sanitised and decompression is bounded. Every method that reads the file raises StateError for invalid data.
+A slot is one step of time, and slots are numbered from the epoch. A tier is one resolution at which values are stored.
+A column has one byte per slot for one series, and a piece has the columns of one node (see `codec`). The newest values
+are still in the journal, at the finest step. The table `happened` has events and snapshots of states (see
+`serialiser`).
+
+Files are untrusted: texts are sanitised and decompression is bounded. Every method that reads the file raises
+StateError for invalid data.
 """
 
 from __future__ import annotations
@@ -13,7 +19,7 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from ..._base.store.database import Database
 from ...errors import StateError
@@ -41,17 +47,40 @@ from .writer import unpack_node_ids
 
 NOMINAL_PINGS = 200
 """Expresses a recorded loss, which has a resolution of 0.5 %, as a count of pings."""
-_STATES = f"kind IN ({RowKind.CHANGED:d}, {RowKind.STATE:d})"
-_EVENTS = f"kind <> {RowKind.STATE:d}"
+_AUTOMATIC_POINTS = 2000
+"""A series whose step is not given comes from a tier that has at least this many values in the period."""
+
+# Conditions on rows of the table `happened`. The SQL in this module is put together only from such constants.
+_HAS_STATE = f"kind IN ({RowKind.CHANGED:d}, {RowKind.STATE:d})"
+_IS_EVENT = f"kind <> {RowKind.STATE:d}"
 _REBOOTED = int(RowKind.REBOOTED)
+# An alarm is a reboot, a message that is marked as one, or a change to WARNING ("s":1) or CRITICAL ("s":2).
+# A change does not count if another node is blamed ("b"), or the node is in maintenance ("m") or muted ("u").
 _IS_ALARM = f"""kind = {_REBOOTED}
     OR kind = {RowKind.NOTED:d} AND body LIKE '%"alarm":1}}'
     OR kind = {RowKind.CHANGED:d} AND (body LIKE '{{"v":{{"s":1,%' OR body LIKE '{{"v":{{"s":2,%')
         AND instr(body, '"b":') = 0 AND instr(body, '"m":1') = 0 AND instr(body, '"u":') = 0"""
-_PRESENCE = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":[01],*' THEN NULL ELSE body END FROM happened
-    WHERE node = ?1 AND time < ?3 AND {_STATES} AND time >= coalesce(
-        (SELECT time FROM happened WHERE node = ?1 AND time <= ?2 AND {_STATES} ORDER BY time DESC LIMIT 1), ?2)
+# Selects the states of the node ?1, from its last one up to the time ?2, until the time ?3.
+# The body is NULL for the states OK ("s":0) and WARNING ("s":1), in which a node is certainly up.
+_SELECT_PRESENCE = f"""SELECT time, CASE WHEN body GLOB '{{"v":{{"s":[01],*' THEN NULL ELSE body END FROM happened
+    WHERE node = ?1 AND time < ?3 AND {_HAS_STATE} AND time >= coalesce(
+        (SELECT time FROM happened WHERE node = ?1 AND time <= ?2 AND {_HAS_STATE} ORDER BY time DESC LIMIT 1), ?2)
     ORDER BY time, id"""  # noqa: S608 - constants only
+
+
+class StoredPiece(NamedTuple):
+    """Some consecutive values of one node, as they are stored."""
+
+    node: str
+    step: int
+    """The seconds per slot."""
+    start: int
+    """The first slot."""
+    piece: codec.Piece
+
+
+def _round_up(number: int, multiple: int) -> int:
+    return (number + multiple - 1) // multiple * multiple
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +104,7 @@ class Segment:
     """Seconds between the checks, if they are regular."""
 
     def includes(self, name: str | None) -> bool:
+        """Whether the segment has recorded this node. None stands for any node."""
         return name is None or self.checked is None or name in self.checked
 
 
@@ -89,35 +119,50 @@ class Recording:
             if not tables.issuperset(TABLES):
                 raise StateError(f"{self.path} is not a recording")
             self._has_objects = database.value("PRAGMA user_version") > 1
+            """Whether the file is new enough to have series of single file systems and GPUs."""
             self.about = {
                 str(name): clean(str(value)) for name, value in database.rows("SELECT name, value FROM about")
             }
+            """Facts about the recording itself."""
+
             self.nodes: dict[str, Node] = {}
             """All recorded nodes, in order of first appearance."""
             self._ids: dict[str, int] = {}
-            for number, name, body in database.rows("SELECT id, name, body FROM nodes ORDER BY id"):
+            for node_id, name, body in database.rows("SELECT id, name, body FROM nodes ORDER BY id"):
                 node = serialiser.read_node(str(name), serialiser.loads(body))
                 self.nodes[node.name] = node
-                self._ids[node.name] = int(number)
-            self._names = {number: name for name, number in self._ids.items()}
+                self._ids[node.name] = int(node_id)
+            self._names = {node_id: name for name, node_id in self._ids.items()}
+
             self._segments = list(self._read_segments())
             self.spans = [(segment.since, segment.until) for segment in self._segments]
             """Start and end of each recorded segment, sorted by start. They may overlap."""
 
     def _read_segments(self) -> Iterator[Segment]:
-        names: dict[bytes, frozenset[str]] = {}
-        for number, since, until, ids in self.database.rows("SELECT id, since, until, nodes FROM spans ORDER BY since"):
+        """Yield all segments, sorted by their start."""
+        names_by_blob: dict[bytes, frozenset[str]] = {}  # many segments have the same nodes
+        rows = self.database.rows("SELECT id, since, until, nodes FROM spans ORDER BY since")
+        for segment_id, since, until, packed_ids in rows:
             segment = Segment(serialiser.read_number(since), serialiser.read_number(until))
-            schedule = self.about.get(f"{CHECKS}{number}")
-            if schedule:
-                if ids not in names:
-                    names[ids] = frozenset(self._names[node] for node in unpack_node_ids(ids) if node in self._names)
+            schedule = self.about.get(f"{CHECKS}{segment_id}")
+            if schedule:  # only checks store one
+                if packed_ids not in names_by_blob:
+                    names_by_blob[packed_ids] = self._unpack_names(packed_ids)
                 interval = serialiser.read_number(serialiser.loads(schedule)["interval"])
-                segment = replace(segment, checked=names[ids], interval=min(max(interval, 0), MAX_CHECK_INTERVAL))
+                interval = min(max(interval, 0), MAX_CHECK_INTERVAL)
+                segment = replace(segment, checked=names_by_blob[packed_ids], interval=interval)
             yield segment
+
+    def _unpack_names(self, packed_ids: bytes) -> frozenset[str]:
+        return frozenset(self._names[node_id] for node_id in unpack_node_ids(packed_ids) if node_id in self._names)
+
+    def _index_by_id(self, names: Iterable[str]) -> dict[int, str]:
+        """Return these names of nodes by their ids. Nodes that were never recorded are left out."""
+        return {self._ids[name]: name for name in names if name in self._ids}
 
     @classmethod
     def open(cls, path: Path) -> Self:
+        """Open a recording's file for reading."""
         database = Database.view(path, MIGRATIONS)
         try:
             return cls(database)
@@ -127,6 +172,7 @@ class Recording:
 
     @classmethod
     def empty(cls, nodes: Mapping[str, Node]) -> Self:
+        """Create a recording in memory that has these nodes, and no data."""
         recording = cls(Database.memory(MIGRATIONS))
         recording.nodes.update(nodes)
         return recording
@@ -142,7 +188,7 @@ class Recording:
 
     @contextlib.contextmanager
     def _translate_errors(self) -> Iterator[None]:
-        # Any cell of an untrusted file may have any type.
+        """Turn built-in errors into StateError. They are expected: any cell of an untrusted file may have any type."""
         try:
             yield
         except (TypeError, ValueError, OverflowError, LookupError, AttributeError, RecursionError) as error:
@@ -162,7 +208,10 @@ class Recording:
         return max((until for _, until in self.spans), default=0.0)
 
     def list_segments(self, since: float, until: float, now: float) -> list[Segment]:
-        """Return the segments that touch a period. One whose next check is not overdue at `now` lasts until then."""
+        """Return the segments that touch a period.
+
+        A segment of regular checks is extended until `now`, unless its next check is overdue by then.
+        """
         segments = []
         for segment in self._segments:
             if segment.interval and 0 < now - segment.until <= get_longest_pause(segment.interval):
@@ -174,26 +223,29 @@ class Recording:
     def gaps(self, since: float, until: float, name: str | None = None) -> list[tuple[float, float]]:
         """Return the periods longer than `MIN_GAP` in which nothing, or nothing of the node `name`, was recorded."""
         gaps = []
-        end = since
-        for segment in self.list_segments(since, until, max(until, self.until)):
+        covered_until = since
+        for segment in self.list_segments(since, until, now=max(until, self.until)):
             if segment.includes(name):
-                if segment.since - end > MIN_GAP:
-                    gaps.append((end, segment.since))
-                end = max(end, segment.until)
-        if until - end > MIN_GAP:
-            gaps.append((end, until))
+                if segment.since - covered_until > MIN_GAP:
+                    gaps.append((covered_until, segment.since))
+                covered_until = max(covered_until, segment.until)
+        if until - covered_until > MIN_GAP:
+            gaps.append((covered_until, until))
         return gaps
 
     # ---- values ----
 
     def oldest(self, tier: StorageTier) -> float | None:
-        """Return the time of the tier's oldest value."""
+        """Return the time of the oldest value that can be read in a tier, or None if there is none."""
         with self._translate_errors():
-            piece = self.database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
-            journal = self.database.value("SELECT min(start) FROM journal")
-            known = [int(piece) * tier.step] if piece is not None else []
-            known += [int(journal) * FINE.step] if journal is not None else []
-            return float(min(known)) if known else None
+            piece_slot = self.database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
+            journal_slot = self.database.value("SELECT min(start) FROM journal")
+            times = []
+            if piece_slot is not None:
+                times.append(int(piece_slot) * tier.step)
+            if journal_slot is not None:
+                times.append(int(journal_slot) * FINE.step)
+            return float(min(times)) if times else None
 
     def tier(self, step: float, since: float) -> StorageTier:
         """Choose the tier for `step`, or the next coarser one that reaches back to `since`."""
@@ -205,108 +257,149 @@ class Recording:
         return wanted
 
     def columns(self, tier: StorageTier, first: int, slots: int, names: Iterable[str]) -> dict[str, list[bytes]]:
-        """Return each node's encoded columns of `RECORDED` for `slots` slots from `first`. Nodes without data are omitted."""
+        """Return the columns of the metrics `RECORDED` for each of these nodes, with `slots` slots from `first`.
+
+        Nodes without data are omitted.
+        """
         pieces = self.merge_pieces(tier, first, slots, names, frozenset(RECORDED))
-        return {name: [piece[metric] for metric in RECORDED] for name, piece in pieces.items()}
+        columns = {}
+        for name, piece in pieces.items():
+            columns[name] = [piece[metric] for metric in RECORDED]
+        return columns
 
     def merge_pieces(
         self, tier: StorageTier, first: int, slots: int, names: Iterable[str], wanted: frozenset[str] | None = None
     ) -> dict[str, codec.Piece]:
-        """Like `columns`, for any series and their peaks; see `codec.is_wanted`."""
-        by_node: dict[str, list[tuple[int, codec.Piece]]] = {}
+        """Like `columns`, but return one piece per node, with the `wanted` series and their peaks.
+
+        See `codec.is_wanted`.
+        """
+        pieces_by_node: dict[str, list[tuple[int, codec.Piece]]] = {}
         for name, step, start, piece in self.read_pieces(tier, first, slots, names, wanted):
-            each = tier.step // step
-            by_node.setdefault(name, []).append((start // each, codec.shrink_piece(piece, each) if each > 1 else piece))
-        return {name: codec.merge_pieces(pieces, first, slots) for name, pieces in by_node.items()}
+            factor = tier.step // step
+            if factor > 1:  # the newest values have a finer step than the tier
+                piece = codec.shrink_piece(piece, factor)
+            pieces_by_node.setdefault(name, []).append((start // factor, piece))
+        return {name: codec.merge_pieces(pieces, first, slots) for name, pieces in pieces_by_node.items()}
 
     def fill_columns(
         self, tier: StorageTier, first: int, slots: int, names: Iterable[str], now: float, max_age: float = math.inf
     ) -> dict[str, list[bytes]]:
         """Like `columns`, but repeat the values of a check until the next one is due, for at most `max_age` seconds."""
-        repeats = {
-            segment: math.ceil(min(segment.interval or MIN_GAP, max_age) / tier.step)
-            for segment in self.list_segments(first * tier.step, (first + slots) * tier.step, now)
-            if segment.checked
-        }
-        lead = max(repeats.values(), default=0)
-        first, slots = first - lead, slots + lead
-        by_node = self.columns(tier, first, slots, names)
-        for name in by_node if repeats else ():
-            columns = [bytearray(column) for column in by_node[name]]
+        repeats: dict[Segment, int] = {}  # for each segment of checks, for how many slots a value is repeated
+        for segment in self.list_segments(first * tier.step, (first + slots) * tier.step, now):
+            if segment.checked:
+                seconds = min(segment.interval or MIN_GAP, max_age)
+                repeats[segment] = math.ceil(seconds / tier.step)
+        if not repeats:
+            return self.columns(tier, first, slots, names)
+
+        # A check before the first slot may still be valid in it. So begin earlier, and cut that off at the end.
+        lead = max(repeats.values())
+        early_first = first - lead
+        total_slots = slots + lead
+        filled = {}
+        for name, stored_columns in self.columns(tier, early_first, total_slots, names).items():
+            columns = [bytearray(column) for column in stored_columns]
             for segment, count in reversed(repeats.items()):
-                begin, end = (int(time) // tier.step - first for time in (segment.since, segment.until))
+                begin = int(segment.since) // tier.step - early_first
+                end = int(segment.until) // tier.step - early_first
                 if segment.includes(name) and begin < end:
-                    codec.repeat_values(columns, max(0, begin), min(slots, end + 1), count)
-            by_node[name] = [bytes(column[lead:]) for column in columns]
-        return by_node
+                    codec.repeat_values(columns, max(0, begin), min(total_slots, end + 1), count)
+            filled[name] = [bytes(column[lead:]) for column in columns]
+        return filled
 
     def read_pieces(
         self, tier: StorageTier, first: int, slots: int, names: Iterable[str], wanted: frozenset[str] | None
-    ) -> list[tuple[str, int, int, codec.Piece]]:
-        """Return node, seconds per slot, first slot and values of what touches these slots. The newest values have a finer step."""
-        ids = {number: name for name in names if (number := self._ids.get(name)) is not None}
-        minutes = tier.step // MIDDLE.step
-        tens = tier.step // FINE.step
-        # One snapshot, or a compaction between two queries would hide an hour.
+    ) -> list[StoredPiece]:
+        """Return the stored pieces of these nodes that touch `slots` slots from `first` of a tier.
+
+        The newest ones have a finer step than the tier, because they are not compacted yet.
+        """
+        nodes = self._index_by_id(names)
+        # Read in one transaction. Otherwise a compaction between two queries would hide an hour.
         with self._translate_errors(), self.database.read():
-            pieces = list(self._pieces(tier, first, slots, ids, wanted))
-            if tier is COARSE:  # unfinished days exist only as hours in the finer tier
-                pieces += self._pieces(MIDDLE, first * minutes, slots * minutes, ids, wanted, unmerged=True)
-            pieces += self._journal(first * tens, slots * tens, ids, wanted)
+            pieces = list(self._read_tier(tier, first, slots, nodes, wanted))
+            if tier is COARSE:  # unfinished days exist only as hours in the middle tier
+                factor = tier.step // MIDDLE.step
+                pieces += self._read_tier(MIDDLE, first * factor, slots * factor, nodes, wanted, only_hours=True)
+            factor = tier.step // FINE.step
+            pieces += self._read_journal(first * factor, slots * factor, nodes, wanted)
         return pieces
 
-    def _pieces(
+    def _read_tier(
         self,
         tier: StorageTier,
         first: int,
         slots: int,
-        ids: Mapping[int, str],
+        nodes: Mapping[int, str],
         wanted: frozenset[str] | None,
-        unmerged: bool = False,
-    ) -> Iterator[tuple[str, int, int, codec.Piece]]:
-        span = " AND span > 0" if unmerged else ""
-        names = "names" if self._has_objects else "NULL"
-        sql = f"SELECT start, slots, body, {names} FROM pieces WHERE tier = ? AND start > ? AND start < ? AND node = ?{span} ORDER BY start"  # noqa: S608 - constants only
-        bounds = (tier.number, first - tier.window // tier.step, first + slots)
-        for node, name in ids.items():
-            for start, count, body, more in self.database.rows(sql, (*bounds, node)):
-                yield name, tier.step, int(start), codec.unpack_piece(count, body, more, wanted)
+        only_hours: bool = False,
+    ) -> Iterator[StoredPiece]:
+        """Yield a tier's pieces that touch these slots, node by node. `only_hours` skips the pieces of whole days."""
+        hours_condition = " AND span > 0" if only_hours else ""
+        names_column = "names" if self._has_objects else "NULL"
+        sql = (
+            f"SELECT start, slots, body, {names_column} FROM pieces"  # noqa: S608 - constants only
+            f" WHERE tier = ? AND start > ? AND start < ? AND node = ?{hours_condition} ORDER BY start"
+        )
+        slots_per_piece = tier.window // tier.step
+        for node_id, name in nodes.items():
+            rows = self.database.rows(sql, (tier.number, first - slots_per_piece, first + slots, node_id))
+            for start, length, body, extra_names in rows:
+                yield StoredPiece(name, tier.step, int(start), codec.unpack_piece(length, body, extra_names, wanted))
 
-    def _journal(
-        self, first: int, slots: int, ids: Mapping[int, str], wanted: frozenset[str] | None
-    ) -> Iterator[tuple[str, int, int, codec.Piece]]:
-        """Yield the newest values, which are not compacted yet."""
-        objects = "objects" if self._has_objects else "NULL"
+    def _read_journal(
+        self, first: int, slots: int, nodes: Mapping[int, str], wanted: frozenset[str] | None
+    ) -> Iterator[StoredPiece]:
+        """Yield the newest values, which are not compacted yet, as one piece for each segment and node."""
+        objects_column = "objects" if self._has_objects else "NULL"
         rows = self.database.rows(
-            f"SELECT span, start, slots, body, {objects} FROM journal WHERE start + slots > ? AND start < ? ORDER BY span, start",  # noqa: S608 - constants only
+            f"SELECT span, start, slots, body, {objects_column} FROM journal"  # noqa: S608 - constants only
+            " WHERE start + slots > ? AND start < ? ORDER BY span, start",
             (first, first + slots),
         )
-        for span, group in groupby(rows, itemgetter(0)):
-            blocks = [row[1:] for row in group]
-            node_ids = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
-            begin = blocks[0][0] // 90 * 90  # aligned to the slots of all tiers
-            end = -(-max(start + count for start, count, *_ in blocks) // 90) * 90
-            if not 0 <= (end - begin) * len(node_ids) <= 1 << 26:
+        # A piece begins and ends at a slot of the coarsest tier, so that it can be shrunk to every tier.
+        alignment = COARSE.step // FINE.step
+        for segment_id, rows_of_segment in groupby(rows, key=itemgetter(0)):
+            blocks = [(start, length, body, objects) for _, start, length, body, objects in rows_of_segment]
+            node_ids = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (segment_id,)))
+
+            first_start, *_ = blocks[0]
+            begin = first_start // alignment * alignment
+            end = _round_up(max(start + length for start, length, _, _ in blocks), alignment)
+            if not 0 <= (end - begin) * len(node_ids) <= codec.MAX_BLOB_BYTES:
                 raise StateError(f"{self.path} is damaged: invalid journal length")
+
             read_node = codec.unpack_journal(blocks, begin, end - begin, node_ids, wanted)
-            for index, node in enumerate(node_ids):
-                if node in ids:
-                    yield ids[node], FINE.step, begin, read_node(index)
+            for index, node_id in enumerate(node_ids):
+                if node_id in nodes:
+                    yield StoredPiece(nodes[node_id], FINE.step, begin, read_node(index))
 
     def series(self, node: str, metric: str, since: float, until: float, step: float = 0.0) -> Series:
         """Return one of `SERIES_NAMES` or an object's series, such as `disk:/home`. Raises KeyError for other metrics.
 
-        With `step` 0, a stored resolution is used.
+        The values are about `step` seconds apart. With `step` 0, a stored resolution is used.
         """
-        tier = self.tier(step or (until - since) / 2000, since)
-        each = max(1, round(step / tier.step)) if step else 1
-        first = int(since) // tier.step // each * each
-        slots = max(1, math.ceil(until / tier.step) - first)
-        slots = -(-slots // each) * each
-        wanted = frozenset(("rtt", "loss") if metric == "echoes" else (metric,))
-        piece = self.merge_pieces(tier, first, slots, [node], wanted).get(node, {})
-        values = decode_series(metric, lambda name: downsample(name, piece.get(name, bytes(slots)), each))
-        return Series(float(first * tier.step), float(tier.step * each), values)
+        if step:
+            tier = self.tier(step, since)
+            slots_per_value = max(1, round(step / tier.step))
+        else:
+            tier = self.tier((until - since) / _AUTOMATIC_POINTS, since)
+            slots_per_value = 1
+
+        # Widen the period to whole values.
+        first = int(since) // tier.step // slots_per_value * slots_per_value
+        slots = _round_up(max(1, math.ceil(until / tier.step) - first), slots_per_value)
+
+        stored_names = ("rtt", "loss") if metric == "echoes" else (metric,)
+        piece = self.merge_pieces(tier, first, slots, [node], frozenset(stored_names)).get(node, {})
+
+        def read_column(name: str) -> bytes:
+            return downsample(name, piece.get(name, bytes(slots)), slots_per_value)
+
+        values = decode_series(metric, read_column)
+        return Series(float(first * tier.step), float(tier.step * slots_per_value), values)
 
     # ---- events and states ----
 
@@ -319,105 +412,119 @@ class Recording:
         self, since: float, until: float, names: Iterable[str] | None = None, after: int = 0
     ) -> Iterator[tuple[int, Event]]:
         """Like `events`, with each event's increasing id. Only ids above `after` are included."""
-        wanted = None if names is None else {self._ids[name] for name in names if name in self._ids}
-        condition = f"time >= ? AND time <= ? AND id > ? AND {_EVENTS} ORDER BY time, id"
-        yield from self._select_events(condition, (since, until, after), wanted)
+        node_ids = None if names is None else self._index_by_id(names)
+        condition = f"time >= ? AND time <= ? AND id > ? AND {_IS_EVENT} ORDER BY time, id"
+        yield from self._select_events(condition, (since, until, after), node_ids)
 
     def _select_events(
         self, condition: str, values: Sequence[float], node_ids: Container[int] | None = None
     ) -> Iterator[tuple[int, Event]]:
-        """Yield the id and event of each row that meets an SQL condition."""
+        """Yield the id and the event of each row that meets an SQL condition, optionally only for some nodes."""
         sql = f"SELECT id, time, node, kind, body FROM happened WHERE {condition}"  # noqa: S608 - constants only
         with self._translate_errors():
-            for number, time, node, kind, body in self.database.rows(sql, values):
-                if node_ids is None or node in node_ids:
-                    event = serialiser.read_event(int(kind), float(time), self._names.get(node), serialiser.loads(body))
-                    if event:
-                        yield int(number), event
+            for event_id, time, node_id, kind, body in self.database.rows(sql, values):
+                if node_ids is not None and node_id not in node_ids:
+                    continue
+                event = serialiser.read_event(int(kind), float(time), self._names.get(node_id), serialiser.loads(body))
+                if event:
+                    yield int(event_id), event
 
     def newest(self, until: float, count: int) -> list[Event]:
         """Return the last `count` events up to `until`, oldest first."""
-        condition = f"time <= ? AND {_EVENTS} ORDER BY time DESC, id DESC LIMIT ?"
-        return [event for _, event in self._select_events(condition, (until, count))][::-1]
+        condition = f"time <= ? AND {_IS_EVENT} ORDER BY time DESC, id DESC LIMIT ?"
+        events = [event for _, event in self._select_events(condition, (until, count))]
+        events.reverse()
+        return events
 
     def next_event(self, time: float) -> float:
         """Return the time of the next event, or infinity."""
+        sql = f"SELECT min(time) FROM happened WHERE time > ? AND {_IS_EVENT}"  # noqa: S608
         with self._translate_errors():
-            earliest = self.database.value(f"SELECT min(time) FROM happened WHERE time > ? AND {_EVENTS}", (time,))  # noqa: S608
+            earliest = self.database.value(sql, (time,))
             return math.inf if earliest is None else float(earliest)
 
     def alarms(self) -> list[float]:
-        """Return the times of alerts, reboots and alarms. Matches in SQL instead of parsing, as there may be a million rows."""
+        """Return the times of alerts, reboots and alarms. SQL finds them, as a million rows are too many to parse."""
         with self._translate_errors():
             rows = self.database.rows(f"SELECT time FROM happened WHERE {_IS_ALARM} ORDER BY time")  # noqa: S608
             return [float(time) for (time,) in rows]
 
     def list_alarms(self, since: float, until: float, names: Iterable[str]) -> list[tuple[float, str, int]]:
-        """Return time, node and id of the alerts and alarms of these nodes, without parsing them."""
-        ids = {number: name for name in names if (number := self._ids.get(name)) is not None}
+        """Return the time, the node and the event id of each alert and alarm of these nodes, without parsing them."""
+        nodes = self._index_by_id(names)
         with self._translate_errors():
             rows = self.database.rows(
-                f"SELECT time, node, id FROM happened WHERE time >= ? AND time < ? AND kind <> {_REBOOTED} AND ({_IS_ALARM})",  # noqa: S608
+                "SELECT time, node, id FROM happened"  # noqa: S608
+                f" WHERE time >= ? AND time < ? AND kind <> {_REBOOTED} AND ({_IS_ALARM})",
                 (since, until),
             )
-            return [(float(time), ids[node], number) for time, node, number in rows if node in ids]
+            return [(float(time), nodes[node_id], event_id) for time, node_id, event_id in rows if node_id in nodes]
 
     def list_reboots(self, since: float) -> list[Event]:
         """Return the reboots that were noticed after a time."""
         return [event for _, event in self._select_events(f"time >= ? AND kind = {_REBOOTED}", (since,))]
 
     def find_event(self, number: int) -> Event | None:
-        return next((event for _, event in self._select_events("id = ?", (number,))), None)
+        """Return the event with this id, or None."""
+        events = [event for _, event in self._select_events("id = ?", (number,))]
+        return events[0] if events else None
 
     def list_presence(self, name: str, since: float, until: float) -> list[tuple[float, Presence]]:
-        """Return a node's presence at `since`, followed by its changes. Parses only the rows that may mean an outage."""
+        """Return whether a node is up, off or down at `since`, and each later change with its time.
+
+        The list begins with UNSEEN at minus infinity. Only the rows that may mean an outage are parsed.
+        """
         with self._translate_errors():
-            rows = self.database.rows(_PRESENCE, (self._ids.get(name), since, until))
-            changes = [(-math.inf, Presence.UNSEEN)]
+            rows = self.database.rows(_SELECT_PRESENCE, (self._ids.get(name), since, until))
+            previous = Presence.UNSEEN
+            changes = [(-math.inf, previous)]
             for time, body in rows:
                 presence = Presence.UP
                 if body is not None:
                     verdict, reach = serialiser.read_state(name, float(time), serialiser.loads(body))
                     presence = find_presence(verdict, reach)
-                if presence is not changes[-1][1]:
+                if presence is not previous:
                     changes.append((float(time), presence))
+                    previous = presence
             return changes
 
     def states(
         self, names: Iterable[str], since: float, until: float
     ) -> dict[str, list[tuple[float, serialiser.StateSnapshot]]]:
-        """Return each node's state at `since`, followed by its changes up to `until`."""
-        states: dict[str, list[tuple[float, serialiser.StateSnapshot]]] = {}
+        """Return each node's state at `since`, followed by its changes up to `until`. Each comes with its time."""
         with self._translate_errors():
-            for name in names:
-                number = self._ids.get(name)
-                if number is None:
-                    continue
-                before = self.database.rows(
-                    f"SELECT time, body FROM happened WHERE node = ? AND time <= ? AND {_STATES} ORDER BY time DESC, id DESC LIMIT 1",  # noqa: S608
-                    (number, since),
-                )
-                within = self.database.rows(
-                    f"SELECT time, body FROM happened WHERE node = ? AND time > ? AND time <= ? AND {_STATES} ORDER BY time, id",  # noqa: S608
-                    (number, since, until),
-                )
-                states[name] = [
-                    (float(time), serialiser.read_state(name, float(time), serialiser.loads(body)))
-                    for time, body in (*before, *within)
-                ]
-        return states
+            return {name: self._read_states(name, since, until) for name in names if name in self._ids}
+
+    def _read_states(self, name: str, since: float, until: float) -> list[tuple[float, serialiser.StateSnapshot]]:
+        """Return the result of `states` for one recorded node."""
+        node_id = self._ids[name]
+        last_before = self.database.rows(
+            "SELECT time, body FROM happened"  # noqa: S608
+            f" WHERE node = ? AND time <= ? AND {_HAS_STATE} ORDER BY time DESC, id DESC LIMIT 1",
+            (node_id, since),
+        )
+        within = self.database.rows(
+            "SELECT time, body FROM happened"  # noqa: S608
+            f" WHERE node = ? AND time > ? AND time <= ? AND {_HAS_STATE} ORDER BY time, id",
+            (node_id, since, until),
+        )
+        return [
+            (float(time), serialiser.read_state(name, float(time), serialiser.loads(body)))
+            for time, body in (*last_before, *within)
+        ]
 
     def facts(self) -> dict[str, Facts]:
         """Return each node's latest facts."""
+        facts = {}
         with self._translate_errors():
-            rows = self.database.rows("SELECT id, facts FROM nodes WHERE facts IS NOT NULL")
-            return {
-                name: serialiser.read_facts(name, serialiser.loads(text))
-                for number, text in rows
-                if (name := self._names.get(number))
-            }
+            for node_id, text in self.database.rows("SELECT id, facts FROM nodes WHERE facts IS NOT NULL"):
+                name = self._names.get(node_id)
+                if name:
+                    facts[name] = serialiser.read_facts(name, serialiser.loads(text))
+        return facts
 
     def load_slice(self, since: float, until: float, tier: StorageTier | None = None) -> RecordingSlice:
+        """Load a period of all nodes into memory. By default, use the finest tier that reaches back to `since`."""
         tier = tier or self.tier(FINE.step, since)
         first = int(since) // tier.step
         slots = max(1, math.ceil(until / tier.step) - first)
@@ -426,16 +533,16 @@ class Recording:
             slots,
             tier.step,
             self.nodes,
-            self.fill_columns(tier, first, slots, self.nodes, self.until),
-            self.states(self.nodes, since, until),
-            self.facts(),
-            self.list_segments(-math.inf, math.inf, self.until),
+            columns=self.fill_columns(tier, first, slots, self.nodes, self.until),
+            states=self.states(self.nodes, since, until),
+            facts=self.facts(),
+            segments=self.list_segments(-math.inf, math.inf, self.until),
         )
 
     def at(self, time: float) -> Mapping[str, Status]:
         """Return every node's status at `time`."""
-        stretch = self.load_slice(time, time + 1)
-        return {name: stretch.status(name, time) for name in self.nodes}
+        moment = self.load_slice(time, time + 1)
+        return {name: moment.status(name, time) for name in self.nodes}
 
 
 class RecordingSlice:
@@ -462,56 +569,77 @@ class RecordingSlice:
         self._states = states
         self._facts = facts
         self._segments = segments
-        self._times = {name: [time for time, _ in rows] for name, rows in states.items()}
+        self._state_times: dict[str, list[float]] = {}
+        for name, timed_states in states.items():
+            self._state_times[name] = [time for time, _ in timed_states]
+
+    def _locate(self, time: float) -> int:
+        """Return the position of a time in the columns. It may lie outside of them."""
+        return int(time) // self.step - self._first
 
     def metrics(self, name: str, time: float) -> dict[str, float]:
         """Return the node's known metrics at `time`."""
-        at = int(time) // self.step - self._first
+        position = self._locate(time)
         columns = self._columns.get(name)
-        if columns is None or not 0 <= at < self._slots:
+        if columns is None or not 0 <= position < self._slots:
             return {}
-        return {
-            metric: SCALES[index].values[code] for index, metric in enumerate(RECORDED) if (code := columns[index][at])
-        }
+
+        metrics = {}
+        for index, scale in enumerate(SCALES):
+            code = columns[index][position]
+            if code:
+                metrics[scale.metric] = scale.values[code]
+        return metrics
 
     def history(self, name: str, metric: str, time: float, count: int) -> list[float]:
         """Return `count` values of one of `SERIES_NAMES` up to `time`, oldest first."""
         columns = self._columns.get(name)
         if columns is None or metric not in SERIES_NAMES:
             return []
-        end = max(0, min(self._slots, int(time) // self.step - self._first + 1))
-        return decode_series(metric, lambda name: columns[codec.INDEX[name]][max(0, end - count) : end])
+        end = max(0, min(self._slots, self._locate(time) + 1))
+        begin = max(0, end - count)
+        return decode_series(metric, lambda column_name: columns[codec.INDEX[column_name]][begin:end])
 
     def find_state(self, name: str, time: float) -> serialiser.StateSnapshot | None:
-        times = self._times.get(name)
-        at = bisect_right(times, time) if times else 0
-        return self._states[name][at - 1][1] if at else None
+        """Return a node's last recorded state up to `time`, or None if it has none yet."""
+        earlier_states = bisect_right(self._state_times.get(name, ()), time)
+        if earlier_states == 0:
+            return None
+        _, state = self._states[name][earlier_states - 1]
+        return state
 
     def recorded(self, time: float, name: str | None = None) -> bool:
+        """Whether anything, or the node `name`, was being recorded at `time`, give or take one slot."""
         return any(
             segment.since - self.step <= time <= segment.until + self.step and segment.includes(name)
             for segment in self._segments
         )
 
     def status(self, name: str, time: float) -> Status:
+        """Rebuild the status that a monitor had for a node at `time`. It is UNKNOWN if nothing was recorded then."""
         node = self._nodes[name]
         snapshot = self.find_state(name, time) if self.recorded(time, name) else None
         if snapshot is None:
             reach = Reach(time, error="not recorded at this time", pending=True)
             return Status(node, reach, RoundTrips(PingMethod.ICMP), Verdict(name, State.UNKNOWN, 0.0))
+
         verdict, reach = snapshot
         metrics = self.metrics(name, time)
         trips = _build_round_trips(metrics, reach.method)
-        sample = Sample(name, time, metrics=metrics) if metrics.keys() - {"rtt", "loss"} else None
-        if sample is not None and reach.pending:
-            reach = Reach(time, method=reach.method)  # it answered after the snapshot
+        sample = None
+        if metrics.keys() - {"rtt", "loss"}:  # these two come from pings, and not from a sample
+            sample = Sample(name, time, metrics=metrics)
+            if reach.pending:
+                reach = Reach(time, method=reach.method)  # it answered after the snapshot
         return Status(node, reach, trips, verdict, sample, self._facts.get(name))
 
 
 def _build_round_trips(metrics: Mapping[str, float], method: PingMethod) -> RoundTrips:
+    """Make up the statistics of pings that fit a recorded round-trip time and a recorded loss in percent."""
     rtt = metrics.get("rtt")
     loss = metrics.get("loss")
     if rtt is None and loss is None:
         return RoundTrips(method)
-    received = round(NOMINAL_PINGS * (1 - min(100.0, loss or 0.0) / 100))
-    return RoundTrips(method, NOMINAL_PINGS, received, rtt, rtt, rtt, rtt)
+    lost_share = min(100.0, loss or 0.0) / 100
+    received = round(NOMINAL_PINGS * (1 - lost_share))
+    return RoundTrips(method, sent=NOMINAL_PINGS, received=received, last=rtt, min=rtt, avg=rtt, max=rtt)

@@ -1,5 +1,12 @@
 """The JSON form of events, states, nodes and facts in a recording.
 
+A node's state is its verdict (how healthy it is, and why) and its reach (whether it answers). To save space, their keys
+are single letters, and keys with a default value are left out:
+
+    a row      v verdict, w the verdict before a change, c reach
+    a verdict  s state, t since, l layer, f flapping, m maintenance, b blamed node, u mute, r reasons, p their phases
+    a reach    t time, m ping method, l failed layer, e error, p pending, n needs a login, k TCP failure
+
 Input is untrusted: decoders sanitise every text and raise StateError for invalid data.
 """
 
@@ -36,8 +43,10 @@ class RowKind(IntEnum):
     """The `kind` column of the table `happened`."""
 
     CHANGED = 1
+    """A node's verdict has changed."""
     REBOOTED = 2
     NOTED = 3
+    """A message in the event log."""
     STATE = 4
     """A snapshot, not an event."""
 
@@ -46,52 +55,57 @@ StateSnapshot = tuple[Verdict, Reach]
 
 
 def dumps(value: Any) -> str:
+    """Write a value as compact JSON."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
-def _encode_verdict(value: Verdict) -> dict[str, Any]:
-    data: dict[str, Any] = {"s": int(value.state), "t": value.since}
-    if value.layer:
-        data["l"] = str(value.layer)
-    if value.flapping:
+def _encode_verdict(verdict: Verdict) -> dict[str, Any]:
+    """Return the stored form of a verdict. The module's docstring explains the keys."""
+    data: dict[str, Any] = {"s": int(verdict.state), "t": verdict.since}
+    if verdict.layer:
+        data["l"] = str(verdict.layer)
+    if verdict.flapping:
         data["f"] = 1
-    if value.maintenance:
+    if verdict.maintenance:
         data["m"] = 1
-    if value.blamed:
-        data["b"] = value.blamed
-    mute = value.mute
+    if verdict.blamed:
+        data["b"] = verdict.blamed
+    mute = verdict.mute
     if mute:
         data["u"] = [str(mute.kind), mute.since, mute.until, mute.who, mute.why]
-    if value.reasons:
-        data["r"] = [_encode_reason(reason) for reason in value.reasons]
-        # Not in "r", whose entries must keep their length for earlier releases.
-        data["p"] = [reason.phase.value for reason in value.reasons]
+    if verdict.reasons:
+        data["r"] = [_encode_reason(reason) for reason in verdict.reasons]
+        # The phases are not part of "r", because earlier releases expect its entries to have six items.
+        data["p"] = [reason.phase.value for reason in verdict.reasons]
     return data
 
 
 def _encode_reason(reason: Reason) -> list[Any]:
-    value = reason.value if reason.value is not None and math.isfinite(reason.value) else None
+    value = reason.value
+    if value is not None and not math.isfinite(value):
+        value = None
     return [reason.key, int(reason.state), reason.text, reason.since, value, int(reason.soft)]
 
 
-def _encode_reach(value: Reach) -> dict[str, Any]:
-    data: dict[str, Any] = {"t": value.time, "m": str(value.method)}
-    if value.failed:
-        data["l"] = str(value.failed)
-    if value.error:
-        data["e"] = value.error
-    if value.pending:
+def _encode_reach(reach: Reach) -> dict[str, Any]:
+    """Return the stored form of a node's reachability. The module's docstring explains the keys."""
+    data: dict[str, Any] = {"t": reach.time, "m": str(reach.method)}
+    if reach.failed:
+        data["l"] = str(reach.failed)
+    if reach.error:
+        data["e"] = reach.error
+    if reach.pending:
         data["p"] = 1
-    if value.needs_login:
+    if reach.needs_login:
         data["n"] = 1
-    if value.failed:
-        failure = value.tcp_failure
+    if reach.failed:
+        failure = reach.tcp_failure
         data["k"] = [failure.is_refused, failure.port] if failure else None
     return data
 
 
 def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, RowKind, str] | None:
-    """Return time, node, kind and body, or None if this type of event is not stored."""
+    """Return the time, node, kind and body of an event's row, or None if this type of event is not stored."""
     if isinstance(event, VerdictChanged):
         body = {"v": _encode_verdict(event.after), "w": _encode_verdict(event.before)}
         if reach is not None:
@@ -105,10 +119,12 @@ def encode_event(event: Event, reach: Reach | None) -> tuple[float, str | None, 
 
 
 def encode_state(verdict: Verdict, reach: Reach) -> str:
+    """Return the body of a STATE row."""
     return dumps({"v": _encode_verdict(verdict), "c": _encode_reach(reach)})
 
 
 def loads(text: str) -> dict[str, Any]:
+    """Parse a stored JSON object. Raises StateError if it is invalid, or not an object."""
     try:
         value = json.loads(text)
     except (ValueError, RecursionError) as error:
@@ -124,59 +140,85 @@ def read_state(node: str, time: float, body: Mapping[str, Any]) -> StateSnapshot
         verdict = _read_verdict(node, body["v"])
         reach = _read_reach(body["c"]) if "c" in body else Reach(time, verdict.layer)
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
-        raise StateError(f"the recording is damaged: invalid state of {clean(node)}") from error
+        shown_name = clean(node)
+        raise StateError(f"the recording is damaged: invalid state of {shown_name}") from error
     return verdict, reach
 
 
 def read_event(kind: int, time: float, node: str | None, body: Mapping[str, Any]) -> Event | None:
-    """Return None if the row is not an event."""
+    """Return the event in a row of the table `happened`, or None if the row is not an event."""
     try:
         if kind == RowKind.CHANGED and node is not None:
-            return VerdictChanged(time, node, _read_verdict(node, body["w"]), _read_verdict(node, body["v"]))
+            before = _read_verdict(node, body["w"])
+            after = _read_verdict(node, body["v"])
+            return VerdictChanged(time, node, before, after)
         if kind == RowKind.REBOOTED and node is not None:
             was_clean = None if body.get("clean") is None else bool(body["clean"])
-            booted = None if body.get("booted") is None else read_number(body["booted"])
+            booted = _read_optional_number(body.get("booted"))
             return NodeRebooted(time, node, was_clean, booted)
         if kind == RowKind.NOTED:
-            return MessageLogged(time, node, clean(str(body["text"])), bool(body.get("alarm")))
+            return MessageLogged(time, node, _read_text(body["text"]), bool(body.get("alarm")))
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError) as error:
         raise StateError("the recording is damaged: invalid event") from error
     return None
 
 
 def read_number(value: Any) -> float:
-    """Raises ValueError or TypeError unless `value` is a finite number."""
+    """Return a stored value as a float. Raises ValueError or TypeError unless it is a finite number."""
     number = float(value)
     if not math.isfinite(number):
         raise ValueError("not a finite number")
     return number
 
 
+def _read_optional_number(value: Any) -> float | None:
+    return None if value is None else read_number(value)
+
+
+def _read_text(value: Any) -> str:
+    return clean(str(value))
+
+
+def _read_optional_text(value: Any) -> str | None:
+    return _read_text(value) if value else None
+
+
+def _read_layer(value: Any) -> Layer | None:
+    return Layer(value) if value else None
+
+
 def _read_reason(entry: Any, stored_phase: object) -> Reason:
-    key, code, text, since, value, soft = entry
-    rule, name = split_key(clean(str(key)))
-    text = clean(str(text))
-    value = None if value is None else read_number(value)
-    phase = read_phase(stored_phase, text)
-    return Reason(rule, State(code), text, read_number(since), value, bool(soft), name, phase=phase)
+    """Undo `_encode_reason`. `stored_phase` is None in the recordings of earlier releases."""
+    key, state, raw_text, since, value, soft = entry
+    rule, object_name = split_key(_read_text(key))
+    text = _read_text(raw_text)
+    return Reason(
+        rule=rule,
+        state=State(state),
+        text=text,
+        since=read_number(since),
+        value=_read_optional_number(value),
+        soft=bool(soft),
+        object=object_name,
+        phase=read_phase(stored_phase, text),
+    )
 
 
 def _read_verdict(node: str, data: Mapping[str, Any]) -> Verdict:
+    """Undo `_encode_verdict`."""
     entries = data.get("r", ())
     phases = data.get("p", [None] * len(entries))
     reasons = tuple(_read_reason(entry, phase) for entry, phase in zip(entries, phases, strict=True))
-    layer = data.get("l")
-    blamed = data.get("b")
     return Verdict(
         node,
-        State(data["s"]),
-        read_number(data["t"]),
-        Layer(layer) if layer else None,
-        reasons,
-        bool(data.get("f")),
-        bool(data.get("m")),
-        clean(str(blamed)) if blamed else None,
-        _read_mute(node, data["u"]) if "u" in data else None,
+        state=State(data["s"]),
+        since=read_number(data["t"]),
+        layer=_read_layer(data.get("l")),
+        reasons=reasons,
+        flapping=bool(data.get("f")),
+        maintenance=bool(data.get("m")),
+        blamed=_read_optional_text(data.get("b")),
+        mute=_read_mute(node, data["u"]) if "u" in data else None,
     )
 
 
@@ -185,27 +227,28 @@ def _read_mute(node: str, data: Any) -> Mute:
     return Mute(
         MuteKind(kind),
         node,
-        read_number(since),
-        None if until is None else read_number(until),
-        clean(str(who)),
-        clean(str(why)),
+        since=read_number(since),
+        until=_read_optional_number(until),
+        who=_read_text(who),
+        why=_read_text(why),
     )
 
 
 def _read_reach(data: Mapping[str, Any]) -> Reach:
-    layer = data.get("l")
+    """Undo `_encode_reach`."""
     return Reach(
-        read_number(data["t"]),
-        Layer(layer) if layer else None,
-        clean(str(data.get("e", ""))),
-        PingMethod(data["m"]),
-        bool(data.get("p")),
-        bool(data.get("n")),
+        time=read_number(data["t"]),
+        failed=_read_layer(data.get("l")),
+        error=_read_text(data.get("e", "")),
+        method=PingMethod(data["m"]),
+        pending=bool(data.get("p")),
+        needs_login=bool(data.get("n")),
         tcp_failure=_read_tcp_failure(data),
     )
 
 
 def _read_tcp_failure(data: Mapping[str, Any]) -> TcpFailure | None:
+    """Read how the TCP connection of a stored reach failed. Earlier releases had that only in the error's text."""
     if "k" not in data:
         return derive_tcp_failure(str(data.get("e", "")))
     if data["k"] is None:
@@ -216,61 +259,77 @@ def _read_tcp_failure(data: Mapping[str, Any]) -> TcpFailure | None:
 
 # ---- nodes and facts ----
 
-_NODE = ("address", "port", "user", "local", "parent", "maintenance", "interval", "ping_interval")
+_NODE_FIELDS = ("address", "port", "user", "local", "parent", "maintenance", "interval", "ping_interval")
+_MIN_INTERVAL = 0.05
+"""Seconds. A shorter interval in a file is raised to this."""
 
 
 def encode_node(node: Node) -> str:
-    """Encode the fields that screens and selections need. Variables are omitted because they may hold secrets."""
-    names = [name for name in _NODE if name not in node.encrypted]
-    data: dict[str, Any] = {name: value for name in names if (value := getattr(node, name)) not in (None, False)}
-    labels = {} if "labels" in node.encrypted else dict(node.labels)
-    return dumps(data | {"groups": list(node.groups), "labels": labels})
+    """Encode the fields that screens and selections need.
+
+    Variables are omitted because they may hold secrets, and so are the fields that the inventory encrypts.
+    """
+    data: dict[str, Any] = {}
+    for name in _NODE_FIELDS:
+        value = getattr(node, name)
+        if name not in node.encrypted and value not in (None, False):
+            data[name] = value
+    data["groups"] = list(node.groups)
+    data["labels"] = {} if "labels" in node.encrypted else dict(node.labels)
+    return dumps(data)
 
 
 def read_node(name: str, data: Mapping[str, Any]) -> Node:
+    """Undo `encode_node`."""
+    shown_name = clean(name)
     try:
         port = data.get("port")
-        interval = data.get("interval")
-        ping = data.get("ping_interval")
+        labels = dict(data.get("labels", {}))
         return Node(
-            clean(name),
-            clean(str(data.get("address", name))),
-            None if port is None else int(port),
-            clean(str(data["user"])) if data.get("user") else None,
-            bool(data.get("local")),
-            groups=tuple(clean(str(group)) for group in data.get("groups", ())),
-            labels={clean(str(key)): clean(str(value)) for key, value in dict(data.get("labels", {})).items()},
-            parent=clean(str(data["parent"])) if data.get("parent") else None,
+            name=shown_name,
+            address=_read_text(data.get("address", name)),
+            port=None if port is None else int(port),
+            user=_read_optional_text(data.get("user")),
+            local=bool(data.get("local")),
+            groups=tuple(_read_text(group) for group in data.get("groups", ())),
+            labels={_read_text(key): _read_text(value) for key, value in labels.items()},
+            parent=_read_optional_text(data.get("parent")),
             maintenance=bool(data.get("maintenance")),
-            interval=None if interval is None else max(0.05, read_number(interval)),
-            ping_interval=None if ping is None else max(0.05, read_number(ping)),
+            interval=_read_interval(data.get("interval")),
+            ping_interval=_read_interval(data.get("ping_interval")),
         )
     except (TypeError, ValueError, OverflowError) as error:
-        raise StateError(f"the recording is damaged: invalid node {clean(name)}") from error
+        raise StateError(f"the recording is damaged: invalid node {shown_name}") from error
 
 
-_FACTS = {name: hint for name, hint in get_type_hints(Facts).items() if name not in ("node", "extra")}
+def _read_interval(value: Any) -> float | None:
+    return None if value is None else max(_MIN_INTERVAL, read_number(value))
+
+
+_FACT_TYPES = {name: hint for name, hint in get_type_hints(Facts).items() if name not in ("node", "extra")}
+"""The facts that are stored, each with its type."""
 
 
 def encode_facts(facts: Facts) -> str:
+    """Encode a node's facts. Empty ones are left out."""
     data: dict[str, Any] = {}
     for field in fields(facts):
         value = getattr(facts, field.name)
-        if field.name not in ("node", "extra") and value:
+        if field.name in _FACT_TYPES and value:
             data[field.name] = sorted(value) if isinstance(value, frozenset) else value
     return dumps(data)
 
 
 def read_facts(node: str, data: Mapping[str, Any]) -> Facts:
-    """Invalid fields are skipped."""
+    """Undo `encode_facts`. Invalid fields are skipped."""
     values: dict[str, Any] = {}
-    for name, hint in _FACTS.items():
+    for name, fact_type in _FACT_TYPES.items():
         value = data.get(name)
-        if hint is str and isinstance(value, str):
+        if fact_type is str and isinstance(value, str):
             values[name] = clean(value)
-        elif hint in (int, float) and isinstance(value, int | float) and math.isfinite(value):
-            values[name] = hint(value)
+        elif fact_type in (int, float) and isinstance(value, int | float) and math.isfinite(value):
+            values[name] = fact_type(value)
         elif isinstance(value, list):
-            texts = [clean(str(item)) for item in value]
+            texts = [_read_text(item) for item in value]
             values[name] = frozenset(texts) if name == "capabilities" else tuple(texts)
     return Facts(node, **values)

@@ -1,4 +1,8 @@
-"""Read a `Timeline`: the newest part from a monitor's buffers, and the rest from the recording.
+"""Read a `Timeline`, the data for a plot: its newest part from a monitor's buffers, and the rest from the recording.
+
+A `Window` divides the plotted time into buckets of equal length. A `Track` has the mean and the peak of one series in
+each bucket. The recording has steps of its own, the slots, and a piece has the values of one node for consecutive
+slots (see `codec`). A segment is a period that was recorded. A node's presence says whether it is up, off or down.
 
 Everything is placed by its time, never by counting.
 """
@@ -7,10 +11,11 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import lru_cache
 from pathlib import Path
+from typing import NamedTuple
 
 from ...events import Event, NodeRebooted
 from ...model import NOTHING
@@ -32,45 +37,72 @@ def read_timeline(
     log: Sequence[Event] = (),
     each_node: bool = False,
 ) -> Timeline:
-    """Read the series in `wanted` (see `codec.is_wanted`) up to `now`. Blocks. Raises StateError.
+    """Read the `wanted` series (see `codec.is_wanted`), the outages and the alerts of some nodes, up to `now`.
 
-    `log` has the latest events. With `each_node`, a bucket has marks for each node.
+    `path` is the recording, `live` has the monitor's buffers by node, and `log` has its latest events.
+    With `each_node`, a bucket has marks for each node. Blocks. Raises StateError.
     """
     with ExitStack() as stack:
         recording = None
-        if path and not all(name in live and _reaches(live[name], window.since) for name in names):
+        if path and not all(name in live and _reaches_back(live[name], window.since) for name in names):
             recording = stack.enter_context(Recording.open(path))
         segments = recording.list_segments(window.since, window.until, now) if recording else []
-        # The value of a check stands until the next one, so it may lie before the window.
-        pause = max((segment.interval or MIN_GAP for segment in segments if segment.checked), default=0.0)
-        lead = min(window.length, math.ceil(pause / window.step))
-        wide = Window(window.first - lead, window.length + lead, window.step)
-        pieces = _read_pieces(recording, wide, names, wanted) if recording and wanted else {}
+
+        wide = _widen_for_checks(window, segments)
+        runs = _read_runs(recording, wide, names, wanted) if recording and wanted else {}
         nodes = {}
         for name in names:
-            own = [segment for segment in segments if segment.includes(name)]
+            own_segments = [segment for segment in segments if segment.includes(name)]
             history = live.get(name, LiveHistory(NOTHING, ()))
             changes = recording.list_presence(name, wide.since, wide.until) if recording else []
-            periods = _list_periods(changes, own, history.presence, wide.since, min(now, wide.until))
-            tracks = _build_tracks(wide, pieces.get(name, ()), history.series, periods, own, now)
-            nodes[name] = NodeTimeline(
-                {
-                    series: Track(means[lead:], peaks[lead:])
-                    for series, (means, peaks) in tracks.items()
-                    if any(value == value for value in means[lead:])
-                },
-                [Period(max(since, window.since), *rest) for since, *rest in periods if rest[0] > window.since],  # type: ignore[arg-type]
-            )
+            periods = _list_periods(changes, own_segments, history.presence, wide.since, min(now, wide.until))
+            tracks = _build_tracks(wide, runs.get(name, ()), history.series, periods, own_segments, now)
+            nodes[name] = _crop(tracks, periods, wide, window)
         return Timeline(window, nodes, _list_marks(recording, window, names, log, now, each_node))
 
 
-def _reaches(history: LiveHistory, since: float) -> bool:
-    starts = [_find_start(series) for series in history.series.values()]
-    return bool(history.presence and starts) and max(history.presence[0][0], *starts) <= since
+def _widen_for_checks(window: Window, segments: Sequence[Segment]) -> Window:
+    """Extend a window to the past, by up to its own length, so that it includes the last check before it.
+
+    The values of a check stand until the next one, so they may be needed for the first buckets.
+    """
+    pauses = [segment.interval or MIN_GAP for segment in segments if segment.checked]
+    extra_buckets = min(window.length, math.ceil(max(pauses, default=0.0) / window.step))
+    return Window(window.first - extra_buckets, window.length + extra_buckets, window.step)
+
+
+def _crop(tracks: Mapping[str, Track], periods: Sequence[Period], wide: Window, window: Window) -> NodeTimeline:
+    """Cut one node's data for the `wide` window back to `window`. Tracks without a value in it are dropped."""
+    extra_buckets = wide.length - window.length
+    cropped_tracks = {}
+    for series, track in tracks.items():
+        means = track.means[extra_buckets:]
+        if any(mean == mean for mean in means):  # only NaN differs from itself
+            cropped_tracks[series] = Track(means, track.peaks[extra_buckets:])
+
+    cropped_periods = [
+        Period(max(period.since, window.since), period.until, period.presence)
+        for period in periods
+        if period.until > window.since
+    ]
+    return NodeTimeline(cropped_tracks, cropped_periods)
+
+
+def _reaches_back(history: LiveHistory, since: float) -> bool:
+    """Whether a node's buffers have its presence and all its series from `since` on."""
+    if not history.presence or not history.series:
+        return False
+    presence_start, _ = history.presence[0]
+    series_starts = [_find_start(series) for series in history.series.values()]
+    return max(presence_start, *series_starts) <= since
 
 
 def _find_start(series: TimedValues) -> float:
-    return next((time - series.interval for time in series.times if time == time), math.inf)
+    """Return the beginning of the time that the first value of a series describes, or infinity if it has none."""
+    for time in series.times:
+        if not math.isnan(time):
+            return time - series.interval
+    return math.inf
 
 
 # ---- outages ----
@@ -83,144 +115,228 @@ def _list_periods(
     since: float,
     until: float,
 ) -> list[Period]:
-    """A recorded state holds only while its segment lasts. From its first change on, the monitor knows better."""
+    """Return the periods in which one node was up, off or down, from its `recorded` and its `live` changes.
+
+    A recorded presence holds only while a segment lasts. From the first live change on, only those count.
+    """
+    recorded_until = until
+    if live:
+        first_live_time, _ = live[0]
+        recorded_until = min(until, first_live_time)
+
     periods: list[Period] = []
-
-    def add(changes: Sequence[tuple[float, Presence]], at: int, begin: float, end: float) -> int:
-        while at < len(changes) and changes[at][0] < end:
-            following = changes[at + 1][0] if at + 1 < len(changes) else math.inf
-            start = max(begin, changes[at][0])
-            stop = min(end, following)
-            presence = changes[at][1]
-            if start < stop and presence is not Presence.UNSEEN:
-                if periods and periods[-1][1:] == (start, presence):
-                    start = periods.pop().since
-                periods.append(Period(start, stop, presence))
-            if following > end:
-                break
-            at += 1
-        return at
-
     position = 0
-    done = since
-    handover = min(until, live[0][0]) if live else until
+    done_until = since
     for segment in segments:
-        position = add(recorded, position, max(done, segment.since), min(handover, segment.until))
-        done = max(done, segment.until)
-    add(live, 0, since, until)
+        begin = max(done_until, segment.since)  # segments may overlap
+        end = min(recorded_until, segment.until)
+        position = _append_periods(periods, recorded, position, begin, end)
+        done_until = max(done_until, segment.until)
+    _append_periods(periods, live, 0, since, until)
     return periods
+
+
+def _append_periods(
+    periods: list[Period], changes: Sequence[tuple[float, Presence]], position: int, begin: float, end: float
+) -> int:
+    """Append to `periods` what the changes of presence say about the time from `begin` to `end`.
+
+    Each change holds until the next one. Those before `position` are skipped. Return the position at which a call for
+    a later time must go on.
+    """
+    while position < len(changes):
+        changed_at, presence = changes[position]
+        if changed_at >= end:
+            break
+        next_change_at = math.inf
+        if position + 1 < len(changes):
+            next_change_at, _ = changes[position + 1]
+
+        start = max(begin, changed_at)
+        stop = min(end, next_change_at)
+        if start < stop and presence is not Presence.UNSEEN:
+            continues_last = periods and periods[-1].until == start and periods[-1].presence == presence
+            if continues_last:
+                start = periods.pop().since
+            periods.append(Period(start, stop, presence))
+
+        if next_change_at > end:
+            break  # this change still holds after `end`
+        position += 1
+    return position
 
 
 # ---- values ----
 
-_Run = tuple[int, int, list[codec.Piece]]
-"""Seconds per slot, the first slot, and pieces that follow each other."""
+
+class _Run(NamedTuple):
+    """Pieces of one node that follow each other without a gap."""
+
+    step: int
+    """The seconds per slot."""
+    start: int
+    """The first slot of the first piece."""
+    pieces: list[codec.Piece]
 
 
 def _choose_tier(recording: Recording, window: Window) -> StorageTier:
-    """Return the coarsest tier that is fine enough, or a coarser one if that reaches further into the window."""
+    """Return the coarsest tier that is fine enough, or a coarser one if that reaches further back into the window."""
     segments = recording.list_segments(window.since, window.until, window.until)
-    since = max(window.since, segments[0].since if segments else 0.0)
-    starts = {tier: recording.oldest(tier) for tier in TIERS[tier_for(window.step).number :]}
-    return min(starts, key=lambda tier: max(since, math.inf if (start := starts[tier]) is None else start))
+    recorded_since = segments[0].since if segments else 0.0
+    needed_since = max(window.since, recorded_since)
+
+    def find_first_useful_time(tier: StorageTier) -> float:
+        oldest = recording.oldest(tier)
+        return math.inf if oldest is None else max(needed_since, oldest)
+
+    finest = tier_for(window.step)
+    return min(TIERS[finest.number :], key=find_first_useful_time)  # of equal ones, the first
 
 
-def _read_pieces(
+def _read_runs(
     recording: Recording, window: Window, names: Sequence[str], wanted: frozenset[str]
 ) -> dict[str, list[_Run]]:
+    """Read the pieces of each node that touch a window, and join those that follow each other into runs."""
     tier = _choose_tier(recording, window)
     first = math.floor(window.since / tier.step)
     slots = math.ceil(window.until / tier.step) - first
+
     runs: dict[str, list[_Run]] = {name: [] for name in names}
-    following: object = None
+    continuation = None  # the node, step and start of a piece that would continue the last run
     for name, step, start, piece in recording.read_pieces(tier, first, slots, names, wanted):
-        if following != (name, step, start):
-            runs[name].append((step, start, []))
-        runs[name][-1][2].append(piece)
-        following = name, step, start + len(next(iter(piece.values()), b""))
+        if (name, step, start) != continuation:
+            runs[name].append(_Run(step, start, []))
+        runs[name][-1].pieces.append(piece)
+        continuation = (name, step, start + codec.count_slots(piece))
     return runs
 
 
 @lru_cache(16)
 def _list_slots(window: Window, step: int, start: int) -> list[tuple[int, int, int]]:
-    """Return each bucket with its slots, counted from `start`. A slot belongs to the bucket with its middle, or to all that it spans."""
-    ratio = window.step / step
-    slots = []
-    for at in range(window.length):
-        since = (window.first + at) * ratio
-        until = (window.first + at + 1) * ratio
-        if ratio < 1:
+    """Return for each bucket its number, its first slot, and the slot after its last one. Slots count from `start`.
+
+    A slot of `step` seconds belongs to the bucket that has its middle. If slots are longer than buckets, it belongs to
+    all that it overlaps.
+    """
+    slots_per_bucket = window.step / step
+    ranges = []
+    for bucket in range(window.length):
+        # The bucket's bounds, measured in slots.
+        since = (window.first + bucket) * slots_per_bucket
+        until = (window.first + bucket + 1) * slots_per_bucket
+        if slots_per_bucket < 1:
             low = math.floor(since)
             high = math.ceil(until)
         else:
             low = math.ceil(since - 0.5)
             high = math.ceil(until - 0.5)
-        slots.append((at, max(0, low - start), max(0, high - start)))
-    return slots
+        ranges.append((bucket, max(0, low - start), max(0, high - start)))
+    return ranges
 
 
 class _Buckets:
-    """Adds up one series."""
+    """Adds up the values of one series in each bucket of a window."""
 
     def __init__(self, window: Window) -> None:
         self._window = window
         self.sums = [0.0] * window.length
+        """Each value counts as often as the seconds that it describes."""
         self.seconds = [0.0] * window.length
         self.peaks = [-math.inf] * window.length
 
     def add_run(self, name: str, run: _Run, end: int, is_up: Sequence[bool]) -> None:
-        """Add recorded slots to the buckets before `end`."""
+        """Add the recorded values of the series `name` to the buckets before `end`.
+
+        `is_up` tells for each bucket whether the node was up in it.
+        """
         step, start, pieces = run
         window = self._window
         scale = codec.find_scale(name)
-        columns = [piece.get(name) or bytes(len(next(iter(piece.values()), b""))) for piece in pieces]
-        means = b"".join(columns)
-        peak_name = codec.PEAK + name
-        peaks = b"".join([piece.get(peak_name, own) for piece, own in zip(pieces, columns, strict=True)])
+        means, peaks = _join_columns(name, pieces)
         touched = window.touch(start * step, (start + len(means)) * step)
-        is_long = step > max(window.step, FINE.step)  # such a slot would hide an outage within it
-        for at, low, high in _list_slots(window, step, start)[touched.start : max(0, min(end, touched.stop))]:
-            if (is_up[at] or not is_long) and (known := means[low:high].replace(b"\0", b"")):
-                self.sums[at] += scale.add_up(known) * step
-                self.seconds[at] += len(known) * step
-                self.peaks[at] = max(self.peaks[at], scale.values[max(peaks[low:high])])
+        stop = max(0, min(end, touched.stop))
+        could_hide_outage = step > max(window.step, FINE.step)  # because a slot is longer than a bucket
+
+        for bucket, low, high in _list_slots(window, step, start)[touched.start : stop]:
+            if could_hide_outage and not is_up[bucket]:
+                continue
+            known = means[low:high].replace(b"\0", b"")
+            if known:
+                self.sums[bucket] += scale.add_up(known) * step
+                self.seconds[bucket] += len(known) * step
+                self.peaks[bucket] = max(self.peaks[bucket], scale.values[max(peaks[low:high])])
 
     def add_live(self, series: TimedValues, now: float) -> None:
-        """A sample describes the time since the one before. The newest also stands until the next is overdue."""
+        """Add the samples from a monitor's buffer.
+
+        A sample describes the time since the one before it. The newest also stands until the next one is overdue.
+        This runs for every sample at every repaint, so its loop calls no helper functions.
+        """
         times, values, interval = series
         first, length, step = self._window
-        before = -math.inf
-        patience = 2 * interval + 1
         sums = self.sums
         seconds = self.seconds
         peaks = self.peaks
-        earliest = first * step - patience
-        last_narrow = len(times) - 1 if step >= patience else 0
-        half = interval / 2
-        for index, (time, value) in enumerate(zip(times, values, strict=True), 1):
+        longest_pause = 2 * interval + 1  # after that, a sample is overdue
+        earliest = first * step - longest_pause
+        half_interval = interval / 2
+        newest_index = len(times) - 1
+        # If the buckets are wide enough, each sample but the newest fits into a single one.
+        narrow_samples = newest_index if step >= longest_pause else 0
+
+        previous_time = -math.inf
+        for index, (time, value) in enumerate(zip(times, values, strict=True)):
             if time < earliest or value != value or time != time:
-                pass
-            elif index <= last_narrow:  # the usual case, and three times as fast: it fits into one bucket
-                if 0 <= (at := int((time - half) // step) - first) < length:
-                    sums[at] += value * interval
-                    seconds[at] += interval
-                    if value > peaks[at]:
-                        peaks[at] = value
+                pass  # too old, or NaN
+            elif index < narrow_samples:
+                # This is the usual case, and three times as fast as the general one below.
+                bucket = int((time - half_interval) // step) - first
+                if 0 <= bucket < length:
+                    sums[bucket] += value * interval
+                    seconds[bucket] += interval
+                    if value > peaks[bucket]:
+                        peaks[bucket] = value
             else:
-                since = before if 0 < time - before <= patience else time - interval
-                until = now if index == len(times) and 0 < now - time <= patience else time
+                # The sample goes into each bucket whose middle lies in the time that it describes.
+                since = previous_time if 0 < time - previous_time <= longest_pause else time - interval
+                until = now if index == newest_index and 0 < now - time <= longest_pause else time
                 low = math.ceil(since / step - 0.5) - first
                 high = math.ceil(until / step - 0.5) - first
-                if low == high:  # no bucket has its middle in this time
+                if low == high:  # there is no such bucket, so take the one with the middle of that time
                     low = math.floor((since + until) / 2 / step) - first
                     high = low + 1
-                for at in range(low, high):
-                    if 0 <= at < length:
-                        sums[at] += value * interval
-                        seconds[at] += interval
-                        if value > peaks[at]:
-                            peaks[at] = value
-            before = time
+                for bucket in range(low, high):
+                    if 0 <= bucket < length:
+                        sums[bucket] += value * interval
+                        seconds[bucket] += interval
+                        if value > peaks[bucket]:
+                            peaks[bucket] = value
+            previous_time = time
+
+    def build_track(self, repeatable: Iterable[int]) -> Track:
+        """Return the mean and the peak of each bucket, or NaN if it has no value.
+
+        If a `repeatable` bucket has no value, it gets the mean of the bucket before it.
+        """
+        means = [total / seconds if seconds else NAN for total, seconds in zip(self.sums, self.seconds, strict=True)]
+        peaks = [peak if peak > -math.inf else NAN for peak in self.peaks]
+        for bucket in repeatable:
+            if not self.seconds[bucket]:
+                means[bucket] = means[bucket - 1]
+                peaks[bucket] = means[bucket - 1]
+        return Track(means, peaks)
+
+
+def _join_columns(name: str, pieces: Sequence[codec.Piece]) -> tuple[bytes, bytes]:
+    """Return the encoded means and peaks of one series over consecutive pieces. It is blank where a piece lacks it."""
+    peak_name = codec.PEAK + name
+    means = []
+    peaks = []
+    for piece in pieces:
+        column = piece.get(name) or bytes(codec.count_slots(piece))
+        means.append(column)
+        peaks.append(piece.get(peak_name, column))
+    return b"".join(means), b"".join(peaks)
 
 
 def _build_tracks(
@@ -231,30 +347,41 @@ def _build_tracks(
     segments: Sequence[Segment],
     now: float,
 ) -> dict[str, Track]:
-    is_up = _flag_buckets(window, (period[:2] for period in periods if period.presence is Presence.UP))
-    is_checked = _flag_buckets(window, ((segment.since, segment.until) for segment in segments if segment.checked))
-    repeats = [at for at in range(1, window.length) if is_checked[at] and is_up[at]]
-    recorded = {name.removeprefix(codec.PEAK) for run in runs for name in set().union(*run[2])}
+    """Return a track for each of one node's series, from its recorded `runs` and its `live` buffers."""
+    up_periods = [(period.since, period.until) for period in periods if period.presence is Presence.UP]
+    checked_periods = [(segment.since, segment.until) for segment in segments if segment.checked]
+    is_up = _flag_buckets(window, up_periods)
+    is_checked = _flag_buckets(window, checked_periods)
+    # The values of a check stand until the next one, as long as the node is up.
+    repeatable = [bucket for bucket in range(1, window.length) if is_checked[bucket] and is_up[bucket]]
+
+    recorded_names = _list_series(runs)
     tracks = {}
-    for name in recorded | live.keys():
+    for name in recorded_names | live.keys():
         buckets = _Buckets(window)
-        end = window.locate(min(now, _find_start(live[name])) if name in live else now) + 1
-        for run in runs if name in recorded else ():
-            buckets.add_run(name, run, end, is_up)
+        if name in recorded_names:
+            # Recorded values are needed only up to where the live ones begin.
+            recorded_until = min(now, _find_start(live[name])) if name in live else now
+            end = window.locate(recorded_until) + 1
+            for run in runs:
+                buckets.add_run(name, run, end, is_up)
         if name in live:
             buckets.add_live(live[name], now)
-        means = [
-            total / seconds if seconds else NAN for total, seconds in zip(buckets.sums, buckets.seconds, strict=True)
-        ]
-        peaks = [peak if peak > -math.inf else NAN for peak in buckets.peaks]
-        for at in repeats:
-            if not buckets.seconds[at]:
-                means[at] = peaks[at] = means[at - 1]
-        tracks[name] = Track(means, peaks)
+        tracks[name] = buckets.build_track(repeatable)
     return tracks
 
 
+def _list_series(runs: Sequence[_Run]) -> set[str]:
+    """Return the names of all series that occur in the runs."""
+    column_names: set[str] = set()
+    for run in runs:
+        for piece in run.pieces:
+            column_names.update(piece)
+    return {name.removeprefix(codec.PEAK) for name in column_names}
+
+
 def _flag_buckets(window: Window, periods: Iterable[tuple[float, float]]) -> list[bool]:
+    """Return for each bucket whether one of the periods overlaps it."""
     flags = [False] * window.length
     for since, until in periods:
         touched = window.touch(since, until)
@@ -264,30 +391,56 @@ def _flag_buckets(window: Window, periods: Iterable[tuple[float, float]]) -> lis
 
 # ---- events ----
 
+_MarkKey = tuple[MarkKind, float, str]
+"""The kind, the time and the node of an event that may get a mark."""
+
 
 def _list_marks(
     recording: Recording | None, window: Window, names: Sequence[str], log: Sequence[Event], now: float, each_node: bool
 ) -> list[Mark]:
-    """Parse only the first alert of each bucket: there may be 100,000."""
-    nodes = set(names)
-    events: dict[tuple[MarkKind, float, str], Event | int] = {}
+    """Return a mark for the first alert and for the first reboot in each bucket, with the number of all of them.
+
+    With `each_node`, every node gets its own marks. Only these first events are parsed: there may be 100,000 alerts.
+    """
+    events = _collect_alarms(recording, window, names, log)
+    first_keys: dict[tuple[MarkKind, int, str | None], _MarkKey] = {}
+    totals: Counter[object] = Counter()
+    for key in sorted(events):
+        kind, time, node = key
+        if window.since <= time < window.until and time <= now:
+            group = (kind, window.locate(time), node if each_node else None)
+            first_keys.setdefault(group, key)
+            totals[group] += 1
+
+    marks = []
+    for group, (kind, time, node) in first_keys.items():
+        event: Event | int | None = events[kind, time, node]
+        if isinstance(event, int):
+            event = recording.find_event(event) if recording else None
+        if event:
+            text = explain_event(event, now) or label_event(event)
+            marks.append(Mark(time, kind, node, text, totals[group]))
+    return marks
+
+
+def _collect_alarms(
+    recording: Recording | None, window: Window, names: Sequence[str], log: Sequence[Event]
+) -> dict[_MarkKey, Event | int]:
+    """Return the alerts and reboots of these nodes, each once. A recorded alert is not parsed: only its id is given."""
+    events: dict[_MarkKey, Event | int] = {}
+    recorded_reboots = []
     if recording:
-        for time, node, number in recording.list_alarms(window.since, window.until, names):
-            events[MarkKind.ALERT, time, node] = number
-    for event in (*(recording.list_reboots(window.since) if recording else ()), *log):
-        if event.node and event.node in nodes and is_alarm(event):
-            booted = (event.booted or event.time) if isinstance(event, NodeRebooted) else None  # it may be noticed late
-            events[MarkKind.REBOOT if booted else MarkKind.ALERT, booted or event_time(event), event.node] = event
-    keys = sorted(key for key in events if window.since <= key[1] < window.until and key[1] <= now)
-    totals = Counter((kind, window.locate(time), each_node and node) for kind, time, node in keys)
+        for time, node, event_id in recording.list_alarms(window.since, window.until, names):
+            events[MarkKind.ALERT, time, node] = event_id
+        recorded_reboots = recording.list_reboots(window.since)
 
-    def iter_marks() -> Iterator[Mark]:
-        for kind, time, node in keys:
-            total = totals.pop((kind, window.locate(time), each_node and node), 0)
-            if total:
-                entry = events[kind, time, node]
-                event = (recording and recording.find_event(entry)) if isinstance(entry, int) else entry
-                if event:
-                    yield Mark(time, kind, node, explain_event(event, now) or label_event(event), total)
-
-    return list(iter_marks())
+    nodes = set(names)
+    for event in (*recorded_reboots, *log):
+        if not event.node or event.node not in nodes or not is_alarm(event):
+            continue
+        if isinstance(event, NodeRebooted):
+            booted_at = event.booted or event.time  # a reboot may be noticed late
+            events[MarkKind.REBOOT, booted_at, event.node] = event
+        else:
+            events[MarkKind.ALERT, event_time(event), event.node] = event
+    return events

@@ -1,5 +1,9 @@
 """Append to a recording, compact finished hours and days by node, and delete old data.
 
+A slot is one step of time. A segment (a `span` in the tables) is a period of uninterrupted recording. New values go to
+the journal, by slot. Compaction turns each finished hour into pieces, which have the values of one node in one tier
+(resolution). It then merges the hours of each finished day. Pieces of whole days have the span 0.
+
 All methods are short, blocking and meant for one thread. A lock file ensures a single writer; readers need no lock.
 """
 
@@ -24,7 +28,7 @@ from .schema import CHECKS, COARSE, DAY, FINE, MIDDLE, MIGRATIONS, STEP, TIERS
 
 SLOTS_PER_HOUR = FINE.window // STEP
 NODES_PER_STEP = 4
-"""About 7 ms of CPU per call of `compact`."""
+"""How many nodes one call of `compact` handles. That takes about 7 ms of CPU."""
 BUSY_TIMEOUT = 1.0
 """Seconds. After a timeout, the data waits for the next flush."""
 CHECK_TIMEOUT = 10.0
@@ -32,16 +36,28 @@ CHECK_TIMEOUT = 10.0
 MIN_STEADY_TIME = 3600.0
 """Seconds without a clock jump before data is deleted by age, so that a wrong clock does not erase the history."""
 
+_SET_ABOUT = "INSERT INTO about VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
+ADD_PIECE = "INSERT OR REPLACE INTO pieces (tier, node, start, span, slots, body, names) VALUES (?, ?, ?, ?, ?, ?, ?)"
+_SHRINK_SECONDS = 6 * 3600
+"""A recording that is too large loses this much of its oldest values at a time."""
+
 
 def path_for(sources: Iterable[Path], names: Iterable[str]) -> Path:
-    """Return the recording's path for an inventory, identified by `find_origin` or else its node names. Raises StateError."""
+    """Return the path of an inventory's recording. Raises StateError.
+
+    The inventory is identified by its `sources` (from `find_origin`), or without any by the `names` of its nodes.
+    """
     folder = store.ensure_state_dir() / "history"
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
     except OSError as error:
         raise StateError(f"{folder} cannot be created: {error.strerror}") from error
-    identity = "\0".join(str(source.absolute()) for source in sources) or "\n".join(names)
-    return folder / f"{hashlib.sha256(identity.encode('utf-8', 'surrogateescape')).hexdigest()[:16]}.db"
+
+    identity = "\0".join(str(source.absolute()) for source in sources)
+    if not identity:
+        identity = "\n".join(names)
+    digest = hashlib.sha256(identity.encode("utf-8", "surrogateescape")).hexdigest()
+    return folder / f"{digest[:16]}.db"
 
 
 @dataclass(slots=True)
@@ -53,17 +69,19 @@ class WriteBatch:
     nodes: Iterable[Node] = ()
     """The nodes of the segment, in the order of their values."""
     until: float = 0.0
+    """The time up to which the segment lasts once this batch is written."""
     written: bool = False
     start: int = 0
     """The first slot."""
     slots: list[bytes] = field(default_factory=list)
     """The encoded values of all nodes, per slot."""
     objects: list[Mapping[str, Mapping[str, int]]] = field(default_factory=list)
-    """Those of single file systems and GPUs, per slot, node and series."""
+    """The encoded values of single file systems and GPUs, per slot, node and series."""
     events: list[tuple[Event, Reach | None]] = field(default_factory=list)
+    """Each event, with the reachability of its node at that time."""
     facts: dict[str, Facts] = field(default_factory=dict)
     states: list[tuple[float, str, serialiser.StateSnapshot]] = field(default_factory=list)
-    """Snapshots at the start of a segment or day."""
+    """Snapshots, such as those at the start of a segment or day: a time, a node, and its state."""
 
 
 @dataclass(slots=True)
@@ -72,45 +90,55 @@ class _Hour:
 
     span: int
     hour: int
-    nodes: Sequence[int]
+    """Its number, counted from the epoch."""
+    node_ids: Sequence[int]
     read_node: Callable[[int], codec.Piece]
-    done: int = 0
+    """Returns the values of the node at an index of `node_ids`."""
+    nodes_done: int = 0
 
 
 class RecordingWriter:
     """A locked recording, open for writing. Its methods raise StateError."""
 
     def __init__(self, path: Path, settings: HistorySettings, for_check: bool = False) -> None:
-        """Wait for a check that is writing. Raises LockedError if a monitor is recording."""
+        """Lock and open the recording. Wait for a check that is writing; raise LockedError if a monitor records."""
         self.path = path
         self._settings = settings
         self.span = 0
+        """The id of the segment that is being written, or 0."""
         self._ids: dict[str, int] = {}
         self._for_check = for_check
-        self._packing: _Hour | None = None
-        with contextlib.ExitStack() as stack, contextlib.ExitStack() as opening:
-            # Only checks keep this first lock, so whoever finds the second one taken knows that a monitor has it.
+        self._current_hour: _Hour | None = None
+        with contextlib.ExitStack() as until_closed, contextlib.ExitStack() as while_opening:
+            # There are two locks. A check keeps the first, but a monitor releases it once it has the second.
+            # So whoever gets the first lock and finds the second one taken knows that a monitor has it.
+            first_lock_holder = until_closed if for_check else while_opening
             try:
-                turn = store.lock(f"{path.stem}.check", path.parent, CHECK_TIMEOUT)
-                (stack if for_check else opening).enter_context(turn)
+                first_lock_holder.enter_context(store.lock(f"{path.stem}.check", path.parent, CHECK_TIMEOUT))
             except LockedError as error:
                 raise StateError(f"{path} cannot be written: {error.message}", hint=error.hint) from None
+
             self.is_guest = for_check and files.is_holder_stopped(path.with_suffix(".lock"))
-            """Whether a suspended monitor has the lock. It may still add to past hours, so they must not be compacted."""
+            """Whether a suspended monitor has the lock. It may still add to past hours, so none may be compacted."""
             if not self.is_guest:
-                stack.enter_context(store.lock(path.stem, path.parent))
+                until_closed.enter_context(store.lock(path.stem, path.parent))
             self._open()
-            self._stack = stack.pop_all()
+            self._locks = until_closed.pop_all()
 
     def _open(self) -> None:
+        """Open the database, and remember the identity of its files for `find_lost_file`."""
         self.database = Database.open(
             self.path.stem, MIGRATIONS, self.path.parent, replace_damaged=True, timeout=BUSY_TIMEOUT
         )
         paths = [self.path, self.path.with_suffix(".lock"), Path(f"{self.path}-wal"), Path(f"{self.path}-shm")]
-        self._open_files = {path: identity for path in paths if (identity := files.identify_file(path))}
+        identities = {path: files.identify_file(path) for path in paths}
+        self._open_files = {path: identity for path, identity in identities.items() if identity}
 
     def find_lost_file(self) -> Path | None:
-        """Return a file of the recording that was deleted or replaced since it was opened. Writing to it would still succeed."""
+        """Return a file of the recording that was deleted or replaced since it was opened, or None.
+
+        Writing would not reveal that, because it still succeeds.
+        """
         if self.path not in self._open_files:  # it was deleted while it was being opened
             return self.path
         for path, identity in self._open_files.items():
@@ -121,12 +149,12 @@ class RecordingWriter:
     def close(self) -> None:
         """Release the file and lock. Idempotent."""
         if self.find_lost_file():
-            # SQLite leaves the log of a moved database behind, and would apply it to the file that has taken its place.
+            # Empty the log. SQLite would leave it behind, and apply it to the file that has taken the place of ours.
             with contextlib.suppress(StateError):
                 self.database.rows("PRAGMA wal_checkpoint(TRUNCATE)")
         self._open_files = {}
         self.database.close()
-        self._stack.close()
+        self._locks.close()
 
     def recover(self, error: StateError) -> bool:
         """Start a new file if `error` indicates damage, and return whether it does."""
@@ -146,11 +174,12 @@ class RecordingWriter:
 
     def begin(self, nodes: Iterable[Node], now: float, sources: Sequence[str] = ()) -> None:
         """Start a segment with these nodes, in this order."""
-        every = list(nodes)
-        self.store_nodes(every, sources)
-        self.add_segment([node.name for node in every], now)
+        all_nodes = list(nodes)
+        self.store_nodes(all_nodes, sources)
+        self.add_segment([node.name for node in all_nodes], now)
 
     def store_nodes(self, nodes: Iterable[Node], sources: Sequence[str]) -> None:
+        """Store or update the descriptions of these nodes, and the names of the inventory's files."""
         with self.database.write() as cursor:
             cursor.execute(_SET_ABOUT, ("sources", "\n".join(sources)))
             cursor.executemany(
@@ -163,35 +192,31 @@ class RecordingWriter:
         return self._ids[name]
 
     def pack_ids(self, names: Iterable[str]) -> bytes:
-        return codec.pack([array("I", [self._ids[name] for name in names]).tobytes()])
+        """Return the cell `nodes` for a segment with these nodes."""
+        return pack_node_ids([self._ids[name] for name in names])
 
     def add_segment(self, names: Iterable[str], now: float) -> None:
+        """Start a segment at `now`, with these nodes. They must have been stored with `store_nodes`."""
         with self.database.write() as cursor:
             cursor.execute("INSERT INTO spans (since, until, nodes) VALUES (?, ?, ?)", (now, now, self.pack_ids(names)))
             self.span = cursor.lastrowid or 0
 
     def set_about(self, name: str, value: str) -> None:
+        """Store a value in `about`, the table of facts about the recording itself."""
         with self.database.write() as cursor:
             cursor.execute(_SET_ABOUT, (name, value))
 
     def add(self, batch: WriteBatch) -> None:
-        rows = []
-        for event, reach in batch.events:
-            row = serialiser.encode_event(event, reach)
-            if row:
-                time, node, kind, body = row
-                rows.append((time, self._ids.get(node) if node else None, int(kind), self.span, body))
-        for time, name, (verdict, reach) in batch.states:
-            body = serialiser.encode_state(verdict, reach)
-            rows.append((time, self._ids[name], int(serialiser.RowKind.STATE), self.span, body))
+        """Add a batch to the current segment, in one transaction."""
+        event_rows = self._encode_events_and_states(batch)
         with self.database.write() as cursor:
             if batch.slots:
-                objects = [{self._ids[name]: codes for name, codes in slot.items()} for slot in batch.objects]
+                objects = [self._index_by_node_id(slot) for slot in batch.objects]
                 cursor.execute(
                     "INSERT OR REPLACE INTO journal VALUES (?, ?, ?, ?, ?)",
                     (self.span, batch.start, len(batch.slots), codec.pack(batch.slots), codec.pack_objects(objects)),
                 )
-            cursor.executemany("INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, ?, ?)", rows)
+            cursor.executemany("INSERT INTO happened (time, node, kind, span, body) VALUES (?, ?, ?, ?, ?)", event_rows)
             for name, facts in batch.facts.items():
                 text = serialiser.encode_facts(facts)
                 cursor.execute(
@@ -199,155 +224,217 @@ class RecordingWriter:
                 )
             cursor.execute("UPDATE spans SET until = max(until, ?) WHERE id = ?", (batch.until, self.span))
 
+    def _index_by_node_id(self, by_name: Mapping[str, Mapping[str, int]]) -> dict[int, Mapping[str, int]]:
+        return {self._ids[name]: codes for name, codes in by_name.items()}
+
+    def _encode_events_and_states(self, batch: WriteBatch) -> list[tuple[float, int | None, int, int, str]]:
+        """Return a batch's rows for the table `happened`: time, node id, kind, segment and body."""
+        rows = []
+        for event, reach in batch.events:
+            encoded = serialiser.encode_event(event, reach)
+            if encoded:
+                time, node, kind, body = encoded
+                node_id = self._ids.get(node) if node else None
+                rows.append((time, node_id, int(kind), self.span, body))
+        for time, name, (verdict, reach) in batch.states:
+            body = serialiser.encode_state(verdict, reach)
+            rows.append((time, self._ids[name], int(serialiser.RowKind.STATE), self.span, body))
+        return rows
+
     # ---- compaction ----
 
     def compact(self, now: float) -> bool:
-        """Do one idempotent compaction step, and return whether more may remain."""
-        # A check leaves the current hour alone: checks of other nodes may continue their segments.
-        hour = self.database.rows(
+        """Do one short step of compaction, and return whether more may remain. A step can safely be repeated."""
+        # An hour is finished if it is over, or if it belongs to another segment than ours.
+        # The second case does not hold for a check, because checks of other nodes may continue their segments.
+        current_hour = int(now) // FINE.window
+        finished_hours = self.database.rows(
             "SELECT span, start / ? FROM journal WHERE (span <> ? AND NOT ?) OR start / ? < ? ORDER BY start LIMIT 1",
-            (SLOTS_PER_HOUR, self.span, self._for_check, SLOTS_PER_HOUR, int(now) // FINE.window),
+            (SLOTS_PER_HOUR, self.span, self._for_check, SLOTS_PER_HOUR, current_hour),
         )
-        if hour:
-            return self._pack_hour(*hour[0])
-        day = self.database.value(
-            "SELECT min(start * ?) / ? FROM pieces WHERE tier = ? AND span > 0 AND start < ?",
-            (MIDDLE.step, DAY, MIDDLE.number, int(now) // DAY * DAY // MIDDLE.step),
-        )
-        return day is not None and self._pack_day(int(day))
+        if finished_hours:
+            span, hour = finished_hours[0]
+            self._compact_hour(span, hour)
+            return True
 
-    def _pack_hour(self, span: int, hour: int) -> bool:
-        if self._packing is None or (self._packing.span, self._packing.hour) != (span, hour):
-            self._packing = self._read_hour(span, hour)
-        work = self._packing
-        pieces = []
-        for index in range(work.done, min(work.done + NODES_PER_STEP, len(work.nodes))):
-            pieces += self._pieces(work.nodes[index], hour, span, work.read_node(index))
-        done = work.done + NODES_PER_STEP >= len(work.nodes)
+        first_slot_of_today = int(now) // DAY * DAY // MIDDLE.step
+        oldest_unmerged_day = self.database.value(
+            "SELECT min(start * ?) / ? FROM pieces WHERE tier = ? AND span > 0 AND start < ?",
+            (MIDDLE.step, DAY, MIDDLE.number, first_slot_of_today),
+        )
+        if oldest_unmerged_day is None:
+            return False
+        self._compact_day(int(oldest_unmerged_day))
+        return True
+
+    def _compact_hour(self, span: int, hour: int) -> None:
+        """Write the pieces of the next few nodes for one hour of a segment. After the last node, delete its journal."""
+        work = self._current_hour
+        if work is None or work.span != span or work.hour != hour:
+            work = self._read_hour(span, hour)
+            self._current_hour = work
+
+        end = min(work.nodes_done + NODES_PER_STEP, len(work.node_ids))
+        rows = []
+        for index in range(work.nodes_done, end):
+            rows += _build_hour_rows(work.node_ids[index], hour, span, work.read_node(index))
+
+        is_finished = end == len(work.node_ids)
         with self.database.write() as cursor:
-            cursor.executemany(ADD_PIECE, pieces)
-            if done:
+            cursor.executemany(ADD_PIECE, rows)
+            if is_finished:
                 first = hour * SLOTS_PER_HOUR
                 cursor.execute(
                     "DELETE FROM journal WHERE span = ? AND start >= ? AND start < ?",
                     (span, first, first + SLOTS_PER_HOUR),
                 )
-        work.done += NODES_PER_STEP
-        if done:
-            self._packing = None
-        return True
+        work.nodes_done = end
+        if is_finished:
+            self._current_hour = None
 
     def _read_hour(self, span: int, hour: int) -> _Hour:
+        """Load one hour of a segment from the journal."""
         first = hour * SLOTS_PER_HOUR
-        nodes = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
+        node_ids = unpack_node_ids(self.database.value("SELECT nodes FROM spans WHERE id = ?", (span,)))
         rows = self.database.rows(
-            "SELECT start, slots, body, objects FROM journal WHERE span = ? AND start >= ? AND start < ? ORDER BY start",
+            "SELECT start, slots, body, objects FROM journal"
+            " WHERE span = ? AND start >= ? AND start < ? ORDER BY start",
             (span, first, first + SLOTS_PER_HOUR),
         )
-        return _Hour(span, hour, nodes, codec.unpack_journal(rows, first, SLOTS_PER_HOUR, nodes))
+        return _Hour(span, hour, node_ids, codec.unpack_journal(rows, first, SLOTS_PER_HOUR, node_ids))
 
-    def _pieces(self, node: int, hour: int, span: int, piece: codec.Piece) -> list[tuple[object, ...]]:
-        if not any(map(any, piece.values())):
-            return []
-        each = MIDDLE.step // FINE.step
-        start = hour * SLOTS_PER_HOUR
-        return [
-            (FINE.number, node, start, span, *codec.pack_piece(piece)),
-            (MIDDLE.number, node, start // each, span, *codec.pack_piece(codec.shrink_piece(piece, each))),
-        ]
-
-    def _pack_day(self, day: int) -> bool:
+    def _compact_day(self, day: int) -> None:
+        """Merge the hours of one day for the next few nodes."""
         slots = DAY // MIDDLE.step
         first = day * slots
-        nodes = self.database.rows(
+        unmerged_nodes = self.database.rows(
             "SELECT DISTINCT node FROM pieces WHERE tier = ? AND start >= ? AND start < ? AND span > 0 LIMIT ?",
             (MIDDLE.number, first, first + slots, NODES_PER_STEP),
         )
-        for (node,) in nodes:
-            rows = self.database.rows(
-                "SELECT start, slots, body, names FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ? ORDER BY span",
-                (MIDDLE.number, node, first, first + slots),
-            )
-            hours = ((start, codec.add_peaks(codec.unpack_piece(*cells))) for start, *cells in rows)
-            piece = codec.merge_pieces(hours, first, slots)
-            each = COARSE.step // MIDDLE.step
-            pieces = [
-                (MIDDLE.number, node, first, 0, *codec.pack_piece(piece)),
-                (COARSE.number, node, first // each, 0, *codec.pack_piece(codec.shrink_piece(piece, each))),
-            ]
-            with self.database.write() as cursor:
-                cursor.execute(
-                    "DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?",
-                    (MIDDLE.number, node, first, first + slots),
-                )
-                cursor.executemany(ADD_PIECE, pieces)
-        return True
+        for (node_id,) in unmerged_nodes:
+            self._merge_day(node_id, first, slots)
+
+    def _merge_day(self, node_id: int, first: int, slots: int) -> None:
+        """Replace one node's pieces of one day in the middle tier with a single piece, and add it to the coarse tier.
+
+        `first` and `slots` are the day's first slot and its length in the middle tier.
+        """
+        rows_of_day = (MIDDLE.number, node_id, first, first + slots)
+        rows = self.database.rows(
+            "SELECT start, slots, body, names FROM pieces"
+            " WHERE tier = ? AND node = ? AND start >= ? AND start < ? ORDER BY span",
+            rows_of_day,
+        )
+        hours = []
+        for start, length, body, names in rows:
+            hour = codec.unpack_piece(length, body, names)
+            hours.append((start, codec.add_peaks(hour)))
+
+        middle_piece = codec.merge_pieces(hours, first, slots)
+        factor = COARSE.step // MIDDLE.step
+        coarse_piece = codec.shrink_piece(middle_piece, factor)
+        new_rows = [
+            (MIDDLE.number, node_id, first, 0, *codec.pack_piece(middle_piece)),
+            (COARSE.number, node_id, first // factor, 0, *codec.pack_piece(coarse_piece)),
+        ]
+        with self.database.write() as cursor:
+            cursor.execute("DELETE FROM pieces WHERE tier = ? AND node = ? AND start >= ? AND start < ?", rows_of_day)
+            cursor.executemany(ADD_PIECE, new_rows)
 
     # ---- retention ----
 
     def prune(self, now: float, steady: float) -> None:
         """Enforce the size limit and, if the clock has been `steady` for enough seconds, the age limits."""
         if steady >= MIN_STEADY_TIME:
-            keep = self._settings.keep
-            with self.database.write() as cursor:
-                for tier in TIERS:
-                    oldest = now - DAY * min(tier.days or keep, keep)
-                    cursor.execute(
-                        "DELETE FROM pieces WHERE tier = ? AND start < ?",
-                        (tier.number, (oldest - tier.window) // tier.step),
-                    )
-                cursor.execute("DELETE FROM happened WHERE time < ?", (now - DAY * keep,))
-                cursor.execute("DELETE FROM spans WHERE until < ? AND id <> ?", (now - DAY * keep, self.span))
-                cursor.execute(
-                    "DELETE FROM about WHERE name LIKE ? AND name NOT IN (SELECT ? || id FROM spans)",
-                    (f"{CHECKS}%", CHECKS),
-                )
-            self._delete_stale_files(now - DAY * keep)
-        limit = self._settings.limit * 1_000_000
+            self._delete_expired(now)
+        limit = self._settings.limit * 1_000_000  # the setting is in MB
         if self.count_used_bytes() > limit:
             self._shrink(int(0.9 * limit))
+
+    def _delete_expired(self, now: float) -> None:
+        """Delete what is older than the setting `history.keep`, and values that are older than their tier allows."""
+        keep_days = self._settings.keep
+        keep_since = now - DAY * keep_days
+        with self.database.write() as cursor:
+            for tier in TIERS:
+                days = min(tier.days, keep_days) if tier.days else keep_days
+                # A piece is kept until its last value has expired.
+                oldest_start = now - DAY * days - tier.window
+                cursor.execute(
+                    "DELETE FROM pieces WHERE tier = ? AND start < ?", (tier.number, oldest_start // tier.step)
+                )
+            cursor.execute("DELETE FROM happened WHERE time < ?", (keep_since,))
+            cursor.execute("DELETE FROM spans WHERE until < ? AND id <> ?", (keep_since, self.span))
+            # Delete the schedules of those segments of checks that are gone now.
+            cursor.execute(
+                "DELETE FROM about WHERE name LIKE ? AND name NOT IN (SELECT ? || id FROM spans)",
+                (f"{CHECKS}%", CHECKS),
+            )
+        self._delete_stale_files(keep_since)
 
     def _delete_stale_files(self, oldest: float) -> None:
         """Delete the recordings of other inventories that were last written before `oldest`."""
         for path in self.path.parent.glob("*.db"):
             with contextlib.suppress(OSError, GridtuiError):
                 if path != self.path and path.stat().st_mtime < oldest:
-                    with store.lock(path.stem, path.parent):
-                        for ending in ("", "-wal", "-shm", "-journal"):
-                            Path(f"{path}{ending}").unlink(missing_ok=True)
-                    for suffix in (".lock", ".check.lock"):
-                        path.with_suffix(suffix).unlink(missing_ok=True)
+                    _delete_recording(path)
 
     def count_used_bytes(self) -> int:
+        """Return the size of the database without its free pages."""
         pages = self.database.value("PRAGMA page_count") - self.database.value("PRAGMA freelist_count")
         return int(pages) * int(self.database.value("PRAGMA page_size"))
 
-    def _shrink(self, wanted: int) -> None:
+    def _shrink(self, max_bytes: int) -> None:
+        """Delete the oldest data until the recording is small enough: first values, the finest first, then events."""
         for tier in TIERS:
-            while self.count_used_bytes() > wanted:
-                oldest = self.database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
-                if oldest is None:
+            while self.count_used_bytes() > max_bytes:
+                oldest_slot = self.database.value("SELECT min(start) FROM pieces WHERE tier = ?", (tier.number,))
+                if oldest_slot is None:
                     break
+                first_kept_slot = oldest_slot + _SHRINK_SECONDS // tier.step
                 with self.database.write() as cursor:
-                    cursor.execute(
-                        "DELETE FROM pieces WHERE tier = ? AND start < ?", (tier.number, oldest + 6 * 3600 // tier.step)
-                    )
-        while self.count_used_bytes() > wanted:
-            newest = self.database.value("SELECT id FROM happened ORDER BY id LIMIT 1 OFFSET 999")
-            if newest is None:
+                    cursor.execute("DELETE FROM pieces WHERE tier = ? AND start < ?", (tier.number, first_kept_slot))
+
+        while self.count_used_bytes() > max_bytes:
+            thousandth_id = self.database.value("SELECT id FROM happened ORDER BY id LIMIT 1 OFFSET 999")
+            if thousandth_id is None:
                 break
             with self.database.write() as cursor:
-                cursor.execute("DELETE FROM happened WHERE id <= ?", (newest,))
+                cursor.execute("DELETE FROM happened WHERE id <= ?", (thousandth_id,))
 
 
-_SET_ABOUT = "INSERT INTO about VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
-ADD_PIECE = "INSERT OR REPLACE INTO pieces (tier, node, start, span, slots, body, names) VALUES (?, ?, ?, ?, ?, ?, ?)"
+def _build_hour_rows(node_id: int, hour: int, span: int, piece: codec.Piece) -> list[tuple[object, ...]]:
+    """Return the rows for `ADD_PIECE` that store one node's hour in the fine and the middle tier, if it has values."""
+    has_values = any(any(column) for column in piece.values())
+    if not has_values:
+        return []
+    start = hour * SLOTS_PER_HOUR
+    factor = MIDDLE.step // FINE.step
+    middle_piece = codec.shrink_piece(piece, factor)
+    return [
+        (FINE.number, node_id, start, span, *codec.pack_piece(piece)),
+        (MIDDLE.number, node_id, start // factor, span, *codec.pack_piece(middle_piece)),
+    ]
+
+
+def _delete_recording(path: Path) -> None:
+    """Delete a recording with SQLite's other files and its locks. Raises LockedError if it is being written."""
+    with store.lock(path.stem, path.parent):
+        for ending in ("", "-wal", "-shm", "-journal"):
+            Path(f"{path}{ending}").unlink(missing_ok=True)
+    for suffix in (".lock", ".check.lock"):
+        path.with_suffix(suffix).unlink(missing_ok=True)
+
+
+def pack_node_ids(node_ids: Sequence[int]) -> bytes:
+    """Pack a segment's node ids, as numbers of four bytes."""
+    return codec.pack([array("I", node_ids).tobytes()])
 
 
 def unpack_node_ids(blob: bytes | None) -> Sequence[int]:
-    """Unpack a segment's node ids. Raises StateError."""
+    """Undo `pack_node_ids`. Raises StateError."""
     ids = array("I")
     if blob:
-        for content in codec.unpack(blob, 4):
-            ids.frombytes(content)
+        for id_bytes in codec.unpack(blob, 4):
+            ids.frombytes(id_bytes)
     return ids
