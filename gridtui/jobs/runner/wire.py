@@ -1,15 +1,30 @@
-"""Encode and decode the runner's line protocol.
+"""Encode and decode the line protocol between a controller and the runner, the shell script that runs jobs on a node.
 
-    controller  NUMBER VERB WORDS...\\n          a request; before a start, `x TEXT\\n` has the element's variables, `n WORDS...\\n` its resources,
-                                                `d TEXT\\n` a description for the owner's log, and `e NAME HOURS [stored]\\n` its entry in the backlog
-                =TEXT\\n or -TEXT\\n             after `text`: a whole line, or a piece of one
-    node        @NONCE NUMBER WORDS...\\n        any number of replies to a request
-                @NONCE NUMBER .\\n               its end
-                @NONCE ! KEY STATE NAME=VALUE...\\n   an event
-                ...                             base64 between `data` and the end of a `read`
+The controller sends:
 
-The nonce is sent over the channel, because other users can read command lines. Requests are at most 4,096 bytes (PIPE_BUF, pipe(7)),
-so they never interleave with lines that keepers write to the same pipe.
+    NUMBER VERB WORDS...    a request. With the number 0, it gets no reply
+    =TEXT or -TEXT          after the request `text`: a whole line of a script, or a piece of one
+
+These lines precede the requests `start` and `store`:
+
+    x TEXT                  the exports of the attempt's own variables
+    n WORDS...              the resources that it needs
+    d TEXT                  a description for the log of the node's owner
+    e NAME HOURS [stored]   its entry in the backlog
+
+The node sends:
+
+    @NONCE NUMBER WORDS...             any number of lines in reply to a request
+    @NONCE NUMBER .                    the end of that reply
+    @NONCE ! KEY STATE NAME=VALUE...   an event
+    ...                                base64, between the line `data` and the end of the reply to `read`
+
+An attempt is one run of a job, and a keeper is the process that supervises it. The backlog has the attempts that a node
+starts by itself. An idle job runs only while the node's owner does not use the node.
+
+The nonce tells replies from other output. It is sent over the channel, because other users can read command lines.
+Requests have at most 4,096 bytes (PIPE_BUF, pipe(7)), so they never mix with the lines that keepers write to the same
+pipe.
 """
 
 from __future__ import annotations
@@ -30,6 +45,7 @@ from ..model import (
     AttemptReport,
     Cause,
     Hours,
+    Idle,
     Phase,
     SandboxLevel,
     StartRequest,
@@ -41,6 +57,7 @@ MAX_LINE_BYTES = 8192
 CHUNK_BYTES = 2000
 """Bytes of a script per line."""
 KEYS_PER_REQUEST = 60
+"""So many keys of attempts fit in one request."""
 MAX_NOISE_BYTES = 64 << 10
 """Close the channel after this many consecutive bytes that are not a reply."""
 
@@ -48,11 +65,25 @@ _CAUSES = {cause.value: cause for cause in Cause if cause is not Cause.INVALID}
 _LEVELS = {level.word: level for level in SandboxLevel}
 _PHASES = {phase.value: phase for phase in Phase}
 _NUMBER = re.compile(r"[0-9]{1,18}", re.ASCII)
-_TIMES = re.compile(
-    r"([0-9]{1,9})m([0-9]{1,2}(?:\.[0-9]{1,6})?)s,([0-9]{1,9})m([0-9]{1,2}(?:\.[0-9]{1,6})?)s", re.ASCII
-)
 _SECONDS = re.compile(r"[0-9]{1,12}(?:\.[0-9]{1,9})?", re.ASCII)
-_HEAD = re.compile(rb"([0-9]{1,18}|!) (.*)", re.DOTALL)
+_MINUTES_AND_SECONDS = r"([0-9]{1,9})m([0-9]{1,2}(?:\.[0-9]{1,6})?)s"
+_TIMES = re.compile(f"{_MINUTES_AND_SECONDS},{_MINUTES_AND_SECONDS}", re.ASCII)
+"""User and system time, as in `1m2.5s,0m0.25s`."""
+_REPLY = re.compile(rb"(?P<number>[0-9]{1,18}|!) (?P<rest>.*)", re.DOTALL)
+"""What follows the nonce."""
+_RESERVATION = re.compile(
+    r"(?P<queue>[0-9a-f]{8}) (?P<user>\S{1,100}) (?P<millicores>[0-9]{1,12}) (?P<bytes>[0-9]{1,18}) "
+    r"(?P<gpus>-|[0-9]{1,4}(?:\+[0-9]{1,4})*)(?P<ahead> ahead)?",
+    re.ASCII,
+)
+"""For example, `0123abcd ann 2000 1073741824 0+2 ahead`."""
+_POLICY = re.compile(
+    r"(?P<millicores>[0-9]{1,18}) (?P<bytes>[0-9]{1,18}) (?P<seconds>[0-9]{1,18}) (?P<hours>.+)", re.ASCII
+)
+
+_DAY_MINUTES = 1440
+_DEFAULT_GRACE = 10
+"""Seconds from SIGTERM to SIGKILL when the node itself stops a job, unless that is an idle job."""
 
 # The runners of all releases send these facts only as words, which are therefore part of the protocol.
 BY_OWNER = "its owner"
@@ -63,7 +94,7 @@ OUTSIDE_HOURS = "its owner allows no jobs at this time"
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
-    """The node's status, sent when the channel opens. Text is sanitised."""
+    """The node's status, which it sends when the channel opens, and after each heartbeat. Text is sanitised."""
 
     boot: str
     """The boot id."""
@@ -82,7 +113,8 @@ class Greeting:
     reserved: tuple[Reservation, ...] = ()
     """Reservations of all queues."""
     policy: OwnerPolicy | None = None
-    is_lasting: bool = False
+    """The limits that the owner has set for this login, if it is a guest."""
+    _is_lasting: bool = False
     """Whether a backlog resumes after a reboot."""
 
     @property
@@ -96,7 +128,7 @@ class BacklogEntry(NamedTuple):
 
     priority: int = 0
     retries: int = 0
-    """Those that are left."""
+    """The number of retries that are left."""
     is_stored: bool = False
     """The attempt waits on this node already. If it has been withdrawn, it must not start."""
 
@@ -110,201 +142,335 @@ class ReplyLine:
 
 
 class ReplySplitter:
-    """Split a stream into lines in bounded memory. Raises ShellError, permanently, on an overlong line."""
+    """Splits the runner's output into lines, in bounded memory.
+
+    Raises ShellError on a line that is too long, and on too much noise, which is output without the nonce. It does not
+    recover from that.
+    """
 
     def __init__(self, nonce: str) -> None:
-        self._mark = f"@{nonce} ".encode()
+        self._prefix = f"@{nonce} ".encode()
         self._buffer = bytearray()
-        self._noise = 0
+        self._noise_bytes = 0
 
     def feed(self, data: bytes) -> Iterator[ReplyLine | bytes]:
-        """Yield lines with the nonce as `ReplyLine`, and others unchanged."""
+        """Yield the lines that `data` completes: those with the nonce as `ReplyLine`, and others unchanged."""
         self._buffer += data
-        while (end := self._buffer.find(b"\n")) >= 0:
+        while True:
+            end = self._buffer.find(b"\n")
+            if end < 0:
+                break
             line = bytes(self._buffer[:end])
             del self._buffer[: end + 1]
-            if line.startswith(self._mark) and len(line) <= MAX_LINE_BYTES:
-                if match := _HEAD.fullmatch(line[len(self._mark) :]):
-                    self._noise = 0
-                    yield ReplyLine(0 if match[1] == b"!" else int(match[1]), match[2])
-                    continue
-                raise ShellError("invalid reply from the runner")
-            yield line
-            self._noise += len(line) + 1
-            self._check()
+
+            if line.startswith(self._prefix) and len(line) <= MAX_LINE_BYTES:
+                yield self._parse_reply(line)
+            else:
+                yield line
+                self._count_noise(line)
+
         if len(self._buffer) > MAX_LINE_BYTES:
             raise ShellError("invalid reply from the runner: line too long")
 
     def reset_noise(self) -> None:
-        """Mark the last line as expected data, although it has no nonce."""
-        self._noise = 0
+        """Forget the noise so far, because the last line was expected data, although it has no nonce."""
+        self._noise_bytes = 0
 
-    def _check(self) -> None:
-        if self._noise > MAX_NOISE_BYTES:
+    def _parse_reply(self, line: bytes) -> ReplyLine:
+        match = _REPLY.fullmatch(line[len(self._prefix) :])
+        if not match:
+            raise ShellError("invalid reply from the runner")
+        self._noise_bytes = 0
+        number = 0 if match["number"] == b"!" else int(match["number"])
+        return ReplyLine(number, match["rest"])
+
+    def _count_noise(self, line: bytes) -> None:
+        self._noise_bytes += len(line) + 1
+        if self._noise_bytes > MAX_NOISE_BYTES:
             raise ShellError("too much unexpected output from the node")
 
 
 def parse_report(rest: bytes, node: str) -> AttemptReport | None:
-    """Parse `KEY STATE NAME=VALUE...`; None if invalid. Invalid values are dropped."""
-    fields = rest.decode("utf-8", "replace").split(" ", 2)
-    key = AttemptKey.parse(fields[0])
-    phase = _PHASES.get(fields[1]) if len(fields) > 1 else None
+    """Parse a line about an attempt: `KEY STATE NAME=VALUE... why=REASON`.
+
+    Returns None if the key or the state is invalid. Invalid values are dropped.
+    """
+    key_text, _, after_key = rest.decode("utf-8", "replace").partition(" ")
+    state, _, details = after_key.partition(" ")
+    key = AttemptKey.parse(key_text)
+    phase = _PHASES.get(state)
     if key is None or phase is None:
         return None
-    text = fields[2] if len(fields) > 2 else ""
+
     if phase in (Phase.LOST, Phase.UNKNOWN):
-        reason = text.removeprefix("continued=1 ")
-        return AttemptReport(key, phase, node, why=clean(reason, 300), is_continued=reason != text)
-    head, _, reason = text.partition("why=")
-    values = dict(word.split("=", 1) for word in head.split(" ") if "=" in word)
-    took = _parse_number(values.get("took"))
-    cause = _CAUSES.get(values.get("cause", "")) if phase is Phase.ENDED else None
-    status = _parse_number(values.get("exit")) if phase is Phase.ENDED else None
-    if phase is Phase.ENDED and (cause is None or (cause is Cause.EXIT and status is None)):
-        return AttemptReport(key, Phase.LOST, node, why="cannot read the exit report")
+        # These have only a reason, without `why=`.
+        reason = details.removeprefix("continued=1 ")
+        return AttemptReport(key, phase, node, why=clean(reason, 300), _is_continued=reason != details)
+    return _parse_details(key, phase, node, details)
+
+
+def _parse_details(key: AttemptKey, phase: Phase, node: str, details: str) -> AttemptReport:
+    """Build a report from `NAME=VALUE... why=REASON`. An end without a valid cause counts as a lost attempt."""
+    pairs, _, reason = details.partition("why=")
+    values = _parse_pairs(pairs.split(" "))
+
+    cause = None
+    status = None
+    if phase is Phase.ENDED:
+        cause = _CAUSES.get(values.get("cause", ""))
+        status = _parse_number(values.get("exit"))
+        if cause is None or (cause is Cause.EXIT and status is None):
+            return AttemptReport(key, Phase.LOST, node, why="cannot read the exit report")
+        if status is not None and status > 255:
+            status = None
+
     return AttemptReport(
         key,
         phase,
         node,
-        exit=status if status is None or status < 256 else None,
+        exit=status,
         cause=cause,
         why=clean(reason, 300).strip(),
         level=_LEVELS.get(values.get("level", "")),
-        elapsed=None if took is None else took / 100,
+        elapsed=_parse_centiseconds(values.get("took")),
         cpu=_parse_cpu(values.get("cpu", "")),
         memory=_parse_number(values.get("memory")),
         output=_parse_number(values.get("wrote")) or 0,
         files=_parse_number(values.get("files")),
         no_output=values.get("wrote") == "0",
-        age=None if (age := _parse_number(values.get("age"))) is None else age / 100,
-        is_continued="continued" in values,
-        has_changes="changes" in values,
-        throttled=_parse_number(values.get("throttled")) or 0,
-        is_by_owner=reason.startswith(BY_OWNER),
-        survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
+        age=_parse_centiseconds(values.get("age")),
+        _is_continued="continued" in values,
+        _has_changes="changes" in values,
+        _throttled=_parse_number(values.get("throttled")) or 0,
+        _is_by_owner=reason.startswith(BY_OWNER),
+        _survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
     )
 
 
 def parse_files(lines: Sequence[bytes]) -> UnfetchedFiles:
-    """Parse a report's totals and file names. Reports of older runners have none."""
-    first, *names = lines or (b"",)
-    values = dict(
-        word.split("=", 1) for word in first.decode("utf-8", "replace").split(" why=")[0].split() if "=" in word
-    )
-    files = _parse_number(values.get("files")) or 0
-    shown = tuple(clean(name.decode("utf-8", "replace")) for name in names[:files])
-    return UnfetchedFiles(shown, files, _parse_number(values.get("bytes")) or 0)
+    """Parse the lines of a report into the files that a job has left.
+
+    The first line has their number and size, and the others have names. Reports of older runners have neither.
+    """
+    first_line = lines[0] if lines else b""
+    pairs = first_line.decode("utf-8", "replace").partition(" why=")[0]
+    values = _parse_pairs(pairs.split())
+    count = _parse_number(values.get("files")) or 0
+    size = _parse_number(values.get("bytes")) or 0
+
+    name_lines = lines[1 : 1 + count]
+    names = tuple(clean(line.decode("utf-8", "replace")) for line in name_lines)
+    return UnfetchedFiles(names, count, size)
+
+
+def _parse_pairs(words: list[str]) -> dict[str, str]:
+    """Return the names and values of the words `NAME=VALUE`. Other words are ignored."""
+    return dict(word.split("=", 1) for word in words if "=" in word)
 
 
 def _parse_number(text: str | None) -> int | None:
+    """Parse a whole number. Returns None if it is missing or invalid."""
     return int(text) if text and _NUMBER.fullmatch(text) else None
 
 
+def _parse_centiseconds(text: str | None) -> float | None:
+    """Parse centiseconds, and return seconds. Returns None if the number is missing or invalid."""
+    centiseconds = _parse_number(text)
+    return None if centiseconds is None else centiseconds / 100
+
+
 def _parse_pids(text: str) -> list[int]:
+    """Parse a list such as `12,34`. Invalid numbers are dropped."""
     numbers = map(_parse_number, text.split(","))
     return [number for number in numbers if number is not None]
 
 
 def _parse_cpu(text: str) -> float | None:
-    """Parse seconds, or the children's line of `times` (POSIX XCU)."""
+    """Return the seconds of CPU time, or None if the text is invalid.
+
+    The text has seconds, or the user and system time as the shell's `times` prints them (POSIX XCU).
+    """
     if _SECONDS.fullmatch(text):
         return float(text)
     if match := _TIMES.fullmatch(text):
-        return int(match[1]) * 60 + float(match[2]) + int(match[3]) * 60 + float(match[4])
+        user_minutes, user_seconds, system_minutes, system_seconds = match.groups()
+        return int(user_minutes) * 60 + float(user_seconds) + int(system_minutes) * 60 + float(system_seconds)
     return None
 
 
 def encode_limits(request: StartRequest, now: time.struct_time) -> str:
-    """Encode the limits and idle policy for `start`, in centiseconds, bytes and thousandths."""
+    """Return the last words of the request `start`: `WALL GRACE OUTPUT_LIMIT DISK LEVEL IDLE`.
+
+    WALL is the time limit in centiseconds, or `-`. GRACE is in seconds, and the sizes are in bytes. IDLE is `-` unless
+    this is an idle job.
+    """
     spec = request.spec
-    wall = "-" if spec.needs.wall is None else str(max(1, _round_finite(spec.needs.wall * 100)))
-    grace = 10
-    idle_policy = "-"
-    idle = spec.idle
-    if idle:
-        grace = max(0, _round_finite(idle.grace))
-        until = "-" if idle.hours is None else str(_count_seconds_left(idle.hours, now) * 100)
-        times = f"{_round_finite(idle.freeze * 100)},{_round_finite(idle.evict * 100)},{until}"
-        idle_policy = f"{_round_finite(idle.after)},{_round_finite(idle.load * 1000)},{int(idle.battery)},{times}"
-    return f"{wall} {grace} {spec.output_limit} {spec.needs.disk} {request.level.word} {idle_policy}"
+    wall = "-"
+    if spec.needs.wall is not None:
+        centiseconds = _round_finite(spec.needs.wall * 100)
+        wall = str(max(1, centiseconds))
+
+    grace = _DEFAULT_GRACE
+    idle_rules = "-"
+    if spec.idle:
+        grace = max(0, _round_finite(spec.idle.grace))
+        idle_rules = _encode_idle_rules(spec.idle, now)
+    return f"{wall} {grace} {spec.output_limit} {spec.needs.disk} {request.level.word} {idle_rules}"
+
+
+def _encode_idle_rules(idle: Idle, now: time.struct_time) -> str:
+    """Return `AFTER,LOAD,BATTERY,FREEZE,EVICT,UNTIL`.
+
+    AFTER is in seconds, LOAD in thousandths, and the last three in centiseconds. UNTIL is the time that is left of the
+    job's allowed hours, or `-` if it may run at any time.
+    """
+    after = _round_finite(idle.after)
+    load = _round_finite(idle.load * 1000)
+    battery = int(idle.battery)
+    freeze = _round_finite(idle.freeze * 100)
+    evict = _round_finite(idle.evict * 100)
+    until = "-"
+    if idle.hours is not None:
+        until = str(_count_seconds_left(idle.hours, now) * 100)
+    return f"{after},{load},{battery},{freeze},{evict},{until}"
 
 
 def _round_finite(value: float) -> int:
-    return round(min(value, 1e12))  # `inf` stands for "never"
+    """Round a value. Infinity, which stands for "never", becomes a number that a shell can compute with."""
+    return round(min(value, 1e12))
+
+
+def _to_millicores(cpus: float) -> int:
+    """Convert CPUs to thousandths, rounding down. The small addition makes up for errors of floating point."""
+    return int(cpus * 1000 + 1e-6)
 
 
 def encode_needs(request: StartRequest, slots: float | None) -> str:
-    """Encode millicores, bytes, the node's millicores (`-` for all), `shared` for a part of a GPU, and GPU numbers."""
-    requested = request.spec.needs
-    # Round down and up, so that rounding never rejects jobs that exactly fill a node.
-    cpus = int(requested.cpus * 1000 + 1e-6)
-    limit = "-" if slots is None else str(math.ceil(slots * 1000))
-    return " ".join(map(str, (cpus, requested.memory, limit, *["shared"] * bool(requested.gpu_share), *request.gpus)))
+    """Return the resources that an attempt needs: `MILLICORES BYTES SLOTS [shared] [GPU...]`.
+
+    SLOTS has the millicores that the node offers to jobs, or `-` for all. `shared` asks for only a part of a GPU.
+    """
+    needs = request.spec.needs
+    # Needs are rounded down and slots up, so that rounding never rejects jobs that exactly fill a node.
+    words = [str(_to_millicores(needs.cpus)), str(needs.memory)]
+    words.append("-" if slots is None else str(math.ceil(slots * 1000)))
+    if needs.gpu_share:
+        words.append("shared")
+    words.extend(map(str, request.gpus))
+    return " ".join(words)
 
 
 def encode_reservation(resources: Reservation) -> str:
-    """Encode millicores, bytes and GPU indices."""
-    return f"reserve {int(resources.cpus * 1000 + 1e-6)} {resources.memory} {'+'.join(map(str, resources.gpus)) or '-'}"
+    """Return the request `reserve MILLICORES BYTES GPUS`. GPUS is like `0+2`, or `-` for none."""
+    millicores = _to_millicores(resources.cpus)
+    gpus = "+".join(map(str, resources.gpus)) or "-"
+    return f"reserve {millicores} {resources.memory} {gpus}"
 
 
 def parse_reservation(text: str) -> Reservation | None:
-    """Parse `QUEUE USER CPUS MEMORY GPUS [ahead]`; None if invalid."""
-    match = re.fullmatch(
-        r"([0-9a-f]{8}) (\S{1,100}) ([0-9]{1,12}) ([0-9]{1,18}) (-|[0-9]{1,4}(?:\+[0-9]{1,4})*)( ahead)?",
-        text,
-        re.ASCII,
-    )
+    """Parse `QUEUE USER MILLICORES BYTES GPUS [ahead]`. Returns None if it is invalid."""
+    match = _RESERVATION.fullmatch(text)
     if not match:
         return None
-    gpus = () if match[5] == "-" else tuple(dict.fromkeys(map(int, match[5].split("+"))))
-    return Reservation(match[1], clean(match[2], 32), int(match[3]) / 1000, int(match[4]), gpus, bool(match[6]))
+
+    gpus: tuple[int, ...] = ()
+    if match["gpus"] != "-":
+        numbers = map(int, match["gpus"].split("+"))
+        gpus = tuple(dict.fromkeys(numbers))  # jobs that share a card each name it
+    return Reservation(
+        queue=match["queue"],
+        user=clean(match["user"], 32),
+        cpus=int(match["millicores"]) / 1000,
+        memory=int(match["bytes"]),
+        gpus=gpus,
+        ahead=bool(match["ahead"]),
+    )
 
 
 def parse_policy(text: str) -> OwnerPolicy | None:
-    """Parse `MILLICORES BYTES SECONDS HOURS`; None if invalid."""
-    match = re.fullmatch(r"([0-9]{1,18}) ([0-9]{1,18}) ([0-9]{1,18}) (.+)", text, re.ASCII)
-    return OwnerPolicy(int(match[1]) / 1000, int(match[2]), int(match[3]), clean(match[4], 100)) if match else None
+    """Parse the owner's limits: `MILLICORES BYTES SECONDS HOURS`. Returns None if they are invalid."""
+    match = _POLICY.fullmatch(text)
+    if not match:
+        return None
+    return OwnerPolicy(
+        cpus=int(match["millicores"]) / 1000,
+        memory=int(match["bytes"]),
+        wall=int(match["seconds"]),
+        hours=clean(match["hours"], 100),
+    )
 
 
 def encode_entry(request: StartRequest, entry: BacklogEntry, now: time.struct_time) -> str:
-    """Encode the name of an entry (see backlog.sh), which sorts in the order of starts, and its hours."""
+    """Return an attempt's entry for the backlog (backlog.sh): `POSITION,KIND,RETRIES,KEY HOURS [stored]`."""
     spec = request.spec
     key = request.key
-    position = f"{1000 - entry.priority:04}{key.id.number:09}{key.id.index or 0:09}"
-    kind = hashlib.sha256(repr((spec.needs, spec.idle, request.level, request.gpus)).encode()).hexdigest()[:8]
-    return f"{position},{kind},{entry.retries},{key} {encode_hours(request, now)}{' stored' * entry.is_stored}"
+
+    # The node starts entries in the order of their names: the highest priority first, then by job and element.
+    urgency = 1000 - entry.priority
+    index = key.id.index or 0
+    position = f"{urgency:04}{key.id.number:09}{index:09}"
+
+    # Attempts of one kind have the same requirements. So if one does not fit on the node, none does.
+    requirements = repr((spec.needs, spec.idle, request.level, request.gpus))
+    kind = hashlib.sha256(requirements.encode()).hexdigest()[:8]
+
+    hours = encode_hours(request, now)
+    text = f"{position},{kind},{entry.retries},{key} {hours}"
+    return f"{text} stored" if entry.is_stored else text
 
 
 def encode_hours(request: StartRequest, now: time.struct_time) -> str:
-    """Encode an idle job's hours for a backlog: the seconds since they last began by the controller's clock, and their length."""
-    hours = request.spec.idle and request.spec.idle.hours
-    if not hours:
+    """Return an idle job's allowed hours for a backlog, as `SINCE,LENGTH`, or `-` if it may run at any time.
+
+    SINCE is the number of seconds since they last began, by the controller's clock. LENGTH is in seconds too.
+    """
+    idle = request.spec.idle
+    if not idle or not idle.hours:
         return "-"
-    since = (now.tm_hour * 60 + now.tm_min - hours.begin) % 1440 * 60 + now.tm_sec
-    return f"{since},{((hours.end - hours.begin) % 1440 or 1440) * 60}"
+    minutes_since = (_get_minute_of_day(now) - idle.hours.begin) % _DAY_MINUTES
+    since = minutes_since * 60 + now.tm_sec
+    length = _count_minutes(idle.hours.begin, idle.hours.end) * 60
+    return f"{since},{length}"
 
 
 def _count_seconds_left(hours: Hours, now: time.struct_time) -> int:
-    """Return the seconds left in the period by the controller's clock, or 0 outside it. The node's clock may be wrong."""
-    minute = now.tm_hour * 60 + now.tm_min
+    """Return the seconds until the allowed hours end, or 0 outside them.
+
+    This goes by the controller's clock, because the node's may be wrong.
+    """
+    minute = _get_minute_of_day(now)
     if not hours.holds(minute):
         return 0
-    return ((hours.end - minute) % 1440 or 1440) * 60 - now.tm_sec
+    return _count_minutes(minute, hours.end) * 60 - now.tm_sec
+
+
+def _get_minute_of_day(now: time.struct_time) -> int:
+    return now.tm_hour * 60 + now.tm_min
+
+
+def _count_minutes(begin: int, end: int) -> int:
+    """Return the minutes from one minute of the day to another, also across midnight. Equal ones are a day apart."""
+    return (end - begin) % _DAY_MINUTES or _DAY_MINUTES
 
 
 def encode_text(text: bytes) -> list[bytes]:
-    """Split a script into the lines that follow a `text` request."""
-    lines: list[bytes] = []
-    *whole, last = text.split(b"\n")
-    for index, line in enumerate([*whole, last]):
+    """Split a script into the lines that follow the request `text`.
+
+    Each has a piece of the script after a sign: `=` if a line break follows that piece, and `-` if none does.
+    """
+    encoded: list[bytes] = []
+    lines = text.split(b"\n")
+    for number, line in enumerate(lines, start=1):
         while len(line) > CHUNK_BYTES:
-            lines.append(b"-" + line[:CHUNK_BYTES])
+            encoded.append(b"-" + line[:CHUNK_BYTES])
             line = line[CHUNK_BYTES:]
-        if index < len(whole):
-            lines.append(b"=" + line)
+
+        has_line_break = number < len(lines)
+        if has_line_break:
+            encoded.append(b"=" + line)
         elif line:
-            lines.append(b"-" + line)
-    return lines
+            encoded.append(b"-" + line)
+    return encoded
 
 
 def batch_keys(keys: Sequence[AttemptKey]) -> Iterator[str]:
