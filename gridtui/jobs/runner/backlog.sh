@@ -1,165 +1,400 @@
-# The backlog: the attempts of one queue that this node starts and repeats by itself. Its directory has
-#   POSITION,KIND,RETRIES,KEY    the entry of a waiting attempt. Attempts of one kind fit alike
-#   started/                     the entries of running attempts; with the prefix `held-`, they are not continued
-#   text_NAME                    their scripts
-#   checkpoint_KEY, due_KEY      what a further attempt resumes from, and when it may start
-#   losses_JOB                   one line for each lost attempt
-#   feeder, login, attended      see feeder.sh
+# The backlog: the attempts of one queue that this node starts and repeats by itself.
+#
+# An attempt is one run of a job. Its key is QUEUE.JOB.INDEX.ATTEMPT, and once it starts, it has the directory
+# $spool/KEY. Two processes use a backlog. The listener (listen.sh) stores attempts there for the controller, over a
+# channel (a connection). The feeder (feeder.sh) starts them while no controller is connected.
+#
+# Its directory, $home/backlog/QUEUE@HOST, has:
+#   POSITION,KIND,RETRIES,KEY   The entry of a waiting attempt. Entries sort in the order of their starts. Attempts of
+#                               one KIND have the same needs. write_entry_files shows the content.
+#   started/                    The entries of running attempts. With the prefix `held-`, they are not repeated.
+#   text_NAME                   Their shell texts.
+#   checkpoint_KEY              The files from which a further attempt resumes.
+#   due_KEY                     `BOOT TIME`: when a further attempt may start.
+#   losses_QUEUE.JOB.INDEX      One line for each lost attempt of that job.
+#   feeder, login, attended     See feeder.sh.
 # Starting, continuing and withdrawing each rename or remove the entry, so that only one of them can succeed.
+#
+# Times are centiseconds since boot, and read_clock (common.sh) sets `now`. `boot` is the boot id. queue, channel, key,
+# person and login_environment come from start.sh, and the variables next_* from listen.sh.
+
 MAX_LOSSES=20
-backlog='' entry=''
+DAY_SECONDS=86400
 
-select_backlog() { backlog=$home/backlog/${1%%.*}@$host; } # queue or key
+# The results of select_backlog and find_entry. Both are paths.
+backlog=''
+entry=''
+# The result of count_hours_left.
+hours_left=0
 
-find_entry() { # key, optional prefix: sets entry, or fails
-    select_backlog "$1"
-    [ -d "$backlog" ] || return
-    for entry in "$backlog/${2-}"[0-9]*,"$1"; do [ ! -e "$entry" ] || return 0; done
+# select_backlog QUEUE_OR_KEY
+# Set `backlog` to the directory for this queue.
+select_backlog() {
+    backlog=$home/backlog/${1%%.*}@$host
+}
+
+# find_entry KEY [PREFIX]
+# Set `entry` to the path of a waiting attempt's entry, or fail. With the prefix `started/`, look for a running one's.
+find_entry() {
+    local key="$1" prefix="${2-}"
+    select_backlog "$key"
+    [ -d "$backlog" ] || return 1
+    for entry in "$backlog/$prefix"[0-9]*,"$key"; do
+        if [ -e "$entry" ]; then
+            return 0
+        fi
+    done
     return 1
 }
 
-# The feeder may be removing the empty backlog. Each side announces itself first, and then looks for the other.
-write_entry() { # relative path, hours, the arguments of `start`
-    local status
+# --- storing and loading
+
+# write_entry PATH HOURS KEY WORD...
+# Store an attempt under a PATH in the backlog, and start the feeder if needed. On failure, no entry remains.
+# HOURS is as for write_entry_files. The key and the words are those of the request `start`.
+#
+# The feeder may be removing the empty backlog right now (close_backlog). Each side announces itself first, and then
+# looks for the other.
+write_entry() {
+    local path="$1" status=0
     select_backlog "$queue"
     printf 1 >"$run/ears/$channel/storing"
-    while find_process "$run/closing-$queue"; do sleep 0.02 || sleep 1; done
-    write_entry_files "$@" && check_cleaning && ensure_feeder
-    status=$?
-    [ $status = 0 ] || rm -f "$backlog/$1"
+    while find_process "$run/closing-$queue"; do
+        sleep 0.02 || sleep 1
+    done
+
+    if ! write_entry_files "$@" || ! check_cleaning || ! ensure_feeder; then
+        status=1
+        rm -f "$backlog/$path"
+    fi
     printf '' >"$run/ears/$channel/storing"
     return $status
 } 2>/dev/null
 
+# write_entry_files PATH HOURS KEY LAUNCHER COMMAND SCRIPT INPUTS WORD...
+# Write an entry and the shell texts that it names, and create the backlog if needed. Each file appears atomically.
+# HOURS is `-`, or `SINCE,LENGTH` for a job with allowed hours: the seconds since they last began, and their length.
 write_entry_files() {
     local path="$backlog/$1" hours="$2" name
     shift 2
-    [ -s "$backlog/login" ] || { mkdir -p "$backlog/started" && printf '%s\n' "$person" "$login_environment" >"$backlog/login"; } || return
-    for name in "$2" "$3" "$4" "$5"; do
-        [ "$name" = 0 ] || [ -s "$backlog/text_$name" ] ||
-            { eval "printf %s \"\$text_$name\"" >"$backlog/new" && mv "$backlog/new" "$backlog/text_$name"; } || return
-    done
-    read_clock
-    [ "$hours" = - ] || hours="${hours%,*} ${hours#*,} $boot $now $(date +%s)"
-    printf '%s\n' "$hours" "$*" "$next_resources" "$next_description" "$next_variables" >"$backlog/new" && mv "$backlog/new" "$path"
-}
-
-has_entries() { # in the order in which an entry can move while no listener is storing
-    local path
-    for path in "$backlog"/started/*,*; do [ ! -e "$path" ] || return 0; done
-    for path in "$backlog"/*,*; do [ ! -e "$path" ] || return 0; done
-    return 1
-}
-
-close_backlog() { # removes it if it is empty, or fails
-    local path status=0
-    ! has_entries || return
-    read_process self
-    printf '%s %s\n' "$process_id" "$process_start" >"$run/closing-$queue"
-    for path in "$run/ears/$queue".*; do [ ! -s "$path/storing" ] || ! find_process "$path/main" || status=1; done
-    ! has_entries || status=1
-    [ $status != 0 ] || { remove_unit; remove_trees "$backlog"; }
-    rm -f "$run/closing-$queue"
-    return $status
-}
-
-# shellcheck disable=SC2086
-load_entry() { # path: calls parse_request
-    local own_key="${1##*,}" hours request resources summary exports name text seconds
-    { read -r hours && read -r _ request && read -r resources && read -r summary && IFS= read -r exports; } <"$1" || return
-    if [ "$hours" != - ]; then
-        set -- $hours # seconds since they began, their length; boot id, uptime and date at that moment
-        read_clock
-        if [ "$3" = "$boot" ]; then seconds=$(((now - $4) / 100)); else seconds=$(($(date +%s) - $5)); fi
-        seconds=$(($2 - (($1 + seconds) % 86400 + 86400) % 86400))
-        request=${request%,*},$((seconds > 0 ? seconds * 100 : 0))
+    if [ ! -s "$backlog/login" ]; then
+        mkdir -p "$backlog/started" || return
+        printf '%s\n' "$person" "$login_environment" >"$backlog/login" || return
     fi
-    set -- $request
-    for name in "$1" "$2" "$3" "$4"; do
-        [ "$name" != 0 ] || continue
-        [ -s "$backlog/text_$name" ] || return
-        eval "[ \"\${text_$name-}\" ]" || { text=$(cat "$backlog/text_$name" && echo .) && eval "text_$name=\${text%.}"; } || return
+
+    # These are the names of the four texts, which the listener has in the variables text_NAME. 0 stands for none.
+    for name in "$2" "$3" "$4" "$5"; do
+        if [ "$name" != 0 ] && [ ! -s "$backlog/text_$name" ]; then
+            eval "printf %s \"\$text_$name\"" >"$backlog/new" || return
+            mv "$backlog/new" "$backlog/text_$name" || return
+        fi
     done
-    parse_request "$own_key $request" "$resources" "$summary" "$exports${nl}export GRIDTUI_ATTEMPT=${own_key##*.}"
+
+    read_clock
+    if [ "$hours" != - ]; then
+        # Add the present moment, for count_hours_left.
+        hours="${hours%,*} ${hours#*,} $boot $now $(date +%s)"
+    fi
+    printf '%s\n' "$hours" "$*" "$next_resources" "$next_description" "$next_variables" >"$backlog/new" || return
+    mv "$backlog/new" "$path"
 }
 
-# The report of the attempt then says `continued=1`, and the controller expects the next one on this node.
-continue_job() { # key; failed, lost or displaced: lets the job's next attempt wait in the backlog, or fails
-    local number="${1##*.}" next name retries
-    find_entry "$1" started/ || return
-    next=${1%.*}.$((number + 1)) name=${entry##*/} name=${name%,*} retries=${name##*,}
-    case $2 in
-        lost) echo >>"$backlog/losses_${1%.*}" && [ "$(wc -l <"$backlog/losses_${1%.*}")" -lt $MAX_LOSSES ] || return ;;
+# load_entry PATH
+# Set the variables of start.sh for the attempt of this entry. Fails if the entry or one of its texts is damaged.
+load_entry() {
+    local path="$1" own_key="${1##*,}" hours words resources summary exports name
+    # The stored key is that of the first attempt. The entry's name has the current one.
+    {
+        read -r hours &&
+            read -r _ words &&
+            read -r resources &&
+            read -r summary &&
+            IFS= read -r exports
+    } <"$path" || return
+
+    if [ "$hours" != - ]; then
+        # The time until the allowed hours end is the last value, after a comma. Bring it up to date.
+        # shellcheck disable=SC2086
+        count_hours_left $hours
+        words=${words%,*},$hours_left
+    fi
+
+    # The first four words are the names of texts.
+    # shellcheck disable=SC2086
+    set -- $words
+    for name in "$1" "$2" "$3" "$4"; do
+        if [ "$name" != 0 ]; then
+            load_text "$name" || return
+        fi
+    done
+
+    exports="$exports${nl}export GRIDTUI_ATTEMPT=${own_key##*.}"
+    parse_request "$own_key $words" "$resources" "$summary" "$exports"
+}
+
+# count_hours_left SINCE LENGTH BOOT UPTIME DATE
+# Set hours_left to the centiseconds until a job's allowed hours end, or to 0 outside them.
+# The hours last LENGTH seconds each day. They had begun SINCE seconds before the moment that the other arguments give.
+count_hours_left() {
+    local since="$1" length="$2" stored_boot="$3" stored_at="$4" stored_date="$5" elapsed position
+    read_clock
+    # The node's clock may be wrong or change, so it is used only after a reboot.
+    if [ "$stored_boot" = "$boot" ]; then
+        elapsed=$(((now - stored_at) / 100))
+    else
+        elapsed=$(($(date +%s) - stored_date))
+    fi
+
+    # The seconds since the hours last began. The remainder is negative if the clock was set back.
+    position=$(((since + elapsed) % DAY_SECONDS))
+    [ $position -ge 0 ] || position=$((position + DAY_SECONDS))
+    hours_left=$(((length - position) * 100))
+    [ $hours_left -ge 0 ] || hours_left=0
+}
+
+# load_text NAME
+# Read the backlog's file text_NAME into the variable of that name, unless that is set. Fails if it is missing or empty.
+load_text() {
+    local name="$1" text
+    [ -s "$backlog/text_$name" ] || return 1
+    if eval "[ \"\${text_$name-}\" ]"; then
+        return 0
+    fi
+    # The added dot keeps `$(...)` from removing the final line breaks.
+    text=$(cat "$backlog/text_$name" && echo .) || return
+    eval "text_$name=\${text%.}"
+}
+
+# --- further attempts
+
+# continue_job KEY failed|lost|displaced
+# Let the job's next attempt wait in the backlog. Fails if this attempt is not from there, or the job has no tries left.
+#
+# A failure uses up a retry, a loss counts towards MAX_LOSSES, and a displaced job just waits again. The report of this
+# attempt then says `continued=1`, and the controller expects the next one on this node.
+continue_job() {
+    local key="$1" outcome="$2" job_key="${1%.*}" number="${1##*.}" next_key fields position_and_kind retries delay
+    find_entry "$key" started/ || return
+    next_key=$job_key.$((number + 1))
+    # The entry's name is POSITION,KIND,RETRIES,KEY.
+    fields=${entry##*/}
+    fields=${fields%,*}
+    position_and_kind=${fields%,*}
+    retries=${fields##*,}
+
+    case $outcome in
+        lost)
+            echo >>"$backlog/losses_$job_key" || return
+            [ "$(wc -l <"$backlog/losses_$job_key")" -lt $MAX_LOSSES ] || return
+            ;;
         failed)
             [ "$retries" -gt 0 ] || return
             retries=$((retries - 1))
-            echo "$boot $((now + (number > 9 ? 30000 : 50 << number)))" >"$backlog/due_$next"
+            # Wait a second after the first attempt, and twice as long after each further one, up to five minutes.
+            if [ "$number" -gt 9 ]; then
+                delay=30000
+            else
+                delay=$((50 << number))
+            fi
+            echo "$boot $((now + delay))" >"$backlog/due_$next_key"
             ;;
     esac
-    pass_checkpoint "$1" "$backlog/checkpoint_$next" && printf '' >"$spool/$1/continued" || return
-    mv "$entry" "$backlog/${name%,*},$retries,$next"
+
+    pass_checkpoint "$key" "$backlog/checkpoint_$next_key" || return
+    printf '' >"$spool/$key/continued" || return
+    mv "$entry" "$backlog/$position_and_kind,$retries,$next_key"
     return 0
 } 2>/dev/null
 
-pass_checkpoint() { # key, directory. The controller may remove the attempt before the next one starts
-    local number source="$backlog/checkpoint_$1" part
-    ! read -r number <"$spool/$1/checkpoint" || source=$spool/$1/checkpoint.$number
-    if [ -d "$2" ] || [ ! -d "$source" ]; then return 0; fi
-    part=$(mktemp -d "$backlog/part.XXXXXX") || return
-    { cp -al "$source/." "$part/${2##*/}" || cp -a "$source/." "$part/${2##*/}"; } && mv "$part/${2##*/}" "$backlog"
-    remove_trees "$part"
-    [ -d "$2" ] && remove_trees "$backlog/checkpoint_$1"
+# pass_checkpoint KEY TARGET
+# Copy an attempt's newest checkpoint, if it has one, to a directory in the backlog. Fails if that is not possible.
+# The copy is needed because the controller may remove the attempt before the next one starts.
+pass_checkpoint() {
+    local key="$1" target="$2" inherited="$backlog/checkpoint_$1" source number temporary copy
+    # If the attempt has saved none, pass on the one that it has got itself.
+    if read -r number <"$spool/$key/checkpoint"; then
+        source=$spool/$key/checkpoint.$number
+    else
+        source=$inherited
+    fi
+    if [ -d "$target" ] || [ ! -d "$source" ]; then
+        return 0
+    fi
+
+    # Use hard links if possible. The rename makes the target appear complete.
+    temporary=$(mktemp -d "$backlog/part.XXXXXX") || return
+    copy=$temporary/${target##*/}
+    if cp -al "$source/." "$copy" || cp -a "$source/." "$copy"; then
+        mv "$copy" "$backlog"
+    fi
+    remove_trees "$temporary"
+
+    [ -d "$target" ] || return 1
+    remove_trees "$inherited"
 }
 
-restore_checkpoint() { # for the script that places the inputs. Fails if the previous attempt has left none here
+# Copy the checkpoint that the previous attempt has left in the backlog into work/. Fails if it has left none, and exits
+# if the copy fails. The controller's script that places the inputs calls this, in the attempt's directory.
+restore_checkpoint() {
     select_backlog "$key"
-    [ -d "$backlog/checkpoint_$key" ] || return
+    [ -d "$backlog/checkpoint_$key" ] || return 1
     cp -af --remove-destination "$backlog/checkpoint_$key/." work || exit
 }
 
-drop_entries() { # empty or `started/`, keys
+# --- withdrawing
+
+# drop_entries PREFIX KEY...
+# Remove the entries of these attempts: with an empty PREFIX the waiting ones, and with `started/` the running ones.
+drop_entries() {
     local prefix="$1" key path
     shift
     select_backlog "${1-}"
     [ -d "$backlog" ] || return 0
-    for key; do
+
+    # Each round takes its key from the front of the arguments, and may add a path at their end. So the arguments become
+    # the list of the entries to remove.
+    for key in "$@"; do
         shift
-        for path in "$backlog/$prefix"*,"$key"; do [ ! -e "$path" ] || set -- "$@" "$path"; done
+        for path in "$backlog/$prefix"*,"$key"; do
+            if [ -e "$path" ]; then
+                set -- "$@" "$path"
+            fi
+        done
     done
-    [ $# = 0 ] || rm -f "$@"
-    [ "$prefix" ] || for path; do [ -e "$spool/${path##*,}/keeper" ] || drop_checkpoint "${path##*,}"; done
+    [ $# != 0 ] || return 0
+    rm -f "$@"
+
+    # A waiting attempt no longer needs its checkpoint, unless it has started just now.
+    [ -z "$prefix" ] || return 0
+    for path in "$@"; do
+        key=${path##*,}
+        [ -e "$spool/$key/keeper" ] || drop_checkpoint "$key"
+    done
 }
 
-drop_checkpoint() { [ ! -d "$backlog/checkpoint_$1" ] || remove_trees "$backlog/checkpoint_$1"; } # key
+# drop_checkpoint KEY
+# Remove the checkpoint that the backlog has for an attempt, if any.
+drop_checkpoint() {
+    local directory="$backlog/checkpoint_$1"
+    if [ -d "$directory" ]; then
+        remove_trees "$directory"
+    fi
+}
 
-# The controller may not know yet that a job has reached a further attempt.
-control_jobs() { # event, keys: sends it to these attempts and the following ones. Except after `thaw`, none of them starts any more
+# control_jobs EVENT KEY...
+# Send an event, such as `freeze` or `end ...`, to the keepers of these attempts, and change their entries to match.
+# `recall` only takes them out of the backlog.
+#
+# The controller may not know yet that a job has reached a further attempt. So this goes on with the following attempts.
+control_jobs() {
     local event="$1" key
     shift
     while [ $# != 0 ]; do
-        [ "$event" = thaw ] || drop_entries '' "$@"
-        case $event in
-            freeze) for key; do ! find_entry "$key" started/ || mv "$entry" "${entry%/*}/held-${entry##*/}"; done ;;
-            thaw) for key; do ! find_entry "$key" started/held- || mv "$entry" "${entry%/*}/${entry##*/held-}"; done ;;
-            *) drop_entries started/ "$@" ;;
-        esac
-        [ "$event" = recall ] || send_event "$event" "$@"
-        for key; do
+        restrict_entries "$event" "$@"
+        if [ "$event" != recall ]; then
+            send_event "$event" "$@"
+        fi
+
+        # Replace the arguments with the keys of the following attempts, where there are any.
+        for key in "$@"; do
             shift
-            [ ! -e "$spool/$key/continued" ] || set -- "$@" "${key%.*}.$((${key##*.} + 1))"
+            if [ -e "$spool/$key/continued" ]; then
+                set -- "$@" "${key%.*}.$((${key##*.} + 1))"
+            fi
         done
     done
 }
 
-# The backlog of release 2752dd2 has no started/, and its feeder never pauses. The dispatcher hands those jobs over again.
+# restrict_entries EVENT KEY...
+# Change the entries of these attempts, so that the node neither starts nor repeats them. `thaw` undoes `freeze`.
+restrict_entries() {
+    local event="$1" key
+    shift
+    case $event in
+        freeze)
+            drop_entries '' "$@"
+            for key in "$@"; do
+                if find_entry "$key" started/; then
+                    mv "$entry" "$backlog/started/held-${entry##*/}"
+                fi
+            done
+            ;;
+        thaw)
+            for key in "$@"; do
+                if find_entry "$key" started/held-; then
+                    mv "$entry" "$backlog/started/${entry##*/held-}"
+                fi
+            done
+            ;;
+        *)
+            drop_entries '' "$@"
+            drop_entries started/ "$@"
+            ;;
+    esac
+}
+
+# --- opening and closing
+
+# When a controller connects, make sure that the queue's backlog, if there is one, has a feeder of this version.
 reopen_backlog() {
     select_backlog "$queue"
     if [ -d "$backlog/started" ]; then
-        # An earlier version could not run the scripts that this one stores.
-        while has_feeder && ! grep -qF "$0" "/proc/$process_id/cmdline"; do kill "$process_id" && pause; done
+        # The feeder of an earlier version could not run the texts that this one stores. $0 names the version.
+        while has_feeder && ! grep -qF "$0" "/proc/$process_id/cmdline"; do
+            kill "$process_id" && pause
+        done
         ensure_feeder
     elif [ -d "$backlog" ]; then
-        while has_feeder; do kill "$process_id" && pause; done
+        # This is a backlog of release 2752dd2, which has no started/, and whose feeder never pauses.
+        # The controller hands those jobs over again.
+        while has_feeder; do
+            kill "$process_id" && pause
+        done
         rm -rf "$backlog"
     fi
 } 2>/dev/null
+
+# Succeed if the backlog has a running or a waiting attempt.
+has_entries() {
+    local path
+    # While no listener is storing, an entry can only move from started/ to the waiting ones. With this order, we cannot
+    # miss one that moves. So the second list must be read after the first has been tested.
+    for path in "$backlog"/started/*,*; do
+        if [ -e "$path" ]; then
+            return 0
+        fi
+    done
+    for path in "$backlog"/*,*; do
+        if [ -e "$path" ]; then
+            return 0
+        fi
+    done
+    return 1
+}
+
+# Remove the backlog and its systemd unit if it is empty and no listener is storing an entry. Fails otherwise.
+close_backlog() {
+    local directory status=0
+    if has_entries; then
+        return 1
+    fi
+
+    # Announce this, and then look for listeners. write_entry does the reverse.
+    read_process self
+    printf '%s %s\n' "$process_id" "$process_start" >"$run/closing-$queue"
+    for directory in "$run/ears/$queue".*; do
+        if [ -s "$directory/storing" ] && find_process "$directory/main"; then
+            status=1
+        fi
+    done
+    if has_entries; then
+        status=1
+    fi
+
+    if [ $status = 0 ]; then
+        remove_unit
+        remove_trees "$backlog"
+    fi
+    rm -f "$run/closing-$queue"
+    return $status
+}

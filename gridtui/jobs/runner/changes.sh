@@ -1,40 +1,103 @@
-# Find the files that a project's job has created or changed, if it has no workspace.
+# Find the files that a project's job has created or changed.
+#
+# An attempt is one run of a job. It has a directory in $spool, named by its key, with these files:
+#   work/          where the job runs
+#   tmp/.gridtui   its ctime is the moment at which the job started (files.sh)
+#   sent           the output of list_work before the start. Only a project without a workspace (workspace.sh) has it
+#   folder         if it exists, the job runs in place, in the directory that it names
+#
+# An environment is a Python venv or a conda environment. It belongs to the node, and is no result.
+# From other parts of the runner: spool and nl (a newline) from common.sh, and AWK_FUNCTIONS from update.sh.
 
-list_work() { (cd work && find . ! -type d ! -path '*[[:cntrl:]]*' -exec stat -c '%.Z %i %s %a %.Y %n' {} +) 2>/dev/null; }
+# Print a line `CTIME INODE SIZE MODE MTIME ./NAME` for each file in work/, except for names with control characters.
+# The controller's script that places the inputs calls this too.
+list_work() {
+    (cd work && find . ! -type d ! -path '*[[:cntrl:]]*' -exec stat -c '%.Z %i %s %a %.Y %n' {} +) 2>/dev/null
+}
 
-remove_unchanged() { # leaves only what has to go back to a project. The file `sent` has the listing before the start
+# This awk program compares two outputs of list_work, the file `sent` and a new one, and prints the unchanged names.
+# `start` is the time at which the job started.
+#
+# Only the ctime shows a write that restores the modification time. A sandbox changes the ctime too, but before the job
+# starts. So a file is unchanged if the rest of its line is the same, and its ctime is the same or before the start.
+FIND_UNCHANGED='
+    {
+        ctime = $1
+        rest = substr($0, length($1) + 2)
+        name = substr($0, index($0, " ./") + 1)
+    }
+    FILENAME == "sent" {
+        sent_ctimes[rest] = ctime
+        next
+    }
+    rest in sent_ctimes && (ctime == sent_ctimes[rest] || ctime + 0 < start + 0) {
+        unchanged[name] = 1
+        next
+    }
+    # A changed journal is of no use without its SQLite database, whose name lacks the suffix.
+    sub(/-(wal|journal)$/, "", name) { has_journal[name] = 1 }
+    END {
+        for (name in unchanged) {
+            if (!(name in has_journal)) print name
+        }
+    }
+'
+
+# Remove from work/ what need not go back to the project: unchanged inputs and environments.
+# Call it in the attempt's directory.
+remove_unchanged() {
     [ -e sent ] || return 0
-    # Only the ctime shows a write that restores the modification time. A sandbox changes it too, but before the job starts (files.sh).
-    list_work | awk -v start="$(stat -c %.Z tmp/.gridtui 2>/dev/null)" '
-        { file = substr($0, length($1) + 2); name = substr($0, index($0, " ./") + 1) }
-        FILENAME == "sent" { sent[file] = $1; next }
-        file in sent && ($1 == sent[file] || $1 + 0 < start + 0) { same[name] = 1; next }
-        sub(/-(wal|journal)$/, "", name) { has_journal[name] = 1 } # of no use without its SQLite database
-        END { for (name in same) if (!(name in has_journal)) print name }' sent - >unchanged ||
-        printf '' >unchanged # a name that a full disk has cut short may be that of a result
+    if ! list_work | awk -v start="$(stat -c %.Z tmp/.gridtui 2>/dev/null)" "$FIND_UNCHANGED" sent - >unchanged; then
+        # A name that a full disk has cut short may be that of a result, so remove nothing.
+        printf '' >unchanged
+    fi
+
     (
-        rm -f tmp/.gridtui # all that remains counts, also the files of a renamed directory
+        # Without this file, all that remains counts as written, also the files of a renamed directory.
+        rm -f tmp/.gridtui
         cd work || exit
         tr '\n' '\0' <../unchanged | xargs -0 -r rm -f
         remove_environments .
+        # Remove the directories of the removed files if they are empty now, the deepest first.
         sed 's,/[^/]*$,,' ../unchanged | sort -ru | tr '\n' '\0' | xargs -0 -r rmdir -p
     ) 2>/dev/null
 }
 
-remove_environments() { # directory: removes the bulk of each venv. With RECORD, the controller tells the rest from results (files/environments.py)
-    find "$1" -type f -name pyvenv.cfg -exec sh -c 'cd "${1%/*}" &&
-        find . -depth \( -path "./lib*/py*/site-packages/*" ! -name RECORD -o -type l -path "./bin/py*" \) -delete' sh {} \;
-    find "$1" -type d -name __pycache__ -prune -exec rm -rf {} +
+# remove_environments DIRECTORY
+# Remove the bulk of each venv below the directory: its packages, and its links to Python. Also remove each __pycache__.
+# The packages' RECORD files stay. With them, the controller tells the rest from results (../files/environments.py).
+remove_environments() {
+    local directory="$1"
+    find "$directory" -type f -name pyvenv.cfg -exec sh -c '
+        cd "${1%/*}" || exit
+        find . -depth \( -path "./lib*/py*/site-packages/*" ! -name RECORD -o -type l -path "./bin/py*" \) -delete
+    ' sh {} \;
+    find "$directory" -type d -name __pycache__ -prune -exec rm -rf {} +
 }
 
-list_written() { # key of a running attempt: prints its folder, and `SIZE TIME ./NAME` for each file that it has written, except in environments
-    local start
-    cd "$spool/$1" && [ ! -e folder ] || exit 0
+# list_written KEY
+# Print the folder of a running attempt, and then `SIZE MTIME ./NAME` for each file that it has written, except in
+# environments. Prints nothing if the attempt is gone or runs in place.
+list_written() {
+    local key="$1" start
+    cd "$spool/$key" || exit 0
+    [ ! -e folder ] || exit 0
     start=$(stat -c %.Z tmp/.gridtui 2>/dev/null)
-    cd -P work && pwd || exit
-    find . \( -name "*$nl*" -o -name __pycache__ -o -name site-packages -o -name .git -o -name .gridtui-uv \) -prune -o \( -type f -o -name conda-meta \) \
-        -exec stat -c '%.Z %s %.Y %n' {} + 2>/dev/null | awk -v start="$start" "$AWK_FUNCTIONS"'
-        { note_environment() }
-        $1 + 0 >= start + 0 { lines[++count] = substr($0, length($1) + 2) }
-        END { for (i = 1; i <= count; i++) { $0 = lines[i]; if (find_environment(get_name()) == "") print } }'
+    cd -P work || exit
+    pwd || exit
+
+    # The directory conda-meta is listed because it marks an environment.
+    find . \( -name "*$nl*" -o -name __pycache__ -o -name site-packages -o -name .git -o -name .gridtui-uv \) -prune \
+        -o \( -type f -o -name conda-meta \) -exec stat -c '%.Z %s %.Y %n' {} + 2>/dev/null |
+        awk -v start="$start" "$AWK_FUNCTIONS"'
+            { note_environment() }
+            # Keep the line, without its ctime, if the file has changed since the start.
+            $1 + 0 >= start + 0 { lines[++count] = substr($0, length($1) + 2) }
+            # Only now are all environments known.
+            END {
+                for (i = 1; i <= count; i++) {
+                    $0 = lines[i]
+                    if (find_environment(get_name()) == "") print
+                }
+            }'
 }

@@ -1,150 +1,355 @@
-# Save a job's checkpoint as checkpoint.N in the attempt's directory. The file `checkpoint` has the newest N; 0 is what the job started with.
+# Save a job's checkpoint: the files from which a further run of the job can resume. The user names them by patterns.
 #
-# Each file is judged by itself. These variables have a line `DEVICE:INODE SIZE DATE TIME ZONE ./NAME` per file, with its ctime:
-#   listing       the matching files at the last inspection
-#   complete      those of them that nobody was writing
-#   interrupted   the files that were being written when a signal came; they stay doubtful after they are closed
-#   saved         the originals of the files in the newest copy
-listing='' complete='' interrupted='' saved=''
-checkpoints='' # the patterns, one per line; the launcher sets them
-generation=-1 save_at=0 save_error='' last_problems='' reported_problems=''
+# All this runs in the keeper, the process that supervises one attempt (one run of a job), in the attempt's directory.
+# The job runs in work/ there. Each saved version is a directory checkpoint.N, where N is its generation. Generation 0
+# is what the job started with. The file `checkpoint` has the newest N, and the next is built in checkpoint.new.
+#
+# A file is saved only while nobody is writing it, and each file is judged by itself. The functions here pass around
+# file lists: texts with a line `DEVICE:INODE SIZE DATE TIME ZONE ./NAME` per file, where the time is its ctime.
+# So a file that has changed has another line.
+#
+# From other parts of the runner:
+#   common.sh     now (centiseconds since boot), read_clock, nl (a newline), remove_trees
+#   keeper.sh     job (the attempt's directory), pid (empty until the job runs), state, exit_status (empty until it has
+#                 exited), announce_state, has_crashed
+#   start.sh      level (the sandbox level; `plain` is no sandbox)
+#   the launcher  freeze, thaw and `signal`, which act on the job's processes (../sandbox/script.py)
 
+# The patterns, one per line. The launcher sets them. Empty if the job has no checkpoint.
+checkpoints=''
+
+# File lists. These files matched the patterns at the last inspection:
+listing=''
+# Those of them that nobody was writing:
+complete=''
+# Those that were being written when the job got a signal. They stay doubtful after they are closed:
+interrupted=''
+# The originals of the files in the newest generation:
+saved=''
+
+generation=-1
+# The earliest time for the next periodic save.
+save_at=0
+# Why the last save has failed, or empty.
+save_error=''
+# For warn_of_unsaved: the messages of the last inspection, and those that are in the job's log already.
+last_problems=''
+reported_problems=''
+
+MIN_SAVE_INTERVAL=1000
+
+# --- file lists
+
+# Print the file list of what matches the patterns now, sorted by name.
+# It includes the journal of each SQLite database, without which the database is damaged.
+list_checkpoint() (
+    local IFS="$nl" pattern path
+    # This script gets the paths as arguments, and a pattern for names with a line break as $0. It leaves those out.
+    local print_list='exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +'
+
+    # In a workspace, `work` is a link. If it leads elsewhere than it says, the job has put a further link in the path.
+    if [ -L workspace ] && [ "$(cd -P work && pwd)" != "$(readlink work)" ]; then
+        exit 1
+    fi
+    cd work || exit
+
+    # The shell expands the patterns here.
+    for pattern in $checkpoints; do
+        path=./$pattern
+        if ! has_linked_parent "$path" && [ -e "$path" ]; then
+            printf '%s\0' "$path" "$path-wal" "$path-journal"
+        fi
+    done | xargs -0 -r sh -c "$print_list" "*$nl*" | sort -u -k 6
+) 2>/dev/null
+
+# has_linked_parent ./PATH
+# Succeed if one of the directories in a relative path is a symbolic link, which could lead out of the sandbox.
+has_linked_parent() {
+    local parent="${1%/*}"
+    while [ "$parent" != . ]; do
+        if [ -L "$parent" ]; then
+            return 0
+        fi
+        parent=${parent%/*}
+    done
+    return 1
+}
+
+# select_files LIST with|without inode|name|line OTHER_LIST
+# Print the lines of LIST that have (`with`) or lack (`without`) a counterpart in OTHER_LIST.
+# The third argument says what a counterpart has in common: the inode, the name, or the whole line.
+# For example, `select_files "$a" without line "$b"` prints the lines of a that are not in b.
+select_files() {
+    local list="$1" mode="$2" part="$3" other_list="$4"
+    [ "$list" ] || return 0
+    # awk reads the other list, a line `-`, and then the list.
+    printf '%s\n-\n%s\n' "$other_list" "$list" | awk -v mode="$mode" -v part="$part" '
+        part == "line" { key = $0 }
+        part == "inode" { key = $1 }
+        part == "name" {
+            key = substr($0, index($0, " ./"))
+            # The files of an SQLite database count as one.
+            sub(/-(wal|journal|shm)$/, "", key)
+        }
+        !is_past_others {
+            others[key] = 1
+            if ($0 == "-") is_past_others = 1
+            next
+        }
+        NF == 0 { next }
+        mode == "with" && key in others { print }
+        mode == "without" && !(key in others) { print }'
+}
+
+# apply_to_files LIST DIRECTORY SCRIPT
+# Run shell text in a directory. It gets the names of a file list as its arguments, and the attempt's directory as $0.
+apply_to_files() {
+    local list="$1" directory="$2" script="$3"
+    [ "$list" ] || return 0
+    printf '%s\n' "$list" | cut -d ' ' -f 6- | tr '\n' '\0' | (cd "$directory" && xargs -0 -r sh -c "$script" "$job")
+}
+
+# --- saving
+
+# Save what the job starts with as generation 0.
 begin_checkpoints() {
     [ "$checkpoints" ] || return 0
-    listing=$(list_checkpoint) complete=$listing
+    listing=$(list_checkpoint)
+    complete=$listing
     save_checkpoint
     generation=0
 }
 
-list_checkpoint() ( # each SQLite database is followed by its journal, without which it is damaged
-    local IFS="$nl" pattern parent
-    [ ! -L workspace ] || [ "$(cd -P work && pwd)" = "$(readlink work)" ] || exit
-    cd work || exit
-    for pattern in $checkpoints; do
-        # A link in the path could lead out of the sandbox.
-        parent=./$pattern
-        while parent=${parent%/*} && [ "$parent" != . ] && [ ! -L "$parent" ]; do :; done
-        [ "$parent" != . ] || [ ! -e "./$pattern" ] || printf '%s\0' "./$pattern" "./$pattern-wal" "./$pattern-journal"
-    done | xargs -0 -r sh -c 'exec find "$@" \( -type f -o -type l \) ! -path "$0" -exec stat -c "%d:%i %s %z %n" {} +' "*$nl*" | sort -u -k 6
-) 2>/dev/null
-
-select_files() { # lines, `with` or `without`, what to compare (inode, name or line), other lines
-    [ -z "$1" ] || printf '%s\n-\n%s\n' "$4" "$1" | awk -v mode="$2" -v part="$3" '
-        { key = part == "inode" ? $1 : part == "name" ? substr($0, index($0, " ./")) : $0 }
-        part == "name" { sub(/-(wal|journal|shm)$/, "", key) } # the parts of an SQLite database count as one
-        !past_others { others[key] = 1; past_others = $0 == "-"; next }
-        NF && (key in others) == (mode == "with")'
-}
-
-apply_to_files() { # lines, directory, shell text: runs it there with the names as arguments, and the attempt's directory as $0
-    [ -z "$1" ] || printf '%s\n' "$1" | cut -d ' ' -f 6- | tr '\n' '\0' | (cd "$2" && xargs -0 -r sh -c "$3" "$job")
-}
-
-inspect_checkpoint() { # updates listing and complete
-    local open=''
+# Update `listing` and `complete`.
+inspect_checkpoint() {
+    local open_inodes=''
     listing=$(list_checkpoint)
-    # proc(5): the link's mode is the file's open mode.
-    [ -z "$listing" ] || [ "$exit_status" ] || open=$(find /proc/[0-9]*/fd -maxdepth 1 -type l -perm -200 -exec stat -L -c %d:%i {} + 2>/dev/null)
-    complete=$(select_files "$listing" without inode "$open$nl$interrupted")
+    if [ "$listing" ] && [ -z "$exit_status" ]; then
+        # Find the files that are open for writing. The mode of a link in /proc/PID/fd is its open mode (proc(5)).
+        open_inodes=$(find /proc/[0-9]*/fd -maxdepth 1 -type l -perm -200 -exec stat -L -c %d:%i {} + 2>/dev/null)
+    fi
+    complete=$(select_files "$listing" without inode "$open_inodes$nl$interrupted")
 }
 
-save_checkpoint() { # copies the complete files, and keeps the previous copy of the others. Sets save_error
+# Print the file list of those files that were being written at the last inspection.
+list_incomplete() {
+    select_files "$listing" without line "$complete"
+}
+
+# Save a new generation if something has changed. It has copies of the complete files, and the previous copy of the
+# others. Sets save_error, and on success `saved` and `generation`.
+save_checkpoint() {
     local changed unstable reused
-    complete=$(select_files "$complete" without name "$(select_files "$listing" without line "$complete")")
-    # Without a first copy, a file that is left out here would also vanish from the controller's checkpoint.
-    [ "$saved" ] || [ -z "$save_error" ] || [ "$complete" = "$listing" ] || return 0
-    changed=$(select_files "$complete" with name "$(select_files "$complete" without line "$saved")")
-    save_error=$({ rm -rf checkpoint.new && mkdir checkpoint.new &&
-        apply_to_files "$changed" work 'cp -pP --parents "$@" "$0/checkpoint.new"'; } 2>&1 | grep -v -e 'No such file' -e 'was replaced')
+    # An SQLite database is complete only if all of its files are.
+    complete=$(select_files "$complete" without name "$(list_incomplete)")
+
+    # If the first save has failed, there is no previous copy. A file that is left out here would then also vanish from
+    # the controller's checkpoint.
+    if [ -z "$saved" ] && [ "$save_error" ] && [ "$complete" != "$listing" ]; then
+        return 0
+    fi
+
+    # Copy what differs from the saved version, and the other files of the same database.
+    changed=$(select_files "$complete" without line "$saved")
+    changed=$(select_files "$complete" with name "$changed")
+    # It is no error if the job has meanwhile removed or replaced a file.
+    save_error=$(copy_to_new_checkpoint "$changed" 2>&1 | grep -v -e 'No such file' -e 'was replaced')
+
     if [ "$changed" ]; then
-        unstable=$(select_files "$changed" with name "$(select_files "$changed" without line "$(list_checkpoint)")")
+        # Discard the copies of files that have changed again while they were copied.
+        unstable=$(select_files "$changed" without line "$(list_checkpoint)")
+        unstable=$(select_files "$changed" with name "$unstable")
         apply_to_files "$unstable" checkpoint.new 'rm -f "$@"'
-        changed=$(select_files "$changed" without line "$unstable") complete=$(select_files "$complete" without line "$unstable")
+        changed=$(select_files "$changed" without line "$unstable")
+        complete=$(select_files "$complete" without line "$unstable")
         apply_to_files "$changed" checkpoint.new 'sync "$@"'
     fi
+
+    # The other files come from the previous generation. A file that the job has deleted stays while its successor may
+    # still be in the writing. It is dropped once nothing is being written, or a file with a new name is saved.
     reused=$(select_files "$saved" without name "$changed")
-    # A deleted file stays while its successor may still be in the writing.
     if [ "$complete" = "$listing" ] || [ "$(select_files "$changed" without name "$saved")" ]; then
         reused=$(select_files "$reused" with name "$listing")
     fi
+
     if [ -z "$save_error" ] && [ "$changed$reused" ] && [ "$changed$reused" != "$saved" ]; then
-        if save_error=$(publish_checkpoint "$reused" 2>&1); then
-            saved=$changed${changed:+${reused:+$nl}}$reused generation=$((generation + 1))
-            # The controller may still be fetching the previous one.
-            mv checkpoint.$((generation - 2)) checkpoint.new
-        fi
+        advance_generation "$changed" "$reused"
     fi
     remove_trees checkpoint.new
 } 2>/dev/null
 
-publish_checkpoint() { # the files that checkpoint.new takes from the previous copy
-    apply_to_files "$1" "checkpoint.$generation" 'set -- --parents "$@" ../checkpoint.new; cp -lP "$@" 2>/dev/null || cp -pP "$@"' &&
-        echo $((generation + 1)) >checkpoint.name && mv checkpoint.new checkpoint.$((generation + 1)) && mv checkpoint.name checkpoint
+# copy_to_new_checkpoint LIST
+# Create checkpoint.new anew, with copies of these files of the job.
+copy_to_new_checkpoint() {
+    rm -rf checkpoint.new || return
+    mkdir checkpoint.new || return
+    apply_to_files "$1" work 'cp -pP --parents "$@" "$0/checkpoint.new"'
 }
 
-save_periodically() { # at most a tenth of the time
-    local started="$now" before="$generation" needs_freeze=''
-    [ "$checkpoints" ] && [ "$pid" ] || return 0
+# advance_generation CHANGED REUSED
+# Publish checkpoint.new, which has the files of the first list, and record that. Sets save_error.
+advance_generation() {
+    local changed="$1" reused="$2"
+    save_error=$(publish_checkpoint "$reused" 2>&1) || return
+
+    if [ "$changed" ] && [ "$reused" ]; then
+        saved=$changed$nl$reused
+    else
+        saved=$changed$reused
+    fi
+    generation=$((generation + 1))
+    # The controller may still be fetching the previous generation. The one before it gets the name that
+    # save_checkpoint removes.
+    mv checkpoint.$((generation - 2)) checkpoint.new
+}
+
+# publish_checkpoint REUSED
+# Add the files of this list from the current generation to checkpoint.new, and make that the next generation.
+publish_checkpoint() {
+    local reused="$1" next=$((generation + 1))
+    # Use hard links where possible.
+    apply_to_files "$reused" "checkpoint.$generation" '
+        cp -lP --parents "$@" ../checkpoint.new 2>/dev/null || cp -pP --parents "$@" ../checkpoint.new' || return
+    echo $next >checkpoint.name || return
+    mv checkpoint.new checkpoint.$next || return
+    mv checkpoint.name checkpoint
+}
+
+# Inspect the files of a running job, and save them if that is due. The keeper calls this every five seconds.
+# Saves are at least ten seconds apart, and take at most a tenth of the time.
+save_periodically() {
+    local started="$now" old_generation="$generation" needs_thaw=''
+    if [ -z "$checkpoints" ] || [ -z "$pid" ]; then
+        return 0
+    fi
+
     # A sandboxed job must not swap a directory for a link meanwhile.
-    [ "$level" = plain ] || [ "$state" = frozen ] || { needs_freeze=1 && freeze; }
+    if [ "$level" != plain ] && [ "$state" != frozen ]; then
+        needs_thaw=1
+        freeze
+    fi
     inspect_checkpoint
-    [ "$now" -lt "$save_at" ] || save_checkpoint
-    [ -z "$needs_freeze" ] || thaw
+    if [ "$now" -ge "$save_at" ]; then
+        save_checkpoint
+    fi
+    if [ "$needs_thaw" ]; then
+        thaw
+    fi
     warn_of_unsaved
-    [ "$generation" != "$before" ] || [ "$save_error" ] && [ "$started" -ge "$save_at" ] || return 0
+
+    # Stop here unless a save was due, and has either made a new generation or failed.
+    [ "$started" -ge "$save_at" ] || return 0
+    [ "$generation" != "$old_generation" ] || [ "$save_error" ] || return 0
     read_clock
-    save_at=$((now + 1000 + 10 * (now - started)))
-    announce_state # the controller then fetches the checkpoint
+    save_at=$((now + MIN_SAVE_INTERVAL + 10 * (now - started)))
+    # The controller then fetches the checkpoint.
+    announce_state
 }
 
-warn_of_unsaved() { # names, once, what two inspections in a row could not save
-    local problems lasting
-    problems=$(
-        [ -z "$save_error" ] || printf 'cannot save the checkpoint: %s\n' "${save_error##*: }"
-        select_files "$listing" without line "$complete" | sed 's,[^/]*/\(.*\),the checkpoint file \1 is not saved while it is being written,'
-    )
-    lasting=$(select_files "$(select_files "$problems" with line "$last_problems")" without line "$reported_problems")
-    last_problems=$problems
-    [ "$lasting" ] || return 0
-    lasting=${lasting%%"$nl"*} # one per inspection
-    reported_problems=$reported_problems$nl$lasting
-    log_warning "$lasting"
-}
-
-log_warning() { # text: adds it to the job's log. Only a project has a standard error of its own (see streams.py)
-    if [ -e sent ] || [ -L workspace ]; then printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$1"; else printf 'gridtui: %s\n' "$1"; fi 2>/dev/null >>out
-}
-
-save_before_signal() { # while the job is frozen
+# Save the checkpoint before the job gets a signal, and remember which files it was writing. The job must be frozen.
+save_before_signal() {
     inspect_checkpoint
     save_checkpoint
-    interrupted=$(select_files "$listing" without line "$complete")
+    interrupted=$(list_incomplete)
 }
 
-save_at_end() { # of a job that has not succeeded
+# Save the checkpoint of a job that has ended without success, and mark the files that may be incomplete.
+save_at_end() {
     local seen_complete="$complete"
     [ "$checkpoints" ] || return 0
     inspect_checkpoint
-    # Nobody saw which files were open at a crash.
-    ! has_crashed || complete=$(select_files "$complete" with line "$seen_complete")
+    if has_crashed; then
+        # Nobody saw which files were open at the crash. So trust only those that were seen complete before.
+        complete=$(select_files "$complete" with line "$seen_complete")
+    fi
+
     save_checkpoint
-    [ -z "$save_error" ] || log_warning "cannot save the checkpoint: ${save_error##*: }"
-    mark_incomplete "$(select_files "$listing" without line "$complete")"
+    if [ "$save_error" ]; then
+        log_warning "cannot save the checkpoint: ${save_error##*: }"
+    fi
+    mark_incomplete "$(list_incomplete)"
 }
 
-mark_incomplete() { # lines: renames these files, and puts their saved copies in their place. The suffix is that of staging/model.py
-    local copies
-    copies=$(select_files "$saved" with name "$1")
-    apply_to_files "$1" work 'for name; do
-        marked=$name.gridtui-incomplete
-        while [ -e "$marked" ] || [ -L "$marked" ]; do marked=$marked.gridtui-incomplete; done
-        for suffix in "" -wal -journal -shm; do [ ! -f "$name$suffix" ] && [ ! -L "$name$suffix" ] || mv "$name$suffix" "$marked$suffix"; done
-    done'
-    apply_to_files "$copies" "checkpoint.$generation" 'for name; do
-        place=$0/work/$name
-        [ ! -e "$place" ] && [ ! -L "$place" ] || continue
-        { [ ! -L "$0/workspace" ] && cp -lP "$name" "$place"; } || cp -pP "$name" "$place" || rm -f "$place"
-        marked=$place.gridtui-incomplete
-        [ -L "$place" ] || [ -L "$marked" ] || [ -e "$marked-wal" ] || [ -e "$marked-journal" ] || ! cmp -s "$place" "$marked" || rm "$marked"
-    done'
+# mark_incomplete LIST
+# Rename these files of the job to NAME.gridtui-incomplete, and put their saved copies in their place.
+# ../staging/model.py has the same suffix.
+mark_incomplete() {
+    local incomplete="$1" copies
+    copies=$(select_files "$saved" with name "$incomplete")
+
+    apply_to_files "$incomplete" work '
+        for name in "$@"; do
+            marked=$name.gridtui-incomplete
+            while [ -e "$marked" ] || [ -L "$marked" ]; do
+                marked=$marked.gridtui-incomplete
+            done
+            # The files of an SQLite database move together.
+            for suffix in "" -wal -journal -shm; do
+                if [ -f "$name$suffix" ] || [ -L "$name$suffix" ]; then
+                    mv "$name$suffix" "$marked$suffix"
+                fi
+            done
+        done'
+
+    apply_to_files "$copies" "checkpoint.$generation" '
+        attempt=$0
+        for name in "$@"; do
+            place=$attempt/work/$name
+            if [ -e "$place" ] || [ -L "$place" ]; then
+                continue
+            fi
+            # Try a hard link first, except in a workspace, whose files outlive the attempt. Leave no partial copy.
+            if [ -L "$attempt/workspace" ] || ! cp -lP "$name" "$place"; then
+                cp -pP "$name" "$place" || rm -f "$place"
+            fi
+
+            # The marked file is of no use if it equals the copy, unless it has a journal.
+            marked=$place.gridtui-incomplete
+            if [ -L "$place" ] || [ -L "$marked" ] || [ -e "$marked-wal" ] || [ -e "$marked-journal" ]; then
+                continue
+            fi
+            if cmp -s "$place" "$marked"; then
+                rm "$marked"
+            fi
+        done'
 } 2>/dev/null
+
+# --- warnings
+
+# Print one message for a failed save, and one for each file that is being written.
+list_save_problems() {
+    if [ "$save_error" ]; then
+        # The system's reason follows the last colon.
+        printf 'cannot save the checkpoint: %s\n' "${save_error##*: }"
+    fi
+    # The name follows the first slash.
+    list_incomplete | sed 's,[^/]*/\(.*\),the checkpoint file \1 is not saved while it is being written,'
+}
+
+# Warn in the job's log of a problem that two inspections in a row have found.
+# Each problem is named only once, and each inspection names at most one.
+warn_of_unsaved() {
+    local problems lasting unreported first
+    problems=$(list_save_problems)
+    lasting=$(select_files "$problems" with line "$last_problems")
+    unreported=$(select_files "$lasting" without line "$reported_problems")
+    last_problems=$problems
+    [ "$unreported" ] || return 0
+
+    first=${unreported%%"$nl"*}
+    reported_problems=$reported_problems$nl$first
+    log_warning "$first"
+}
+
+# log_warning TEXT
+# Add a line to the job's log, the file `out`. The controller's script that places the inputs calls this too.
+log_warning() {
+    local text="$1"
+    # Only a project's job, which has `sent` or `workspace`, has a standard error of its own. In the log, that is
+    # enclosed in two markers (../files/streams.py).
+    if [ -e sent ] || [ -L workspace ]; then
+        printf '\033_gridtui:2\033\134gridtui: %s\n\033_gridtui:1\033\134' "$text"
+    else
+        printf 'gridtui: %s\n' "$text"
+    fi 2>/dev/null >>out
+}

@@ -1,129 +1,326 @@
-# Claims: the resources that jobs of all queues and logins have reserved on this node. A claim is an empty file named
-#   UID,KEY,USER,PID,START,CPUS,MEMORY,GPUS     (the keeper's PID and start time; millicores, bytes, `0+2` or `-`)
-# It is valid while the keeper is alive and the file is empty. Files of other users are never opened.
+# Claims: the CPUs, memory and GPUs that the jobs of all queues and logins have reserved on this node.
+#
+# A claim is an empty file in a directory that all logins share. Everything is in its name, so the files of other users
+# are never opened. There are two kinds:
+#
+#   UID,KEY,USER,PID,START,CPUS,MEMORY,GPUS
+#       The claim of an attempt, which is one run of a job. Its KEY begins with `QUEUE.`. PID and START identify its
+#       keeper, the process that supervises it. The amounts are millicores, bytes, and GPUs as in `0+2` or `-`.
+#       The claim is valid while the keeper is alive and the file is empty.
+#
 #   UID,QUEUE,USER,PID,START,CPUS,MEMORY,GPUS,SINCE,UNTIL
-# is an advance reservation for waiting jobs. It blocks new jobs of other queues while its channel is alive,
-# up to UNTIL (centiseconds since boot). The oldest one takes precedence.
-claims=${GRIDTUI_CLAIMS:-/dev/shm/gridtui}
-[ "${GRIDTUI_CLAIMS-}" ] || [ -w /dev/shm ] || claims=/tmp/gridtui
-own_claim='' advance_claim='' advance_since=''
-claim_uid='' claim_queue='' claim_user='' claim_id='' claim_start='' claim_cpus='' claim_memory='' claim_gpus='' claim_since=''
-reserved_cpus=0 # by others, as check_room has counted them
+#       An advance reservation for a queue's waiting jobs. It blocks new jobs of other queues up to the time UNTIL,
+#       while the process of the queue's channel (its connection) is alive. The oldest reservation takes precedence.
+#
+# Times are centiseconds since boot. From other parts of the runner:
+#   common.sh   now, read_clock, is_alive, pause, create_exclusively, and `refuse`, which sets `refusal` and fails
+#   start.sh    this process: queue, channel (QUEUE.PID.START), uid, person (the USER above), node_memory;
+#               the attempt to start: key, need_cpus, need_memory, need_gpus, shares_gpu, slots (millicores for jobs)
+#   keeper.sh   keeper_id, keeper_start
+#   policy.sh   policy_cpus, policy_memory: the owner's limits for this login, or 0
+#   listen.sh   reply, which sends a line to the controller
 
-parse_claim() { # path: sets claim_*, or fails if the file does not count
-    local IFS=,
-    if [ -s "$1" ] || [ -L "$1" ]; then return 1; fi
+claims=${GRIDTUI_CLAIMS:-/dev/shm/gridtui}
+if [ -z "${GRIDTUI_CLAIMS-}" ] && [ ! -w /dev/shm ]; then
+    claims=/tmp/gridtui
+fi
+
+# How long an advance reservation lasts.
+ADVANCE_CLAIM_TIME=1000
+
+# The path of this keeper's claim.
+own_claim=''
+# The path of this channel's advance reservation, and its SINCE.
+advance_claim=''
+advance_since=''
+
+# The results of parse_claim. claim_since is 0 for the claim of an attempt.
+claim_uid=''
+claim_queue=''
+claim_user=''
+claim_id=''
+claim_start=''
+claim_cpus=''
+claim_memory=''
+claim_gpus=''
+claim_since=''
+
+# The results of count_claims. First, what others have reserved, and who they are, as in `ann, bob`.
+reserved_cpus=0
+reserved_memory=0
+cpu_users=''
+memory_users=''
+# What the attempts of this login would have, together with the new one.
+login_cpus=0
+login_memory=0
+# A message, if a GPU of the new attempt is reserved.
+gpu_obstacle=''
+
+# parse_claim PATH
+# Set the variables claim_* from a claim's name. Fails if the claim is released or invalid, or does not affect us.
+parse_claim() {
+    local IFS=, expires_at
+    if [ -s "$1" ] || [ -L "$1" ]; then
+        return 1
+    fi
+
+    # Split the name at its commas. With -f, a `*` in it stays as it is.
     set -f
     # shellcheck disable=SC2086
     set -- ${1##*/}
     set +f
-    # Any user can create files here, so validate the name.
-    case $# in 8) set -- "$@" 0 0 ;; 10) ;; *) return 1 ;; esac
-    case $2$3$8 in *[!A-Za-z0-9._+-]*) return 1 ;; esac
-    case ,$4,$5,$6,$7,$9,${10}, in *[!0-9,]* | *,,* | *,0[0-9]*) return 1 ;; esac
-    claim_uid=$1 claim_queue=${2%%.*} claim_user=$3 claim_id=$4 claim_start=$5 claim_cpus=$6 claim_memory=$7 claim_gpus=$8 claim_since=$9
+    [ $# = 8 ] || [ $# = 10 ] || return 1
+    claim_uid=$1
+    claim_queue=${2%%.*}
+    claim_user=$3
+    claim_id=$4
+    claim_start=$5
+    claim_cpus=$6
+    claim_memory=$7
+    claim_gpus=$8
+    claim_since=${9-0}
+    expires_at=${10-0}
+
+    # Any user can create files here. So KEY ($2), USER and GPUS may have only harmless characters.
+    case $2$claim_user$claim_gpus in
+        *[!A-Za-z0-9._+-]*) return 1 ;;
+    esac
+    # A number must have only digits, must not be empty, and must not begin with 0, which would make it octal.
+    case ,$claim_id,$claim_start,$claim_cpus,$claim_memory,$claim_since,$expires_at, in
+        *[!0-9,]* | *,,* | *,0[0-9]*) return 1 ;;
+    esac
     [ "$claim_since" != 0 ] || return 0
-    [ "$claim_queue" != "$queue" ] && [ "$now" -lt "${10}" ] && [ "$claim_since" -lt "${advance_since:-$((claim_since + 1))}" ]
+
+    # An advance reservation counts if it is another queue's, has not expired, and is older than ours, if we have one.
+    [ "$claim_queue" != "$queue" ] || return 1
+    [ "$now" -lt "$expires_at" ] || return 1
+    [ "$claim_since" -lt "${advance_since:-$((claim_since + 1))}" ]
 }
 
-is_claim_alive() { # also with hidepid (proc(5))
+# Succeed if the process behind the claim that parse_claim has read is alive.
+is_claim_alive() {
     is_alive "$claim_id" "$claim_start" && return
-    [ ! -r /proc/1/stat ] && case $(kill -0 "$claim_id" 2>&1) in *permitted*) ;; *) return 1 ;; esac
+
+    # With the mount option hidepid (proc(5)), we see no processes of other users, not even PID 1.
+    # `kill` then still tells "not permitted" from "no such process".
+    [ ! -r /proc/1/stat ] || return 1
+    case $(kill -0 "$claim_id" 2>&1) in
+        *permitted*) return 0 ;;
+        *) return 1 ;;
+    esac
 }
 
+# Succeed if the process behind the claim that parse_claim has read started before this keeper.
+# In a tie, the PID decides.
 is_claim_earlier() {
-    [ "$claim_start" -lt "$keeper_start" ] || { [ "$claim_start" = "$keeper_start" ] && [ "$claim_id" -lt "$keeper_id" ]; }
+    if [ "$claim_start" = "$keeper_start" ]; then
+        [ "$claim_id" -lt "$keeper_id" ]
+    else
+        [ "$claim_start" -lt "$keeper_start" ]
+    fi
 }
 
-create_claim() { # path
+# create_claim PATH
+# Create a claim, and the shared directory if needed. Fails if someone has put a link in the place of that directory.
+create_claim() {
+    local path="$1"
     [ -d "$claims" ] || mkdir -m 1777 "$claims" 2>/dev/null
-    [ ! -L "$claims" ] && create_exclusively "$1"
+    [ ! -L "$claims" ] || return 1
+    create_exclusively "$path"
 }
 
-release_claim() { printf . >"$own_claim"; } 2>/dev/null
+# Make this keeper's claim invalid by writing to it. Unlike `rm`, this needs no process.
+release_claim() {
+    printf . >"$own_claim"
+} 2>/dev/null
 
-# Claim first and check afterwards, so that at least one of two concurrent keepers sees the other.
-# The later keeper backs off, and the earlier one waits up to a second for that.
-reserve_resources() { # or refuses
-    local tries=0 obstacle gpu gpus=''
-    for gpu in $need_gpus; do gpus=$gpus${gpus:++}$gpu; done
+# Claim the resources of this keeper's attempt, or refuse if they are taken.
+# If no claim can be created, the job may run.
+#
+# It claims first and checks afterwards, so that at least one of two concurrent keepers sees the other.
+# The later keeper backs off, and the earlier one waits up to a second (four pauses) for that.
+reserve_resources() {
+    local pauses=0 obstacle gpu gpus=''
+    # Join the GPUs with `+`.
+    for gpu in $need_gpus; do
+        gpus=${gpus:+$gpus+}$gpu
+    done
     own_claim=$claims/$uid,$key,$person,$keeper_id,$keeper_start,$need_cpus,$need_memory,${gpus:--}
     create_claim "$own_claim" || return 0
+
+    # The first check is cheaper, because it looks at no processes.
     until check_room all || check_room living; do
         obstacle=$refusal
-        if ! check_room earlier || [ $tries = 4 ]; then
+        if ! check_room earlier || [ $pauses = 4 ]; then
             release_claim
             refuse "$obstacle"
-            return
+            return 1
         fi
-        tries=$((tries + 1))
+        pauses=$((pauses + 1))
         pause
     done
 }
 
-reserve_ahead() { # millicores, bytes, GPUs: replaces our advance reservation for ten seconds; `0 0 -` cancels it
-    local resources="$1,$2,$3" process="${channel#*.}" previous="$advance_claim"
+# reserve_ahead MILLICORES BYTES GPUS
+# Replace this channel's advance reservation by one that lasts ten seconds. `0 0 -` cancels it.
+reserve_ahead() {
+    local resources="$1,$2,$3" previous="$advance_claim" process channel_id channel_start expires_at
     read_clock
-    case $previous in *",$resources,$advance_since,"*) [ $((${previous##*,} - now)) -lt 500 ] || return 0 ;; esac
+
+    # Keep an equal reservation until half of its time is over. Its name ends with UNTIL.
+    case $previous in
+        *",$resources,$advance_since,"*)
+            expires_at=${previous##*,}
+            [ $((expires_at - now)) -lt $((ADVANCE_CLAIM_TIME / 2)) ] || return 0
+            ;;
+    esac
+
     if [ "$resources" = 0,0,- ]; then
-        advance_claim='' advance_since=''
+        advance_claim=''
+        advance_since=''
     else
+        process=${channel#*.}
+        channel_id=${process%.*}
+        channel_start=${process#*.}
         advance_since=${advance_since:-$now}
-        advance_claim=$claims/$uid,$queue,$person,${process%.*},${process#*.},$resources,$advance_since,$((now + 1000))
+        expires_at=$((now + ADVANCE_CLAIM_TIME))
+        advance_claim=$claims/$uid,$queue,$person,$channel_id,$channel_start,$resources,$advance_since,$expires_at
         create_claim "$advance_claim" || advance_claim=''
     fi
-    [ -z "$previous" ] || rm -f "$previous"
+
+    if [ "$previous" ]; then
+        rm -f "$previous"
+    fi
 }
 
-check_room() { # which claims count: all, living or earlier
-    local claim gpu reserved_memory=0 cpu_users='' memory_users='' gpu_obstacle='' own_cpus="$need_cpus" own_memory="$need_memory"
-    reserved_cpus=0
-    read_clock
-    for claim in "$claims"/*; do
-        if [ "$claim" = "$own_claim" ] || ! parse_claim "$claim"; then continue; fi
-        [ "$1" != earlier ] || is_claim_earlier || continue
-        [ "$1" = all ] || is_claim_alive || continue
-        reserved_cpus=$((reserved_cpus + claim_cpus)) reserved_memory=$((reserved_memory + claim_memory))
-        [ "$claim_uid,$claim_since" != "$uid,0" ] || own_cpus=$((own_cpus + claim_cpus)) own_memory=$((own_memory + claim_memory))
-        case ", $cpu_users," in *", $claim_user,"*) ;; *) [ "$claim_cpus" = 0 ] || cpu_users=$cpu_users${cpu_users:+, }$claim_user ;; esac
-        case ", $memory_users," in *", $claim_user,"*) ;; *) [ "$claim_memory" = 0 ] || memory_users=$memory_users${memory_users:+, }$claim_user ;; esac
-        [ -z "$shares_gpu" ] || [ "$claim_queue" != "${key%%.*}" ] || continue # a queue accounts for the parts of a card itself
-        for gpu in $need_gpus; do case +$claim_gpus+ in *"+$gpu+"*) gpu_obstacle="its GPU $gpu is reserved by $claim_user" ;; esac done
-    done
+# check_room WHICH
+# Refuse unless the attempt fits beside the other claims, and within the owner's limits. WHICH is as for count_claims.
+check_room() {
+    local reserved total half_gigabyte=536870912
+    count_claims "$1"
+
     if [ "$gpu_obstacle" ]; then
         refuse "$gpu_obstacle"
     elif [ "$need_cpus" != 0 ] && [ $((reserved_cpus + need_cpus)) -gt "$slots" ]; then
-        refuse "its CPUs are reserved: $(format_thousandths $reserved_cpus) of $(format_thousandths "$slots") by $cpu_users"
+        reserved=$(format_thousandths $reserved_cpus)
+        total=$(format_thousandths "$slots")
+        refuse "its CPUs are reserved: $reserved of $total by $cpu_users"
     elif [ "$need_memory" != 0 ] && [ $((reserved_memory + need_memory)) -gt "$node_memory" ]; then
-        refuse "its memory is reserved: $(((reserved_memory + 536870912) >> 30)) of $(((node_memory + 536870912) >> 30)) GB by $memory_users"
-    elif [ "$policy_cpus" != 0 ] && [ "$own_cpus" -gt "$policy_cpus" ]; then
+        # Round to whole gigabytes.
+        reserved=$(((reserved_memory + half_gigabyte) >> 30))
+        total=$(((node_memory + half_gigabyte) >> 30))
+        refuse "its memory is reserved: $reserved of $total GB by $memory_users"
+    elif [ "$policy_cpus" != 0 ] && [ "$login_cpus" -gt "$policy_cpus" ]; then
         refuse "its owner allows only $(format_thousandths "$policy_cpus") cpus"
-    elif [ "$policy_memory" != 0 ] && [ "$own_memory" -gt "$policy_memory" ]; then
+    elif [ "$policy_memory" != 0 ] && [ "$login_memory" -gt "$policy_memory" ]; then
         refuse "its owner allows only $((policy_memory >> 20)) MB of memory"
     fi
 }
 
-format_thousandths() { # prints `3` or `0.25`
-    local fraction=$((1000 + $1 % 1000))
-    fraction=${fraction#1} fraction=${fraction%0} fraction=${fraction%0} fraction=${fraction%0}
-    echo "$(($1 / 1000))${fraction:+.$fraction}"
+# count_claims WHICH
+# Add up the claims other than our own, into the variables that are listed at the top. WHICH says which claims count:
+# `all`, `living` (their process is alive), or `earlier` (it is alive, and started before this keeper).
+count_claims() {
+    local which="$1" claim
+    reserved_cpus=0
+    reserved_memory=0
+    cpu_users=''
+    memory_users=''
+    login_cpus=$need_cpus
+    login_memory=$need_memory
+    gpu_obstacle=''
+
+    read_clock
+    for claim in "$claims"/*; do
+        [ "$claim" != "$own_claim" ] || continue
+        parse_claim "$claim" || continue
+        case $which in
+            living) is_claim_alive || continue ;;
+            earlier)
+                is_claim_earlier || continue
+                is_claim_alive || continue
+                ;;
+        esac
+        count_claim
+    done
 }
 
-report_claims() { # one line per queue. Names are sorted, so the claims of a queue are adjacent
+# Add the claim that parse_claim has read to the results of count_claims.
+count_claim() {
+    local gpu
+    reserved_cpus=$((reserved_cpus + claim_cpus))
+    reserved_memory=$((reserved_memory + claim_memory))
+    if [ "$claim_uid" = "$uid" ] && [ "$claim_since" = 0 ]; then
+        login_cpus=$((login_cpus + claim_cpus))
+        login_memory=$((login_memory + claim_memory))
+    fi
+
+    # Append the user to each list that does not have that name yet.
+    case ", $cpu_users," in
+        *", $claim_user,"*) ;;
+        *) [ "$claim_cpus" = 0 ] || cpu_users=${cpu_users:+$cpu_users, }$claim_user ;;
+    esac
+    case ", $memory_users," in
+        *", $claim_user,"*) ;;
+        *) [ "$claim_memory" = 0 ] || memory_users=${memory_users:+$memory_users, }$claim_user ;;
+    esac
+
+    # If jobs of one queue share a card, that queue accounts for the parts itself.
+    if [ "$shares_gpu" ] && [ "$claim_queue" = "${key%%.*}" ]; then
+        return 0
+    fi
+    for gpu in $need_gpus; do
+        case +$claim_gpus+ in
+            *"+$gpu+"*) gpu_obstacle="its GPU $gpu is reserved by $claim_user" ;;
+        esac
+    done
+}
+
+# format_thousandths NUMBER
+# Print `3` for 3000, and `0.25` for 250.
+format_thousandths() {
+    local number="$1" fraction
+    # Get three digits with their leading zeros: add 1000, and remove the 1 again.
+    fraction=$((1000 + number % 1000))
+    fraction=${fraction#1}
+    # Remove trailing zeros.
+    for _ in 1 2 3; do
+        fraction=${fraction%0}
+    done
+    echo "$((number / 1000))${fraction:+.$fraction}"
+}
+
+# Tell the controller what is reserved, in lines `reserved QUEUE USER CPUS MEMORY GPUS`.
+# The attempts of a queue are added up in one line. An advance reservation has its own, which ends with `ahead`.
+report_claims() {
     local claim holder='' cpus=0 memory=0 gpus=''
     read_clock
     for claim in "$claims"/*; do
-        if ! parse_claim "$claim" || ! is_claim_alive; then continue; fi
+        parse_claim "$claim" || continue
+        is_claim_alive || continue
         if [ "$claim_since" != 0 ]; then
             reply "reserved $claim_queue $claim_user $claim_cpus $claim_memory $claim_gpus ahead"
             continue
         fi
+
+        # The names are sorted, so the claims of a queue are adjacent. A new holder completes the previous one's line.
         if [ "$claim_queue $claim_user" != "$holder" ]; then
-            [ -z "$holder" ] || reply "reserved $holder $cpus $memory ${gpus:--}"
-            holder="$claim_queue $claim_user" cpus=0 memory=0 gpus=''
+            if [ "$holder" ]; then
+                reply "reserved $holder $cpus $memory ${gpus:--}"
+            fi
+            holder="$claim_queue $claim_user"
+            cpus=0
+            memory=0
+            gpus=''
         fi
-        cpus=$((cpus + claim_cpus)) memory=$((memory + claim_memory))
-        [ "$claim_gpus" = - ] || gpus=$gpus${gpus:++}$claim_gpus
+        cpus=$((cpus + claim_cpus))
+        memory=$((memory + claim_memory))
+        if [ "$claim_gpus" != - ]; then
+            gpus=${gpus:+$gpus+}$claim_gpus
+        fi
     done
-    [ -z "$holder" ] || reply "reserved $holder $cpus $memory ${gpus:--}"
+
+    if [ "$holder" ]; then
+        reply "reserved $holder $cpus $memory ${gpus:--}"
+    fi
 }

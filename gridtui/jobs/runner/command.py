@@ -1,4 +1,11 @@
-"""Build the shell command of an attempt, including its environment variables."""
+"""Build the shell text that a node runs for an attempt: the job's command, its variables, and what surrounds them.
+
+An attempt is one run of a job. The text becomes the file `cmd` in the attempt's directory, so `${0%/*}` in it is that
+directory. The keeper, which supervises the attempt on the node, runs it with /bin/sh.
+
+An array is a job with many elements, which differ only in their variables. A job on several nodes has one rank on each.
+A project's job runs in a copy of the user's folder. A session is a terminal that enters a running attempt.
+"""
 
 from __future__ import annotations
 
@@ -9,140 +16,260 @@ from dataclasses import dataclass
 from functools import cache, lru_cache
 from pathlib import Path
 
-from ...model.engines import may_use_runner
+from ..._base.scripts import read_stripped_script
 from ...ssh import quote
 from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest, get_checkout, uses_terminal, uses_workspace
 from ..spec import arrays, headers
 
 MAX_EXTRA_BYTES = 2000
-"""Per-element variables up to this size are sent separately, so that an array can share one command."""
+"""An element's variables up to this size are sent separately, so that an array can share one command."""
 
+_MAX_CHECKED_COMMAND = 10_000
+"""The characters of a command in which editable.sh looks for Python environments."""
+_HANGUP_STATUS = 129
+"""The exit status of a job whose terminal has gone away, as after SIGHUP."""
+_STARTS_OWN_TASKS = re.compile(r"(?<![\w-])(srun|mpirun|mpiexec)\s")
+"""Matches `srun python x.py`, but not `my-srun x`."""
+
+# All elements of an array have the same command, so its headers are parsed once.
 _find_schedulers = lru_cache(maxsize=64)(headers.find_schedulers)
 _count_tasks = lru_cache(maxsize=64)(headers.count_tasks)
 _read_memory_per_cpu = lru_cache(maxsize=64)(headers.read_memory_per_cpu)
-_INSTALL_SRUN = """gt_bin={directory}/tmp; [ -w "$gt_bin" ] || gt_bin=${{TMPDIR:-/tmp}}; gt_bin=$gt_bin/.gridtui-bin
-mkdir -p "$gt_bin" && printf %s {script} >"$gt_bin/srun" && chmod 755 "$gt_bin/srun" && PATH=$gt_bin:$PATH
-"""
-_READ_SECRETS = """[ "${{GRIDTUI_SECRETS+1}}" ] || {{ GRIDTUI_SECRETS=$(cat {directory}/.gridtui-secrets) && rm {directory}/.gridtui-secrets; }} || exit
-export GRIDTUI_SECRETS
-"""
-"""From a FIFO of the keeper, because sandboxes would put variables into command lines and files."""
-_ADD_TOOLS = """[ ! -s {directory}/.gridtui-tools ] || PATH=$PATH:$(cat {directory}/.gridtui-tools)
-"""
 
 
 @dataclass(frozen=True, slots=True)
 class JobScripts:
+    """The shell texts that a node needs to run an attempt."""
+
     command: bytes
-    """Run by `/bin/sh`; the same for all elements of an array."""
+    """What `/bin/sh` runs. It is the same for all elements of an array."""
     script: bytes
-    """The script, if the job starts with `#!`."""
+    """The job's own text if that starts with `#!`, and else empty. `command` runs it from the file `script`."""
     extra: bytes
-    """One line of per-element variables, run before the command."""
+    """One line that exports this element's variables. It runs before the command."""
 
 
 def build_scripts(
     request: StartRequest, *, variables: bool = True, session: str = "", has_secrets: bool = True
 ) -> JobScripts:
-    """Build the scripts. Exports come first, so that the job's own text cannot affect how they are parsed.
+    """Build the shell texts for an attempt.
 
-    Without `variables`, the caller exports those of `build_variables`. `session` is a command for a terminal that enters the attempt.
+    Without `variables`, the caller exports those of `build_variables`. With `session`, the texts are for a terminal
+    that enters the attempt and runs that command. Without `has_secrets`, they do not read the job's secrets.
     """
     spec = request.spec
-    if uses_terminal(spec) and not session:
-        text = build_scripts(request, session=spec.command).script
-        return JobScripts(_encode(f"gt_status=129\n{_read_script('shell')}"), text, b"")
-    temporary = '"$GRIDTUI_DIR/tmp"' if request.level is SandboxLevel.PLAIN or session else "/tmp"  # noqa: S108
-    schedulers = _find_schedulers(spec.command)
-    env = {"PYTHONUNBUFFERED": "1", "OMP_NUM_THREADS": str(math.ceil(spec.needs.cpus) or 1)} if spec.project else {}
-    if spec.has_ranks:
-        env["OMP_NUM_THREADS"] = str(max(1, int(spec.needs.cpus / count_processes(spec))))
-    exports = "".join(f"export {quote(f'{name}={value}')}\n" for name, value in {**env, **spec.env}.items())
-    secrets = ""
-    if (spec.secrets or spec.secret_files) and has_secrets:
-        secrets = _READ_SECRETS.format(directory=temporary.replace("$GRIDTUI_DIR", "${0%/*}"))
-        exports += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
-    if spec.project and may_use_runner(request.engine):
-        exports += _ADD_TOOLS.format(directory=temporary)
-    if uses_workspace(spec) and not request.level:
-        root = os.path.relpath("/", f"/{get_checkout(spec).folder}")
-        check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:10_000])
-        exports += (
-            f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ] || {check} >&2\n"
-        )
-    if not session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
-        exports += f"exec <{STDIN_INPUT} && rm {STDIN_INPUT}\n"
-    directory = "$GRIDTUI_DIR" if spec.project or spec.has_ranks or session else "${0%/*}"
-    for mark, folder in (("#SBATCH", "SLURM_SUBMIT_DIR"), ("#PBS", "PBS_O_WORKDIR")):
-        if mark in schedulers:  # such scripts usually cd there to find their files
-            exports += f'export {folder}="$PWD"\n'
-    if "#SBATCH" in schedulers and request.engine != "slurm":
-        exports += _INSTALL_SRUN.format(directory=directory, script=quote(_read_script("srun")))
-    if (spec.project or spec.checkpoints or spec.has_ranks) and not session:
-        # The shell then waits for its program, and the sandbox for the shell.
-        exports += "trap 'exit 143' TERM; trap 'exit 130' INT\n"
-    script = ""
+    if spec._has_terminal and not session:
+        # The job is only a placeholder. The terminal's session runs the command.
+        placeholder = f"gt_status={_HANGUP_STATUS}\n" + _read_script("shell")
+        session_scripts = build_scripts(request, session=spec.command)
+        return JobScripts(_encode(placeholder), session_scripts.script, b"")
+
+    is_session = bool(session)
+    reads_secrets = has_secrets and bool(spec.secrets or spec.secret_files)
+    setup = _build_setup(request, is_session, reads_secrets)
+
     command = session or spec.command
+    script = ""
     if command.startswith("#!"):
         script = command if command.endswith("\n") else f"{command}\n"
-        command = f'exec {_parse_shebang(command)} "{directory}/script"{spec.arguments and " "}{spec.arguments}'
-    prologue = ""
-    if spec.has_ranks and not session:
-        prologue, command = _wrap_ranks(request, command)
-    if spec.project or session:
-        has_login = session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
-        values = {"setup": exports, "command": command, "terminal": "1" if session else ""}
-        values["folder"] = (
-            get_checkout(spec).folder if request.level and not session else ""
-        )  # a sandbox starts in the root
-        exports = " ".join(f"gt_{name}={quote(value)}" for name, value in values.items())
-        exports = f"{exports} gt_shell={'${SHELL:-/bin/sh}' if has_login else ''}\n"
-        command = _read_script("project")
-    exports = secrets + prologue + exports
-    per_element = f"export {quote(*build_variables(request))}" if variables else ""
-    if "\n" in per_element or len(_encode(per_element)) > MAX_EXTRA_BYTES:
-        attempt = f"GRIDTUI_ATTEMPT={request.key.attempt}"  # a backlog replaces it for further attempts
-        others = (pair for pair in build_variables(request) if pair != attempt)
-        exports = f"export {quote(*others)}\n{exports}"
-        per_element = f"export {attempt}"
-    return JobScripts(_encode(f"{exports}{command}\n"), _encode(script), _encode(per_element))
+        command = _build_script_call(spec, command, is_session)
+
+    prologue = _build_secrets_reader(request, is_session) if reads_secrets else ""
+    if spec.has_ranks and not is_session:
+        rank_prologue, command = _wrap_ranks(request, command)
+        prologue += rank_prologue
+
+    # Exports come first, so that the job's own text cannot affect how they are parsed.
+    if spec.project or is_session:
+        text = prologue + _wrap_in_login_shell(request, setup, command, is_session)
+    else:
+        text = prologue + setup + command
+
+    extra = ""
+    if variables:
+        long_exports, extra = _build_element_exports(request)
+        text = long_exports + text
+    return JobScripts(_encode(f"{text}\n"), _encode(script), _encode(extra))
+
+
+def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -> str:
+    """Return the lines that run directly before the job's command, in the same shell."""
+    spec = request.spec
+    setup = _export_environment(spec)
+    if reads_secrets:
+        setup += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
+
+    if spec.project and request.engine in ("", "ssh"):
+        # This file names a directory with programs that the controller has sent (add_tools in workspace.sh).
+        tools = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
+        setup += f"[ ! -s {tools} ] || PATH=$PATH:$(cat {tools})\n"
+    if spec._root and not request.level:
+        setup += _build_editable_check(spec)
+
+    if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
+        setup += f"exec <{STDIN_INPUT} && rm {STDIN_INPUT}\n"
+    setup += _imitate_schedulers(request, is_session)
+
+    if (spec.project or spec.checkpoints or spec.has_ranks) and not is_session:
+        # With a trap, the shell waits for its program after a signal, and so the sandbox waits too.
+        setup += "trap 'exit 143' TERM; trap 'exit 130' INT\n"
+    return setup
+
+
+def _export_environment(spec: Spec) -> str:
+    """Return the lines that export the user's variables, and our defaults for those that the user has not set."""
+    environment = {}
+    if spec.project:
+        environment["PYTHONUNBUFFERED"] = "1"
+        environment["OMP_NUM_THREADS"] = str(math.ceil(spec.needs.cpus) or 1)
+    if spec.has_ranks:
+        cpus_per_process = int(spec.needs.cpus / count_processes(spec))
+        environment["OMP_NUM_THREADS"] = str(max(1, cpus_per_process))
+    environment.update(spec.env)
+
+    assignments = [quote(f"{name}={value}") for name, value in environment.items()]
+    return "".join(f"export {assignment}\n" for assignment in assignments)
+
+
+def _locate_attempt(spec: Spec, is_session: bool) -> str:
+    """Return a shell expression for the attempt's directory, as the job's command sees it."""
+    runs_in_further_shell = spec.project or spec.has_ranks or is_session
+    return "$GRIDTUI_DIR" if runs_in_further_shell else "${0%/*}"
+
+
+def _locate_temporary(request: StartRequest, is_session: bool, attempt: str) -> str:
+    """Return a shell word for the attempt's tmp/. `attempt` is an expression for the attempt's directory."""
+    if request.level is SandboxLevel.PLAIN or is_session:
+        return f'"{attempt}/tmp"'  # noqa: S108
+    return "/tmp"  # noqa: S108 - a sandbox mounts it there
+
+
+def _build_secrets_reader(request: StartRequest, is_session: bool) -> str:
+    """Return the lines that read the job's secrets from the keeper."""
+    temporary = _locate_temporary(request, is_session, "${0%/*}")
+    return f"gt_secrets={temporary}/.gridtui-secrets\n" + _read_script("read_secrets")
+
+
+def _build_editable_check(spec: Spec) -> str:
+    """Return the line that runs editable.sh if the project is a Python package."""
+    root = os.path.relpath("/", f"/{spec._folder}")  # such as `../..`
+    is_no_package = f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ]"
+    check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:_MAX_CHECKED_COMMAND])
+    return f"{is_no_package} || {check} >&2\n"
+
+
+def _imitate_schedulers(request: StartRequest, is_session: bool) -> str:
+    """Return the lines that a script for Slurm or PBS needs, or nothing for any other job."""
+    schedulers = _find_schedulers(request.spec.command)
+    text = ""
+    # Such scripts usually change to the directory of their submission, to find their files.
+    if "#SBATCH" in schedulers:
+        text += 'export SLURM_SUBMIT_DIR="$PWD"\n'
+    if "#PBS" in schedulers:
+        text += 'export PBS_O_WORKDIR="$PWD"\n'
+
+    if "#SBATCH" in schedulers and request.engine != "slurm":
+        attempt = _locate_attempt(request.spec, is_session)
+        srun = quote("#!/bin/sh\n" + _read_script("srun"))
+        text += f"gt_bin={attempt}/tmp gt_srun={srun}\n" + _read_script("install_srun")  # noqa: S108
+    return text
+
+
+def _build_script_call(spec: Spec, script: str, is_session: bool) -> str:
+    """Return the command that runs a script with `#!` from the attempt's file `script`."""
+    interpreter = _parse_shebang(script)
+    attempt = _locate_attempt(spec, is_session)
+    call = f'exec {interpreter} "{attempt}/script"'
+    return f"{call} {spec.arguments}" if spec.arguments else call
+
+
+def _parse_shebang(script: str) -> str:
+    """Return the interpreter that a script's `#!` line names, quoted for the shell.
+
+    As for the kernel (execve(2)), the line has a program and at most one argument, which may contain spaces.
+    """
+    first_line = script.partition("\n")[0]
+    line = first_line.removeprefix("#!").strip(" \t\r")
+    separator = " " if " " in line else "\t"
+    program, _, argument = line.partition(separator)
+
+    program = program or "/bin/sh"
+    argument = argument.strip(" \t")
+    return quote(program, argument) if argument else quote(program)
 
 
 def count_processes(spec: Spec) -> int:
-    """Return the processes per node of a job with ranks."""
-    return spec.needs.gpus or (max(1, int(spec.needs.cpus)) if spec.mpi else 1)
+    """Return the processes per node of a job with ranks: one per GPU, or else one per CPU with MPI, or else one."""
+    if spec.needs.gpus:
+        return spec.needs.gpus
+    if spec.mpi:
+        return max(1, int(spec.needs.cpus))
+    return 1
 
 
 def _wrap_ranks(request: StartRequest, command: str) -> tuple[str, str]:
-    """Return what precedes the job's own variables, and the command that replaces the job's."""
+    """For a job with ranks, return the lines that precede its own variables, and the command that replaces its own."""
     spec = request.spec
-    is_slurm = request.engine == "slurm"
-    prologue = f'export GRIDTUI_DIR="${{0%/*}}" GRIDTUI_SLOTS={count_processes(spec)}\n'
-    launcher = "mpi" if spec.mpi else ""
-    if not is_slurm:
+    slots = count_processes(spec)
+    prologue = f'export GRIDTUI_DIR="${{0%/*}}" GRIDTUI_SLOTS={slots}\n'
+
+    if request.engine != "slurm":
+        # Each node runs this text.
         prologue += _read_script("ranks")
-    elif "#SBATCH" in _find_schedulers(spec.command) or re.search(r"(?<![\w-])(srun|mpirun|mpiexec)\s", spec.command):
-        launcher = ""  # it starts its tasks itself
-    elif spec.mpi:
-        prologue += "export GRIDTUI_SLURM=1\n"
-    else:
-        launcher = "slurm_ranks"
-        command = _read_script("ranks") + command
-    if launcher:
-        command = f"GRIDTUI_COMMAND={quote(command)} /bin/sh -c {quote(_read_script(launcher))}"
-    return prologue, command
+        if spec.mpi:
+            command = _pass_command("mpi", command)
+        return prologue, command
+
+    # Under Slurm, only the first node runs this text, and has to start the tasks on all nodes.
+    starts_own_tasks = "#SBATCH" in _find_schedulers(spec.command) or _STARTS_OWN_TASKS.search(spec.command)
+    if starts_own_tasks:
+        return prologue, command
+    if spec.mpi:
+        return prologue + "export GRIDTUI_SLURM=1\n", _pass_command("mpi", command)
+    return prologue, _pass_command("slurm_ranks", _read_script("ranks") + command)
 
 
-@cache
-def _read_script(name: str) -> str:
-    return Path(__file__).with_name(f"{name}.sh").read_text("utf-8")
+def _pass_command(script_name: str, command: str) -> str:
+    """Return a command that runs one of our scripts, which gets `command` in GRIDTUI_COMMAND."""
+    script = _read_script(script_name)
+    return f"GRIDTUI_COMMAND={quote(command)} /bin/sh -c {quote(script)}"
+
+
+def _wrap_in_login_shell(request: StartRequest, setup: str, command: str, is_session: bool) -> str:
+    """Return project.sh, after the variables that make it run `setup` and `command`."""
+    is_sandboxed = request.level and not is_session
+    has_login = is_session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
+    terminal = "1" if is_session else ""
+    folder = request.spec._folder if is_sandboxed else ""  # a sandbox starts in the project's root
+    shell = "${SHELL:-/bin/sh}" if has_login else ""
+    assignments = (
+        f"gt_setup={quote(setup)} gt_command={quote(command)} "
+        f"gt_terminal={quote(terminal)} gt_folder={quote(folder)} gt_shell={shell}\n"
+    )
+    return assignments + _read_script("project")
+
+
+def _build_element_exports(request: StartRequest) -> tuple[str, str]:
+    """Return the exports of this element's variables in two parts: for the command, and for `JobScripts.extra`.
+
+    The first part is empty unless the variables do not fit in the one line of the second.
+    """
+    assignments = build_variables(request)
+    line = "export " + quote(*assignments)
+    if "\n" not in line and len(_encode(line)) <= MAX_EXTRA_BYTES:
+        return "", line
+
+    # A node that repeats a job by itself replaces this variable, so the command must not set it.
+    attempt = f"GRIDTUI_ATTEMPT={request.key.attempt}"
+    others = [assignment for assignment in assignments if assignment != attempt]
+    return f"export {quote(*others)}\n", f"export {attempt}"
 
 
 def build_variables(request: StartRequest) -> list[str]:
-    """Return `name=value` pairs for this element and attempt."""
+    """Return the variables of this element and attempt, as `NAME=VALUE`."""
     key = request.key
     needs = request.spec.needs
-    pairs: dict[str, object] = {
+    variables: dict[str, object] = {
         "GRIDTUI_JOB": key.id,
         "GRIDTUI_NUMBER": key.id.number,
         "GRIDTUI_ATTEMPT": key.attempt,
@@ -150,77 +277,98 @@ def build_variables(request: StartRequest) -> list[str]:
         "GRIDTUI_CPUS": f"{needs.cpus:g}",
         "GRIDTUI_MEMORY": needs.memory,
     }
-    if needs.gpu_share:  # JAX and TensorFlow would take most of the card at their start
+    if needs.gpu_share:
         share = f"{needs.gpu_share:g}"
-        pairs |= {
-            "GRIDTUI_GPU_SHARE": share,
-            "XLA_PYTHON_CLIENT_MEM_FRACTION": share,
-            "TF_FORCE_GPU_ALLOW_GROWTH": "true",
-        }
+        variables["GRIDTUI_GPU_SHARE"] = share
+        # Without these, JAX and TensorFlow would take most of the card at their start.
+        variables["XLA_PYTHON_CLIENT_MEM_FRACTION"] = share
+        variables["TF_FORCE_GPU_ALLOW_GROWTH"] = "true"
     if key.id.index is not None:
-        pairs["GRIDTUI_INDEX"] = key.id.index
-        pairs["GRIDTUI_ITEM"] = request.item
-        pairs.update(arrays.split_grid_item(request.item) if request.spec.grid else ())
-    pairs.update(_build_scheduler_variables(request))
-    return [f"{name}={value}" for name, value in pairs.items()]
+        variables["GRIDTUI_INDEX"] = key.id.index
+        variables["GRIDTUI_ITEM"] = request.item
+        if request.spec.grid:
+            variables.update(arrays.split_grid_item(request.item))
+
+    # Only scripts with a scheduler's headers get its variables, because programs use them to detect that scheduler.
+    schedulers = _find_schedulers(request.spec.command)
+    if "#SBATCH" in schedulers:
+        variables.update(_build_slurm_variables(request))
+    if "#PBS" in schedulers:
+        variables.update(_build_pbs_variables(request))
+    return [f"{name}={value}" for name, value in variables.items()]
 
 
-def _build_scheduler_variables(request: StartRequest) -> dict[str, object]:
-    """Return Slurm and PBS variables, only for scripts with such headers: programs use them to detect a scheduler."""
-    variables: dict[str, object] = {}
-    marks = _find_schedulers(request.spec.command)
-    if not marks:
-        return variables
+def _build_slurm_variables(request: StartRequest) -> dict[str, object]:
+    """Return the variables that Slurm would set for this attempt."""
+    spec = request.spec
     number = request.key.id.number
     index = request.key.id.index
-    name = request.spec.name
-    cpus = max(1, int(request.spec.needs.cpus))
-    if "#SBATCH" in marks:
-        tasks = _count_tasks(request.spec.command)
-        variables |= {
-            # A unique integer per element, as in Slurm, because scripts do arithmetic with it.
-            "SLURM_JOB_ID": number if index is None else number * (10**6 if index < 10**6 else 10**9) + index,
-            "SLURM_JOB_NAME": name,
-            "SLURM_CPUS_PER_TASK": max(1, cpus // max(1, tasks)),
-            "SLURM_CPUS_ON_NODE": cpus,
-            "SLURM_PROCID": 0,
-            "SLURM_LOCALID": 0,
-            "SLURM_NODEID": 0,
-            "SLURM_JOB_NUM_NODES": 1,
-            "SLURM_JOB_NODELIST": request.node,
-        }
-        variables |= {"SLURM_JOBID": variables["SLURM_JOB_ID"], "SLURM_NNODES": 1, "SLURM_NODELIST": request.node}
-        if request.spec.nodes > 1:
-            variables |= dict.fromkeys(("SLURM_PROCID", "SLURM_NODEID"), request.key.rank)
-            variables |= dict.fromkeys(("SLURM_JOB_NUM_NODES", "SLURM_NNODES"), request.spec.nodes)
-        if tasks:  # if set, training libraries expect to be started by srun
-            variables["SLURM_NTASKS"] = tasks
-        memory = request.spec.needs.memory
-        if memory:
-            variables["SLURM_MEM_PER_NODE"] = memory >> 20
-            if _read_memory_per_cpu(request.spec.command):
-                variables["SLURM_MEM_PER_CPU"] = memory // cpus >> 20
-        if index is not None:
-            variables |= {"SLURM_ARRAY_JOB_ID": number, "SLURM_ARRAY_TASK_ID": index}
-    if "#PBS" in marks:
-        variables |= {
-            "PBS_JOBID": number if index is None else f"{number}[{index}]",
-            "PBS_JOBNAME": name,
-            "PBS_ENVIRONMENT": "PBS_BATCH",
-            "PBS_NUM_PPN": cpus,
-            "NCPUS": cpus,
-        }
-        if index is not None:
-            variables |= {"PBS_ARRAY_INDEX": index, "PBS_ARRAYID": index}
+    job_id = _compute_slurm_id(number, index)
+    cpus = max(1, int(spec.needs.cpus))
+    tasks = _count_tasks(spec.command)
+    rank = request.key.rank if spec.nodes > 1 else 0
+    variables: dict[str, object] = {
+        "SLURM_JOB_ID": job_id,
+        "SLURM_JOB_NAME": spec.name,
+        "SLURM_CPUS_PER_TASK": max(1, cpus // max(1, tasks)),
+        "SLURM_CPUS_ON_NODE": cpus,
+        "SLURM_PROCID": rank,
+        "SLURM_LOCALID": 0,
+        "SLURM_NODEID": rank,
+        "SLURM_JOB_NUM_NODES": spec.nodes,
+        "SLURM_JOB_NODELIST": request.node,
+        # These are Slurm's older names.
+        "SLURM_JOBID": job_id,
+        "SLURM_NNODES": spec.nodes,
+        "SLURM_NODELIST": request.node,
+    }
+    if tasks:  # only if the script asks for them: with this variable, training libraries expect to be started by srun
+        variables["SLURM_NTASKS"] = tasks
+
+    megabytes = spec.needs.memory >> 20
+    if spec.needs.memory:
+        variables["SLURM_MEM_PER_NODE"] = megabytes
+        if _read_memory_per_cpu(spec.command):
+            variables["SLURM_MEM_PER_CPU"] = megabytes // cpus
+    if index is not None:
+        variables["SLURM_ARRAY_JOB_ID"] = number
+        variables["SLURM_ARRAY_TASK_ID"] = index
     return variables
 
 
-def _parse_shebang(command: str) -> str:
-    """Parse the `#!` line like the kernel (execve(2)): a program and at most one argument, which may contain spaces."""
-    line = command[2:].split("\n", 1)[0].strip(" \t\r")
-    program, _, argument = line.partition(" ") if " " in line else line.partition("\t")
-    argv = [program or "/bin/sh", *([argument.strip(" \t")] if argument.strip(" \t") else [])]
-    return quote(*argv)
+def _compute_slurm_id(number: int, index: int | None) -> int:
+    """Return a unique integer for each element of an array, such as 12000003 for element 3 of job 12.
+
+    Slurm has such an id for each element too, and scripts do arithmetic with it.
+    """
+    if index is None:
+        return number
+    factor = 10**6 if index < 10**6 else 10**9
+    return number * factor + index
+
+
+def _build_pbs_variables(request: StartRequest) -> dict[str, object]:
+    """Return the variables that PBS would set for this attempt."""
+    number = request.key.id.number
+    index = request.key.id.index
+    cpus = max(1, int(request.spec.needs.cpus))
+    variables: dict[str, object] = {
+        "PBS_JOBID": number if index is None else f"{number}[{index}]",
+        "PBS_JOBNAME": request.spec.name,
+        "PBS_ENVIRONMENT": "PBS_BATCH",
+        "PBS_NUM_PPN": cpus,
+        "NCPUS": cpus,
+    }
+    if index is not None:
+        variables["PBS_ARRAY_INDEX"] = index
+        variables["PBS_ARRAYID"] = index
+    return variables
+
+
+@cache  # building the path takes longer than the rest, and this runs for each element of an array
+def _read_script(name: str) -> str:
+    """Return the script NAME.sh from this folder, without its comments."""
+    return read_stripped_script(Path(__file__).with_name(f"{name}.sh"))
 
 
 def _encode(text: str) -> bytes:

@@ -1,91 +1,189 @@
-# The feeder: a process that starts the attempts of one backlog while no dispatcher is connected. It ends with the last of them.
-DISPATCHER_GRACE=60 # seconds after a boot
-gpu_uses='' gpu_uses_expiry=0
+# The feeder: a process that starts the attempts of one backlog while no dispatcher is connected. It ends with the last.
+#
+# An attempt is one run of a job, and its keeper is the process that supervises it. The dispatcher is the controller's
+# process that normally starts a queue's jobs. The backlog (backlog.sh) has the attempts that it has handed over to this
+# node. In its directory, $backlog, each has an entry named POSITION,KIND,RETRIES,KEY, which moves to started/ when it
+# starts. The feeder also uses these files there:
+#   feeder     Its PID and start time, and the boot id.
+#   login      Two lines: the user of the controller, and the login's environment as shell text.
+#   attended   Exists while a dispatcher is connected, and for five seconds afterwards.
+#   due_KEY    `BOOT TIME`: an attempt that follows a failure must not start before that time.
+#
+# Times are centiseconds since boot, and read_clock (common.sh) sets `now`. `boot` is the boot id. load_entry sets the
+# variables of start.sh for one attempt: key, need_cpus, need_memory, need_gpus, and slots (the millicores for jobs).
+# The functions check_* fail if it must not start now. uid, login, queue and channel come from start.sh too.
 
+# How long a backlog waits for its dispatcher after a boot.
+DISPATCHER_GRACE_SECONDS=60
+# After an attempt has ended or the dispatcher has left, the feeder makes this many quick rounds.
+QUICK_ROUNDS=20
+
+# The last output of list_gpu_uses (gpus.sh), as in ` 0:free 1:used `, and until when it is good for a refusal.
+gpu_uses=''
+gpu_uses_expiry=0
+
+# Start the feeder for $backlog in the background, unless it is running.
 ensure_feeder() {
-    ! has_feeder || return 0
+    if has_feeder; then
+        return 0
+    fi
+    # It must not keep open the controller's connection (descriptor 3, and the output), nor a keeper's FIFO (8).
     (
         restore_login
+        # The shell's command may have several words.
         # shellcheck disable=SC2086
         $runner_shell "$0" feed "$queue" &
-        read_process $! && printf '%s %s %s\n' "$process_id" "$process_start" "$boot" >"$backlog/feeder"
+        read_process $! && record_feeder
     ) </dev/null >/dev/null 2>&1 3<&- 8>&-
 }
 
-has_feeder() { # sets process_id
-    local id start feeder_boot
-    IFS=' ' read -r id start feeder_boot 2>/dev/null <"$backlog/feeder" && [ "$feeder_boot" = "$boot" ] && is_alive "$id" "$start"
+# Record the process that read_process has just read as the feeder.
+record_feeder() {
+    printf '%s %s %s\n' "$process_id" "$process_start" "$boot" >"$backlog/feeder"
 }
 
-resume_backlog() { # queue: the unit runs this at boot
-    local seconds=0
-    select_backlog "$1"
+# Succeed if the feeder of $backlog is running, and set process_id to its PID.
+has_feeder() {
+    local id start feeder_boot
+    IFS=' ' read -r id start feeder_boot 2>/dev/null <"$backlog/feeder" || return 1
+    [ "$feeder_boot" = "$boot" ] && is_alive "$id" "$start"
+}
+
+# resume_backlog QUEUE
+# Become the feeder after a boot, unless a dispatcher connects first and starts one. The systemd unit below runs this.
+resume_backlog() {
+    local name="$1" seconds=0
+    select_backlog "$name"
     create_directories
+    # Jobs need to know which sandboxes work after this boot.
     is_probe_current || await_probe /bin/sh
-    # A dispatcher that has seen this node go down may have given its jobs to others.
-    while [ -e "$backlog/attended" ] && ! has_feeder && [ $seconds -lt $DISPATCHER_GRACE ]; do
+
+    # A dispatcher that has seen this node go down may have given its jobs to others. So give it time to say so.
+    while [ -e "$backlog/attended" ] && ! has_feeder && [ $seconds -lt $DISPATCHER_GRACE_SECONDS ]; do
         seconds=$((seconds + 1))
         sleep 1
     done
-    ! has_feeder || return 0
+    if has_feeder; then
+        return 0
+    fi
+
     read_process self
-    printf '%s %s %s\n' "$process_id" "$process_start" "$boot" >"$backlog/feeder"
-    run_feeder "$1"
+    record_feeder
+    run_feeder "$name"
 }
 
-run_feeder() { # queue
-    local user='' environment='' rounds=0 quiet_rounds=0 attended_at=0 has_unit=''
-    select_backlog "$1"
-    { IFS= read -r user && IFS= read -r environment; } <"$backlog/login"
-    read_process self
-    prepare_starts "$1.$process_id.$process_start" "${user:--}" "$environment"
-    until close_backlog || { has_feeder && [ "$process_id" != $$ ]; }; do
-        [ $((rounds % 1000)) != 0 ] || touch -c "$0" # another version removes scripts that are a week old
-        [ "$has_unit" ] || ! install_unit || has_unit=1 # the login may begin to linger at any time
-        rounds=$((rounds + 1)) quiet_rounds=$((quiet_rounds + 1))
+# run_feeder QUEUE
+# The feeder's main function: look after the backlog in rounds, until it is empty or another feeder has taken over.
+run_feeder() {
+    local rounds=0 quiet_rounds=0 attended_at=0 has_unit=''
+    prepare_feeder "$1"
+    until close_backlog || is_feeder_replaced; do
+        if [ $((rounds % 1000)) = 0 ]; then
+            # Keep this script fresh, because another version removes those that are a week old.
+            touch -c "$0"
+        fi
+        # The unit needs a login that lingers (loginctl enable-linger), which may begin at any time.
+        if [ -z "$has_unit" ] && install_unit; then
+            has_unit=1
+        fi
+
+        # quiet_rounds counts the rounds since an attempt has ended, or a dispatcher was connected.
+        rounds=$((rounds + 1))
+        quiet_rounds=$((quiet_rounds + 1))
         review_started || quiet_rounds=0
+
         read_clock
         if has_dispatcher "$queue"; then
-            attended_at=$now quiet_rounds=0
+            attended_at=$now
+            quiet_rounds=0
             [ -e "$backlog/attended" ] || printf '' >"$backlog/attended"
-        elif [ $quiet_rounds -lt 20 ] || [ $((quiet_rounds % 3)) = 0 ]; then
-            [ $((now - attended_at)) -lt 500 ] || [ ! -e "$backlog/attended" ] || rm -f "$backlog/attended"
+        elif [ $quiet_rounds -lt $QUICK_ROUNDS ] || [ $((quiet_rounds % 3)) = 0 ]; then
+            # After the quick rounds, only every third one tries to start attempts.
+            if [ $((now - attended_at)) -ge 500 ] && [ -e "$backlog/attended" ]; then
+                rm -f "$backlog/attended"
+            fi
             start_waiting
         fi
-        if [ $quiet_rounds -lt 20 ] && [ "$attended_at" != "$now" ]; then pause; else sleep 1; fi
+
+        # A quick round takes a quarter of a second. While a dispatcher is connected, there is no hurry.
+        if [ $quiet_rounds -lt $QUICK_ROUNDS ] && [ "$attended_at" != "$now" ]; then
+            pause
+        else
+            sleep 1
+        fi
     done
+    # Remove the directories that were prepared for further attempts (start.sh).
     rm -rf "$run/pool.$channel".*
 }
 
-review_started() { # removes the entries of finished attempts, and continues those that are lost. Fails if there were any
-    local path
+# prepare_feeder QUEUE
+# Set `backlog`, and the variables of start.sh about this process, from what the controller has stored.
+prepare_feeder() {
+    local name="$1" user='' environment=''
+    select_backlog "$name"
+    { IFS= read -r user && IFS= read -r environment; } <"$backlog/login"
+    read_process self
+    prepare_starts "$name.$process_id.$process_start" "${user:--}" "$environment"
+}
+
+# Succeed if the backlog names another running process as its feeder.
+is_feeder_replaced() {
+    has_feeder && [ "$process_id" != $$ ]
+}
+
+# Remove the entries of started attempts that are over, and queue further attempts for those that are lost.
+# Fails if any attempt was over, which means that there may be room for another.
+review_started() {
+    local path key
+    # The arguments are now the list of the entries to remove.
     set --
     for path in "$backlog"/started/*,*; do
-        if [ ! -e "$path" ] || { [ -s "$spool/${path##*,}/keeper" ] && has_keeper "${path##*,}"; }; then continue; fi
-        describe_attempt "${path##*,}"
-        case $attempt_status in ended* | lost* | unknown) set -- "$@" "$path" ;; esac
+        [ -e "$path" ] || continue
+        key=${path##*,}
+        if [ -s "$spool/$key/keeper" ] && has_keeper "$key"; then
+            continue
+        fi
+        # This also queues the further attempt.
+        describe_attempt "$key"
+        case $attempt_status in
+            ended* | lost* | unknown) set -- "$@" "$path" ;;
+        esac
     done
-    ! has_keepers || find_process "$run/pulse" || start_pulse
+    revive_pulse
+
     [ $# != 0 ] || return 0
     rm -f "$@"
-    for path; do drop_checkpoint "${path##*,}"; done
+    for path in "$@"; do
+        drop_checkpoint "${path##*,}"
+    done
     return 1
 }
 
+# Start all waiting attempts that fit now, in the order of their entries. Stops if a dispatcher connects.
 start_waiting() {
-    local path kind blocked_kinds='' due
+    local path kind blocked_kinds=''
     for path in "$backlog"/*,*; do
-        kind=${path%,*,*} kind=${kind##*,}
-        case $blocked_kinds in *" $kind "*) continue ;; esac
+        # Attempts of one kind have the same needs. So if one does not fit, the others are skipped.
+        kind=${path%,*,*}
+        kind=${kind##*,}
+        case $blocked_kinds in
+            *" $kind "*) continue ;;
+        esac
         [ -e "$path" ] || continue
-        ! has_dispatcher "$queue" || break
-        ! IFS= read -r due <"$backlog/due_${path##*,}" || [ "${due% *}" != "$boot" ] || [ "$now" -ge "${due#* }" ] || continue
+        if has_dispatcher "$queue"; then
+            break
+        fi
+        is_due "${path##*,}" || continue
+
         if ! load_entry "$path"; then
-            rm -f "$path" # a power cut has damaged it. The next dispatcher sends it again
+            # A power cut has damaged it. The next dispatcher sends it again.
+            rm -f "$path"
         elif [ -e "$spool/$key/keeper" ]; then
+            # Its start has begun. If that was interrupted, review_started must see the entry.
             inspect_attempt "$key"
-            has_keeper "$key" || mv "$path" "$backlog/started" # its start was interrupted
+            has_keeper "$key" || mv "$path" "$backlog/started"
         elif check_request && check_backlog_room && ! is_shutting_down && create_directory; then
+            # start_keeper runs this `mv` to take the entry.
             start_keeper mv "$path" "$backlog/started" && await_reservation
         else
             blocked_kinds="$blocked_kinds $kind "
@@ -93,80 +191,166 @@ start_waiting() {
     done
 }
 
-await_reservation() { # so that the next attempt sees it
+# is_due KEY
+# Succeed unless the attempt must still wait after the failure of the previous one. A reboot ends that wait.
+is_due() {
+    local key="$1" due_boot due_at
+    IFS=' ' read -r due_boot due_at <"$backlog/due_$key" || return 0
+    [ "$due_boot" != "$boot" ] || [ "$now" -ge "$due_at" ]
+}
+
+# Wait until the new keeper has reserved its resources, or has ended, so that the next attempt sees the reservation.
+await_reservation() {
+    # The keeper creates this marker afterwards.
     until [ -e "$run/live/$key" ]; do
         inspect_attempt "$key"
-        case $attempt_status in running*) sleep 0.02 || sleep 1 ;; *) return ;; esac
+        case $attempt_status in
+            running*) sleep 0.02 || sleep 1 ;;
+            *) return 0 ;;
+        esac
     done
 }
 
-check_backlog_room() { # whether the attempt fits now. These tests are otherwise the dispatcher's
-    local shares_gpu='' count=0 marker
+# Succeed if the attempt fits on the node now. While a dispatcher is connected, it makes these tests itself.
+check_backlog_room() {
+    # Only a dispatcher accounts for the parts of a GPU. So here, check_room must see a need for whole ones.
+    local shares_gpu='' running=0 marker unused_cpus available_kilobytes
     for marker in "$run"/live/*; do
         has_keeper "${marker##*/}" || continue
-        count=$((count + 1))
-        # logind removes claims at logout, and each keeper takes a few seconds to renew its own.
+        running=$((running + 1))
+        # Each running attempt should have a claim, which is its reservation (claims.sh). But logind removes claims at
+        # logout, and each keeper takes a few seconds to renew its own. Until then, we cannot know what is free.
         set -- "$claims/$uid,${marker##*/},"*
-        [ -e "$1" ] || return
+        [ -e "$1" ] || return 1
     done
-    [ $count -lt 16 ] || [ $((count * 125)) -lt "$slots" ] || return
+
+    # However little they reserve, at most 16 attempts run at once, or eight per core if that is more.
+    [ $running -lt 16 ] || [ $((running * 125)) -lt "$slots" ] || return 1
     check_room living || return
+
     if [ -z "$has_fixed_slots" ]; then
+        # Leave to other programs what they use (other_load, in thousandths). Tolerate half a core, and 5 % of all.
         read_activity
-        [ $((reserved_cpus + need_cpus)) -le $((slots - slots * other_load / 1000 + 500 + slots / 20)) ] || return
+        unused_cpus=$((slots - slots * other_load / 1000))
+        [ $((reserved_cpus + need_cpus)) -le $((unused_cpus + 500 + slots / 20)) ] || return 1
     fi
-    [ "$need_memory" = 0 ] || [ "$need_memory" -le $(($(awk '$1 == "MemAvailable:" { print $2 }' /proc/meminfo) * 1024)) ] || return
-    [ -z "$need_gpus" ] || are_gpus_free
+    if [ "$need_memory" != 0 ]; then
+        available_kilobytes=$(awk '$1 == "MemAvailable:" { print $2 }' /proc/meminfo)
+        [ "$need_memory" -le $((available_kilobytes * 1024)) ] || return 1
+    fi
+    if [ "$need_gpus" ]; then
+        are_gpus_free
+    fi
 }
 
-are_gpus_free() { # nvidia-smi is expensive, so a refusal holds for ten seconds
-    if [ "$now" -lt "$gpu_uses_expiry" ] && ! lists_free_gpus; then return 1; fi
+# Succeed if no program uses the GPUs that the attempt needs.
+# nvidia-smi is expensive, so a refusal holds for ten seconds.
+are_gpus_free() {
+    if [ "$now" -lt "$gpu_uses_expiry" ] && ! lists_free_gpus; then
+        return 1
+    fi
+    # Turn the lines `NUMBER USE` into words NUMBER:USE.
     gpu_uses=" $(list_gpu_uses | tr '\n ' ' :')"
     read_clock
     gpu_uses_expiry=$((now + 1000))
     lists_free_gpus
 }
 
+# Succeed if gpu_uses lists all GPUs that the attempt needs as free.
 lists_free_gpus() {
     local gpu
-    for gpu in $need_gpus; do case $gpu_uses in *" $gpu:free "*) ;; *) return 1 ;; esac; done
+    for gpu in $need_gpus; do
+        case $gpu_uses in
+            *" $gpu:free "*) ;;
+            *) return 1 ;;
+        esac
+    done
 }
 
-# --- the unit that resumes a backlog at boot
+# --- the systemd unit that resumes a backlog at boot
 
+# Succeed if this login can install a unit that systemd starts at boot.
 can_have_unit() {
-    local directory="$HOME/.config/systemd/user/default.target.wants"
-    case $home$host in /tmp/* | *[!A-Za-z0-9/._@+-]*) return 1 ;; esac
-    [ -d /run/systemd/system ] || return
-    if [ "$uid" = 0 ]; then directory=/etc/systemd/system; else [ -e "/var/lib/systemd/linger/$login" ] || return; fi
-    while [ ! -e "$directory" ] && [ "$directory" != "$HOME" ]; do directory=${directory%/*}; done
+    local directory
+    # Files in /tmp do not outlive a boot, and other characters would need quoting in a unit.
+    case $home$host in
+        /tmp/* | *[!A-Za-z0-9/._@+-]*) return 1 ;;
+    esac
+    [ -d /run/systemd/system ] || return 1
+
+    if [ "$uid" = 0 ]; then
+        directory=/etc/systemd/system
+    elif [ -e "/var/lib/systemd/linger/$login" ]; then
+        directory=$HOME/.config/systemd/user/default.target.wants
+    else
+        # The units of a login that does not linger start only when it logs in.
+        return 1
+    fi
+
+    # We must be able to write to that directory, or else to the nearest parent that exists.
+    while [ ! -e "$directory" ] && [ "$directory" != "$HOME" ]; do
+        directory=${directory%/*}
+    done
     [ -d "$directory" ] && [ -w "$directory" ]
 }
 
-print_unit_link() { # the unit itself is one directory above
-    if [ "$uid" = 0 ]; then printf /etc/systemd/system/multi-user; else printf %s "$HOME/.config/systemd/user/default"; fi
-    printf '.target.wants/gridtui-backlog-%s-%s.service' "$queue" "$host"
+# Print the path of the link that enables this queue's unit. The unit has the same name, one directory above.
+print_unit_link() {
+    local target="$HOME/.config/systemd/user/default.target"
+    if [ "$uid" = 0 ]; then
+        target=/etc/systemd/system/multi-user.target
+    fi
+    printf %s "$target.wants/gridtui-backlog-$queue-$host.service"
 }
 
-install_unit() { # systemd reads it only at the next boot
-    local link user=''
+# Print the content of this queue's unit.
+print_unit() {
+    # $home is XDG_STATE_HOME/gridtui/jobs.
+    local state_home="${home%/*/*}" user=''
+    if [ "$uid" = 0 ]; then
+        # This sets HOME and SHELL.
+        user=User=root
+    fi
+    printf '%s\n' \
+        '[Unit]' \
+        'Description=gridtui jobs that were handed over' \
+        "ConditionHost=$host" \
+        'After=network-online.target remote-fs.target systemd-user-sessions.service docker.service' \
+        '[Service]' \
+        "Environment=XDG_STATE_HOME=$state_home" \
+        "ExecStart=-/bin/sh $0 resume $queue" \
+        KillMode=process \
+        OOMPolicy=continue \
+        IgnoreSIGPIPE=no \
+        StandardOutput=null \
+        Nice=1 \
+        "$user"
+}
+
+# Write and enable this queue's unit, or fail. systemd reads it only at the next boot.
+install_unit() {
+    local link directory name
     can_have_unit || return
     link=$(print_unit_link)
-    [ "$uid" != 0 ] || user=User=root # sets HOME and SHELL
+    directory=${link%/*}
+    name=${link##*/}
     (
         umask 022
-        mkdir -p "${link%/*}" && printf '%s\n' '[Unit]' 'Description=gridtui jobs that were handed over' "ConditionHost=$host" \
-            'After=network-online.target remote-fs.target systemd-user-sessions.service docker.service' \
-            '[Service]' "Environment=XDG_STATE_HOME=${home%/*/*}" "ExecStart=-/bin/sh $0 resume $queue" \
-            KillMode=process OOMPolicy=continue IgnoreSIGPIPE=no StandardOutput=null Nice=1 "$user" >"${link%/*/*}/${link##*/}" &&
-            ln -sf "../${link##*/}" "$link"
+        mkdir -p "$directory" || exit
+        print_unit >"${directory%/*}/$name" || exit
+        ln -sf "../$name" "$link"
     )
 }
 
+# Remove this queue's unit and its link, and the directories in the home that are empty afterwards.
 remove_unit() {
-    local link
+    local link directory name
     link=$(print_unit_link)
     [ -L "$link" ] || return 0
-    rm -f "$link" "${link%/*/*}/${link##*/}"
-    [ "$uid" = 0 ] || (cd "$HOME" && rmdir -p .config/systemd/user/default.target.wants)
+    directory=${link%/*}
+    name=${link##*/}
+    rm -f "$link" "${directory%/*}/$name"
+    if [ "$uid" != 0 ]; then
+        (cd "$HOME" && rmdir -p .config/systemd/user/default.target.wants)
+    fi
 }

@@ -1,7 +1,10 @@
-"""Assemble the runner script, and build the commands that install it, start it and open interactive shells.
+"""Assemble the runner, and build the commands that install it, start it, and open interactive shells in jobs.
 
-For `gridtui job shell`, a placeholder job runs `shell.sh`. The terminal session runs the same script, joins the job's cgroup and opens the
-FIFO `door`. The job ends when the FIFO closes or heartbeats stop.
+The runner is the shell script that runs jobs on a node. It is joined from the `.sh` files in `PARTS`. An attempt is one
+run of a job, and has a directory in the runner's `spool/`.
+
+For `gridtui job shell`, a placeholder job runs `shell.sh`. The terminal's session runs the same script, joins the job's
+cgroup and opens the FIFO `door`. The job ends when that FIFO closes, or when the heartbeats stop.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import hashlib
 from functools import cache
 from pathlib import Path
 
+from ..._base.scripts import read_script, read_stripped_script
 from ...ssh import portable, quote
 from .. import sandbox
 from ..model import AttemptKey
@@ -30,6 +34,7 @@ PARTS = (
     "checkpoints",
     "output",
     "keeper",
+    "report",
     "pulse",
     "spool",
     "start",
@@ -39,81 +44,91 @@ PARTS = (
     "feeder",
     "serve",
 )
+"""The runner's files, in their order. The last one has the entry point."""
+
+_FOLDER = Path(__file__).parent
 
 
 def list_parts() -> list[Path]:
-    """Return the files of `PARTS`."""
-    return [Path(__file__).with_name(f"{part}.sh") for part in PARTS]
+    """Return the paths of `PARTS`."""
+    return [_FOLDER / f"{part}.sh" for part in PARTS]
 
 
 def read_parts() -> str:
-    """Return the runner without the sandbox probe, which has its own variables. `make scripts` checks this text."""
-    return "".join(path.read_text("utf-8") for path in list_parts())
+    """Return the joined parts, with their comments. `make scripts` gives this text to shellcheck.
+
+    It lacks the sandbox probe, which has its own variables.
+    """
+    return read_script(*list_parts())
 
 
 @cache
 def build_script() -> bytes:
-    """Concatenate the sandbox probe and the parts."""
-    return b"#!/bin/sh\nprobe() {\n" + sandbox.PROBE + b"\n}\n" + read_parts().encode()
+    """Return the runner as a node gets it: the sandbox probe, apply_plan.py, and the parts without comments."""
+    probe = b"probe() {\n" + sandbox.PROBE + b"\n}\n"
+    apply_plan = quote(read_script(_FOLDER / "apply_plan.py"))  # Python needs its indentation
+    parts = read_stripped_script(*list_parts())
+    return b"#!/bin/sh\n" + probe + f"APPLY_PLAN={apply_plan}\n{parts}".encode()
 
 
 VERSION = hashlib.sha256(build_script()).hexdigest()[:16]
-"""Part of the file name on the node, so that versions can coexist."""
+"""Part of the runner's file name on the node, so that versions can coexist."""
+
+SHELL_JOB = read_stripped_script(_FOLDER / "shell.sh")
+"""The command of the placeholder job. It ends with the shell, or after half a minute without a heartbeat."""
 
 
 def build_serve_command(queue: str, shell: str = SHELL, controller: str = "") -> str:
-    """Return the command that starts the runner or prints `absent`. It works in sh, csh, tcsh, zsh and fish.
+    """Return the command that starts the runner, or prints `absent` if it is not installed.
 
-    `controller` is `EPOCH NAME` for a queue that was adopted.
+    It works in sh, csh, tcsh, zsh and fish. `controller` is `EPOCH NAME` for a queue that was adopted from another
+    controller.
     """
-    text = f'f="{HOME}/runner-{VERSION}"; [ -f "$f" ] || {{ echo absent; exit; }}; exec {shell} "$f" serve {queue or "-"} {shell}'
-    text = f'export GRIDTUI_CONTROLLER="{controller}"; {text}' if controller else text
+    queue = queue or "-"
+    text = (
+        f'f="{HOME}/runner-{VERSION}"; [ -f "$f" ] || {{ echo absent; exit; }}; exec {shell} "$f" serve {queue} {shell}'
+    )
+    if controller:
+        text = f'export GRIDTUI_CONTROLLER="{controller}"; {text}'
     return f"exec {SHELL} -c {quote(text)}"
 
 
 def build_runner_command(*arguments: str) -> str:
-    """Return the command for one of the runner's further tasks (serve.sh). The script must be installed."""
+    """Return the command for one of the single tasks at the end of serve.sh. The runner must be installed."""
     return portable(f'exec {SHELL} "{HOME}/runner-{VERSION}" "$@"', *arguments)
 
 
 def build_install_command() -> str:
-    """Return the command that installs the script atomically from standard input."""
-    text = (
-        f'export LC_ALL=C; umask 077; d="{HOME}"; t="$d/.runner-{VERSION}.$$"; mkdir -p "$d" && cat >"$t" && [ "$(wc -c <"$t")" -eq {len(build_script())} ] '
-        f'&& mv -f "$t" "$d/runner-{VERSION}" && find "$d" -maxdepth 1 -name "runner-*" -mtime +7 -exec rm -f {{}} + && exit; '
-        's=$?; rm -f "$t"; exit $s'
-    )
-    return f"exec {SHELL} -c {quote(text)}"
-
-
-SHELL_JOB = Path(__file__).with_name("shell.sh").read_text(encoding="utf-8")
-"""The placeholder job. It ends with the shell, or after half a minute without a heartbeat."""
+    """Return the command that installs the runner atomically from standard input."""
+    text = f'runner_home="{HOME}"\n' + read_stripped_script(_FOLDER / "install.sh")
+    size = len(build_script())
+    return "exec " + portable(text, VERSION, str(size))
 
 
 def build_enter_command(key: AttemptKey, command: str = "") -> str:
-    """Return the command that opens a login shell, or runs `command`, inside an attempt. Needs a terminal."""
-    # A job is reported as running just before its files and cgroup exist, so wait for `door`.
-    # Without a cgroup, GRIDTUI_UNIT identifies the job's processes.
-    return portable(
-        f'job="{HOME}/spool/{key}"; until [ -p "$job/door" ]; do '
-        '[ -d "$job" ] && [ ! -e "$job/ended" ] || { echo "the job ended before its shell began" >&2; exit 75; }; '
-        "sleep 0.1 2>/dev/null || sleep 1; done; "
-        f'GRIDTUI_UNIT=gridtui-{key} exec {SHELL} "$job/cmd" "$@"',
-        command,
-    )
+    """Return the command that opens a login shell, or runs `command`, inside a placeholder job. Needs a terminal."""
+    return portable(_read_script_for_attempt("enter.sh", key), command)
 
 
 def build_session_commands(key: AttemptKey, name: str, is_owner: bool) -> tuple[str, str]:
-    """Return a command that stores its input as a session's script, and one that runs this inside the attempt. See `shell.sh`."""
-    ready = '-p "$job/door"' if is_owner else '-s "$job/began"'
-    store = (
-        f'job="{HOME}/spool/{key}"; until [ {ready} ] || [ ! -d "$job" ] || [ -e "$job/ended" ]; do sleep 0.1 2>/dev/null || sleep 1; done; '
-        f'[ -d "$job" ] && [ ! -e "$job/ended" ] && umask 077 && cat >"$job/enter.{name}"'
-    )
-    enter = f'GRIDTUI_UNIT=gridtui-{key} exec {SHELL} -c "$1" "{HOME}/spool/{key}/cmd" {"owner" if is_owner else "guest"} enter.{name}'
-    return portable(store), portable(enter, SHELL_JOB)
+    """Return two commands: one stores its input as a script, and the other runs that script inside an attempt.
+
+    `name` tells this session from others. The job ends with the session of its owner, but not with that of a guest.
+    """
+    role = "owner" if is_owner else "guest"
+    script_name = f"enter.{name}"
+    store = portable(_read_script_for_attempt("store_session.sh", key), role, script_name)
+
+    # $1 is the text of shell.sh, which finds the attempt's directory through its $0.
+    enter = f'GRIDTUI_UNIT=gridtui-{key} exec {SHELL} -c "$1" "{HOME}/spool/{key}/cmd" {role} {script_name}'
+    return store, portable(enter, SHELL_JOB)
 
 
 def build_heartbeat_command(key: AttemptKey) -> str:
-    """Return the command that signals that the terminal is still connected."""
+    """Return the command that tells a placeholder job that the terminal is still connected."""
     return portable(f': >"{HOME}/spool/{key}/beat"')
+
+
+def _read_script_for_attempt(name: str, key: AttemptKey) -> str:
+    """Return a script, after a line that sets `job` to the attempt's directory."""
+    return f'job="{HOME}/spool/{key}"\n' + read_stripped_script(_FOLDER / name)

@@ -1,126 +1,352 @@
-# The keeper: a process that supervises one attempt, in its directory. It reads events from the FIFO `ctl` on descriptor 8.
-# `launch`, `signal`, `freeze`, `thaw`, `weight`, `usage`, `oom`, `began` and `sweep` come from the launcher (sandbox/script.py).
-CHECK_INTERVAL=450 DRAIN_TIMEOUT=500 KILL_TIMEOUT=6000
-MAX_SURVIVORS=11 # one more than the controller names
-state='' # only handle_event changes it
-# shellcheck disable=SC2034 # the launcher reads these
-job='' work='' unit='' pid=''
-keeper_id='' keeper_start='' limiter_id='' started_at=0 checked_at=0 measure_at=0
-deadline=0                                      # of the grace period, or of the wait for the output
-last_signal='' next_signal=TERM signal_grace=0  # while the job is being stopped
+# The keeper: a process that supervises one attempt, which is one run of a job. It outlives the connection.
+#
+# The keeper works in the attempt's directory. It reads events, one per line, from the FIFO `ctl`, which is open as
+# descriptor 8. They come from its own children, from the controller, and from the pulse, which sends `tick` every five
+# seconds, or every second on request. docs/DEVELOPMENT.md explains the states and events. report.sh writes the result.
+#
+# Terms:
+#   dispatcher   The process on the controller that starts a queue's jobs.
+#   rank         One node's attempt of a job on several nodes. It is gated: it waits until all ranks are ready.
+#   idle job     A job that runs only while the node's owner does not use the node.
+#   survivor     A process of the job that refuses our signals, because `sudo` has started it.
+#   cause        One word for why an attempt has ended: exit, cancelled, wall (time limit), memory, disk, evicted (the
+#                node is needed otherwise), refused (the job did not start), or broken (not the job's fault).
+#   launcher     Shell text from the controller that runs the job in its sandbox (../sandbox/script.py). It defines:
+#                  launch            become the job
+#                  signal NAME, freeze, thaw, weight low|normal (CPU share)   act on the job's processes
+#                  sweep             kill them all, and fail if some remain
+#                  began, oom        succeed if the job's own command was started, or has run out of memory
+#                  usage             print the events `cpu`, `throttled` and `memory`
+#                  box_members       print the job's PIDs. box_reset must precede it, and box_v2 is the job's cgroup
+#                  box_watched       the memory limit, if no cgroup enforces it. box_measure prints the bytes in use
+#
+# Times are centiseconds since boot, and read_clock (common.sh) sets `now`. The functions check_* set `refusal` and fail
+# if the job must not run. start.sh describes the attempt in these variables:
+#   key, level (of the sandbox; `plain` is none), wall (the time limit or `-`), grace (seconds from SIGTERM to SIGKILL),
+#   is_gated, idle_*, and the shell texts launcher, inputs, variables, job_command and job_script.
+
+# How often enforce_rules makes its slower checks. It is a little less than the time between two ticks.
+CHECK_INTERVAL=450
+# How long the output may stay open after the job has exited.
+DRAIN_TIMEOUT=500
+# How long a job may withstand SIGKILL before the keeper gives up.
+KILL_TIMEOUT=6000
+# How long before its time limit a job gets a tick every second.
+FAST_TICKS_LEAD=1000
+# One more than the controller names.
+MAX_SURVIVORS=11
+
+# Only handle_event changes it.
+state=''
+
+# The launchers of all releases read these four. They are the attempt's directory, the directory in which the job runs,
+# the name for its cgroup or systemd unit, and the PID of the job's first process once that runs.
+job=''
+work=''
+unit=''
+pid=''
+
+# The keeper's PID and start time, and the PID of the process that stores the output (output.sh).
+keeper_id=''
+keeper_start=''
+limiter_id=''
+
+# When the attempt started, when the slower checks were last made, and when the memory is next measured.
+started_at=0
+checked_at=0
+measure_at=0
+
+# The job's time limit, which grows while it is frozen, and the owner's limit, which does not (0 for none).
+time_limit=''
+owner_limit=0
+frozen_at=0
+
+# The job is frozen while the controller holds it, and once it has yielded to an owner who has returned.
+is_held=''
+owner_returned_at=''
+yielded_at=''
+
+# While the job is being stopped: the signals, the seconds of grace after the last one, and when that was sent.
+last_signal=''
+next_signal=TERM
+signal_grace=0
 signalled_at=0
-is_held='' owner_returned_at='' yielded_at=''   # why it is frozen
-time_limit='' owner_limit=0 frozen_at=0         # see extend_time_limit
-is_forgotten='' got_sigterm=''
-survivors='' announced_survivors=''             # see find_survivors
-cause='' reason='' exit_status='' cpu_time='' throttled_time='' peak_memory='' output_bytes='' has_begun='' is_oom='' is_disk_full='' # for the report
+# The end of the grace period, or of the wait for the output.
+deadline=0
 
-# The table of transitions; docs/DEVELOPMENT.md explains it. The first matching line counts.
-handle_event() { # name, arguments
-    case $state:$1 in
-        :gate) state=gated; write_state waiting ;;
-        :go) state=starting; post_event begin ;; # behind earlier requests, so that a cancelled job does not start
-        gated:go) state=starting; open_gate ;;
-        gated:tick) has_dispatcher "${key%%.*}" || handle_event end '0 refused the start was interrupted' ;;
-        gated:end) state=ended; record_cause "${2#* }" ;;
+# Whether the controller wants the attempt removed, and whether the keeper itself has got SIGTERM.
+is_forgotten=''
+got_sigterm=''
 
-        starting:begin) start_processes ;;
-        starting:pid) state=running pid=$2; apply_hold ;;
-        running:suspend) state=frozen; freeze; read_clock; frozen_at=$now; find_survivors freeze; announce_state ;;
-        frozen:resume) state=running; thaw; extend_time_limit; survivors=''; announce_state ;;
-        starting:tick | running:tick | frozen:tick) enforce_rules ;;
-        starting:end | running:end | frozen:end) stop_job "$2"; state=stopping ;;
-        running:exit | frozen:exit) state=draining; record_exit "$2" ;;
+# The PIDs of the survivors, with commas, and those that the controller knows.
+survivors=''
+announced_survivors=''
 
-        stopping:begin) state=ended ;;
-        stopping:pid) pid=$2; signal KILL ;;
-        stopping:tick) escalate_signal || state=ended ;;
-        stopping:end | lingering:end) stop_job "$2" ;;
-        stopping:exit | lingering:exit) if await_programs "$2"; then state=lingering; else state=draining; record_exit "$2"; fi ;;
-        lingering:drained | lingering:gone) post_event "$1 $2" ;;
+# For the report.
+cause=''
+reason=''
+exit_status=''
+cpu_time=''
+throttled_time=''
+peak_memory=''
+output_bytes=''
+has_begun=''
+is_oom=''
+is_disk_full=''
 
-        draining:tick) close_output ;;
-        draining:end) record_cause "${2#* }" ;;
-        *:drained | *:gone) state=ended; record_event "$@" ;;
-        *) record_event "$@" ;;
-    esac
-}
+# --- events
 
-record_event() { # name, arguments: for events that mean the same in all states
-    case $1 in
-        freeze) is_held=1; apply_hold ;;
-        thaw) is_held=''; apply_hold ;;
-        forget) is_forgotten=1; handle_event end '0 cancelled' ;;
-        interrupt) next_signal=INT ;;  # precedes `end`; a keeper of an earlier release skips it
-        [0-9]*m*) cpu_time="$1,$2" ;;  # output of `times`; the last line is for the children
-        cpu) cpu_time=$2 ;;
-        throttled) throttled_time=$2 ;;
-        memory) peak_memory=$2 ;;
-        oom) is_oom=1 ;;
-        began) has_begun=1 ;;
-        copier) record_copier "$2" ;;
-        drained) output_bytes=${2%% *}; [ "${2#* }" = - ] || is_disk_full=1 ;;
-    esac
-}
-
-write_state() { printf '%s\n' "$1" 1<>state; } # only the first line counts. In place, so that it works on a full disk
-
-post_event() { printf '%s\n' "$1" >&8; }
-
-supervise_attempt() { # the one that parse_request has described
+# The keeper's main function: run the attempt that parse_request (start.sh) has described, and report its end.
+supervise_attempt() {
     local event arguments
     trap '' HUP INT PIPE
     prepare_attempt
-    if [ "$is_gated" ]; then handle_event gate; else handle_event go; fi
+    if [ "$is_gated" ]; then
+        handle_event gate
+    else
+        handle_event go
+    fi
     log_for_owner "started${description:+: $description}"
+
+    # This marker makes the pulse send us ticks.
     printf '' >"$run/live/$key"
-    [ "$wall" = - ] || [ "$wall" -gt 1000 ] || request_fast_ticks
+    if [ "$wall" != - ] && [ "$wall" -le $FAST_TICKS_LEAD ]; then
+        request_fast_ticks
+    fi
     ensure_pulse
+
     eval "$launcher"
-    [ "${box_watched:-0}" = 0 ] || request_fast_ticks
+    if [ "${box_watched:-0}" != 0 ]; then
+        request_fast_ticks
+    fi
     begin_checkpoints
+
     read_clock
     checked_at=$now
     while [ "$state" != ended ]; do
-        IFS=' ' read -r event arguments <&8 || continue # a signal interrupts `read`
-        [ "$event" != tick ] || follow_survivors
+        # A signal interrupts `read`.
+        IFS=' ' read -r event arguments <&8 || continue
+        if [ "$survivors" ] && [ "$event" = tick ]; then
+            follow_survivors
+        fi
         handle_event "$event" "$arguments"
     done
+
     determine_cause
     finish_attempt
     log_for_owner "ended after $(((now - started_at) / 100)) s: $cause ${exit_status:--}"
 }
 
-log_for_owner() { [ -z "$policy_role" ] || logger -t gridtui-job -- "$login: job $key of $person $1"; }
+# handle_event EVENT [ARGUMENTS]
+# The table of transitions: act on an event, and change `state`. The first matching STATE:EVENT counts.
+#
+# The states: gated (waits for the other ranks), starting, running, frozen, stopping (has got a signal), lingering (its
+# script has exited, but not all its programs), draining (has exited, but its output is still open), and ended.
+#
+# The events:
+#   gate, go                   the attempt must wait for the other ranks, or may start
+#   begin                      start the job's command
+#   pid PID, exit STATUS       that command has started, or has exited
+#   suspend, resume            freeze the job, or let it go on
+#   end SECONDS CAUSE REASON   stop the job, with so many seconds of grace. `${arguments#* }` is `CAUSE REASON`
+#   drained, gone              the output is stored, or the process that stores it has disappeared
+handle_event() {
+    local event="$1" arguments="${2-}"
+    case $state:$event in
+        # The state is empty at first.
+        :gate)
+            state=gated
+            write_state waiting
+            ;;
+        :go)
+            state=starting
+            # This waits behind earlier requests, so that a cancelled job does not start.
+            post_event begin
+            ;;
+
+        gated:go)
+            state=starting
+            open_gate
+            ;;
+        gated:tick)
+            # The key begins with the queue.
+            if ! has_dispatcher "${key%%.*}"; then
+                handle_event end '0 refused the start was interrupted'
+            fi
+            ;;
+        gated:end)
+            state=ended
+            record_cause "${arguments#* }"
+            ;;
+
+        starting:begin) start_processes ;;
+        starting:pid)
+            state=running
+            pid=$arguments
+            apply_hold
+            ;;
+        running:suspend)
+            state=frozen
+            suspend_job
+            ;;
+        frozen:resume)
+            state=running
+            resume_job
+            ;;
+        starting:tick | running:tick | frozen:tick) enforce_rules ;;
+        starting:end | running:end | frozen:end)
+            # stop_job needs the old state, to thaw a frozen job.
+            stop_job "$arguments"
+            state=stopping
+            ;;
+        running:exit | frozen:exit)
+            state=draining
+            record_exit "$arguments"
+            ;;
+
+        stopping:begin) state=ended ;;
+        stopping:pid)
+            # The command has started too late for the signal.
+            pid=$arguments
+            signal KILL
+            ;;
+        stopping:tick) escalate_signal || state=ended ;;
+        stopping:end | lingering:end) stop_job "$arguments" ;;
+        stopping:exit | lingering:exit)
+            if await_programs "$arguments"; then
+                state=lingering
+            else
+                state=draining
+                record_exit "$arguments"
+            fi
+            ;;
+        # Postpone these until the programs have ended.
+        lingering:drained | lingering:gone) post_event "$event $arguments" ;;
+
+        draining:tick) close_output ;;
+        draining:end) record_cause "${arguments#* }" ;;
+        *:drained | *:gone)
+            state=ended
+            record_event "$event" "$arguments"
+            ;;
+        *) record_event "$event" "$arguments" ;;
+    esac
+}
+
+# record_event EVENT ARGUMENTS
+# Handle an event that means the same in all states. Unknown events are ignored.
+record_event() {
+    local event="$1" arguments="$2"
+    case $event in
+        # These come from the controller.
+        freeze)
+            is_held=1
+            apply_hold
+            ;;
+        thaw)
+            is_held=''
+            apply_hold
+            ;;
+        forget)
+            is_forgotten=1
+            handle_event end '0 cancelled'
+            ;;
+        # The event `end` follows. A keeper of an earlier release ignores this one, and so begins with SIGTERM.
+        interrupt) next_signal=INT ;;
+
+        # These come from run_command. The first is a line of `times`, such as `0m1.5s 0m0.2s`. Its last line, which
+        # overwrites the first, has the user and system time of the children.
+        [0-9]*m*) cpu_time="$event,$arguments" ;;
+        cpu) cpu_time=$arguments ;;
+        throttled) throttled_time=$arguments ;;
+        memory) peak_memory=$arguments ;;
+        oom) is_oom=1 ;;
+        began) has_begun=1 ;;
+
+        # These come from output.sh. `drained` has the arguments `BYTES ERROR`, where `-` is no error.
+        copier) record_copier "$arguments" ;;
+        drained)
+            output_bytes=${arguments%% *}
+            [ "${arguments#* }" = - ] || is_disk_full=1
+            ;;
+    esac
+}
+
+# post_event TEXT
+# Add an event to the end of the keeper's FIFO.
+post_event() {
+    printf '%s\n' "$1" >&8
+}
+
+# write_state TEXT
+# Write the file `state`, from which polls read the attempt's phase. An empty text means running.
+# It is overwritten in place, so that this works on a full disk. Therefore only its first line counts.
+write_state() {
+    printf '%s\n' "$1" 1<>state
+}
+
+# Tell the controller whether the job is running or frozen, and which survivors it has.
+announce_state() {
+    local text=running
+    if [ "$state" = frozen ]; then
+        text=frozen
+    fi
+    if [ "$survivors" ]; then
+        text="$text survivors=$survivors"
+    fi
+    announced_survivors=$survivors
+    write_state "$text"
+    (send_report "$text") &
+}
+
+# log_for_owner TEXT
+# Write a line about this job to the system's log, if the node's owner has a policy (policy.sh).
+log_for_owner() {
+    if [ "$policy_role" ]; then
+        logger -t gridtui-job -- "$login: job $key of $person $1"
+    fi
+}
 
 # --- starting
 
-enter_attempt() { # key
+# enter_attempt KEY
+# Set the variables that a launcher needs, and change to the attempt's directory. Exits if that is gone.
+enter_attempt() {
+    job=$spool/$1
+    work=$job/work
     # shellcheck disable=SC2034
-    job=$spool/$1 work=$spool/$1/work unit=gridtui-$1
+    unit=gridtui-$1
     cd "$job" || exit
 }
 
-prepare_attempt() { # writes its files, reserves its resources and places its inputs, or reports a refusal and exits
-    local error
+# Write the attempt's files, reserve its resources and place its inputs. On failure, report a refusal and exit.
+prepare_attempt() {
     read_process self || exit
     read_clock
-    keeper_id=$process_id keeper_start=$process_start started_at=$now time_limit=$wall owner_limit=$((policy_wall * 100))
+    keeper_id=$process_id
+    keeper_start=$process_start
+    started_at=$now
+    time_limit=$wall
+    owner_limit=$((policy_wall * 100))
     enter_attempt "$key"
-    if ! write_job_files && ! { (prune_kept "$output_limit") && write_job_files; }; then
-        send_report "ended exit=- cause=refused level=$level took=0 cpu=- memory=- wrote=- why=no space left for the job directory"
-        cd / && remove_trees "$job"
-        exit
+
+    if ! write_job_files; then
+        # Make room by removing the files of old attempts, and try again.
+        if ! (prune_kept "$output_limit") || ! write_job_files; then
+            abandon_attempt
+        fi
     fi
     trap 'got_sigterm=1 && write_fifo "$job/ctl" "end 5 evicted terminated by a shutdown or logout"' TERM
+
     if check_cleaning && reserve_resources; then
-        [ -z "$is_gated" ] || write_state held
-        if [ -z "$inputs" ] || error=$( (eval "$inputs") 2>&1 >/dev/null); then
-            [ "$level" = plain ] || [ ! -L workspace ] || work=$(cd -P workspace/root/project && pwd)
-            return
+        if [ "$is_gated" ]; then
+            write_state held
         fi
-        record_cause "refused ${error##*"$nl"}"
+        if place_inputs; then
+            return 0
+        fi
     else
+        # This is EX_TEMPFAIL of sysexits.h: the job may start later.
         exit_status=75
         record_cause "refused $refusal"
     fi
@@ -128,16 +354,56 @@ prepare_attempt() { # writes its files, reserves its resources and places its in
     exit
 }
 
-write_job_files() { # optional shell text that precedes the command
-    local environment="$login_environment"
-    [ "$level" != container ] || environment=''
-    printf '%s %s %s %s %s\n' "$keeper_id" "$keeper_start" "$started_at" "$boot" "$level" >keeper &&
-        printf '%4000s\n' '' >report && write_state '' && printf %s "$launcher" >launcher &&
-        printf '%s\n%s' "${inputs:+$MARK_START}$environment$variables${1:+$nl$1}" "$job_command" >cmd &&
-        { [ -z "$job_script" ] || printf %s "$job_script" >script; }
+# Report that there is no space for the attempt's own files, remove its directory, and exit.
+abandon_attempt() {
+    local why='no space left for the job directory'
+    send_report "ended exit=- cause=refused level=$level took=0 cpu=- memory=- wrote=- why=$why"
+    cd / && remove_trees "$job"
+    exit
+}
+
+# Run the controller's script that places the job's inputs.
+# If that fails, record its last message as a refusal, and fail.
+place_inputs() {
+    local error
+    if [ "$inputs" ] && ! error=$( (eval "$inputs") 2>&1 >/dev/null); then
+        record_cause "refused ${error##*"$nl"}"
+        return 1
+    fi
+    # If the script has linked a workspace, a lasting copy of the project, then a sandbox gets that as its directory.
+    if [ "$level" != plain ] && [ -L workspace ]; then
+        work=$(cd -P workspace/root/project && pwd)
+    fi
+    return 0
+}
+
+# write_job_files [SETUP]
+# Write the files that the attempt needs, or fail. The launcher runs `cmd`.
+# SETUP is shell text that precedes the command.
+write_job_files() {
+    local setup="${1-}" prologue=''
+    # MARK_START (files.sh) records the moment of the start, to tell inputs from results.
+    if [ "$inputs" ]; then
+        prologue=$MARK_START
+    fi
+    if [ "$level" != container ]; then
+        prologue=$prologue$login_environment
+    fi
+    prologue=$prologue$variables${setup:+$nl$setup}
+
+    printf '%s %s %s %s %s\n' "$keeper_id" "$keeper_start" "$started_at" "$boot" "$level" >keeper || return
+    # Allocate the report now, so that it can be written even if the job fills the disk.
+    printf '%4000s\n' '' >report || return
+    write_state '' || return
+    printf %s "$launcher" >launcher || return
+    printf '%s\n%s' "$prologue" "$job_command" >cmd || return
+    if [ "$job_script" ]; then
+        printf %s "$job_script" >script
+    fi
 } 2>/dev/null
 
-open_gate() { # starts a rank, now that all ranks of its job are ready
+# Start a rank, now that all ranks of its job are ready. The file `go` has shell text with their addresses.
+open_gate() {
     read_clock
     started_at=$now
     write_job_files "$(cat go)" || handle_event end '0 refused no space left for the job directory'
@@ -145,313 +411,439 @@ open_gate() { # starts a rank, now that all ranks of its job are ready
     post_event begin
 }
 
+# Start the keeper's two children: one waits for the job, and the other stores its output.
 start_processes() {
     run_command | limit_output &
     limiter_id=$!
 }
 
-run_command() { # starts the job, waits for it, and posts the result
+# Start the job, wait for it, and post the events that describe its result. The last of them is `exit STATUS`.
+run_command() {
     local status
-    if [ "${text_secrets-}" ] && mkfifo secrets.pipe && ln secrets.pipe tmp/.gridtui-secrets; then # a job cannot replace the first name
-        { printf %s "$text_secrets" >secrets.pipe; } >/dev/null 2>&1 8>&- &
-    fi
-    (
-        trap - PIPE TERM INT
-        [ "$checkpoints" ] || trap - HUP # at a shutdown, logind sends it right after SIGTERM, while the job is saving
-        exec 8>&-
-        printf 500 >/proc/self/oom_score_adj
-        restore_login
-        # kill_orphaned_job also creates this file, so a job that was reported as lost cannot start.
-        read_process self
-        create_exclusively "$job/pid" "$process_id $process_start$nl" || { echo "cannot write $job/pid" && exit 126; }
-        cd "$work" && launch
-    ) 2>&1 &
+    offer_secrets
+    (become_job) 2>&1 &
     pid=$!
     post_event "pid $pid"
+
     trap '' PIPE TERM INT HUP
     wait "$pid"
     status=$?
-    [ ! -p secrets.pipe ] || : <>secrets.pipe # ends the writer
+    if [ -p secrets.pipe ]; then
+        # If the job has not read its secrets, opening the FIFO ends the process that offers them.
+        : <>secrets.pipe
+    fi
+
+    # Each line of these two is an event.
     times >&8
     usage >&8
-    if oom; then post_event oom; fi
-    if began; then post_event began; fi
+    if oom; then
+        post_event oom
+    fi
+    if began; then
+        post_event began
+    fi
     post_event "exit $status"
+}
+
+# If the job has secrets, write them in the background to the FIFO tmp/.gridtui-secrets, from which the job reads them.
+# So they are never in a file. The listener (listen.sh) has received them in text_secrets.
+offer_secrets() {
+    [ "${text_secrets-}" ] || return 0
+    # We use a second name for the FIFO, which the job cannot replace.
+    if mkfifo secrets.pipe && ln secrets.pipe tmp/.gridtui-secrets; then
+        { printf %s "$text_secrets" >secrets.pipe; } >/dev/null 2>&1 8>&- &
+    fi
+}
+
+# Turn this subshell into the job: undo the keeper's settings, record the PID, and call the launcher.
+become_job() {
+    trap - PIPE TERM INT
+    # At a shutdown, logind sends SIGHUP right after SIGTERM. A job with a checkpoint is saving then, and ignores it.
+    [ "$checkpoints" ] || trap - HUP
+    exec 8>&-
+    # If memory runs out, the kernel should kill the job rather than other programs.
+    printf 500 >/proc/self/oom_score_adj
+    restore_login
+
+    # kill_orphaned_job (spool.sh) also creates this file, so a job that was reported as lost cannot start.
+    read_process self
+    if ! create_exclusively "$job/pid" "$process_id $process_start$nl"; then
+        echo "cannot write $job/pid" && exit 126
+    fi
+    cd "$work" && launch
 }
 
 # --- running
 
-enforce_rules() { # the limits at each tick, and the rest every five seconds
+# Handle a tick: stop the job if it exceeds a limit, or if the owner no longer allows it. Also save its checkpoint.
+# The limits are checked at each tick, and the rest every five seconds.
+enforce_rules() {
     read_clock
     if [ "$wall" != - ]; then
-        [ "$state" != frozen ] || extend_time_limit
-        [ $((now - started_at)) -lt "$time_limit" ] || { handle_event end "$grace wall time limit exceeded"; return; }
-        [ $((started_at + time_limit - now)) -gt 1000 ] || request_fast_ticks
+        if [ "$state" = frozen ]; then
+            extend_time_limit
+        fi
+        if [ $((now - started_at)) -ge "$time_limit" ]; then
+            handle_event end "$grace wall time limit exceeded"
+            return
+        fi
+        if [ $((started_at + time_limit - now)) -le $FAST_TICKS_LEAD ]; then
+            request_fast_ticks
+        fi
     fi
-    ! exceeds_memory || { handle_event end "0 memory memory limit exceeded: $((peak_memory >> 20)) MB in use"; return; }
+    if exceeds_memory; then
+        handle_event end "0 memory memory limit exceeded: $((peak_memory >> 20)) MB in use"
+        return
+    fi
+
     [ "$now" -ge $((checked_at + CHECK_INTERVAL)) ] || return 0
     checked_at=$now
-    # run_command and limit_output may both have been killed. If they exited normally, their events precede this one.
-    read_process "$limiter_id" || read_process "${pid:-0}" || post_event gone
-    [ -e "$own_claim" ] || create_claim "$own_claim" # logind may have removed it with the login's session (RemoveIPC)
+    # Both of our children may have been killed. If they have exited normally, their events precede this one.
+    if ! read_process "$limiter_id" && ! read_process "${pid:-0}"; then
+        post_event gone
+    fi
+    # logind may have removed our reservation (claims.sh) together with the login's session (RemoveIPC).
+    [ -e "$own_claim" ] || create_claim "$own_claim"
     save_periodically
-    { check_admission && yield_to_owner; } || handle_event end "$grace evicted $refusal"
+    if ! check_admission || ! yield_to_owner; then
+        handle_event end "$grace evicted $refusal"
+    fi
 }
 
-extend_time_limit() { # by the time frozen. That counts only for the owner's limit, because the job keeps its memory
+# Add the time since frozen_at to the time limit, but do not go beyond the owner's limit.
+# For the owner, frozen time counts, because the job keeps its memory.
+extend_time_limit() {
     [ "$wall" != - ] || return 0
     read_clock
-    time_limit=$((time_limit + now - frozen_at)) frozen_at=$now
-    [ "$owner_limit" = 0 ] || [ "$time_limit" -le "$owner_limit" ] || time_limit=$owner_limit
+    time_limit=$((time_limit + now - frozen_at))
+    frozen_at=$now
+    if [ "$owner_limit" != 0 ] && [ "$time_limit" -gt "$owner_limit" ]; then
+        time_limit=$owner_limit
+    fi
 }
 
-exceeds_memory() { # where no cgroup limits it. Slow measurements are repeated less often, up to ten seconds apart
-    local bytes since="$now"
-    [ "${box_watched:-0}" != 0 ] && [ "$state" = running ] && [ "$now" -ge "$measure_at" ] || return
+# Succeed, and set peak_memory, if the job uses more memory than it may. This measures only where no cgroup limits it.
+exceeds_memory() {
+    [ "${box_watched:-0}" != 0 ] || return 1
+    [ "$state" = running ] || return 1
+    [ "$now" -ge "$measure_at" ] || return 1
+    local bytes since="$now" delay
+
     # Measure twice: a child that is about to start a program shares all pages of its parent, and both report them.
-    bytes=$(box_measure) && [ "$bytes" -gt "$box_watched" ] && pause && bytes=$(box_measure)
+    if bytes=$(box_measure) && [ "$bytes" -gt "$box_watched" ]; then
+        pause && bytes=$(box_measure)
+    fi
+
+    # Wait 20 times as long as the measurement took, but at most ten seconds.
     read_clock
-    measure_at=$((now + (now - since < 50 ? 20 * (now - since) : 1000)))
-    [ "$bytes" -gt "$box_watched" ] && peak_memory=$bytes
+    delay=$((20 * (now - since)))
+    [ $delay -lt 1000 ] || delay=1000
+    measure_at=$((now + delay))
+
+    [ "$bytes" -gt "$box_watched" ] || return 1
+    peak_memory=$bytes
 }
 
-yield_to_owner() { # throttles an idle job, freezes it, then refuses it; resumes it if the owner leaves
+# Make an idle job give way to the node's owner, in steps. Fails, with `refusal` set, if the job must be evicted.
+#
+# When the owner returns, the job gets a low CPU weight. It is frozen idle_freeze later, and evicted idle_evict after
+# that. If the owner leaves before, it resumes. idle_until is the time from the start to the end of its allowed hours.
+yield_to_owner() {
+    # Only an idle job has this.
     [ "$idle_after" ] || return 0
     check_opt_out idle-jobs || return
-    [ "$idle_until" = - ] || [ "$now" -lt $((started_at + idle_until)) ] || refuse 'outside the allowed hours' || return
+    if [ "$idle_until" != - ] && [ "$now" -ge $((started_at + idle_until)) ]; then
+        refuse 'outside the allowed hours'
+        return 1
+    fi
+
     if check_idle "$idle_after" "$idle_load" "$idle_battery"; then
-        [ "$owner_returned_at" ] || return 0
-        owner_returned_at='' yielded_at=''
-        apply_hold
-        weight normal
+        if [ "$owner_returned_at" ]; then
+            owner_returned_at=''
+            yielded_at=''
+            apply_hold
+            weight normal
+        fi
         return 0
     fi
+
     if [ -z "$owner_returned_at" ]; then
         owner_returned_at=$now
-        weight low || yielded_at=$((now + idle_freeze)) # freeze early, but evict at the usual time
+        # If a low weight cannot help, freeze the job at once, but evict it at the usual time.
+        weight low || yielded_at=$((now + idle_freeze))
     fi
-    [ "$yielded_at" ] || [ "$now" -lt $((owner_returned_at + idle_freeze)) ] || yielded_at=$now
+    if [ -z "$yielded_at" ] && [ "$now" -ge $((owner_returned_at + idle_freeze)) ]; then
+        yielded_at=$now
+    fi
     apply_hold
-    [ -z "$yielded_at" ] || [ "$now" -lt $((yielded_at + idle_evict)) ]
+    if [ "$yielded_at" ] && [ "$now" -ge $((yielded_at + idle_evict)) ]; then
+        return 1
+    fi
 }
 
-apply_hold() { if [ "$is_held$yielded_at" ]; then handle_event suspend; else handle_event resume; fi; }
+# Freeze the job if the controller holds it or it has yielded to the owner. Otherwise, let it run.
+apply_hold() {
+    if [ "$is_held" ] || [ "$yielded_at" ]; then
+        handle_event suspend
+    else
+        handle_event resume
+    fi
+}
 
-announce_state() { # running or frozen
-    local text=running
-    [ "$state" != frozen ] || text=frozen
-    text="$text${survivors:+ survivors=$survivors}"
-    announced_survivors=$survivors
-    write_state "$text"
-    (send_report "$text") &
+# Freeze the job's processes, and tell the controller.
+suspend_job() {
+    freeze
+    read_clock
+    frozen_at=$now
+    find_survivors freeze
+    announce_state
+}
+
+# Let the job's frozen processes go on, and tell the controller.
+resume_job() {
+    thaw
+    extend_time_limit
+    survivors=''
+    announce_state
 }
 
 # --- survivors
 
-# Without a cgroup that freezes or kills them, a job's processes need signals. Those that `sudo` has started refuse ours.
-find_survivors() { # freeze or kill: sets survivors to their PIDs, with commas
-    local id count=0 members earlier="$survivors" IFS="$IFS,"
+# find_survivors freeze|kill
+# Set `survivors` to the PIDs of the job's processes that we cannot freeze, or cannot kill, with commas.
+# There can be some only without a sandbox, and if no cgroup does that work, so that it needs signals.
+find_survivors() {
+    # With the comma in IFS, the loop below splits `earlier` too.
+    local action="$1" earlier="$survivors" members id count=0 IFS="$IFS,"
     [ "$level" = plain ] || return 0
-    # shellcheck disable=SC2154 # the launcher sets it
-    members=$(box_reset && [ ! -e "$box_v2/cgroup.$1" ] && box_members)
+    # shellcheck disable=SC2154 # the launcher sets box_v2
+    members=$(box_reset && [ ! -e "$box_v2/cgroup.$action" ] && box_members)
+
     survivors=''
-    # One that has lost its parent may no longer count as a member.
+    # An earlier survivor that has lost its parent may no longer count as a member.
     for id in $earlier $members; do
-        case ,$survivors, in *,"$id",*) continue ;; esac
-        if kill -s 0 "$id" 2>/dev/null || ! read_process "$id"; then continue; fi
-        survivors=${survivors:+$survivors,}$id
-        count=$((count + 1))
-        [ "$count" -lt "$MAX_SURVIVORS" ] || break
+        case ,$survivors, in
+            *,"$id",*) continue ;;
+        esac
+        # A survivor refuses our signal, although it exists.
+        if ! kill -s 0 "$id" 2>/dev/null && read_process "$id"; then
+            survivors=${survivors:+$survivors,}$id
+            count=$((count + 1))
+            [ "$count" -lt "$MAX_SURVIVORS" ] || break
+        fi
     done
 }
 
-follow_survivors() { # they may end by themselves, because `sudo` passes SIGTERM on to its command
-    [ "$survivors" ] || return 0
+# Look at the survivors again, and tell the controller if they have changed.
+# They may end by themselves, because `sudo` passes SIGTERM on to its command.
+follow_survivors() {
     find_survivors kill
     [ "$survivors" != "$announced_survivors" ] || return 0
-    # A job that stops has just lost its last process, and this report must not overtake its final one.
-    [ "$survivors" ] || [ "$state" = frozen ] || return 0
-    announce_state
+    # If none is left of a job that is being stopped, its final report comes next. This one must not overtake it.
+    if [ "$survivors" ] || [ "$state" = frozen ]; then
+        announce_state
+    fi
 }
 
 # --- stopping
 
-record_cause() { # "CAUSE REASON": the first one counts
-    [ "$cause" ] || cause=${1%% *} reason=${1#"$cause"} reason=${reason# }
+# record_cause "CAUSE REASON"
+# Set `cause` to the first word, and `reason` to the rest, unless there is a cause already.
+record_cause() {
+    local text="$1"
+    [ -z "$cause" ] || return 0
+    cause=${text%% *}
+    reason=${text#"$cause"}
+    reason=${reason# }
 }
 
-stop_job() { # "SECONDS CAUSE REASON". A repeated request can only shorten the grace period
-    local name="$next_signal" seconds="${1%% *}"
+# stop_job "SECONDS CAUSE REASON"
+# Begin to stop the job, which gets SECONDS of grace. With 0, kill it at once.
+# A repeated request can send a stronger signal or shorten the grace period, but never prolongs it.
+stop_job() {
+    local seconds="${1%% *}" cause_and_reason="${1#* }" name="$next_signal"
     next_signal=TERM
-    [ "$seconds" != 0 ] || name=KILL
+    if [ "$seconds" = 0 ]; then
+        name=KILL
+    fi
     request_fast_ticks
-    record_cause "${1#* }"
+    record_cause "$cause_and_reason"
     [ "$last_signal" ] || find_survivors kill
+
     read_clock
     case $last_signal:$name in
+        # This is the first signal, or a stronger one.
         :* | INT:TERM | *:KILL) send_signal "$name" "$seconds" ;;
-        *) [ $((now + seconds * 100)) -ge "$deadline" ] || deadline=$((now + seconds * 100)) ;;
+        *)
+            if [ $((now + seconds * 100)) -lt "$deadline" ]; then
+                deadline=$((now + seconds * 100))
+            fi
+            ;;
     esac
 }
 
-send_signal() { # name, seconds of grace
+# send_signal NAME SECONDS
+# Send a signal to the job, and begin a grace period. Its checkpoint, if it has one, is saved first.
+send_signal() {
+    local name="$1" seconds="$2"
     if [ "$checkpoints" ] && [ "$pid" ] && [ -z "$is_forgotten" ]; then
-        [ "$state" = frozen ] || freeze # so that the job starts no write before the signal arrives
+        # While it is frozen, the job starts no write before the signal arrives.
+        [ "$state" = frozen ] || freeze
         save_before_signal
-        signal "$1"
+        signal "$name"
         thaw
     else
-        signal "$1"
-        [ "$state" != frozen ] || thaw
+        signal "$name"
+        if [ "$state" = frozen ]; then
+            thaw
+        fi
     fi
+
     read_clock
-    last_signal=$1 signal_grace=$2 signalled_at=$now deadline=$((now + $2 * 100))
+    last_signal=$name
+    signal_grace=$seconds
+    signalled_at=$now
+    deadline=$((now + seconds * 100))
 }
 
-escalate_signal() { # after the grace period, SIGTERM follows SIGINT, and SIGKILL follows SIGTERM. Fails if even that has no effect
+# Once the grace period is over, send the next signal: SIGTERM follows SIGINT, and SIGKILL follows SIGTERM.
+# Fails if even SIGKILL has had no effect for a minute.
+escalate_signal() {
     read_clock
     [ "$now" -ge "$deadline" ] || return 0
     case $last_signal in
         INT) send_signal TERM "$signal_grace" ;;
         TERM) send_signal KILL 0 ;;
         *)
-            [ "$now" -ge $((signalled_at + 50)) ] || return 0 # on a slow node, many ticks may wait before the event `exit`
+            # Repeat SIGKILL at most twice a second. On a slow node, many ticks may wait before the event `exit`.
+            [ "$now" -ge $((signalled_at + 50)) ] || return 0
             signal KILL
             read_clock
             signalled_at=$now
             ;;
     esac
-    [ "$now" -lt $((deadline + KILL_TIMEOUT)) ] || { reason="$reason; cannot terminate the job" && return 1; }
+
+    if [ "$now" -ge $((deadline + KILL_TIMEOUT)) ]; then
+        reason="$reason; cannot terminate the job"
+        return 1
+    fi
 }
 
-# A signal ends a script at once, but its programs get their grace period too.
-await_programs() { # exit status: waits a moment and repeats the event. Fails if there is nothing to wait for
-    [ "$level" = plain ] && [ "$last_signal" != KILL ] && [ "$(box_reset && box_members)" ] || return
+# await_programs EXIT_STATUS
+# If the job still has processes, wait a moment, and repeat the event `exit`. Fails if there is nothing to wait for.
+# A signal ends a script at once, but the programs that it has started get their grace period too.
+await_programs() {
+    local status="$1"
+    [ "$level" = plain ] || return 1
+    [ "$last_signal" != KILL ] || return 1
+    [ "$(box_reset && box_members)" ] || return 1
     pause
     escalate_signal
-    post_event "exit $1"
+    post_event "exit $status"
 }
 
-record_exit() { # status
+# record_exit STATUS
+# Record that the job has exited, kill its remaining processes, and begin the wait for the end of its output.
+record_exit() {
     read_clock
-    exit_status=$1 deadline=$((now + DRAIN_TIMEOUT))
+    exit_status=$1
+    deadline=$((now + DRAIN_TIMEOUT))
     request_fast_ticks
     sweep || find_survivors kill
 }
 
+# Once the wait for the end of the output is over, end the process that stores it.
 close_output() {
     read_clock
     [ "$now" -ge "$deadline" ] || return 0
-    if read_process "$limiter_id"; then stop_copying; else post_event gone; fi
+    if read_process "$limiter_id"; then
+        stop_copying
+    else
+        post_event gone
+    fi
 }
 
-# --- reporting
+# --- why the job has ended
 
-# Jobs may get SIGTERM seconds before the keeper, and their exit status then means nothing.
-was_ended_by_shutdown() {
-    if [ -z "$got_sigterm$is_oom" ] && [ ! -e /run/nologin ] && [ "${exit_status:-255}" -ge 128 ]; then sleep 1; fi
-    [ -z "$got_sigterm" ] || return 0
-    [ -e /run/nologin ] || return # systemd creates it early, and it is cheap to check
-    case $(systemctl is-system-running 2>/dev/null) in stopping | offline | '') [ -d /run/systemd/system ] ;; *) return 1 ;; esac
-}
-
-is_shutting_down() { [ -d /run/systemd/system ] && [ "$(systemctl is-system-running 2>/dev/null)" = stopping ]; }
-
+# Complete the variables for the report: cause, reason, output_bytes and has_begun. The first recorded cause counts.
 determine_cause() {
-    [ "$output_bytes" ] || [ ! -e out ] || output_bytes=$(($(wc -c <out)))
-    [ "$cause" ] || ! was_ended_by_shutdown || record_cause 'evicted the node went down'
+    local fix='name the interpreter, or set XDG_STATE_HOME on the node'
+    if [ -z "$output_bytes" ] && [ -e out ]; then
+        output_bytes=$(($(wc -c <out)))
+    fi
+    if [ -z "$cause" ] && was_ended_by_shutdown; then
+        record_cause 'evicted the node went down'
+    fi
     trap '' TERM
+
     if [ -z "$exit_status" ]; then
+        # The event `exit` has not come, so do here what would have come with it.
         sweep || find_survivors kill
-        ! began || has_begun=1
+        if began; then
+            has_begun=1
+        fi
         record_cause 'broken the parent process of the job was killed'
     fi
+
     if [ "$is_disk_full" ]; then
-        cause=${cause:-disk} reason='no space left for its output'
+        cause=${cause:-disk}
+        reason='no space left for its output'
     elif [ -e refused ]; then
+        # The launcher has written why the node lacks something that the job needs.
         record_cause "refused $(cat refused)"
     elif [ -z "$has_begun" ]; then
+        # The sandbox has failed, and its last message says why.
         record_cause "broken $(tail -n 1 out | head -c 300)"
     elif [ "$is_oom" ]; then
         record_cause 'memory memory limit exceeded'
-    elif [ "$exit_status" = 126 ] && findmnt -no OPTIONS -T "$job" | tail -n 1 | grep -qw noexec; then
-        record_cause "exit exit 126: $home is mounted noexec; fix: name the interpreter, or set XDG_STATE_HOME on the node"
+    elif [ "$exit_status" = 126 ] && is_mounted_noexec; then
+        # 126 is a shell's status for a file that it cannot execute.
+        record_cause "exit exit 126: $home is mounted noexec; fix: $fix"
     fi
     record_cause exit
 }
 
-# A program in a script may run out of memory or be killed without the script, also in the grace period.
-has_crashed() { # whether the job ended at a moment at which the keeper has not inspected its files
-    if [ "$is_oom" ] || [ "$exit_status" = 137 ]; then return 0; fi
-    case $cause in
-        exit) [ "$exit_status" -gt 128 ] && [ "$exit_status" -le 192 ] ;; # Linux has 64 signals
-        evicted) [ -z "$last_signal" ] ;;
-        disk | broken) ;;
-        *) return 1 ;;
-    esac
+# Succeed if programs in the attempt's directory cannot be executed. The last of several mounts counts.
+is_mounted_noexec() {
+    findmnt -no OPTIONS -T "$job" | tail -n 1 | grep -qw noexec
 }
 
-finish_attempt() { # writes the report. Allocates no data blocks, so it works on a full disk
-    local path files='files=0 bytes=0 disk=0' names='' line
-    read_clock
-    release_claim # before reporting, because the controller sends the next job at once
-    [ "$cause" != refused ] || rm -f "$own_claim" # the pulse normally removes claims, but may not be running
-    [ -z "$survivors" ] || find_survivors kill
-    if [ "$is_forgotten" ]; then
-        [ -z "$survivors" ] || send_report "ended exit=- cause=cancelled survivors=$survivors"
-        cd / && remove_trees "$job"
-        return
+# Succeed if a shutdown has ended the job, whose exit status then means nothing.
+was_ended_by_shutdown() {
+    # A job may get SIGTERM seconds before the keeper. So if a signal has ended it for no known reason, wait a moment.
+    if [ -z "$got_sigterm" ] && [ -z "$is_oom" ] && [ ! -e /run/nologin ] && [ "${exit_status:-255}" -ge 128 ]; then
+        sleep 1
     fi
-    [ -z "$has_begun" ] || [ "$cause:$exit_status" = exit:0 ] || save_at_end
-    [ ! -L workspace ] || leave_workspace "$has_begun"
-    unnest_work
-    collect_strays
-    remove_unchanged
-    for path in work/* work/.[!.]* work/..?*; do
-        [ -e "$path" ] || [ -L "$path" ] || continue
-        [ -z "$has_begun" ] || files=$(count_files)
-        break
-    done
-    case $files in *"$nl"*) names=${files#*"$nl"}$nl ;; esac
-    line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at)) cpu=${cpu_time:--} memory=${peak_memory:--}"
-    [ ! -e workspace.changes ] || line="$line changes=1"
-    [ -z "$survivors" ] || line="$line survivors=$survivors"
-    line="$line${throttled_time:+ throttled=$throttled_time} wrote=${output_bytes:--} ${files%%"$nl"*} why=${reason%%"$nl"*}"
-    ! find_entry "$key" started/ || ! continue_unfinished || line="continued=1 $line"
-    printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
-    printf '' >"$job/ended" || mv -f "$job/cmd" "$job/ended" # the job may have taken the last inode
-    send_report "ended $line"
-}
+    if [ "$got_sigterm" ]; then
+        return 0
+    fi
 
-continue_unfinished() { # fails if the job is done, or if the controller has to decide
-    case $cause:$exit_status in
-        exit:0) return 1 ;;
-        exit:* | wall:* | memory:* | disk:*) [ -z "$survivors" ] && continue_job "$key" failed ;;
-        broken:*) [ "${key##*.}" -lt 3 ] && continue_job "$key" lost ;;
-        refused:75) continue_job "$key" displaced ;; # another user was faster
-        evicted:*) ! { is_shutting_down && has_dispatcher "$queue"; } && continue_job "$key" displaced ;; # it need not wait for the boot
+    # systemd creates this file early in a shutdown, and it is cheap to check.
+    [ -e /run/nologin ] || return 1
+    case $(systemctl is-system-running 2>/dev/null) in
+        # These answers count only on a node that runs systemd.
+        stopping | offline | '') [ -d /run/systemd/system ] ;;
         *) return 1 ;;
     esac
 }
 
-collect_strays() { # keeps what a job without a project has written to `..`. Unlike nest_work, this usually starts no process
-    local name
-    for name in *; do
-        case $name in
-            beat | began | box | box.* | buried | checkpoint | checkpoint.* | cmd | ctl | door | end | end.[01] | folder | forgotten | go) ;;
-            enter.* | in | keeper | launcher | out | over | pid | refused | report | script | secrets.pipe | sent | state | times | tmp | work | workspace.* | [0-9]) ;;
-            *) [ "$level" != plain ] || { mkdir -p work/.gridtui-parent && mv "./$name" work/.gridtui-parent; } ;;
-        esac
-    done
-} 2>/dev/null
+# Succeed if systemd is shutting the node down.
+is_shutting_down() {
+    [ -d /run/systemd/system ] && [ "$(systemctl is-system-running 2>/dev/null)" = stopping ]
+}
 
-# Inactive channels are skipped: they may be disconnected, so a write could block forever. The next controller polls anyway.
-send_report() { # text, for the queue's controllers
-    local directory
-    for directory in "$run/ears/${key%%.*}".* "$run"/ears/-.*; do
-        if [ ! -p "$directory/fifo" ] || ! is_channel_active "$directory"; then continue; fi
-        # Open as a reader only briefly, so that the write fails if the real reader exits.
-        { { exec 6>"$directory/fifo"; } 5<>"$directory/fifo" && printf '! %s %.480s\n' "$key" "$1" >&6; } 2>/dev/null
-        exec 6>&-
-    done
+# Succeed if the job has ended abruptly, at a moment at which the keeper has not inspected its checkpoint files.
+has_crashed() {
+    # A program in a script may run out of memory or get SIGKILL (137) without the script, also in the grace period.
+    if [ "$is_oom" ] || [ "$exit_status" = 137 ]; then
+        return 0
+    fi
+    case $cause in
+        # A signal gives the status 128 plus its number, and Linux has 64 signals.
+        exit) [ "$exit_status" -gt 128 ] && [ "$exit_status" -le 192 ] ;;
+        # If we have sent no signal, a shutdown has ended the job.
+        evicted) [ -z "$last_signal" ] ;;
+        disk | broken) return 0 ;;
+        *) return 1 ;;
+    esac
 }

@@ -1,210 +1,466 @@
-# The listener: reads the controller's requests (see wire.py) and the keepers' reports from one FIFO, on descriptor 3.
-nonce='' request_number=0 runner_shell=''
-next_resources='0 0 -' next_description='' next_variables='' next_entry='' # lines that precede a start
-pruned_at=0 prune_interval=0
+# The listener: the process that answers the requests of one controller. wire.py describes the protocol.
+#
+# The connection is called a channel. The listener reads from the channel's FIFO, on descriptor 3, and replies on
+# standard output. The controller's requests arrive in that FIFO, and so do the reports of keepers. A keeper is the
+# process that supervises one attempt, which is one run of a job. An attempt has a directory in $spool, named by its key
+# (QUEUE.JOB.INDEX.ATTEMPT). It may also wait in the backlog, from which the node starts jobs by itself (backlog.sh).
+#
+# A channel has a directory $run/ears/QUEUE.PID.START, with these files:
+#   fifo   see above
+#   main   the listener's PID and start time
+#   beat   the time of a recent request, as 12 digits
+#
+# Times are centiseconds since boot, and read_clock (common.sh) sets `now`. The functions check_* set `refusal` and fail
+# if a job must not run. parse_request (start.sh) sets `key` and `level` for the attempt to start. Background processes
+# close descriptor 3 and their output, because those are the channel.
 
-send_line() { printf '@%s %s\n' "$nonce" "$1"; }
-reply() { printf '@%s %s %s\n' "$nonce" "$request_number" "$1"; }
+# A channel is active for this long after a request. Its file `beat` is rewritten at most once per BEAT_INTERVAL.
+CHANNEL_TIMEOUT=4500
+BEAT_INTERVAL=500
 
-is_channel_active() { # directory: whether its controller made a request in the last 45 s
-    local beat
+# Each reply begins with the controller's nonce, which tells it from other output, and the number of its request.
+nonce=''
+request_number=0
+# The command of the shell that runs this script.
+runner_shell=''
+
+# The lines that precede a request `start` or `store`. next_entry is `NAME HOURS [stored]`, or empty for an attempt that
+# has no entry in the backlog. `stored` means that it is waiting there already.
+next_resources='0 0 -'
+next_description=''
+next_variables=''
+next_entry=''
+
+# When old files were last removed, and how long after that they are removed again.
+pruned_at=0
+prune_interval=0
+
+# send_line TEXT
+# Send a line that belongs to no request.
+send_line() {
+    printf '@%s %s\n' "$nonce" "$1"
+}
+
+# reply TEXT
+# Send a line of the reply to the current request.
+reply() {
+    printf '@%s %s %s\n' "$nonce" "$request_number" "$1"
+}
+
+# is_channel_active DIRECTORY
+# Succeed if the controller of this channel has made a request in the last 45 seconds.
+is_channel_active() {
+    local directory="$1" beat zeros
     read_clock
-    for _ in 1 2; do # the file may be in the middle of a write
-        IFS= read -r beat 2>/dev/null <"$1/beat" || continue
-        beat=${beat##*[!0-9]} beat=${beat#"${beat%%[!0]*}"}
-        [ $((now - ${beat:-0})) -ge 4500 ] || return 0
+    # Try twice, because the file may be in the middle of a write.
+    for _ in 1 2; do
+        IFS= read -r beat 2>/dev/null <"$directory/beat" || continue
+        # Keep only the final digits, without leading zeros, which would make the number octal.
+        beat=${beat##*[!0-9]}
+        zeros=${beat%%[!0]*}
+        beat=${beat#"$zeros"}
+        if [ $((now - ${beat:-0})) -lt $CHANNEL_TIMEOUT ]; then
+            return 0
+        fi
     done
     return 1
 }
 
-has_dispatcher() { # queue
+# has_dispatcher QUEUE
+# Succeed if the queue's dispatcher, the controller's process that starts its jobs, is connected to this node.
+has_dispatcher() {
     local directory
-    for directory in "$run/ears/$1".*; do ! is_channel_active "$directory" || ! find_process "$directory/main" || return 0; done
+    for directory in "$run/ears/$1".*; do
+        if is_channel_active "$directory" && find_process "$directory/main"; then
+            return 0
+        fi
+    done
     return 1
 }
 
-listen() { # channel, why jobs end with the login, the login's PATH, shell, the channel's directory
+# listen CHANNEL LOGOUT_PROBLEM LOGIN_PATH SHELL DIRECTORY
+# The listener's main function: handle lines until the controller says `bye` or the channel closes. serve.sh starts it.
+# LOGOUT_PROBLEM says why jobs would end with the login, or is empty. DIRECTORY is that of the channel.
+listen() {
     local name="$1" logout_problem="$2" path="$3" directory="$5" line beat_at=0
     runner_shell=$4
-    read_process self && printf '%s %s\n' "$process_id" "$process_start" 1<>"$directory/main"
+    if read_process self; then
+        printf '%s %s\n' "$process_id" "$process_start" 1<>"$directory/main"
+    fi
+
     while IFS= read -r line <&3; do
-        case $line in
-            '! '*) send_line "$line"; continue ;;
-            'x '*) next_variables=${line#x }; continue ;;
-            'n '*) next_resources=${line#n }; continue ;;
-            'd '*) next_description=${line#d }; continue ;;
-            'e '*) next_entry=${line#e }; continue ;;
-            bye) break ;;
-        esac
+        if [ "$line" = bye ]; then
+            break
+        fi
+        if take_unnumbered_line "$line"; then
+            continue
+        fi
+
+        # A request is `NUMBER VERB WORDS...`. Split it, with -f so that a `*` stays as it is.
         set -f
         # shellcheck disable=SC2086
         set -- $line
         set +f
         request_number=${1-}
         if [ "${2-}" = hello ]; then
+            # Its words are the nonce and the controller's user.
             nonce=$3
             prepare_starts "$name" "${4:--}" "$(print_environment "$path")"
-            reopen_backlog
-            [ ! -d "$workspaces" ] || (expire_workspaces &)
-            send_greeting "$logout_problem"
+            handle_hello "$logout_problem"
         elif [ $# -ge 2 ]; then
             handle_request "$@"
         fi
+
         read_clock
-        if [ $((now - beat_at)) -ge 500 ]; then
+        if [ $((now - beat_at)) -ge $BEAT_INTERVAL ]; then
             beat_at=$now
+            # It is overwritten in place, so that this works on a full disk.
             printf '%012d\n' "$now" 1<>"$directory/beat"
         fi
-        case $request_number in *[!0-9]* | '' | 0) ;; *) reply . ;; esac
+        # A dot ends the reply. A request with the number 0 gets none.
+        case $request_number in
+            *[!0-9]* | '' | 0) ;;
+            *) reply . ;;
+        esac
     done
+    close_channel "$name" "$directory" "$line"
+}
+
+# take_unnumbered_line LINE
+# Pass on a keeper's report, or remember a line that precedes a start. Fails for any other line.
+take_unnumbered_line() {
+    local line="$1"
+    case $line in
+        '! '*) send_line "$line" ;;
+        'x '*) next_variables=${line#x } ;;
+        'n '*) next_resources=${line#n } ;;
+        'd '*) next_description=${line#d } ;;
+        'e '*) next_entry=${line#e } ;;
+        *) return 1 ;;
+    esac
+    return 0
+}
+
+# close_channel CHANNEL DIRECTORY LAST_LINE
+# Remove what this channel has created: its prepared directories for attempts, its own, and its advance reservation.
+close_channel() {
+    local name="$1" directory="$2" last_line="$3"
     rm -rf "$run/pool.$name".* "$run/ears/$name" "$directory" ${advance_claim:+"$advance_claim"}
+
+    # If the dispatcher has left on purpose, the backlog need not wait for it after a boot (feeder.sh).
     select_backlog "$queue"
-    [ "$line" != bye ] || [ ! -e "$backlog/attended" ] || rm -f "$backlog/attended"
+    if [ "$last_line" = bye ] && [ -e "$backlog/attended" ]; then
+        rm -f "$backlog/attended"
+    fi
     stop_idle_units
 }
 
-handle_request() { # number, verb, arguments
-    local verb="$2" word
+# handle_request NUMBER VERB WORD...
+# Carry out a request. The comments name its words.
+handle_request() {
+    local verb="$2" name seconds
     shift 2
     case $verb in
         beat) handle_heartbeat ;;
-        reserve) reserve_ahead "$@"; report_claims ;;
+        # MILLICORES BYTES GPUS
+        reserve)
+            reserve_ahead "$@"
+            report_claims
+            ;;
+        # NAME LINES
         text) receive_text "$@" ;;
-        drop) for word; do unset "text_$word"; done ;;
-        start) handle_start "$@"; next_description='' next_entry=''; unset text_secrets ;;
-        go) eval "printf %s \"\$text_$2\"" 2>/dev/null >"$spool/$1/go" && send_event go "$1" ;;
-        store) handle_store "$@"; next_description='' next_entry='' ;;
-        poll) report_attempts "$@" ;;
+        # NAME...
+        drop)
+            for name in "$@"; do
+                unset "text_$name"
+            done
+            ;;
+        # KEY ..., as for parse_start_arguments (start.sh)
+        start)
+            handle_start "$@"
+            next_description=''
+            next_entry=''
+            unset text_secrets
+            ;;
+        store)
+            handle_store "$@"
+            next_description=''
+            next_entry=''
+            ;;
+        # KEY NAME
+        go) release_rank "$1" "$2" ;;
         list) list_attempts ;;
-        end) word=$1; shift; control_jobs "end $word cancelled" "$@" ;;
+        # SECONDS KEY...
+        end)
+            seconds=$1
+            shift
+            control_jobs "end $seconds cancelled" "$@"
+            ;;
+        # KEY...
+        poll) report_attempts "$@" ;;
         freeze | thaw | interrupt | recall) control_jobs "$verb" "$@" ;;
         forget) forget_attempts "$@" ;;
-        keep) prune_interval=6000; keep_files "$@" ;;
-        checkpoint) ! IFS= read -r word 2>/dev/null <"$spool/$1/checkpoint" || reply "$word" ;;
+        keep)
+            # More files are kept now, so check their size within a minute.
+            prune_interval=6000
+            keep_files "$@"
+            ;;
+        # KEY
+        checkpoint) report_checkpoint "$1" ;;
         files) report_files "$1" ;;
+        # KEY OFFSET BYTES
         read) send_log "$@" ;;
     esac
 }
 
-send_greeting() { # why jobs end with the login
-    local line
+# handle_hello LOGOUT_PROBLEM
+# Answer the first request: resume the backlog, and describe the node.
+handle_hello() {
+    local logout_problem="$1" line
+    reopen_backlog
+    if [ -d "$workspaces" ]; then
+        (expire_workspaces &)
+    fi
+
     reply "boot $boot"
     reply "home $home"
-    [ -z "$1" ] || reply "fleeting $1"
-    ! can_have_unit || reply lasting
-    while IFS= read -r line; do reply "level $line"; done <"$levels"
+    if [ "$logout_problem" ]; then
+        reply "fleeting $logout_problem"
+    fi
+    if can_have_unit; then
+        # A backlog resumes after a reboot.
+        reply lasting
+    fi
+    # The sandbox levels that work here.
+    while IFS= read -r line; do
+        reply "level $line"
+    done <"$levels"
     report_node
 }
 
+# Answer the controller's regular request: report the node's state, and do what needs doing from time to time.
 handle_heartbeat() {
     report_node
     if [ $((now - pruned_at)) -ge $prune_interval ]; then
-        pruned_at=$now prune_interval=360000
+        # Remove old files in the background, and again after an hour.
+        pruned_at=$now
+        prune_interval=360000
         (prune_kept &) >/dev/null 2>&1 3<&-
-        [ ! -d "$workspaces" ] || (expire_workspaces &)
+        if [ -d "$workspaces" ]; then
+            (expire_workspaces &)
+        fi
     fi
-    ! has_keepers || find_process "$run/pulse" || start_pulse
+    revive_pulse
 }
 
-report_node() { # free space, opt-outs and claims
+# Reply with what decides whether jobs can start here: the free disk space, the owner's rules, and the reservations.
+report_node() {
     local free reclaimable=0
     free=$(print_free_space)
+    # The files of old attempts are removed if a job needs their space, so that counts as free (prune_kept in spool.sh).
     IFS= read -r reclaimable 2>/dev/null <"$home/yielding"
-    [ "$free" = - ] || free=$((free + ${reclaimable:-0}))
+    if [ "$free" != - ]; then
+        free=$((free + ${reclaimable:-0}))
+    fi
     reply "free $free"
-    if check_admission; then check_opt_out idle-jobs || reply "idle_closed $refusal"; else reply "closed $refusal"; fi
-    [ "$policy_role" != guest ] || reply "policy $policy_cpus $policy_memory $policy_wall $policy_hours"
-    [ "$policy_sandbox" != 1 ] || reply 'sandbox required'
+
+    if ! check_admission; then
+        reply "closed $refusal"
+    elif ! check_opt_out idle-jobs; then
+        reply "idle_closed $refusal"
+    fi
+    # check_admission has read the owner's policy.
+    if [ "$policy_role" = guest ]; then
+        reply "policy $policy_cpus $policy_memory $policy_wall $policy_hours"
+    fi
+    if [ "$policy_sandbox" = 1 ]; then
+        reply 'sandbox required'
+    fi
     report_claims
 }
 
-receive_text() { # name, number of lines: reads a script into the variable text_NAME
-    local text='' lines_left="$2" line
+# receive_text NAME LINES
+# Read a shell text from the next lines of the channel into the variable text_NAME. Later requests refer to it by name.
+receive_text() {
+    local name="$1" lines_left="$2" text='' line
     while [ "$lines_left" -gt 0 ] && IFS= read -r line <&3; do
         case $line in
-            =*) text=$text${line#=}$nl ;;         # a whole line
-            -*) text=$text${line#-} ;;            # part of a line
-            '! '*) send_line "$line"; continue ;; # an interleaved report
+            # A whole line.
+            =*) text=$text${line#=}$nl ;;
+            # A piece of a line.
+            -*) text=$text${line#-} ;;
+            # A keeper's report has come in between.
+            '! '*)
+                send_line "$line"
+                continue
+                ;;
             *) continue ;;
         esac
         lines_left=$((lines_left - 1))
     done
-    eval "text_$1=\$text"
+    eval "text_$name=\$text"
 }
 
-# shellcheck disable=SC2086
-handle_store() { # the arguments of `start`
-    if [ -e "$spool/$1/keeper" ]; then
-        report_attempts "$1"
+# handle_store KEY WORD...
+# Put an attempt into the backlog, unless it has started already, and reply with its state.
+# The words are those of `start`.
+handle_store() {
+    local key="$1"
+    # next_entry is split into the first two arguments of write_entry.
+    # shellcheck disable=SC2086
+    if [ -e "$spool/$key/keeper" ]; then
+        report_attempts "$key"
     elif write_entry $next_entry "$@"; then
-        reply "$1 waiting"
+        reply "$key waiting"
     elif ! check_cleaning; then
-        reply "$1 unknown $refusal"
+        reply "$key unknown $refusal"
     else
-        reply "$1 unknown cannot write to $home$(explain_write_error)"
+        reply "$key unknown cannot write to $home$(explain_write_error)"
     fi
 }
 
-handle_start() { # its arguments
+# handle_start KEY WORD...
+# Start an attempt, unless it has started already, and reply with its state.
+handle_start() {
     parse_request "$*" "$next_resources" "$next_description" "$next_variables"
     if [ -e "$spool/$key/keeper" ]; then
         report_attempts "$key"
-        return
-    fi
-    if [ "$next_entry" ]; then set -- take_entry "$@"; else set --; fi
-    if check_request && { [ "${next_entry##* }" != stored ] || check_room living; } && create_directory && { start_keeper "$@" || refuse "cannot write to $home"; }; then
+    elif try_start "$@"; then
         reply "$key running took=0 level=$level"
-    elif [ "${next_entry##* }" = stored ]; then
-        report_attempts "$key" # it goes on waiting, or was withdrawn
+    elif is_stored; then
+        # It goes on waiting in the backlog, or has been withdrawn from there.
+        report_attempts "$key"
     else
         reply "$key ended exit=- cause=refused level=$level took=0 cpu=- memory=- wrote=0 why=$refusal"
     fi
 }
 
-# shellcheck disable=SC2086
-take_entry() { # the arguments of `start`. The new entry replaces a waiting one, which may name other GPUs
-    write_entry started/${next_entry% stored} "$@" || return
-    [ "${next_entry##* }" != stored ] || { find_entry "$key" && rm "$entry"; }
+# Succeed if the controller says that the attempt to start is waiting in the backlog.
+is_stored() {
+    [ "${next_entry##* }" = stored ]
 }
 
-report_attempts() { # keys
+# try_start KEY WORD...
+# Start the keeper for the attempt that parse_request has described, or set `refusal` and fail.
+try_start() {
+    check_request || return
+    if is_stored; then
+        # Its keeper would refuse it if there is no room. It should rather go on waiting.
+        check_room living || return
+    fi
+    create_directory || return
+
+    if [ "$next_entry" ]; then
+        start_keeper take_entry "$@" || refuse "cannot write to $home"
+    else
+        start_keeper || refuse "cannot write to $home"
+    fi
+}
+
+# take_entry KEY WORD...
+# Record in the backlog that this attempt has started. The new entry replaces a waiting one, which may name other GPUs.
+# Fails if the attempt should be waiting there, but has been withdrawn.
+take_entry() {
+    # `NAME HOURS` is split into the first two arguments of write_entry.
+    # shellcheck disable=SC2086
+    write_entry started/${next_entry% stored} "$@" || return
+    if is_stored; then
+        find_entry "$key" && rm "$entry"
+    fi
+}
+
+# release_rank KEY NAME
+# Let an attempt begin that has waited for the job's attempts on other nodes. The text NAME has their addresses.
+release_rank() {
+    local key="$1" name="$2"
+    eval "printf %s \"\$text_$name\"" 2>/dev/null >"$spool/$key/go" || return
+    send_event go "$key"
+}
+
+# report_attempts KEY...
+# Reply with the state of each attempt.
+report_attempts() {
     local key
-    for key; do
+    for key in "$@"; do
         describe_attempt "$key"
         reply "$key $attempt_status"
     done
 }
 
-list_attempts() { # except those whose keepers only another node can see
-    local path key number
+# Reply with a line for each attempt on this node: `KEY waiting` if it is in the backlog, and else `KEY unknown`.
+# The controller polls the latter. This leaves out those that may be running on another node that shares this home.
+list_attempts() {
+    local path key
     select_backlog "$queue"
     for path in "$backlog"/*,* "$spool"/*.*.*.*; do
-        key=${path##*[/,]} number=${key##*.}
         [ -e "$path" ] || continue
+        # The key follows the last comma of an entry, or the last slash of a directory.
+        key=${path##*[/,]}
         # The controller asks for a further attempt once it has recorded the previous one.
-        case $number in 0* | *[!0-9]*) ;; *) [ ! -e "$spool/${key%.*}.$((number - 1))/continued" ] || continue ;; esac
+        if is_continuation "$key"; then
+            continue
+        fi
+
         if [ "$path" != "$spool/$key" ] && [ ! -e "$spool/$key/keeper" ]; then
             reply "$key waiting"
-        else
-            find_other_host "$key" || reply "$key unknown"
+        elif ! find_other_host "$key"; then
+            reply "$key unknown"
         fi
     done
 }
 
-report_files() { # key: where its directory is, and the remaining files
-    local place line
+# is_continuation KEY
+# Succeed if the node has made this attempt by itself, after a previous one that is still in the spool.
+is_continuation() {
+    local job_key="${1%.*}" number="${1##*.}"
+    case $number in
+        0* | *[!0-9]*) return 1 ;;
+    esac
+    [ -e "$spool/$job_key.$((number - 1))/continued" ]
+}
+
+# report_checkpoint KEY
+# Reply with the generation of the attempt's newest checkpoint (checkpoints.sh), or with nothing if it has none.
+report_checkpoint() {
+    local key="$1" number
+    if IFS= read -r number 2>/dev/null <"$spool/$key/checkpoint"; then
+        reply "$number"
+    fi
+}
+
+# report_files KEY
+# Reply with the place of an attempt's directory, `spool` or `kept`, and with its report, which lists the job's files.
+report_files() {
+    local key="$1" place attempt line
     for place in spool kept; do
-        if [ -e "$home/$place/$1/report" ] && [ ! -e "$home/$place/$1/forgotten" ]; then
+        attempt=$home/$place/$key
+        if [ -e "$attempt/report" ] && [ ! -e "$attempt/forgotten" ]; then
             reply "at $place"
-            while IFS= read -r line && [ "$line" != . ]; do reply "left $line"; done <"$home/$place/$1/report"
+            # A line with a dot ends the report.
+            while IFS= read -r line && [ "$line" != . ]; do
+                reply "left $line"
+            done <"$attempt/report"
             return
         fi
     done
 }
 
-send_log() { # key, offset (from the end if negative), bytes
-    local from="${2#-}"
-    [ "$2" -lt 0 ] || from=+$(($2 + 1))
+# send_log KEY OFFSET BYTES
+# Send a part of a job's log, in base64, or in hexadecimal if the node lacks that.
+# A negative offset counts from the end.
+send_log() {
+    local log="$spool/$1/out" offset="$2" bytes="$3" from
+    # `tail -c N` prints the last N bytes, and `tail -c +N` begins at byte N, where the first is 1.
+    if [ "$offset" -lt 0 ]; then
+        from=${offset#-}
+    else
+        from=+$((offset + 1))
+    fi
+
     reply data
-    tail -c "$from" "$spool/$1/out" 2>/dev/null | head -c "$3" | if command -v base64 >/dev/null; then base64; else od -An -v -tx1; fi
+    tail -c "$from" "$log" 2>/dev/null | head -c "$bytes" | if command -v base64 >/dev/null; then
+        base64
+    else
+        od -An -v -tx1
+    fi
 }

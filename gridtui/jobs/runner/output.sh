@@ -1,58 +1,72 @@
-# Store a job's output up to its limit. `limit_output` is a process of its own, and sends events to the keeper on descriptor 8.
-copied_bytes=0 is_output_closed=''                 # results of copy_output
+# Store a job's output, up to its limit. Of longer output, the start and the end are kept.
+#
+# The keeper is the process that supervises one attempt, which is one run of a job. It starts limit_output as a process
+# of its own, with the job's output on standard input. That process lets `dd`, the copier, copy one portion after the
+# other. It sends two events to the keeper: `copier PID` for each dd, and `drained BYTES ERROR` at the end.
+#
+# Files in the attempt's directory, $job:
+#   out            the log
+#   end.0, end.1   the latest output beyond the limit
+#   over           the keeper creates it to end the copying
+#
+# From other parts of the runner:
+#   common.sh   nl (a newline), pause, read_process (sets process_id)
+#   keeper.sh   job, state, post_event, is_shutting_down
+#   start.sh    output_limit, in bytes
+
+# One dd copies at most this many blocks of this size.
+COPIER_BLOCK_BYTES=65536
+COPIER_BLOCKS=256
+# The least size of an end file, so that a small limit does not need a dd for every few bytes.
+MIN_END_BYTES=262144
+# A job is throttled after it has filled this many end files.
+UNTHROTTLED_ROUNDS=32
+# A pipe holds 16 blocks.
+MAX_COPIER_STARTS=20
+
+# In the process limit_output: the results of copy_output, and whether a dd has got SIGTERM.
+copied_bytes=0
+is_output_closed=''
 was_copier_terminated=''
-copier_id='' copier_starts=0 sleeping_copier_id='' # the keeper's view of dd
 
-copy_output() { # maximum bytes, file: appends standard input. Fails on a write error
-    local block count summary status records bytes
-    copied_bytes=0 is_output_closed=''
-    while [ $copied_bytes -lt "$1" ] && [ -z "$is_output_closed" ]; do
-        block=65536 count=$((($1 - copied_bytes) / 65536))
-        [ $count -gt 0 ] || block=$(($1 - copied_bytes)) count=1
-        [ $count -lt 256 ] || count=256
-        # Without notrunc, the Rust dd empties the file if it reads nothing.
-        summary=$([ "$was_copier_terminated" ] || trap - TERM; read_process self && post_event "copier $process_id" && exec dd conv=notrunc bs=$block count=$count 2>&1 >>"$2")
-        status=$?
-        # "12+3 records in", "12+3 records out", "4567 bytes ..."; each read is a record, whole or not
-        records=${summary%%' records in'*} records=${records##*"$nl"}
-        case $summary in
-            *' byte'*) bytes=${summary%' byte'*} bytes=${bytes##*"$nl"} ;; # use the last line, since warnings also mention bytes
-            # Some busybox builds print no byte count.
-            *) if [ -f "$2" ]; then bytes=$(($(wc -c <"$2") - copied_bytes)); else bytes=$((block * count)); fi ;;
-        esac
-        case $bytes in '' | *[!0-9]*) bytes=0 ;; esac
-        copied_bytes=$((copied_bytes + bytes))
-        [ ! -e "$job/over" ] || { is_output_closed=1 && break; }
-        if [ $status = 143 ]; then
-            # This process may have stayed in the login's session. systemd waits for that to end before it signals the job's own scope.
-            was_copier_terminated=1
-            ! is_shutting_down || post_event 'end 5 evicted terminated by a shutdown or logout'
-            continue
-        fi
-        [ $status != 137 ] || continue # dd was killed, which is not a disk error
-        [ $status = 0 ] || return 1
-        case $records in
-            *[!0-9+]* | *+*+* | +* | *+ | '') is_output_closed=1 ;;
-            *+*) [ $((${records%+*} + ${records#*+})) -ge $count ] || is_output_closed=1 ;;
-        esac
-    done
-    return 0
-}
+# In the keeper: the PID of the latest dd, and how many have started since the job exited.
+copier_id=''
+copier_starts=0
+# The PID of the dd that was sleeping at the last check, if any.
+sleeping_copier_id=''
 
-limit_output() { # stores the start of standard input in out, and the rest alternately in end.0 and end.1
-    local tail_bytes=$((output_limit / 16)) total rounds=0 error=-
+# --- the process limit_output
+
+# Store standard input in the file `out`, and post `drained BYTES ERROR`. ERROR is `disk` or `-`.
+#
+# A sixteenth of the limit is reserved for the end of the output. What does not fit in the rest goes alternately to
+# end.0 and end.1, so that these two always have the latest output.
+limit_output() {
+    local tail_bytes=$((output_limit / 16)) end_bytes end_file total rounds=0 error=-
     trap '' PIPE TERM INT HUP
     copy_output $((output_limit - tail_bytes)) "$job/out" || error=disk
     total=$copied_bytes
+
+    end_bytes=$((tail_bytes < MIN_END_BYTES ? MIN_END_BYTES : tail_bytes))
     while [ $error = - ] && [ -z "$is_output_closed" ]; do
-        printf '' >"$job/end.$((rounds % 2))"
-        copy_output $((tail_bytes < 262144 ? 262144 : tail_bytes)) "$job/end.$((rounds % 2))" || { error=disk && break; }
-        total=$((total + copied_bytes)) rounds=$((rounds + 1))
-        # After 32 rounds, throttle the job to 1/16 of the limit per quarter second.
-        [ "$is_output_closed" ] || [ $rounds -lt 32 ] || pause
+        end_file=$job/end.$((rounds % 2))
+        printf '' >"$end_file"
+        if ! copy_output $end_bytes "$end_file"; then
+            error=disk
+            break
+        fi
+        total=$((total + copied_bytes))
+        rounds=$((rounds + 1))
+        if [ -z "$is_output_closed" ] && [ $rounds -ge $UNTHROTTLED_ROUNDS ]; then
+            # This throttles the job to one end file per quarter second.
+            pause
+        fi
     done
-    [ $rounds = 0 ] || append_tail $((rounds % 2)) $tail_bytes $((total - output_limit)) || error=disk
-    # On a full disk, discard the output so that the job can continue.
+    if [ $rounds != 0 ]; then
+        append_tail $((rounds % 2)) $tail_bytes $((total - output_limit)) || error=disk
+    fi
+
+    # On a full disk, discard the output, one megabyte at a time, so that the job can continue.
     while [ -z "$is_output_closed" ]; do
         copy_output 1048576 /dev/null
         total=$((total + copied_bytes))
@@ -61,29 +75,153 @@ limit_output() { # stores the start of standard input in out, and the rest alter
     post_event "drained $total $error"
 }
 
-append_tail() { # the number of the older end file, bytes to append, bytes omitted
-    local status=0
-    cat "$job/end.$1" "$job/end.$((1 - $1))" 2>/dev/null | tail -c "$2" >"$job/end" || status=1
+# copy_output MAX_BYTES FILE
+# Append standard input to a file, until it is closed or MAX_BYTES are copied. Fails on a write error.
+# Sets copied_bytes and is_output_closed.
+copy_output() {
+    local max_bytes="$1" file="$2" block_bytes blocks summary status
+    copied_bytes=0
+    is_output_closed=''
+    while [ $copied_bytes -lt "$max_bytes" ] && [ -z "$is_output_closed" ]; do
+        block_bytes=$COPIER_BLOCK_BYTES
+        blocks=$(((max_bytes - copied_bytes) / block_bytes))
+        if [ $blocks = 0 ]; then
+            block_bytes=$((max_bytes - copied_bytes))
+            blocks=1
+        elif [ $blocks -gt $COPIER_BLOCKS ]; then
+            blocks=$COPIER_BLOCKS
+        fi
+
+        summary=$(become_copier $block_bytes $blocks "$file")
+        status=$?
+        add_copied_bytes "$summary" "$file" $((block_bytes * blocks))
+        if [ -e "$job/over" ]; then
+            is_output_closed=1
+            break
+        fi
+
+        case $status in
+            0) note_closed_output "$summary" $blocks ;;
+            # SIGTERM has ended dd.
+            143) note_terminated_copier ;;
+            # SIGKILL has ended dd, which is not a disk error.
+            137) ;;
+            *) return 1 ;;
+        esac
+    done
+    return 0
+}
+
+# become_copier BLOCK_BYTES BLOCKS FILE
+# Replace this subshell with a dd that appends standard input to the file. dd's summary goes to standard output.
+become_copier() {
+    local block_bytes="$1" blocks="$2" file="$3"
+    # Let SIGTERM end dd, but only once: that is how we notice a shutdown.
+    [ "$was_copier_terminated" ] || trap - TERM
+    read_process self || return
+    post_event "copier $process_id" || return
+    # Without notrunc, the Rust dd empties the file if it reads nothing.
+    # shellcheck disable=SC2069 # only the summary goes to our standard output
+    exec dd conv=notrunc bs="$block_bytes" count="$blocks" 2>&1 >>"$file"
+}
+
+# add_copied_bytes SUMMARY FILE REQUESTED_BYTES
+# Add to copied_bytes what one dd has copied. The last line of its summary is like `4567 bytes copied, ...`.
+add_copied_bytes() {
+    local summary="$1" file="$2" requested_bytes="$3" bytes
+    case $summary in
+        *' byte'*)
+            # Take what precedes the last ` byte` on its line. Earlier lines may be warnings that mention bytes.
+            bytes=${summary%' byte'*}
+            bytes=${bytes##*"$nl"}
+            ;;
+        *)
+            # Some busybox builds print no byte count.
+            if [ -f "$file" ]; then
+                bytes=$(($(wc -c <"$file") - copied_bytes))
+            else
+                bytes=$requested_bytes
+            fi
+            ;;
+    esac
+    case $bytes in
+        '' | *[!0-9]*) bytes=0 ;;
+    esac
+    copied_bytes=$((copied_bytes + bytes))
+}
+
+# note_closed_output SUMMARY BLOCKS
+# Set is_output_closed if dd has met the end of its input, which means that it has read fewer than BLOCKS times.
+# Its summary has a line such as `12+3 records in`, which counts the whole and the partial reads.
+note_closed_output() {
+    local summary="$1" blocks="$2" records
+    records=${summary%%' records in'*}
+    records=${records##*"$nl"}
+    case $records in
+        # This is not of the form NUMBER+NUMBER.
+        *[!0-9+]* | *+*+* | +* | *+ | '') is_output_closed=1 ;;
+        *+*)
+            if [ $((${records%+*} + ${records#*+})) -lt "$blocks" ]; then
+                is_output_closed=1
+            fi
+            ;;
+    esac
+}
+
+# Tell the keeper to evict the job if the SIGTERM that dd has got belongs to a shutdown.
+# This process may have stayed in the login's session. systemd waits for that to end before it signals the job's scope.
+note_terminated_copier() {
+    was_copier_terminated=1
+    if is_shutting_down; then
+        post_event 'end 5 evicted terminated by a shutdown or logout'
+    fi
+}
+
+# append_tail OLDER BYTES OMITTED_BYTES
+# Append the last BYTES of the two end files to `out`, after a note on what is omitted. Fails on a write error.
+# OLDER is the number of the older end file, 0 or 1.
+append_tail() {
+    local older="$1" newer=$((1 - $1)) bytes="$2" omitted_bytes="$3" status=0
+    cat "$job/end.$older" "$job/end.$newer" 2>/dev/null | tail -c "$bytes" >"$job/end" || status=1
     {
-        [ "$3" -le 0 ] || printf '\n[gridtui: %s bytes omitted]\n' "$3"
+        if [ "$omitted_bytes" -gt 0 ]; then
+            printf '\n[gridtui: %s bytes omitted]\n' "$omitted_bytes"
+        fi
         cat "$job/end"
     } >>"$job/out" || status=1
     rm -f "$job/end" "$job/end.0" "$job/end.1"
     return $status
 }
 
-record_copier() { # PID
+# --- in the keeper
+
+# record_copier PID
+# Handle the event `copier`. In the state `draining`, the job has exited, and only its output is still being stored.
+record_copier() {
     copier_id=$1
-    [ "$state" != draining ] || copier_starts=$((copier_starts + 1))
+    if [ "$state" = draining ]; then
+        copier_starts=$((copier_starts + 1))
+    fi
 }
 
-# An escaped process can hold the output open forever. The job's own output is complete once the same dd sleeps at two checks, or once dd
-# has restarted more often than a pipe holds blocks. Waiting for a busy CPU or disk does not count as sleeping.
+# End the copying if the job's own output is complete. The keeper calls this at each tick, some time after the job has
+# exited, because a process that has escaped can hold the output open forever.
+#
+# The output is complete once the same dd sleeps at two checks, or once dd has restarted more often than a pipe holds
+# blocks. Waiting for a busy CPU or disk does not count as sleeping.
 stop_copying() {
-    local line='' previous="$sleeping_copier_id"
+    local line='' previous="${sleeping_copier_id:-none}"
+    # The line is `PID (NAME) STATE ...`, and the state S means sleeping.
     IFS= read -r line <"/proc/$copier_id/stat"
-    case ${line##*') '} in S*) sleeping_copier_id=$copier_id ;; *) sleeping_copier_id='' ;; esac
-    [ -e over ] || [ "${previous:-none}" = "$sleeping_copier_id" ] || [ "$copier_starts" -gt 20 ] || return 0
-    printf '' >over
-    [ -z "$sleeping_copier_id" ] || kill -s KILL "$sleeping_copier_id"
+    case ${line##*') '} in
+        S*) sleeping_copier_id=$copier_id ;;
+        *) sleeping_copier_id='' ;;
+    esac
+
+    if [ -e over ] || [ "$sleeping_copier_id" = "$previous" ] || [ "$copier_starts" -gt $MAX_COPIER_STARTS ]; then
+        printf '' >over
+        if [ "$sleeping_copier_id" ]; then
+            kill -s KILL "$sleeping_copier_id"
+        fi
+    fi
 } 2>/dev/null

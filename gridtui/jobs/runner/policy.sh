@@ -1,102 +1,262 @@
-# The owner's policy; docs/reference/trust.md has its format. An invalid file closes the node.
-policy_role='' # owner, guest, banned, other or invalid; empty without a file
-policy_cpus=0 policy_memory=0 policy_wall=0 policy_sandbox=0 policy_guests='' policy_hours='' policy_closed='' # 0 is no limit
+# Read the owner's policy: the file in which a node's owner says who may run jobs, when, and within which limits.
+#
+# This is a part of the runner, and the playbook `policy` uses it too. It needs nothing from other parts.
+# docs/reference/trust.md has the file's format. An invalid file closes the node. An example:
+#
+#   owners = ann
+#   guests = bob, eve
+#   hours = mon-fri 18:00-08:00, sat-sun
+#   cpus = 4
+#   [bob]
+#   memory = 8G
+
 policy_file=${GRIDTUI_POLICY:-/etc/gridtui/policy}
 
-# Prints ROLE|MILLICORES|BYTES|SECONDS|SANDBOX|GUESTS|HOURS|WHY CLOSED. Only what mawk and busybox support.
+# The results of read_policy, for one login.
+# Its role is owner, guest, banned, other (not listed) or invalid (the file is). It is empty without a file.
+policy_role=''
+# A guest's limits in millicores, bytes and seconds per job. 0 is no limit.
+policy_cpus=0
+policy_memory=0
+policy_wall=0
+# 1 if its jobs need a sandbox.
+policy_sandbox=0
+# All logins that are listed as guests or as banned.
+policy_guests=''
+# Its hours, as the file has them.
+policy_hours=''
+# Why it may not run jobs now. Empty if it may.
+policy_closed=''
+
+# This awk program reads the file, and prints ROLE|MILLICORES|BYTES|SECONDS|SANDBOX|GUESTS|HOURS|WHY CLOSED.
+# It gets the variables `login`, `file` (for messages) and `now`, which is `WEEKDAY HOUR MINUTE` with 1 for Monday.
+# Use only what mawk and busybox support. In awk, the parameters after the wide gap are local variables.
 policy_program='
-function fail(text) { if (!problem) problem = "line " NR ": " text }
-function trim(text) { gsub(/^[ \t]+|[ \t\r]+$/, "", text); return text }
-function shown(text) { gsub(/[^ -{}~]/, "?", text); return "`" substr(text, 1, 40) "`" }
-function logins(text, role,    count, names, i) {
+# Record a mistake in the file. Only the first one is reported.
+function fail(text) {
+    if (!problem) problem = "line " NR ": " text
+}
+
+function trim(text) {
+    gsub(/^[ \t]+|[ \t\r]+$/, "", text)
+    return text
+}
+
+# Quote text for a message. Only printable ASCII remains, without the | that separates our output.
+function quote(text) {
+    gsub(/[^ -{}~]/, "?", text)
+    return "`" substr(text, 1, 40) "`"
+}
+
+# Give the role to each login in a list such as "ann, bob".
+function assign_role(text, role,    count, names, i) {
     count = split(text, names, /[ \t,]+/)
     for (i = 1; i <= count; i++) {
         if (names[i] == "") continue
-        if (names[i] !~ /^[A-Za-z0-9_][A-Za-z0-9_.@-]*$/) fail("invalid login " shown(names[i]))
+        if (names[i] !~ /^[A-Za-z0-9_][A-Za-z0-9_.@-]*$/) fail("invalid login " quote(names[i]))
         else if (names[i] in roles && roles[names[i]] != role) fail(names[i] " is listed twice")
         else roles[names[i]] = role
     }
 }
-function amount(text, units, example,    unit, count, parts, i) {
-    text = tolower(text); gsub(/ /, "", text)
+
+# Return the value of an amount such as "1.5 h", or 0 for "none".
+# `units` has pairs of a regular expression for a unit and its factor, as in "s 1 m|min 60".
+function parse_amount(text, units, example,    unit, has_number, count, parts, i, amount) {
+    text = tolower(text)
+    gsub(/ /, "", text)
     if (text == "none") return 0
-    unit = text; sub(/^[0-9]+(\.[0-9]+)?/, "", unit)
+
+    unit = text
+    has_number = sub(/^[0-9]+(\.[0-9]+)?/, "", unit)
     count = split(units, parts, " ")
-    for (i = 1; i < count && unit != text; i += 2)
-        if (("=" unit) ~ ("^=(" parts[i] ")$") && (text + 0) * parts[i + 1] >= 1 && (text + 0) * parts[i + 1] < 1e16) return (text + 0) * parts[i + 1]
-    fail("invalid amount " shown(text) "; try " example)
-}
-function minutes(text,    parts) {
-    split(text, parts, ":")
-    if (text !~ /^[0-9][0-9]?(:[0-5][0-9])?$/ || parts[1] * 60 + parts[2] > 1440) fail("invalid time " shown(text) "; try 18:00-08:00")
-    return parts[1] * 60 + parts[2]
-}
-function weekday(text,    at) {
-    at = index("mon tue wed thu fri sat sun ", text " ")
-    if (length(text) != 3 || !at) fail("invalid day " shown(text) "; try mon-fri")
-    return (at + 3) / 4
-}
-function within(value, first, last) { return first <= last ? first <= value && value <= last : value >= first || value <= last }
-function is_open(text,    periods, words, ends, count, size, i, j, found, fits) {
-    text = tolower(text); gsub(/ *- */, "-", text)
-    if (text == "always" || text == "never") return text == "always"
-    count = split(text, periods, ",")
-    for (i = 1; i <= count; i++) {
-        size = split(periods[i], words, " "); fits = 1
-        if (!size || size > 2) fail("invalid hours " shown(text) "; try mon-fri 18:00-08:00, sat-sun")
-        for (j = 1; j <= size; j++) {
-            if (split(words[j], ends, "-") > 2) fail("invalid range " shown(words[j]))
-            if (words[j] ~ /^[a-z]/) { if (!within(day, weekday(ends[1]), weekday(2 in ends ? ends[2] : ends[1]))) fits = 0 }
-            else if (!within(minute, minutes(ends[1]), (minutes(ends[2]) + 1439) % 1440)) fits = 0
-        }
-        if (fits) found = 1
+    for (i = 1; has_number && i < count; i += 2) {
+        amount = (text + 0) * parts[i + 1]
+        # With the = in front, an empty unit is no empty text.
+        if (("=" unit) ~ ("^=(" parts[i] ")$") && amount >= 1 && amount < 1e16) return amount
     }
-    return found
+    fail("invalid amount " quote(text) "; try " example)
 }
-BEGIN { split(now, clock, " "); day = clock[1] + 0; minute = clock[2] * 60 + clock[3]; limit["hours"] = "always"; limit["open"] = 1 }
-NR == 1 { sub(/^\357\273\277/, "") }
-{ sub(/(^|[ \t])[#;].*/, ""); $0 = trim($0) }
-$0 == "" { next }
-/^\[.*\]$/ { section = trim(substr($0, 2, length($0) - 2)); if (!(section in roles) || roles[section] != "guest") fail(shown(section) " is not listed in guests"); next }
-{
-    if (!match($0, /[=:]/)) { fail("expected NAME = VALUE"); next }
-    name = tolower(trim(substr($0, 1, RSTART - 1))); value = trim(substr($0, RSTART + 1)); gsub(/^"|"$/, "", value)
-    mine = section == "" || section == login
+
+# Return the minutes after midnight for "18" or "18:30".
+function parse_time(text,    parts, minutes) {
+    split(text, parts, ":")
+    minutes = parts[1] * 60 + parts[2]
+    if (text !~ /^[0-9][0-9]?(:[0-5][0-9])?$/ || minutes > 1440) fail("invalid time " quote(text) "; try 18:00-08:00")
+    return minutes
+}
+
+# Return 1 for "mon", and so on.
+function parse_weekday(text,    position) {
+    position = index("mon tue wed thu fri sat sun ", text " ")
+    if (length(text) != 3 || !position) fail("invalid day " quote(text) "; try mon-fri")
+    return (position + 3) / 4
+}
+
+# Return 1 for "yes" and 0 for "no".
+function parse_sandbox(text) {
+    if (tolower(text) ~ /^(yes|true|on|required)$/) return 1
+    if (tolower(text) !~ /^(no|false|off|none)$/) fail("invalid sandbox " quote(text) "; try yes or no")
+    return 0
+}
+
+# Whether the value is in a range, which may wrap around, as from Saturday to Monday.
+function is_within(value, first, last) {
+    if (first <= last) return first <= value && value <= last
+    return value >= first || value <= last
+}
+
+# Whether the present moment is in a range of days or times: "sat", "mon-fri" or "18:00-08:00".
+function is_range_open(text,    ends, last_day) {
+    if (split(text, ends, "-") > 2) fail("invalid range " quote(text))
+    if (text ~ /^[a-z]/) {
+        last_day = (2 in ends) ? ends[2] : ends[1]
+        return is_within(day, parse_weekday(ends[1]), parse_weekday(last_day))
+    }
+    # The last minute is the one before the end. A day has 1440.
+    return is_within(minute, parse_time(ends[1]), (parse_time(ends[2]) + 1439) % 1440)
+}
+
+# Whether the present moment is in hours such as "mon-fri 18:00-08:00, sat-sun".
+# The loops never end early, so that they find a mistake at any time of the week.
+function are_hours_open(text,    periods, period_count, ranges, range_count, i, j, is_open, fits) {
+    text = tolower(text)
+    gsub(/ *- */, "-", text)
+    if (text == "always") return 1
+    if (text == "never") return 0
+
+    period_count = split(text, periods, ",")
+    for (i = 1; i <= period_count; i++) {
+        range_count = split(periods[i], ranges, " ")
+        if (!range_count || range_count > 2) fail("invalid hours " quote(text) "; try mon-fri 18:00-08:00, sat-sun")
+        fits = 1
+        for (j = 1; j <= range_count; j++) {
+            if (!is_range_open(ranges[j])) fits = 0
+        }
+        if (fits) is_open = 1
+    }
+    return is_open
+}
+
+# Return the value of a setting that limits a guest.
+function parse_limit(name, text) {
+    if (name == "cpus") return parse_amount(text, "x? 1000", "4 or 0.5")
+    if (name == "memory") return parse_amount(text, "m|mb|mib 1048576 g|gb|gib 1073741824 t|tb|tib 1099511627776", "8G")
+    if (name == "wall") return parse_amount(text, "s 1 m|min 60 h 3600 d 86400", "6h")
+    if (name == "sandbox") return parse_sandbox(text)
+    fail("unknown setting " quote(name))
+}
+
+# Handle a line NAME = VALUE. The section of another login is checked, but has no effect.
+function read_setting(name, value,    applies, result) {
+    applies = section == "" || section == login
     if (name == "owners" || name == "guests" || name == "banned") {
         if (section != "") fail(name " belongs before the first section")
-        logins(value, name == "banned" ? name : substr(name, 1, 5)); if (name == "guests") listed = 1
+        if (name == "owners") assign_role(value, "owner")
+        if (name == "banned") assign_role(value, "banned")
+        if (name == "guests") {
+            assign_role(value, "guest")
+            has_guest_list = 1
+        }
     } else if (name == "hours") {
         if (value == "") fail("hours is empty; write always or never")
-        result = is_open(value); if (mine) { limit[name] = value; limit["open"] = result }
+        result = are_hours_open(value)
+        if (applies) {
+            limit["hours"] = value
+            limit["open"] = result
+        }
     } else {
-        if (name == "cpus") result = amount(value, "x? 1000", "4 or 0.5")
-        else if (name == "memory") result = amount(value, "m|mb|mib 1048576 g|gb|gib 1073741824 t|tb|tib 1099511627776", "8G")
-        else if (name == "wall") result = amount(value, "s 1 m|min 60 h 3600 d 86400", "6h")
-        else if (name == "sandbox") { result = tolower(value) ~ /^(yes|true|on|required)$/; if (!result && tolower(value) !~ /^(no|false|off|none)$/) fail("invalid sandbox " shown(value) "; try yes or no") }
-        else fail("unknown setting " shown(name))
-        if (mine) limit[name] = result
+        result = parse_limit(name, value)
+        if (applies) limit[name] = result
     }
 }
+
+BEGIN {
+    split(now, clock, " ")
+    day = clock[1] + 0
+    minute = clock[2] * 60 + clock[3]
+    limit["hours"] = "always"
+    limit["open"] = 1
+}
+
+# Remove a byte order mark.
+NR == 1 { sub(/^\357\273\277/, "") }
+
+# Remove a comment.
+{
+    sub(/(^|[ \t])[#;].*/, "")
+    $0 = trim($0)
+}
+
+$0 == "" { next }
+
+# [LOGIN] begins a section.
+/^\[.*\]$/ {
+    section = trim(substr($0, 2, length($0) - 2))
+    if (!(section in roles) || roles[section] != "guest") fail(quote(section) " is not listed in guests")
+    next
+}
+
+{
+    if (!match($0, /[=:]/)) {
+        fail("expected NAME = VALUE")
+        next
+    }
+    name = tolower(trim(substr($0, 1, RSTART - 1)))
+    value = trim(substr($0, RSTART + 1))
+    gsub(/^"|"$/, "", value)
+    read_setting(name, value)
+}
+
 END {
-    for (name in roles) if (roles[name] != "owner") guests = guests " " name
-    role = problem ? "invalid" : login in roles ? roles[login] : listed ? "other" : "guest"
+    for (name in roles) {
+        if (roles[name] != "owner") guests = guests " " name
+    }
+
+    if (problem) role = "invalid"
+    else if (login in roles) role = roles[login]
+    else if (has_guest_list) role = "other"
+    else role = "guest"
+
     if (problem) closed = "invalid " file ", " problem
     else if (role == "banned" || role == "other") closed = "its owner allows no jobs of the login " login
     else if (role == "guest" && !limit["open"]) closed = "its owner allows no jobs at this time"
-    if (role != "guest") printf "%s|0|0|0|0|%s||%s\n", role, guests, closed
-    else printf "%s|%.0f|%.0f|%.0f|%d|%s|%s|%s\n", role, limit["cpus"], limit["memory"], limit["wall"], limit["sandbox"], guests, limit["hours"], closed
+
+    if (role == "guest") {
+        printf "%s|%.0f|%.0f|%.0f|", role, limit["cpus"], limit["memory"], limit["wall"]
+        printf "%d|%s|%s|%s\n", limit["sandbox"], guests, limit["hours"], closed
+    } else {
+        printf "%s|0|0|0|0|%s||%s\n", role, guests, closed
+    }
 }'
 
-read_policy() { # login: sets policy_*
-    local text field
-    # shellcheck disable=SC2034 # the playbook `policy` reads policy_guests
-    policy_role='' policy_cpus=0 policy_memory=0 policy_wall=0 policy_sandbox=0 policy_guests='' policy_hours='' policy_closed=''
+# read_policy LOGIN
+# Set the variables policy_* to what the file says about this login at this moment.
+read_policy() {
+    local login="$1" fields name
+    policy_role=''
+    policy_cpus=0
+    policy_memory=0
+    policy_wall=0
+    policy_sandbox=0
+    # The playbook `policy` reads this one.
+    # shellcheck disable=SC2034
+    policy_guests=''
+    policy_hours=''
+    policy_closed=''
+    # A broken link is a file that cannot be read.
     [ -e "$policy_file" ] || [ -L "$policy_file" ] || return 0
-    text=$({ LC_ALL=C awk -v login="$1" -v file="$policy_file" -v now="$(date '+%u %H %M')" "$policy_program" <"$policy_file"; } 2>/dev/null) ||
-        text="invalid|0|0|0|0|||cannot read $policy_file"
-    for field in role cpus memory wall sandbox guests hours; do
-        eval "policy_$field=\${text%%|*}"
-        text=${text#*|}
+
+    if ! fields=$({
+        LC_ALL=C awk -v login="$login" -v file="$policy_file" -v now="$(date '+%u %H %M')" \
+            "$policy_program" <"$policy_file"
+    } 2>/dev/null); then
+        fields="invalid|0|0|0|0|||cannot read $policy_file"
+    fi
+
+    # Move one field after the other from the front of the text into its variable.
+    for name in role cpus memory wall sandbox guests hours; do
+        eval "policy_$name=\${fields%%|*}"
+        fields=${fields#*|}
     done
-    policy_closed=$text
+    policy_closed=$fields
 }

@@ -1,68 +1,152 @@
-# shellcheck shell=sh disable=SC2016,SC2154 # command.py sets gt_setup, gt_command, gt_shell, gt_folder and gt_terminal
-# Run a project's command in its folder and in the login shell, with its standard error marked in the log (see streams.py).
-# A program that a shell starts in the background ignores SIGINT, and no shell can undo that. env can since coreutils 8.31.
-if [ -z "${GRIDTUI_RESTARTED-}$gt_terminal" ]; then
+# shellcheck shell=sh disable=SC2016,SC2154 # command.py sets the variables that are listed below
+# Run a project's command in its folder and in the login shell, with its standard error marked in the log.
+#
+# This is the end of the job's file `cmd`, which is $0. command.py sets these variables before it:
+#   gt_command    the user's command
+#   gt_setup      shell text that runs before it, but after the login shell's profile
+#   gt_shell      the login shell, or empty to use /bin/sh without a profile
+#   gt_folder     the folder to change to, or empty
+#   gt_terminal   1 if a terminal runs this, whose standard error is not marked. Otherwise empty
+# Variables begin with gt_, because assigning an exported one would change it for the job.
+#
+# Files in the temporary directory $GRIDTUI_RUN:
+#   command   the user's command
+#   enter     what the login shell runs first
+#   entered   exists once a shell has done so
+#   stderr    the FIFO that is the command's standard error
+#
+# A profile may print. So the login shell starts without output, and `enter` restores that from descriptor 7.
+
+# Start this script again, with SIGINT restored, if a program for that exists.
+# A program that a shell starts in the background ignores SIGINT, and no shell can undo that.
+gt_restart_with_sigint() {
     export GRIDTUI_RESTARTED=1
-    ! env --default-signal=INT true 2>/dev/null || exec env --default-signal=INT /bin/sh "$0"
-    ! command -v perl >/dev/null || PERL_BADLANG=0 exec perl -e '$SIG{INT} = "DEFAULT"; delete $ENV{PERL_BADLANG}; exec @ARGV' /bin/sh "$0"
-fi
-unset GRIDTUI_RESTARTED
-cd -P . || exit # work/ may be a link (files.sh)
-GRIDTUI_RUN=${TMPDIR:-/tmp}/.gridtui-run${gt_terminal:+.$$} GRIDTUI_DIR=${0%/*}
-export GRIDTUI_RUN GRIDTUI_DIR
-[ -z "$gt_folder" ] || cd "./$gt_folder" || exit
-[ ! -e "$GRIDTUI_DIR/folder" ] || cd "$(cat "$GRIDTUI_DIR/folder")" || exit
-rm -rf "$GRIDTUI_RUN" && mkdir "$GRIDTUI_RUN" && mkfifo "$GRIDTUI_RUN/stderr" || exit
-printf %s "$gt_command" >"$GRIDTUI_RUN/command"
-# A profile may print, change the directory, or select GPUs.
-{
-    if [ "$gt_terminal" ]; then echo 'exec <&7 >&7 2>&7 7>&-'; else echo 'exec >&7 2>"$GRIDTUI_RUN/stderr" 7>&-'; fi
+    # env can do it since coreutils 8.31.
+    if env --default-signal=INT true 2>/dev/null; then
+        exec env --default-signal=INT /bin/sh "$0"
+    fi
+    if command -v perl >/dev/null; then
+        PERL_BADLANG=0 exec perl -e '$SIG{INT} = "DEFAULT"; delete $ENV{PERL_BADLANG}; exec @ARGV' /bin/sh "$0"
+    fi
+}
+
+# Print the content of `enter`. It undoes what a profile may have done: change the directory, or select GPUs.
+gt_print_enter() {
+    if [ "$gt_terminal" ]; then
+        echo 'exec <&7 >&7 2>&7 7>&-'
+    else
+        echo 'exec >&7 2>"$GRIDTUI_RUN/stderr" 7>&-'
+    fi
     echo ': >"$GRIDTUI_RUN/entered"; cd "$GRIDTUI_FOLDER" || exit'
     export -p | grep -E '^export (CUDA_DEVICE_ORDER|(CUDA|HIP|ROCR)_VISIBLE_DEVICES)='
     printf '%s\n' "$gt_setup"
-} >"$GRIDTUI_RUN/enter" || exit
-export GRIDTUI_FOLDER="$PWD"
+}
 
-# One write of at most 4,096 bytes is never mixed with standard output (pipe(7)).
-(
+# Copy the FIFO `stderr` to standard output, in chunks that are enclosed in two markers (../files/streams.py), and exit.
+# One write of at most 4,096 bytes is never mixed with the command's standard output (pipe(7)).
+gt_mark_errors() {
     [ -z "$gt_terminal" ] || exit
     trap '' TERM INT
-    cd "$GRIDTUI_RUN" && exec <stderr || exit
+    cd "$GRIDTUI_RUN" || exit
+    exec <stderr || exit
     while printf '\033_gridtui:2\033\134' >chunk; do
         LC_ALL=C dd bs=4000 count=1 >>chunk 2>count || break
+        # At the end of its input, dd says `0+0 records in`.
         read -r gt_records _ <count || break
         [ "$gt_records" != 0+0 ] || exit 0
         printf '\033_gridtui:1\033\134' >>chunk && cat chunk
     done
+    # The files cannot be written, so go on without markers.
     exec cat
-) &
+}
+
+# gt_try SHELL ARGUMENT...
+# Run a shell, and set gt_status. Does nothing if an earlier shell has reached the command, or the job is being stopped.
+gt_try() {
+    if [ -e "$GRIDTUI_RUN/entered" ] || [ "$gt_stopped" ]; then
+        return 0
+    fi
+    "$@" 7>&1 </dev/null >/dev/null 2>&1
+    gt_status=$?
+}
+
+# Try to run the command in a login shell that understands sh.
+gt_try_posix_shell() {
+    gt_interactive="($gt_run)"
+    if [ "$gt_terminal" ]; then
+        # After Ctrl-Z (status 148), the shell would exit and take the program along. So resume the program.
+        gt_resume='while [ $gt_status = 148 ]; do fg; gt_status=$?; done'
+        gt_interactive="trap : INT; $gt_interactive; gt_status=\$?; $gt_resume; exit \$gt_status"
+    fi
+    # Ubuntu's .bashrc, where conda puts itself, ends early unless the shell is interactive. So try that first.
+    gt_try "$gt_shell" -lic "$gt_interactive"
+    # Other profiles replace an interactive shell with tmux.
+    gt_try "$gt_shell" -lc "($gt_run)"
+}
+
+# Try to run the command in another login shell, such as fish or tcsh, which then starts /bin/sh for it.
+gt_try_other_shell() {
+    # tcsh closes the descriptors that it inherits. So /bin/sh opens our output again, through /proc.
+    exec 8>&1
+    if [ "$gt_terminal" ]; then
+        gt_open='<>'
+    else
+        gt_open='>>'
+    fi
+    printf '%s\n' "exec 7$gt_open/proc/$$/fd/8; $gt_run" >"$GRIDTUI_RUN/run"
+    gt_try "$gt_shell" -l -c 'exec /bin/sh "$GRIDTUI_RUN/run"'
+    # Not every shell takes -l together with -c.
+    gt_try "$gt_shell" -c 'exec /bin/sh "$GRIDTUI_RUN/run"'
+}
+
+if [ -z "${GRIDTUI_RESTARTED-}" ] && [ -z "$gt_terminal" ]; then
+    gt_restart_with_sigint
+fi
+unset GRIDTUI_RESTARTED
+
+# work/ may be a link (files.sh).
+cd -P . || exit
+# Each terminal has a directory of its own.
+GRIDTUI_RUN=${TMPDIR:-/tmp}/.gridtui-run${gt_terminal:+.$$}
+GRIDTUI_DIR=${0%/*}
+export GRIDTUI_RUN GRIDTUI_DIR
+if [ "$gt_folder" ]; then
+    cd "./$gt_folder" || exit
+fi
+# A job that runs in place, on a shared file system, has this file.
+if [ -e "$GRIDTUI_DIR/folder" ]; then
+    cd "$(cat "$GRIDTUI_DIR/folder")" || exit
+fi
+
+rm -rf "$GRIDTUI_RUN" || exit
+mkdir "$GRIDTUI_RUN" || exit
+mkfifo "$GRIDTUI_RUN/stderr" || exit
+printf %s "$gt_command" >"$GRIDTUI_RUN/command"
+gt_print_enter >"$GRIDTUI_RUN/enter" || exit
+export GRIDTUI_FOLDER="$PWD"
+
+(gt_mark_errors) &
 gt_marker=$!
 
 gt_stopped=''
 trap gt_stopped=1 TERM INT
 gt_run='. "$GRIDTUI_RUN/enter"; eval "$(cat "$GRIDTUI_RUN/command")"'
-gt_try() { [ -e "$GRIDTUI_RUN/entered" ] || [ "$gt_stopped" ] || { "$@" 7>&1 </dev/null >/dev/null 2>&1; gt_status=$?; }; }
 case ${gt_shell##*/} in
     '') ;;
-    bash | zsh | sh | dash | ash | ksh | mksh)
-        # Ubuntu's .bashrc, where conda puts itself, ends early unless the shell is interactive. Others replace such a shell with tmux.
-        # After Ctrl-Z, that shell would exit and take the program along.
-        gt_try "$gt_shell" -lic "${gt_terminal:+trap : INT; }($gt_run)${gt_terminal:+; gt_status=\$?; while [ \$gt_status = 148 ]; do fg; gt_status=\$?; done; exit \$gt_status}"
-        gt_try "$gt_shell" -lc "($gt_run)"
-        ;;
-    *)
-        exec 8>&1 # tcsh closes the descriptors that it inherits
-        if [ "$gt_terminal" ]; then gt_open='<>'; else gt_open='>>'; fi
-        printf '%s\n' "exec 7$gt_open/proc/$$/fd/8; $gt_run" >"$GRIDTUI_RUN/run"
-        gt_try "$gt_shell" -l -c 'exec /bin/sh "$GRIDTUI_RUN/run"'
-        gt_try "$gt_shell" -c 'exec /bin/sh "$GRIDTUI_RUN/run"'
-        ;;
+    bash | zsh | sh | dash | ash | ksh | mksh) gt_try_posix_shell ;;
+    *) gt_try_other_shell ;;
 esac
-[ -z "$gt_shell" ] || gt_run="echo 'echo \"gridtui: the login shell does not run commands; using /bin/sh\" >&2' >>\"\$GRIDTUI_RUN/enter\"; $gt_run"
+
+# The last resort is /bin/sh. If it stands in for a login shell, it first adds a warning to `enter`.
+if [ "$gt_shell" ]; then
+    gt_warning='echo "gridtui: the login shell does not run commands; using /bin/sh" >&2'
+    gt_run="echo '$gt_warning' >>\"\$GRIDTUI_RUN/enter\"; $gt_run"
+fi
 gt_try /bin/sh -c "$gt_run"
 
-# A background process may hold standard error open.
+# Wait for the rest of standard error, but at most three seconds, because a background process may hold it open.
 (sleep 3 && kill -s KILL "$gt_marker") >/dev/null 2>&1 &
 wait "$gt_marker" 2>/dev/null
 kill -s KILL $! 2>/dev/null
+# If the job was stopped before any shell ran, exit as after SIGTERM.
 exit "${gt_status-143}"

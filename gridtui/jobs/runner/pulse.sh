@@ -1,75 +1,164 @@
-# The pulse: one process that sends `tick` to all keepers, for as long as any exist. Each keeper has a marker in $run/live.
+# The pulse: one process that wakes all keepers with the event `tick`, so that they need no timers of their own.
+#
+# A keeper is the process that supervises one attempt, which is one run of a job. It reads events from the FIFO `ctl` in
+# the attempt's directory, $spool/KEY. The pulse starts with the first keeper, and exits ten seconds after the last.
+#
+# Files in $run, the directory for this host and boot:
+#   live/KEY   A keeper's marker. If it is not empty, that keeper gets a tick every second.
+#   pulse      The PID and start time of the pulse.
+#
+# From other parts of the runner: run, spool, read_process, is_alive and write_fifo from common.sh; key and uid from
+# start.sh; and `claims`, the directory with the reservations of jobs, from claims.sh.
+
 TICK_SECONDS=5
+PULSE_LINGER_SECONDS=10
 
-request_fast_ticks() { printf 1 >"$run/live/$key"; } # one per second
+# Ask for a tick every second, for the rest of this keeper's life.
+request_fast_ticks() {
+    printf 1 >"$run/live/$key"
+}
 
-ensure_pulse() { # cheap, but a reused PID deceives it. So each heartbeat checks the start time too
+# Start the pulse unless it is running.
+# This test is cheap, but a reused PID deceives it. revive_pulse makes up for that.
+ensure_pulse() {
     local id
     { IFS=' ' read -r id _ <"$run/pulse" && kill -0 "$id"; } 2>/dev/null || start_pulse
 }
 
-start_pulse() {
-    ( (
-        exec 8>&- </dev/null >/dev/null 2>&1 3<&-
-        run_pulse
-    ) &)
+# Start the pulse if keepers exist and it is not running. This checks its start time too, and is called regularly.
+revive_pulse() {
+    if has_keepers && ! find_process "$run/pulse"; then
+        start_pulse
+    fi
 }
 
+# Start the pulse in the background. The outer subshell exits at once, so that init adopts it.
+start_pulse() {
+    (
+        (
+            # It must not keep open a keeper's FIFO (descriptor 8), nor a controller's connection (3, and the output).
+            exec 8>&- </dev/null >/dev/null 2>&1 3<&-
+            run_pulse
+        ) &
+    )
+}
+
+# Succeed if any keeper has a marker.
 has_keepers() {
+    # The markers become the arguments. Without any, the only argument is the pattern itself.
+    # With several, the first may have been removed just now.
     set -- "$run"/live/*
     [ -e "$1" ] || [ $# != 1 ]
 }
 
+# The main function of the pulse: send ticks until there has been no keeper for ten seconds.
 run_pulse() {
-    local identity current idle_rounds=0 round=0
+    local identity recorded seconds=0 idle_seconds=0
     trap '' HUP INT PIPE
     read_process self || exit
     identity="$process_id $process_start"
     printf '%s\n' "$identity" >"$run/pulse"
+
     while :; do
         sleep 1
-        IFS= read -r current <"$run/pulse" && [ "$current" != "$identity" ] && exit
-        idle_rounds=$((idle_rounds + 1)) round=$((round + 1))
-        ! send_ticks $((round % TICK_SECONDS)) || idle_rounds=0
-        [ $idle_rounds -ge 10 ] || continue
-        # No race: a new keeper creates its marker and then checks for the pulse; we remove our file and then check for markers.
+        # If two pulses have started at once, the one that is in the file remains.
+        if IFS= read -r recorded <"$run/pulse" && [ "$recorded" != "$identity" ]; then
+            exit 0
+        fi
+
+        seconds=$((seconds + 1))
+        if send_ticks $((seconds % TICK_SECONDS)); then
+            idle_seconds=0
+        else
+            idle_seconds=$((idle_seconds + 1))
+        fi
+        [ $idle_seconds -ge $PULSE_LINGER_SECONDS ] || continue
+
+        # There is no race: a new keeper creates its marker and then looks for the pulse, while we remove our file and
+        # then look for markers.
         rm -f "$run/pulse"
         has_keepers || break
-        idle_rounds=0
+        idle_seconds=0
         printf '%s\n' "$identity" >"$run/pulse"
     done
     stop_idle_units
 }
 
-send_ticks() { # 0 for all keepers. Also removes the markers and claims of ended ones. Fails if there is no keeper
-    local phase="$1" status=1 path attempt fields id
+# send_ticks PHASE
+# Send a tick to all keepers if PHASE is 0, and else to those that want one every second. Fails if there is no keeper.
+# Also removes the markers and claims of attempts that have ended.
+send_ticks() {
+    local phase="$1" status=1 marker attempt claim fields keeper_id keeper_start
+    # The arguments are now the list of the files to remove, so that one `rm` is enough.
     set --
-    for path in "$run"/live/*; do
-        attempt=$spool/${path##*/}
-        [ "${path##*/}" != '*' ] || break
-        if [ -e "$attempt/ended" ] || ! [ -p "$attempt/ctl" ]; then
-            set -- "$@" "$path"
-        else
-            status=0
-            if [ -s "$path" ] || [ "$phase" = 0 ]; then write_fifo "$attempt/ctl" tick; fi
+
+    for marker in "$run"/live/*; do
+        attempt=$spool/${marker##*/}
+        # The pattern has matched nothing.
+        [ "$attempt" != "$spool/*" ] || break
+        if [ -e "$attempt/ended" ] || [ ! -p "$attempt/ctl" ]; then
+            set -- "$@" "$marker"
+            continue
+        fi
+        status=0
+        if [ -s "$marker" ] || [ "$phase" = 0 ]; then
+            write_fifo "$attempt/ctl" tick
         fi
     done
-    for path in "$claims/$uid",*; do
-        fields=${path#"$claims/$uid,"*,*,} id=${fields%%,*} fields=${fields#*,}
-        if [ -s "$path" ] || { [ "$phase" = 0 ] && ! is_alive "$id" "${fields%%,*}"; }; then set -- "$@" "$path"; fi
+
+    # A claim is over if its file is not empty, or if its keeper has died. Its name is UID,KEY,USER,PID,START,...
+    for claim in "$claims/$uid",*; do
+        if [ -s "$claim" ]; then
+            set -- "$@" "$claim"
+        elif [ "$phase" = 0 ]; then
+            fields=${claim#"$claims/$uid,"*,*,}
+            keeper_id=${fields%%,*}
+            fields=${fields#*,}
+            keeper_start=${fields%%,*}
+            is_alive "$keeper_id" "$keeper_start" || set -- "$@" "$claim"
+        fi
     done
-    [ $# = 0 ] || rm -f "$@"
+
+    if [ $# != 0 ]; then
+        rm -f "$@"
+    fi
     return $status
 }
 
-stop_idle_units() { # ends root's units if no job is left. The scope ends by itself with its last process
-    local path id
-    [ "$uid" = 0 ] && [ -d /run/systemd/system ] || return 0
-    for path in "$run"/live/*; do [ ! -e "$path" ] || [ -e "$spool/${path##*/}/ended" ] || [ ! -d "$spool/${path##*/}" ] || return 0; done
-    for path in "$run"/holder-*/holder; do
-        IFS= read -r id <"$path" && [ "/proc/$id/cwd" -ef "${path%/*}" ] && kill "$id"
+# Succeed if an attempt that has a marker still exists and has not ended.
+has_running_attempts() {
+    local marker attempt
+    for marker in "$run"/live/*; do
+        attempt=$spool/${marker##*/}
+        if [ -e "$marker" ] && [ ! -e "$attempt/ended" ] && [ -d "$attempt" ]; then
+            return 0
+        fi
     done
-    # We may be inside the slice. Ignoring dependencies spares a job that starts between the test and the stop.
-    [ -e /etc/systemd/system/grid.slice ] || ! systemctl is-active grid.slice || systemd-run --quiet --collect --no-block /bin/sh -c \
-        'sleep 1; systemctl show -p RequiredBy grid.slice | grep -q =. || systemctl stop --job-mode=ignore-dependencies grid.slice'
+    return 1
+}
+
+# If we are root and no job is left, end the systemd units that jobs have shared: the holders, and grid.slice.
+# A holder is a service in which sandboxed jobs run (../sandbox/holder.sh).
+# A scope ends by itself with its last process.
+stop_idle_units() {
+    local file id
+    # This runs outside the slice, because we may be inside it. Ignoring dependencies spares a job that starts between
+    # the test and the stop.
+    local is_needed='systemctl show -p RequiredBy grid.slice | grep -q =.'
+    local stop_slice="sleep 1; $is_needed || systemctl stop --job-mode=ignore-dependencies grid.slice"
+    if [ "$uid" != 0 ] || [ ! -d /run/systemd/system ] || has_running_attempts; then
+        return 0
+    fi
+
+    for file in "$run"/holder-*/holder; do
+        # The PID may have been reused. It is still the holder if it works in the holder's directory.
+        if IFS= read -r id <"$file" && [ "/proc/$id/cwd" -ef "${file%/*}" ]; then
+            kill "$id"
+        fi
+    done
+
+    # A slice that has a unit file was set up on purpose, and stays.
+    if [ ! -e /etc/systemd/system/grid.slice ] && systemctl is-active grid.slice; then
+        systemd-run --quiet --collect --no-block /bin/sh -c "$stop_slice"
+    fi
 } >/dev/null 2>&1

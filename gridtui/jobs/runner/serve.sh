@@ -1,114 +1,217 @@
-# Channel setup and entry point.
+# The last part of the runner: it sets up a channel, and has the script's entry point at its end.
+#
+# A channel is the connection of one controller, for one queue of jobs, or for none, which is written `-`. sshd starts
+# `runner-VERSION serve`. That process forwards the controller's requests to the listener (listen.sh), which answers
+# them. The listener also starts the keepers, which supervise the jobs and send their reports to it.
+#
+# Files in $run, the directory for this host and boot:
+#   ears/QUEUE.PID.START/   A channel, named after the process `serve`. It has the listener's input `fifo`, the
+#                           listener's PID and start time in `main`, and the time of a recent request in `beat`.
+#   pool.CHANNEL.N/         Directories that a channel has prepared for jobs (start.sh).
+#   levels-VERSION          The output of the probe, which tests which sandbox levels work. This is $levels.
+#   prober                  The PID and start time of a probe that is running.
+#
+# The directories (home, spool, kept, run), `refuse`, and the functions for processes come from common.sh.
+# find_process and read_process set process_id and process_start. installer.py adds the function `probe`.
 
-exit_unfit() { # reason
+# exit_unfit REASON
+# Tell the controller why this node cannot run its jobs, and exit.
+exit_unfit() {
     echo "unfit $1"
     exit 0
 }
 
+# Create the runner's directories, or exit.
 create_directories() {
     local directory error
     for directory in "$spool" "$kept" "$run/ears" "$run/live"; do
-        [ -d "$directory" ] || error=$(mkdir -p "$directory" 2>&1) || exit_unfit "cannot write to $home: ${error##*: }"
+        if [ ! -d "$directory" ] && ! error=$(mkdir -p "$directory" 2>&1); then
+            # The system's reason follows the last colon.
+            exit_unfit "cannot write to $home: ${error##*: }"
+        fi
     done
 }
 
-remove_stale_channels() { # queue. It has one controller, so any other channel of it is stale
-    local directory name server pool target
+# admit_controller QUEUE
+# Exit if another controller has adopted the queue from this one (../replicas.py). Otherwise, record this controller.
+#
+# Each adoption raises the queue's epoch. The variable GRIDTUI_CONTROLLER and the node's file both have `EPOCH NAME`.
+# A queue that was never adopted has the epoch 0.
+admit_controller() {
+    local file="$home/controllers/$1" controller="${GRIDTUI_CONTROLLER:-0}" own_epoch known_epoch=0 adopter
+    own_epoch=${controller%% *}
+    # Jobs must not inherit it.
+    unset GRIDTUI_CONTROLLER
+
+    IFS=' ' read -r known_epoch adopter 2>/dev/null <"$file"
+    [ "$known_epoch" -le "$own_epoch" ] || exit_unfit "$adopter has adopted this queue"
+    if [ "$known_epoch" != "$own_epoch" ]; then
+        mkdir -p "${file%/*}" || return
+        echo "$controller" >"$file.$$" || return
+        mv -f "$file.$$" "$file"
+    fi
+}
+
+# --- old channels
+
+# remove_stale_channels QUEUE
+# Remove the channels whose processes have died, and end any other channel of this queue, which has only one controller.
+# Also remove the state of this host's earlier boots.
+remove_stale_channels() {
+    local own_queue="$1" directory name server
     for directory in "$run"/ears/*; do
         [ -d "$directory" ] || continue
-        name=${directory##*/} server=${name#*.}
+        name=${directory##*/}
+        # This is PID.START.
+        server=${name#*.}
         if find_process "$directory/main"; then
-            if [ "${name%%.*}" != "$1" ] || [ "$1" = - ]; then continue; fi
+            if [ "${name%%.*}" != "$own_queue" ] || [ "$own_queue" = - ]; then
+                continue
+            fi
             kill "$process_id" 2>/dev/null
         elif is_alive "${server%%.*}" "${server#*.}"; then
+            # Its listener is still starting.
             continue
         fi
-        # A directory may be moving to an attempt right now. Rename the pool first, so that it moves complete or not at all.
-        for pool in "$run/pool.$name".*; do mv "$pool" "$run/old.${pool##*/}" 2>/dev/null; done
-        if [ -L "$directory" ]; then # see create_channel
-            target=$(readlink "$directory")
-            case $target in /*/gridtui-channel.??????) rm -rf "$target" ;; esac
-        fi
-        rm -rf "$directory" "$run/old.pool.$name".*
+        remove_channel "$name"
     done
-    for directory in "$home/run/$host"@*; do [ "$directory" = "$run" ] || rm -rf "$directory"; done
+
+    for directory in "$home/run/$host"@*; do
+        if [ "$directory" != "$run" ]; then
+            rm -rf "$directory"
+        fi
+    done
 }
 
-is_killed_at_logout() { # by systemd-logind
-    local user setting kills=no spared='' only=''
-    case $(cat /proc/self/cgroup 2>/dev/null) in *session-*) ;; *) return 1 ;; esac
-    for setting in $(loginctl show-session -p KillUserProcesses -p KillExcludeUsers -p KillOnlyUsers 2>/dev/null | tr ' ' ,); do
+# remove_channel NAME
+# Remove the files of another channel.
+remove_channel() {
+    local name="$1" directory="$run/ears/$1" pool target
+    # A directory may be moving from a pool to a job right now. Rename the pool first, so that it moves complete or not
+    # at all.
+    for pool in "$run/pool.$name".*; do
+        mv "$pool" "$run/old.${pool##*/}" 2>/dev/null
+    done
+
+    # On a full disk, create_channel has made it a link to a temporary directory.
+    if [ -L "$directory" ]; then
+        target=$(readlink "$directory")
+        case $target in
+            /*/gridtui-channel.??????) rm -rf "$target" ;;
+        esac
+    fi
+    rm -rf "$directory" "$run/old.pool.$name".*
+}
+
+# --- outliving the login
+
+# Succeed if systemd-logind will kill our processes when this SSH session ends.
+is_killed_at_logout() {
+    local user settings setting kills=no spared_users='' only_users=''
+    case $(cat /proc/self/cgroup 2>/dev/null) in
+        *session-*) ;;
+        *) return 1 ;;
+    esac
+
+    # Each line is NAME=VALUE. With commas in place of spaces, a list of users is one word.
+    settings=$(loginctl show-session -p KillUserProcesses -p KillExcludeUsers -p KillOnlyUsers 2>/dev/null | tr ' ' ,)
+    for setting in $settings; do
         case $setting in
             KillUserProcesses=*) kills=${setting#*=} ;;
-            KillExcludeUsers=*) spared=${setting#*=} ;;
-            KillOnlyUsers=*) only=${setting#*=} ;;
+            KillExcludeUsers=*) spared_users=${setting#*=} ;;
+            KillOnlyUsers=*) only_users=${setting#*=} ;;
         esac
     done
     [ "$kills" = yes ] || return 1
+
     user=$(id -un)
-    case ,$spared, in *",$user,"*) return 1 ;; esac
-    case ,$only, in ,, | *",$user,"*) ;; *) return 1 ;; esac
+    case ,$spared_users, in
+        *",$user,"*) return 1 ;;
+    esac
+    # An empty list means all users.
+    case ,$only_users, in
+        ,, | *",$user,"*) return 0 ;;
+        *) return 1 ;;
+    esac
 }
 
-check_scope() { # --system or --user: whether a scope outside the session is available
-    local problem='logind kills processes at logout (KillUserProcesses)'
-    if [ "$1" = --user ]; then
+# check_scope --system|--user
+# Refuse unless that systemd manager can give us a scope: a place for our processes outside the session.
+check_scope() {
+    local manager="$1" problem='logind kills processes at logout (KillUserProcesses)'
+    if [ "$manager" = --user ]; then
         export XDG_RUNTIME_DIR="${XDG_RUNTIME_DIR:-/run/user/$(id -u)}"
-        [ -e "/var/lib/systemd/linger/$(id -un)" ] || refuse "$problem; fix: loginctl enable-linger $(id -un)" || return
+        # A user's manager ends with the last session, unless that user lingers.
+        if [ ! -e "/var/lib/systemd/linger/$(id -un)" ]; then
+            refuse "$problem; fix: loginctl enable-linger $(id -un)"
+            return 1
+        fi
     fi
-    systemd-run "$1" --quiet --scope true 2>/dev/null || refuse "$problem, and no systemd scope is available"
+    systemd-run "$manager" --quiet --scope true 2>/dev/null || refuse "$problem, and no systemd scope is available"
 }
 
-is_probe_current() { # whether it is newer than the installed programs, id ranges, units and linger settings
+# --- the probe
+
+# Succeed if the probe's output exists, and is newer than what it depends on: the installed programs, the ranges of user
+# ids, the systemd units, and which users linger.
+is_probe_current() {
     local path
     [ -s "$levels" ] || return 1
     for path in /usr/bin /usr/local/bin /etc/subuid /etc/systemd/system /var/lib/systemd/linger; do
-        ! [ "$path" -nt "$levels" ] || return 1
+        if [ "$path" -nt "$levels" ]; then
+            return 1
+        fi
     done
 }
 
-# A slow node may need longer than a controller waits. So the probe has its own session, and the next channel waits for the same probe.
-await_probe() { # shell
+# await_probe SHELL...
+# Run the probe with this shell, or wait for one that is running. Exits if there is no output afterwards.
+#
+# A slow node may need longer than a controller waits. So the probe has its own session, and the next channel waits for
+# the same probe.
+await_probe() {
     echo probing
-    while find_process "$run/prober"; do sleep 1; done
+    while find_process "$run/prober"; do
+        sleep 1
+    done
     is_probe_current || setsid "$@" "$0" probe >/dev/null 2>&1 </dev/null
     [ -s "$levels" ] || exit_unfit "cannot write to $home$(explain_write_error)"
 }
 
+# Run the probe, and store its output atomically.
 store_probe() {
+    local output="$levels.$$"
     read_process self
     printf '%s %s\n' "$process_id" "$process_start" >"$run/prober"
-    find "$home" -maxdepth 1 -name 'probe.*' -mtime +0 -exec rm -rf {} + # left by a power cut
-    (probe) >"$levels.$$" && [ -s "$levels.$$" ] && mv -f "$levels.$$" "$levels"
-    rm -f "$levels.$$" "$run/prober"
+    # Remove what a probe has left at a power cut, more than a day ago.
+    find "$home" -maxdepth 1 -name 'probe.*' -mtime +0 -exec rm -rf {} +
+
+    if (probe) >"$output" && [ -s "$output" ]; then
+        mv -f "$output" "$levels"
+    fi
+    rm -f "$output" "$run/prober"
 }
 
-admit_controller() { # queue: exits if another controller has adopted it (see jobs/replicas.py)
-    local controller="${GRIDTUI_CONTROLLER:-0}" file="$home/controllers/$1" epoch=0 adopter
-    unset GRIDTUI_CONTROLLER
-    IFS=' ' read -r epoch adopter 2>/dev/null <"$file"
-    [ "$epoch" -le "${controller%% *}" ] || exit_unfit "$adopter has adopted this queue"
-    [ "$epoch" = "${controller%% *}" ] || { mkdir -p "${file%/*}" && echo "$controller" >"$file.$$" && mv -f "$file.$$" "$file"; }
-}
+# --- the channel
 
-furnish_channel() { # directory
-    read_clock
-    mkfifo "$1/fifo" && printf '%012d\n' "$now" >"$1/beat" && echo >"$1/main"
-} 2>/dev/null
-
-# A job that has filled the disk can be stopped only through a channel, so that must not need the disk.
-create_channel() { # name: prints its directory, or fails
-    local directory="$run/ears/$1" parent
+# create_channel NAME
+# Create a channel's directory, and print its path. Fails if there is no place for it.
+#
+# A job that has filled the disk can be stopped only through a channel. So on a full disk, the directory is made in a
+# temporary place, and ears/ gets a link to it.
+create_channel() {
+    local name="$1" directory="$run/ears/$1" parent
     if mkdir "$directory" && furnish_channel "$directory"; then
         echo "$directory"
         return
     fi
     rm -rf "$directory"
+
     for parent in /dev/shm /tmp; do
         directory=$(mktemp -d "$parent/gridtui-channel.XXXXXX") || continue
         if furnish_channel "$directory"; then
-            # Without a free inode for this link, keepers send no reports, and the controller's polls find their ends.
-            ln -s "$directory" "$run/ears/$1"
+            # Without a free inode for this link, keepers send no reports. The controller's polls then find their ends.
+            ln -s "$directory" "$run/ears/$name"
             echo "$directory"
             return
         fi
@@ -117,10 +220,21 @@ create_channel() { # name: prints its directory, or fails
     return 1
 } 2>/dev/null
 
-serve() { # queue, shell: forwards requests into the listener's FIFO, because a shell cannot wait on two inputs
-    local queue="$1" shell program name directory manager=--user logout_problem='' line forwarder
+# furnish_channel DIRECTORY
+# Create the files of a channel, or fail. Later writes overwrite them in place, and so need no space.
+furnish_channel() {
+    local directory="$1"
+    read_clock
+    mkfifo "$directory/fifo" || return
+    printf '%012d\n' "$now" >"$directory/beat" || return
+    echo >"$directory/main"
+} 2>/dev/null
+
+# serve QUEUE SHELL...
+# Check the node, set up a channel, and run it until it closes. SHELL is the command with which to run this script.
+serve() {
+    local queue="$1" program name directory
     shift
-    shell=$*
     create_directories
     for program in setsid mkfifo dd head tail; do
         command -v $program >/dev/null || exit_unfit "$program is not installed"
@@ -128,41 +242,77 @@ serve() { # queue, shell: forwards requests into the listener's FIFO, because a 
     admit_controller "$queue"
     remove_stale_channels "$queue"
     is_probe_current || await_probe "$@"
+
     read_process self
     name=$queue.$process_id.$process_start
     directory=$(create_channel "$name") || exit_unfit "cannot write to $home$(explain_write_error)"
+    run_channel "$name" "$directory" "$@"
+}
+
+# run_channel NAME DIRECTORY SHELL...
+# Start the listener, and forward standard input to its FIFO until one of the two ends.
+# The FIFO also gets the keepers' reports. It is needed because a shell cannot wait for two inputs.
+run_channel() {
+    local name="$1" directory="$2" fifo="$2/fifo" shell manager=--user logout_problem='' line forwarder
+    shift 2
+    shell=$*
+
+    # The arguments become the command that starts the listener: [systemd-run ...] [nice -n 1] setsid SHELL...
     set -- setsid "$@"
     # Some busybox builds lack nice. Our load then cannot be distinguished from other load.
-    command -v nice >/dev/null && set -- nice -n 1 "$@"
-    if is_killed_at_logout; then
-        [ "$(id -u)" != 0 ] || manager=--system
-        if check_scope $manager; then set -- systemd-run $manager --quiet --scope "$@"; else logout_problem=$refusal; fi
+    if command -v nice >/dev/null; then
+        set -- nice -n 1 "$@"
     fi
+    if is_killed_at_logout; then
+        if [ "$(id -u)" = 0 ]; then
+            manager=--system
+        fi
+        if check_scope $manager; then
+            set -- systemd-run $manager --quiet --scope "$@"
+        else
+            logout_problem=$refusal
+        fi
+    fi
+
+    # Descriptor 5 writes to the FIFO, and 3 reads from it. 4 is open only meanwhile, so that opening those does not
+    # block. 6 is our standard input, which a background process would not get otherwise.
     # shellcheck disable=SC2094
-    exec 4<>"$directory/fifo" 5>"$directory/fifo" 6<&0 3<"$directory/fifo" 4>&-
-    # This holds the only lasting write end, so the listener exits with it.
+    exec 4<>"$fifo" 5>"$fifo" 6<&0 3<"$fifo" 4>&-
+
+    # The forwarder holds the only lasting write end, so the listener exits with it.
     (
         exec 3<&- >/dev/null
-        while IFS= read -r line <&6; do printf '%s\n' "$line" >&5; done
+        while IFS= read -r line <&6; do
+            printf '%s\n' "$line" >&5
+        done
     ) &
     forwarder=$!
     exec 5>&- 6<&-
-    (restore_login && exec "$@" "$0" listen "$name" "$logout_problem" "$login_path" "$shell" "$directory") </dev/null 2>/dev/null &
+
+    (
+        restore_login && exec "$@" "$0" listen "$name" "$logout_problem" "$login_path" "$shell" "$directory"
+    ) </dev/null 2>/dev/null &
     exec 3<&-
     wait $!
     kill "$forwarder" 2>/dev/null
 }
 
+# --- the entry point: runner-VERSION TASK ARGUMENTS...
+
 case ${1-} in
+    # A channel's two processes. The task is the name of the function.
     serve | listen) "$@" ;;
+    probe) store_probe ;;
+    # The backlog (feeder.sh).
     feed) run_feeder "$2" ;;
     resume) resume_backlog "$2" ;;
+    # Single tasks for the controller (workspace.sh, update.sh, changes.sh, pins.sh).
     survey) survey_workspace "$2" "$3" ;;
     check) check_data "$2" ;;
-    written) list_written "$2" ;;
-    pin) pin_files "$2" ;;
     receive) receive_objects ;;
     results) send_results "$2" "$3" ;;
-    probe) store_probe ;;
+    written) list_written "$2" ;;
+    pin) pin_files "$2" ;;
+    # For people: the node's idle state (owner.sh).
     owner) print_activity "${2-}" "${3-}" ;;
 esac

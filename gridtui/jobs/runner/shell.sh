@@ -1,44 +1,89 @@
-# shellcheck shell=sh disable=SC1091,SC2034,SC2154 # the launcher defines the other names
-# The placeholder job of `gridtui job shell` and `run --tty`: holds the reservation while the shell runs.
+# shellcheck shell=sh disable=SC1091,SC2034,SC2154 # the launcher defines or reads the other names
+# An interactive shell inside a job, for `gridtui job shell` and `run --tty`. This script has two roles.
+#
+# Without arguments, it is the placeholder job, which holds the reservation while the shell runs.
+# With arguments, it is the terminal's SSH session, which joins a job. installer.py builds those commands:
+#   COMMAND or ""         run that command, or the login shell. The job ends with it.
+#   owner|guest SCRIPT    run that script of the job's directory. The job ends with an owner, but not with a guest.
+#
+# $0 is the file `cmd` in the job's directory. The two roles meet in these files there:
+#   door   A FIFO that the session keeps open. The placeholder ends when it is closed, or gets an exit status.
+#   beat   The controller creates it every few seconds, because a connection can drop silently.
+#
+# The launcher is the file with the functions of the job's sandbox (../sandbox/script.py). Its names begin with box_.
+# New variables here begin with gt_, because assigning an exported one would change it for the user's shell.
+
 job=${0%/*}
-if [ $# = 0 ]; then
-    # A connection can drop silently, so the controller recreates this file every few seconds.
+
+# Be the placeholder job, and exit with the session's status. If it sends none, exit with gt_status (command.py), or 0.
+hold_reservation() {
     : >"$job/beat"
     mkfifo "$job/door" || exit
     (
-        while sleep 30 && rm "$job/beat"; do :; done 2>/dev/null
+        # `rm` fails if no heartbeat has come for 30 seconds.
+        while sleep 30 && rm "$job/beat"; do
+            :
+        done 2>/dev/null
         echo 'the connection to the terminal was lost'
         kill $$
     ) &
-    read -r status <"$job/door" # blocks until the FIFO has been opened, and has got a status or been closed
+    # This blocks until the FIFO has been opened, and has got a status or been closed.
+    read -r status <"$job/door"
     exit "${status:-${gt_status-0}}"
+}
+
+if [ $# = 0 ]; then
+    hold_reservation
 fi
-# With an argument (a command or ""), this is the terminal session: join the job and run the login shell.
-# With `owner` or `guest` and a script from build_scripts, run that instead. The job does not end with a guest.
+
 unit=gridtui-${job##*/}
 . "$job/launcher"
-box_join() { # joins the job's cgroups; ulimit covers the remaining limits
+
+# Move this process into the job's existing cgroups. This replaces the launcher's function, which would create new ones.
+# box_held gets the limits that those cgroups enforce. box_enter then uses ulimit for the remaining ones.
+box_join() {
     box_held=''
     for path in $box_v2 $box_v1; do
-        { echo 0 >"$path/cgroup.procs"; } 2>/dev/null && continue
-        # Without root, only systemd can move the process.
+        if { echo 0 >"$path/cgroup.procs"; } 2>/dev/null; then
+            continue
+        fi
+        # Without root, only systemd can move the process. `ssau` are the types: unit, subgroup, and an array of PIDs.
         scope=${path%/*}
-        XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$uid} busctl --user --quiet call org.freedesktop.systemd1 /org/freedesktop/systemd1 \
-            org.freedesktop.systemd1.Manager AttachProcessesToUnit ssau "${scope##*/}" "/$unit" 1 $$ 2>/dev/null || return 0
+        XDG_RUNTIME_DIR=${XDG_RUNTIME_DIR:-/run/user/$uid} busctl --user --quiet call \
+            org.freedesktop.systemd1 /org/freedesktop/systemd1 org.freedesktop.systemd1.Manager \
+            AttachProcessesToUnit ssau "${scope##*/}" "/$unit" 1 $$ 2>/dev/null || return 0
     done
-    if box_find held "$job/box"; then box_held=$box_rest; fi
+    # `box_find WORD FILE` sets box_rest to the rest of the line that begins with that word.
+    if box_find held "$job/box"; then
+        box_held=$box_rest
+    fi
 }
+
+# Take on the job's GPUs, limits and temporary directory.
 box_reset
 box_visible
 box_limits=joined
 box_enter
-if box_find tmp "$job/box.tmp"; then export TMPDIR="$box_rest"; fi
-trap : INT QUIT # these signals are meant for the child
-[ "$1:${2:+1}" = guest:1 ] || exec 9>"$job/door"
+if box_find tmp "$job/box.tmp"; then
+    export TMPDIR="$box_rest"
+fi
+
+# These signals are meant for the child.
+trap : INT QUIT
+# Descriptor 9 keeps the door open. The child does not get it, so its background processes cannot prolong the job.
+if [ "$1" != guest ] || [ -z "${2-}" ]; then
+    exec 9>"$job/door"
+fi
+
 if [ $# = 2 ]; then
     (cd "$job/work" && exec /bin/sh "$job/$2") 9>&-
     status=$?
-    [ "$1" = guest ] || echo $status >&9
+    if [ "$1" != guest ]; then
+        echo $status >&9
+    fi
     exit $status
+elif [ "$1" ]; then
+    "${SHELL:-/bin/sh}" -c "$1" 9>&-
+else
+    "${SHELL:-/bin/sh}" -l 9>&-
 fi
-if [ "$1" ]; then "${SHELL:-/bin/sh}" -c "$1" 9>&-; else "${SHELL:-/bin/sh}" -l 9>&-; fi

@@ -1,154 +1,345 @@
 # Attempts as seen from outside their keepers: their state, and the removal of their files.
-attempt_status='' # as in a reply: unknown, or a phase with its details
+#
+# An attempt is one run of a job, and its keeper is the process that supervises it. An attempt is lost if its keeper has
+# died without a report. It has a directory in $spool, named by its key, with these files:
+#   keeper      `PID START SINCE BOOT LEVEL`: the keeper's PID and start time, when the attempt started, the boot id and
+#               the sandbox level. The file is empty while the keeper is starting.
+#   ctl         The FIFO from which the keeper reads events.
+#   state       The phase, such as `frozen`. An empty line means running.
+#   pid         The PID and start time of the job's first process.
+#   launcher    The shell functions of the job's sandbox. `sweep` kills all its processes.
+#   work/       The job's files.
+#   report      How it has ended. It is complete once the file `ended` exists.
+#   buried      The attempt is lost, and its job has been killed.
+#   continued   The job's next attempt waits in the backlog, from which the node starts jobs by itself (backlog.sh).
+#   forgotten   The directory is being removed.
+# If the job's files are to stay on the node, the directory moves to $kept, with only work/ and report.
+#
+# Background processes here close descriptor 3 and their output, because those are the controller's connection.
+# home, spool, kept, boot, now (centiseconds since boot) and the functions for processes come from common.sh.
 
-inspect_attempt() { # key: sets attempt_status. Kills the job if its keeper has died
-    local attempt="$spool/$1" id='' start since keeper_boot='' its_level line='' age=''
-    attempt_status=unknown
-    if [ -e "$attempt/forgotten" ] || [ ! -e "$attempt/keeper" ]; then return; fi
+# The result of inspect_attempt and describe_attempt, as in a reply: `unknown`, or a phase with its details.
+attempt_status=''
+
+# --- states
+
+# inspect_attempt KEY
+# Set attempt_status. If the attempt's keeper has died, this also kills the job.
+inspect_attempt() {
+    local key="$1" attempt="$spool/$1" id='' start since keeper_boot='' its_level line='' age=''
+    if [ -e "$attempt/forgotten" ] || [ ! -e "$attempt/keeper" ]; then
+        attempt_status=unknown
+        return 0
+    fi
     IFS=' ' read -r id start since keeper_boot its_level <"$attempt/keeper"
     read_clock
+
+    # This holds unless one of the following cases knows better.
     attempt_status='lost its supervisor process died'
     if [ -e "$attempt/ended" ]; then
-        [ "$keeper_boot" != "$boot" ] || age="age=$((now - since)) "
-        attempt_status='lost cannot read the exit report'
-        ! IFS= read -r line <"$attempt/report" || attempt_status="ended $age$line"
+        if [ "$keeper_boot" = "$boot" ]; then
+            age="age=$((now - since)) "
+        fi
+        if IFS= read -r line <"$attempt/report"; then
+            attempt_status="ended $age$line"
+        else
+            attempt_status='lost cannot read the exit report'
+        fi
     elif [ -e "$attempt/buried" ]; then
-        :
+        return 0
     elif [ -z "$id" ]; then
-        # The keeper is starting or was killed at its start. If it is only slow, it can no longer start the job afterwards.
-        if [ "$(find "$attempt/keeper" -mmin +1)" ]; then kill_orphaned_job "$1"; else attempt_status='running took=0 level=plain'; fi
+        # The keeper is starting, or was killed at its start. It gets a minute. If it is only slow, it can no longer
+        # start the job after kill_orphaned_job.
+        if [ "$(find "$attempt/keeper" -mmin +1)" ]; then
+            kill_orphaned_job "$key"
+        else
+            attempt_status='running took=0 level=plain'
+        fi
     elif [ "$keeper_boot" != "$boot" ]; then
         attempt_status='lost the node rebooted'
     elif is_alive "$id" "$start"; then
         IFS= read -r line <"$attempt/state"
         attempt_status="${line:-running} took=$((now - since)) level=$its_level"
     elif [ -e "$attempt/ended" ]; then
-        inspect_attempt "$1"
+        # The keeper has ended normally since our first test.
+        inspect_attempt "$key"
     else
-        kill_orphaned_job "$1"
+        kill_orphaned_job "$key"
     fi
 } 2>/dev/null
 
-describe_attempt() { # key: like inspect_attempt, but knows the backlog
+# describe_attempt KEY
+# Like inspect_attempt, but this knows the backlog.
+# An attempt there is `waiting`, and a lost one from there is repeated.
+describe_attempt() {
+    local key="$1"
     # An entry leaves the backlog only after the file `keeper` exists.
-    if [ ! -e "$spool/$1/keeper" ] && find_entry "$1"; then
+    if [ ! -e "$spool/$key/keeper" ] && find_entry "$key"; then
         attempt_status=waiting
-        return
+        return 0
     fi
-    inspect_attempt "$1"
-    case $attempt_status in lost*)
-        [ -e "$spool/$1/ended" ] || continue_job "$1" lost
-        [ ! -e "$spool/$1/continued" ] || attempt_status="lost continued=1${attempt_status#lost}"
-        ;;
+
+    inspect_attempt "$key"
+    case $attempt_status in
+        lost*)
+            [ -e "$spool/$key/ended" ] || continue_job "$key" lost
+            if [ -e "$spool/$key/continued" ]; then
+                attempt_status="lost continued=1${attempt_status#lost}"
+            fi
+            ;;
     esac
 }
 
-has_keeper() { # key: whether it is alive, or still starting
-    local id='' start keeper_boot
-    [ ! -e "$spool/$1/ended" ] && [ ! -e "$spool/$1/buried" ] && [ -e "$spool/$1/keeper" ] || return
-    IFS=' ' read -r id start _ keeper_boot _ 2>/dev/null <"$spool/$1/keeper"
-    [ -z "$id" ] || { [ "$keeper_boot" = "$boot" ] && is_alive "$id" "$start"; }
+# has_keeper KEY
+# Succeed if the attempt's keeper is alive, or is still starting.
+has_keeper() {
+    local attempt="$spool/$1" id='' start keeper_boot
+    if [ -e "$attempt/ended" ] || [ -e "$attempt/buried" ] || [ ! -e "$attempt/keeper" ]; then
+        return 1
+    fi
+    IFS=' ' read -r id start _ keeper_boot _ 2>/dev/null <"$attempt/keeper"
+    if [ -z "$id" ]; then
+        return 0
+    fi
+    [ "$keeper_boot" = "$boot" ] && is_alive "$id" "$start"
 }
 
-kill_orphaned_job() ( # key
+# kill_orphaned_job KEY
+# Kill the job of an attempt whose keeper has died, or prevent its start. Then mark the attempt as buried.
+kill_orphaned_job() (
+    # The launcher reads `pid`, and the variables that enter_attempt (keeper.sh) sets. That also changes the directory.
     local pid='' start
     enter_attempt "$1"
-    # The job may be about to start. Either this prevents it, or the job has written its PID.
-    create_exclusively pid || for _ in 1 2 3 4 5; do [ -s pid ] || sleep 0.1 || sleep 1; done
+
+    # The job may be about to start. Either this file prevents that, or the job has created it and writes its PID there.
+    if ! create_exclusively pid; then
+        for _ in 1 2 3 4 5; do
+            [ -s pid ] || sleep 0.1 || sleep 1
+        done
+    fi
     IFS=' ' read -r pid start <"$job/pid"
-    # The PID may have been reused, though not while its session still has a process.
-    read_process "$pid" && [ "$process_start" != "$start" ] && pid=''
-    # shellcheck disable=SC1091
-    [ -s launcher ] && . ./launcher && sweep
+    # The PID may have been reused, though not while the job's session still has a process.
+    if read_process "$pid" && [ "$process_start" != "$start" ]; then
+        pid=''
+    fi
+
+    if [ -s launcher ]; then
+        # shellcheck disable=SC1091
+        . ./launcher && sweep
+    fi
     printf '' >buried
 ) >/dev/null 2>&1 3<&-
 
-send_event() { # text, keys: to those keepers that still run
+# send_event TEXT KEY...
+# Send an event to the keepers of those attempts that have not ended.
+send_event() {
     local text="$1" key
     shift
-    for key; do
-        if [ -p "$spool/$key/ctl" ] && [ ! -e "$spool/$key/ended" ]; then write_fifo "$spool/$key/ctl" "$text"; fi
-    done
-}
-
-forget_attempts() { # keys
-    local key path has_kept=''
-    drop_entries '' "$@"
-    for key; do
-        shift
-        [ ! -d "$kept/$key" ] || has_kept=1
-        if has_keeper "$key"; then
-            write_fifo "$spool/$key/ctl" forget
-        else
-            [ -e "$spool/$key/ended" ] || [ ! -s "$spool/$key/launcher" ] || kill_orphaned_job "$key"
-            for path in "$kept/$key" "$spool/$key"; do [ ! -d "$path" ] || printf '' >"$path/forgotten"; done
-            set -- "$@" "$spool/$key" "$kept/$key"
+    for key in "$@"; do
+        if [ -p "$spool/$key/ctl" ] && [ ! -e "$spool/$key/ended" ]; then
+            write_fifo "$spool/$key/ctl" "$text"
         fi
     done
-    [ $# = 0 ] || ({ remove_trees "$@"; [ -z "$has_kept" ] || prune_kept; } &) >/dev/null 2>&1 3<&-
 }
 
-list_lost_files() ( # key: writes the report that a dead keeper could not. Fails unless that leaves files to keep
-    local keeper_boot files
-    cd "$spool/$1" && IFS=' ' read -r _ _ _ keeper_boot _ <keeper || exit
+# --- removal
+
+# forget_attempts KEY...
+# Remove attempts with all their files, also from the backlog. A running job is killed by its keeper.
+forget_attempts() {
+    local key path has_kept=''
+    drop_entries '' "$@"
+
+    # Each round takes its key from the front of the arguments, and may add paths at their end. So the arguments become
+    # the list of the directories to remove.
+    for key in "$@"; do
+        shift
+        if [ -d "$kept/$key" ]; then
+            has_kept=1
+        fi
+        if has_keeper "$key"; then
+            write_fifo "$spool/$key/ctl" forget
+            continue
+        fi
+
+        if [ ! -e "$spool/$key/ended" ] && [ -s "$spool/$key/launcher" ]; then
+            kill_orphaned_job "$key"
+        fi
+        for path in "$kept/$key" "$spool/$key"; do
+            if [ -d "$path" ]; then
+                printf '' >"$path/forgotten"
+            fi
+        done
+        set -- "$@" "$spool/$key" "$kept/$key"
+    done
+
+    [ $# != 0 ] || return 0
+    # Remove them in the background. prune_kept then counts again how much space the kept files take.
+    (
+        {
+            remove_trees "$@"
+            if [ "$has_kept" ]; then
+                prune_kept
+            fi
+        } &
+    ) >/dev/null 2>&1 3<&-
+}
+
+# keep_files KEY...
+# Remove ended and lost attempts, except for their work/ and report, which move to $kept. That rename is atomic.
+keep_files() {
+    local key attempt path
+    drop_entries '' "$@"
+
+    # As in forget_attempts, this loop replaces the arguments: they become the directories to move.
+    for key in "$@"; do
+        shift
+        if [ -e "$spool/$key/ended" ] || list_lost_files "$key"; then
+            set -- "$@" "$spool/$key"
+        fi
+    done
+    [ $# != 0 ] || return 0
+    mv "$@" "$kept" 2>/dev/null
+
+    # Now they become the files to remove from those directories.
+    for attempt in "$@"; do
+        shift
+        for path in "$kept/${attempt##*/}"/*; do
+            case $path in
+                */work | */report) ;;
+                *) set -- "$@" "$path" ;;
+            esac
+        done
+    done
+    if [ $# != 0 ]; then
+        (remove_trees "$@" &) >/dev/null 2>&1 3<&-
+    fi
+}
+
+# list_lost_files KEY
+# Collect the files of a lost attempt, and write the report about them that its keeper could not write.
+# Fails if the attempt is not lost, or has no files to keep. In the latter case, it is removed.
+list_lost_files() (
+    local key="$1" keeper_boot files
+    cd "$spool/$key" || exit
+    IFS=' ' read -r _ _ _ keeper_boot _ <keeper || exit
     [ -e buried ] || [ "$keeper_boot" != "$boot" ] || exit
-    [ ! -L workspace ] || leave_workspace 1
+
+    # As at a normal end, leave in work/ only what the job has written. It may have begun, so it may have results.
+    if [ -L workspace ]; then
+        leave_workspace 1
+    fi
     unnest_work
     remove_unchanged
+
     files=$(count_files)
-    case $files in 'files=0 '*) forget_attempts "$1"; exit 1 ;; esac
+    case $files in
+        'files=0 '*)
+            forget_attempts "$key"
+            exit 1
+            ;;
+    esac
     printf 'exit=- %s\n.\n' "$files" 1<>report
 ) 2>/dev/null
 
-keep_files() { # keys: removes ended and lost attempts except for their files. The rename out of the spool is atomic
-    local key attempt path
-    drop_entries '' "$@"
-    for key; do
-        shift
-        if [ -e "$spool/$key/ended" ] || list_lost_files "$key"; then set -- "$@" "$spool/$key"; fi
-    done
-    [ $# != 0 ] && mv "$@" "$kept" 2>/dev/null
-    for attempt; do
-        shift
-        for path in "$kept/${attempt##*/}"/*; do case $path in */work | */report) ;; *) set -- "$@" "$path" ;; esac; done
-    done
-    [ $# = 0 ] || (remove_trees "$@" &) >/dev/null 2>&1 3<&-
-}
-
-# Remove files after seven days, beyond 10 GiB, or when a job needs the space: oldest first, and never the newest on its first day.
-prune_kept() { # bytes to free: fails if that is impossible. Run it in a subshell
-    local reclaimable is_short path
-    cd "$kept" || return
-    set -- "${1:-0}" *
-    [ -e "$2" ] || { echo 0 >"$home/yielding" && return 1; }
-    find . -mindepth 2 -maxdepth 2 ! -name work ! -name report -exec rm -rf {} + # left by an interrupted `keep_files`
+# This awk program chooses the kept attempts to remove. It reads the output of list_kept. `missing` is the number of
+# bytes to free. It prints the line `RECLAIMABLE_BYTES IS_SHORT`, and then the paths to remove.
+# IS_SHORT is 1 if so many bytes cannot be freed. Nothing is removed for their sake then.
+CHOOSE_KEPT='
+    BEGIN {
+        MAX_BYTES = 10 * 1024 * 1024 * 1024
+        # For the directories and the report.
+        OVERHEAD_BYTES = 16384
+    }
+    $1 == "takes" {
+        sub("/report$", "", $2)
+        sizes[$2] = $3 + OVERHEAD_BYTES
+        next
+    }
+    $1 == "old" || $1 == "new" {
+        for (i = 2; i <= NF; i++) ages[$i] = $1
+        next
+    }
     {
-        find . -mindepth 2 -maxdepth 2 -name report -exec awk 'FNR == 1 && match($0, / disk=[0-9]+/) { print "takes", FILENAME, substr($0, RSTART + 6, RLENGTH - 6) }' {} +
-        find . -mindepth 1 -maxdepth 1 -mtime +6 -exec echo old {} +
-        find . -mindepth 1 -maxdepth 1 -mtime -1 -exec echo new {} +
-        ls -tr
-    } | awk -v missing="$1" '
-        $1 == "takes" { sub("/report$", "", $2); takes[$2] = $3 + 16384; next }
-        $1 == "old" || $1 == "new" { for (i = 2; i <= NF; i++) age[$i] = $1; next }
-        { name[++count] = "./" $1; all += takes["./" $1] }
-        END {
-            if (age[name[count]] == "new") spared = takes[name[count--]]
-            if (missing > all - spared) { missing = 0; short = 1 }
-            for (i = 1; i <= count; i++) if (age[name[i]] == "old" || all > 10737418240 || missing > 0) {
-                gone = gone name[i] "\n"; all -= takes[name[i]]; missing -= takes[name[i]]
+        paths[++count] = "./" $1
+        total += sizes["./" $1]
+    }
+    END {
+        # Spare the newest attempt on its first day.
+        if (ages[paths[count]] == "new") {
+            spared = sizes[paths[count]]
+            count--
+        }
+        if (missing > total - spared) {
+            missing = 0
+            is_short = 1
+        }
+        for (i = 1; i <= count; i++) {
+            path = paths[i]
+            if (ages[path] == "old" || total > MAX_BYTES || missing > 0) {
+                chosen = chosen path "\n"
+                total -= sizes[path]
+                missing -= sizes[path]
             }
-            printf "%.0f %d\n%s", all - spared, short, gone
-        }' | {
-        IFS=' ' read -r reclaimable is_short
-        while IFS= read -r path; do remove_trees "$path"; done
-        echo "$reclaimable" >"$home/yielding" # these bytes are reported as free
+        }
+        printf "%.0f %d\n%s", total - spared, is_short, chosen
+    }
+'
+
+# prune_kept [BYTES]
+# Remove kept attempts, the oldest first: after seven days, beyond 10 GiB in all, and to free BYTES for a new job.
+# The newest one always stays on its first day. Fails if BYTES cannot be freed. Call it in a subshell, because it
+# changes the directory.
+#
+# It writes to the file $home/yielding how many more bytes it could free. The node reports those as free.
+prune_kept() {
+    local missing_bytes="${1:-0}" reclaimable_bytes is_short path
+    cd "$kept" || return
+    # If there is no attempt, $1 is the pattern itself.
+    set -- *
+    if [ ! -e "$1" ]; then
+        echo 0 >"$home/yielding"
+        return 1
+    fi
+
+    # Remove what an interrupted keep_files has left.
+    find . -mindepth 2 -maxdepth 2 ! -name work ! -name report -exec rm -rf {} +
+    list_kept | awk -v missing="$missing_bytes" "$CHOOSE_KEPT" | {
+        IFS=' ' read -r reclaimable_bytes is_short
+        while IFS= read -r path; do
+            remove_trees "$path"
+        done
+        echo "$reclaimable_bytes" >"$home/yielding"
         [ "$is_short" = 0 ]
     }
 } 2>/dev/null
 
-print_free_space() { # bytes, or `-`
-    set -- "$(df -Pk "$spool" 2>/dev/null)"
+# Describe the attempts in the current directory, $kept, in four kinds of lines:
+#   takes ./KEY/report BYTES   the space that its files take, from `disk=BYTES` in its report
+#   old ./KEY...               these are at least seven days old
+#   new ./KEY...               these are less than a day old
+#   KEY                        all of them, the oldest first
+list_kept() {
+    find . -mindepth 2 -maxdepth 2 -name report -exec awk '
+        FNR == 1 && match($0, / disk=[0-9]+/) {
+            skipped = length(" disk=")
+            print "takes", FILENAME, substr($0, RSTART + skipped, RLENGTH - skipped)
+        }' {} +
+    find . -mindepth 1 -maxdepth 1 -mtime +6 -exec echo old {} +
+    find . -mindepth 1 -maxdepth 1 -mtime -1 -exec echo new {} +
+    ls -tr
+}
+
+# Print the free bytes in the spool's file system, or `-` if they are unknown.
+print_free_space() {
+    local output kilobytes
+    output=$(df -Pk "$spool" 2>/dev/null)
+    # Split the last line. Its fourth column is the available space.
     # shellcheck disable=SC2086
-    set -- ${1##*"$nl"}
-    case ${4-} in '' | *[!0-9]*) echo - ;; *) echo $(($4 * 1024)) ;; esac
+    set -- ${output##*"$nl"}
+    kilobytes=${4-}
+    case $kilobytes in
+        '' | *[!0-9]*) echo - ;;
+        *) echo $((kilobytes * 1024)) ;;
+    esac
 }

@@ -1,106 +1,309 @@
-# Admit an attempt and start its keeper, which inherits these variables.
-queue='' channel=''                                # of this process; a channel is named QUEUE.PID.START
-uid='' login='' person='' login_environment=''     # `person` is the user of the controller
-node_cpus=0 node_memory=0                          # millicores, bytes
-key='' description='' variables='' level='' is_gated=''
-launcher='' job_command='' job_script='' inputs='' # shell texts
-wall='' grace='' output_limit=''                   # centiseconds or `-`, seconds, bytes
-need_cpus=0 need_memory=0 need_disk=0 need_gpus='' shares_gpu=''
-slots=0 has_fixed_slots=''                         # the millicores for jobs, and whether the inventory sets them
-idle_after='' idle_load='' idle_battery=''         # see check_idle; empty unless it is an idle job
-idle_freeze='' idle_evict='' idle_until=''
-pool_number=0 pool_size=0
+# Admit an attempt, and start its keeper.
+#
+# An attempt is one run of a job. It gets a directory in $spool, named by its key. Its keeper (keeper.sh) is the process
+# that supervises it. That is a subshell, so it inherits the variables below. Two kinds of processes start keepers: the
+# listener, which serves one channel (a controller's connection), and the feeder, which starts jobs from the backlog,
+# where they wait on the node.
+#
+# The functions check_* set `refusal` to a reason, and fail, if the job must not run. From other parts of the runner:
+#   common.sh   home, spool, run, refuse, login_locale, login_umask, check_cleaning, create_exclusively
+#   policy.sh   read_policy, which sets the owner's rules policy_*. A limit of 0 is none
+#   owner.sh    check_opt_out, check_idle
+#   spool.sh    print_free_space, and `prune_kept BYTES`, which frees space by removing the files of old attempts
 
-prepare_starts() { # channel, person, the output of print_environment
-    channel=$1 queue=${1%%.*} person=$2 login_environment=$3 uid=$(id -u) login=$(id -un)
-    # Count as placement does. Other methods omit CPUs outside this process's affinity.
+# About this process. prepare_starts sets these. A channel is named QUEUE.PID.START.
+queue=''
+channel=''
+# Our account on the node. The launchers of all releases read `uid`.
+uid=''
+login=''
+# The user on the controller.
+person=''
+# The output of print_environment.
+login_environment=''
+# In millicores and bytes.
+node_cpus=0
+node_memory=0
+
+# About the attempt to start. parse_request sets these.
+key=''
+# For the owner's log.
+description=''
+# The sandbox level. `plain` is no sandbox.
+level=''
+# Set if it is one of several ranks, and must wait until all are ready.
+is_gated=''
+
+# Shell texts: the sandbox's functions, the job's command, its script if that begins with `#!`, what places its inputs,
+# and the exports of this attempt's own variables.
+launcher=''
+job_command=''
+job_script=''
+inputs=''
+variables=''
+
+# Its limits: the time in centiseconds or `-`, the seconds from SIGTERM to SIGKILL, and the bytes of output.
+wall=''
+grace=''
+output_limit=''
+
+# Its needs: millicores, bytes, GPU numbers with spaces, and whether it needs only a part of a GPU.
+need_cpus=0
+need_memory=0
+need_disk=0
+need_gpus=''
+shares_gpu=''
+# The millicores that the node has for jobs, and whether the inventory sets them.
+slots=0
+has_fixed_slots=''
+
+# An idle job runs only while the owner does not use the node. idle_after is empty for any other job.
+# These three are the arguments of check_idle.
+idle_after=''
+idle_load=''
+idle_battery=''
+# In centiseconds: from the owner's return until it is frozen, from then until it is evicted, and from its start until
+# its allowed hours end (`-` for never).
+idle_freeze=''
+idle_evict=''
+idle_until=''
+
+# The pool has prepared directories for attempts. These are its serial number, and how many directories are left.
+pool_number=0
+pool_size=0
+
+# prepare_starts CHANNEL PERSON ENVIRONMENT
+# Set the variables about this process. ENVIRONMENT is the output of print_environment.
+prepare_starts() {
+    local kilobytes
+    channel=$1
+    queue=${channel%%.*}
+    person=$2
+    login_environment=$3
+    uid=$(id -u)
+    login=$(id -un)
+
+    # Count as the controller's placement does. Other methods omit CPUs outside this process's affinity.
     node_cpus=$(grep -c '^processor' /proc/cpuinfo) || node_cpus=$(getconf _NPROCESSORS_ONLN)
-    IFS=' ' read -r _ node_memory _ </proc/meminfo
-    node_cpus=$((${node_cpus:-0} * 1000)) node_memory=$((node_memory * 1024))
+    node_cpus=$((${node_cpus:-0} * 1000))
+    # The first line is `MemTotal: N kB`.
+    IFS=' ' read -r _ kilobytes _ </proc/meminfo
+    node_memory=$((kilobytes * 1024))
 }
 
-print_environment() { # the login's PATH: prints shell text that sets what an SSH command has, and systemd does not pass on
-    local name value
+# print_environment LOGIN_PATH
+# Print one line of shell text that restores the login's umask, PATH, locale and time zone.
+# An SSH command has these, but systemd does not pass them on to a job.
+print_environment() {
+    local path="$1" name value
     printf 'umask %s; ' "$login_umask"
     for name in PATH LC_ALL LANG LANGUAGE LC_CTYPE LC_COLLATE LC_NUMERIC LC_TIME LC_MESSAGES LC_MONETARY TZ; do
-        case $name in PATH) value=$1 ;; LC_ALL) value=$login_locale ;; *) eval "value=\${$name-}" ;; esac
-        case $value in '' | *"'"* | *"$nl"*) ;; *) printf %s "export $name='$value'; " ;; esac
+        # The runner has changed the first two for itself.
+        case $name in
+            PATH) value=$path ;;
+            LC_ALL) value=$login_locale ;;
+            *) eval "value=\${$name-}" ;;
+        esac
+        # Leave out a value that is empty, or that cannot be quoted simply on one line.
+        case $value in
+            '' | *"'"* | *"$nl"*) ;;
+            *) printf %s "export $name='$value'; " ;;
+        esac
     done
 }
 
-# shellcheck disable=SC2086
-parse_request() { # the arguments of `start`, resources, description, variables (see wire.py). The texts are in variables text_NAME
-    local IFS=' ,' resources="$2"
-    description=$3 variables=$4
+# parse_request ARGUMENTS RESOURCES DESCRIPTION VARIABLES
+# Set the variables about the attempt from the four texts of a request (wire.py).
+parse_request() {
+    parse_start_arguments "$1"
+    parse_resources "$2"
+    description=$3
+    variables=$4
+}
+
+# parse_start_arguments "KEY LAUNCHER COMMAND SCRIPT INPUTS WALL GRACE OUTPUT_LIMIT DISK LEVEL IDLE [gated]"
+# Set the variables for these words. IDLE is `-`, or AFTER,LOAD,BATTERY,FREEZE,EVICT,UNTIL.
+parse_start_arguments() {
+    # Split at spaces and commas.
+    local IFS=' ,'
+    # shellcheck disable=SC2086
     set -- $1
-    eval "launcher=\${text_$2-} job_command=\${text_$3-} job_script=\${text_$4-} inputs=\${text_$5-}"
-    key=$1 wall=$6 grace=$7 output_limit=$8 need_disk=$9 level=${10} idle_after=''
+    key=$1
+    # These four are names. The text with the name NAME was received earlier, into the variable text_NAME.
+    eval "launcher=\${text_$2-}"
+    eval "job_command=\${text_$3-}"
+    eval "job_script=\${text_$4-}"
+    eval "inputs=\${text_$5-}"
+    wall=$6
+    grace=$7
+    output_limit=$8
+    need_disk=$9
+    level=${10}
     shift 10
-    if [ "$1" != - ]; then
-        idle_after=$1 idle_load=$2 idle_battery=$3 idle_freeze=$4 idle_evict=$5 idle_until=$6
-        shift 5
+
+    if [ "$1" = - ]; then
+        idle_after=''
+        is_gated=${2-}
+    else
+        idle_after=$1
+        idle_load=$2
+        idle_battery=$3
+        idle_freeze=$4
+        idle_evict=$5
+        idle_until=$6
+        is_gated=${7-}
     fi
-    is_gated=${2-}
-    set -- $resources
-    need_cpus=$1 need_memory=$2 slots=$3 has_fixed_slots=1 shares_gpu=''
-    [ "$slots" != - ] || slots=$node_cpus has_fixed_slots=''
+}
+
+# parse_resources "MILLICORES BYTES SLOTS [shared] [GPU...]"
+# Set the variables for these words. SLOTS is `-` if jobs may use all CPUs of the node.
+parse_resources() {
+    local IFS=' ,'
+    # shellcheck disable=SC2086
+    set -- $1
+    need_cpus=$1
+    need_memory=$2
+    if [ "$3" = - ]; then
+        slots=$node_cpus
+        has_fixed_slots=''
+    else
+        slots=$3
+        has_fixed_slots=1
+    fi
     shift 3
-    [ "${1-}" != shared ] || { shares_gpu=1 && shift; }
+
+    shares_gpu=''
+    if [ "${1-}" = shared ]; then
+        shares_gpu=1
+        shift
+    fi
     need_gpus=$*
 }
 
-check_admission() { # whether the owner allows jobs now. Also reads the policy's limits
+# Refuse unless the owner allows jobs now. This also reads the limits of the owner's policy.
+check_admission() {
     read_policy "$login"
     check_opt_out jobs || return
-    [ -z "$policy_closed" ] || refuse "$policy_closed"
+    if [ "$policy_closed" ]; then
+        refuse "$policy_closed"
+    fi
 }
 
+# Refuse unless the attempt may start now, by the owner's rules and the free disk space. Its keeper checks CPUs, memory
+# and GPUs later.
 check_request() {
-    local free
-    check_admission && check_cleaning || return
-    [ "$policy_sandbox$level" != 1plain ] || refuse 'its owner requires a sandbox' || return
-    [ -z "$idle_after" ] || check_idle "$idle_after" "$idle_load" "$idle_battery" || return
-    if [ "$policy_wall" != 0 ]; then
-        [ "$wall" != - ] || wall=$((policy_wall * 100))
-        [ "$wall" -le $((policy_wall * 100)) ] || refuse "its owner allows only $policy_wall s per job" || return
+    check_admission || return
+    check_cleaning || return
+    if [ "$policy_sandbox" = 1 ] && [ "$level" = plain ]; then
+        refuse 'its owner requires a sandbox'
+        return 1
     fi
-    [ -z "$idle_after" ] || [ "$idle_until" != 0 ] || refuse 'outside the allowed hours' || return
+    if [ "$idle_after" ]; then
+        check_idle "$idle_after" "$idle_load" "$idle_battery" || return
+    fi
+    check_time_limit || return
+    if [ "$idle_after" ] && [ "$idle_until" = 0 ]; then
+        refuse 'outside the allowed hours'
+        return 1
+    fi
+    check_disk_space
+}
+
+# Refuse if the job asks for more time than the owner allows. A job without a time limit gets the owner's.
+check_time_limit() {
+    [ "$policy_wall" != 0 ] || return 0
+    if [ "$wall" = - ]; then
+        wall=$((policy_wall * 100))
+    elif [ "$wall" -gt $((policy_wall * 100)) ]; then
+        refuse "its owner allows only $policy_wall s per job"
+    fi
+}
+
+# Refuse unless the disk has the space that the job asks for, if necessary after the removal of old attempts' files.
+check_disk_space() {
+    local free
     [ "$need_disk" != 0 ] || return 0
     free=$(print_free_space)
-    [ "$free" = - ] || [ "$free" -ge "$need_disk" ] || { (prune_kept $((need_disk - free))) && free=$(print_free_space); }
-    [ "$free" = - ] || [ "$free" -ge "$need_disk" ] || refuse 'not enough disk space'
+    if is_enough_space "$free"; then
+        return 0
+    fi
+
+    if (prune_kept $((need_disk - free))); then
+        free=$(print_free_space)
+    fi
+    is_enough_space "$free" || refuse 'not enough disk space'
 }
 
-fill_pool() { # creates ten attempt directories, so that a start needs only one `mv`
-    local pool number
-    pool_number=$((pool_number + 1)) pool=$run/pool.$channel.$pool_number
-    rm -rf "$pool"
-    set --
-    for number in 0 1 2 3 4 5 6 7 8 9; do set -- "$@" "$pool/$number/work" "$pool/$number/tmp"; done
-    mkdir -p "$@" || return
-    set --
-    for number in 0 1 2 3 4 5 6 7 8 9; do set -- "$@" "$pool/$number/ctl"; done
-    mkfifo "$@" && pool_size=10
-} 2>/dev/null
+# is_enough_space FREE_BYTES
+# Succeed if the job needs no more than that. An unknown amount, `-`, counts as enough.
+is_enough_space() {
+    [ "$1" = - ] || [ "$1" -ge "$need_disk" ]
+}
 
-create_directory() { # or refuses
-    [ ! -d "$spool/$key" ] || return 0
-    if [ "$pool_size" -gt 0 ] || fill_pool || { (prune_kept "$output_limit") && fill_pool; }; then
+# Create the attempt's directory, unless it exists, by moving one from the pool. Refuses if that fails.
+create_directory() {
+    if [ -d "$spool/$key" ]; then
+        return 0
+    fi
+    if ensure_pool; then
         pool_size=$((pool_size - 1))
         mv "$run/pool.$channel.$pool_number/$pool_size" "$spool/$key" 2>/dev/null
     fi
     [ -d "$spool/$key" ] || refuse "cannot create the job directory in $home$(explain_write_error)"
 }
 
-# The exclusive creation guarantees a single keeper. Its FIFO is open before the reply, so requests that arrive early are not lost.
-start_keeper() { # a command that takes the attempt's entry in the backlog, if it has one. Fails if that does
+# Fill the pool if it is empty. If the disk is full, free some space and try again. Fails if that does not help.
+ensure_pool() {
+    if [ "$pool_size" -gt 0 ] || fill_pool; then
+        return 0
+    fi
+    (prune_kept "$output_limit") && fill_pool
+}
+
+# Create a new pool of ten directories for attempts, each with work/, tmp/ and the keeper's FIFO `ctl`.
+# This takes one `mkdir` and one `mkfifo` for all ten, and a start then needs only one `mv`.
+fill_pool() {
+    local pool number numbers='0 1 2 3 4 5 6 7 8 9'
+    pool_number=$((pool_number + 1))
+    pool=$run/pool.$channel.$pool_number
+    rm -rf "$pool"
+
+    # Each loop collects paths as the arguments.
+    set --
+    for number in $numbers; do
+        set -- "$@" "$pool/$number/work" "$pool/$number/tmp"
+    done
+    mkdir -p "$@" || return
+
+    set --
+    for number in $numbers; do
+        set -- "$@" "$pool/$number/ctl"
+    done
+    mkfifo "$@" || return
+    pool_size=10
+} 2>/dev/null
+
+# start_keeper [COMMAND...]
+# Start the attempt's keeper in the background, unless it has had one already.
+# For an attempt from the backlog, COMMAND takes its entry there. If that fails, the attempt is removed, and this fails.
+start_keeper() {
+    # Only one process can create this file, so an attempt never gets two keepers.
     create_exclusively "$spool/$key/keeper" || return 0
+
+    # Descriptor 8 is the keeper's FIFO. It is open before we reply, so that requests that arrive early are not lost.
     (
-        "$@" || { remove_trees "$spool/$key"; exit 1; }
-        # Use exec: with redirections on the function, the shell would keep a copy of the channel open.
+        if [ $# != 0 ] && ! "$@"; then
+            remove_trees "$spool/$key"
+            exit 1
+        fi
         (
+            # Close the channel: descriptor 3 and the output. With redirections on the function instead of `exec`, the
+            # shell would keep a copy of them open.
             exec </dev/null >/dev/null 2>&1 3<&-
-            [ $# = 0 ] || sync "$spool/$key/keeper" # or it could start again after a power cut
+            if [ $# != 0 ]; then
+                # Otherwise, the backlog could start the attempt again after a power cut.
+                sync "$spool/$key/keeper"
+            fi
             supervise_attempt
         ) &
     ) 8<>"$spool/$key/ctl"

@@ -1,356 +1,843 @@
-# Make a workspace equal to a job's index, and take the job's results out of it. Unchanged files are not read.
-# The index has a line `MODE TIME DIGEST ./NAME` for each file, directory and link (../workspaces/index.py).
+# Make a workspace equal to a job's project before the job, and take the results out of it afterwards.
+#
+# A workspace is a lasting copy of a project on a node (workspace.sh). Unchanged files are never read: a file counts as
+# unchanged while its status from `stat` is the same. A workspace's directory has:
+#   root/      The project's files.
+#   index      What the controller wants: `MODE TIME DIGEST ./NAME` for each file, directory and link. A `?` before the
+#              digest marks an optional file, whose content may not have been sent (../workspaces/index.py).
+#   listing    What is there now: `CTIME INODE SIZE MODE MTIME ./NAME`.
+#   manifest   What was there last time: a line of the listing, with `DIGEST ` in front. `-` is an unknown digest.
+#   plan       The steps from the listing to the index (see PLAN_UPDATE). Their new files are prepared in new/.
+#   absent     `? ./NAME` for each optional file that the job did not get.
+#
+# MODE is hexadecimal, and its first digit is the type: 4 for a directory, 8 for a file, a for a symbolic link.
+# A DIGEST is the SHA-256 of a file's content or a link's target. Only files and links have a DIGEST, and only files
+# have a TIME. The cache, $home/cache/objects, has contents under their digests.
 # In all these lists, the byte \037 stands for a line break in a name.
-STATUS_FORMAT='%.Z %i %s %f %.Y %n//' # no name ends with a slash, so join_lines can tell where it ends
+#
+# An attempt is one run of a job. Its directory, $spool/KEY, has the links `workspace` and `work` (the job's folder).
+# The ctime of its file tmp/.gridtui is the moment at which the job started.
+# The input script is shell text from the controller that places a job's inputs. It runs in the attempt's directory.
+# The functions that it calls must keep their names and arguments, because nodes store such scripts.
+#
+# From other parts of the runner:
+#   common.sh        home, spool, nl (a newline), remove_trees, explain_write_error
+#   workspace.sh     unlink_data, list_changed_paths, list_changed_data
+#   changes.sh       remove_environments
+#   checkpoints.sh   log_warning, which adds a line to the job's log
+#   installer.py     APPLY_PLAN, the text of apply_plan.py
+
+# A line of the listing, for `stat`. No name ends with a slash, so the `//` tells join_lines where the name ends.
+STATUS_FORMAT='%.Z %i %s %f %.Y %n//'
+
+# The result of decode_name.
 decoded=''
 
-# An environment belongs to the node. These awk functions know it by its pyvenv.cfg or conda-meta, as staging/ignore.py does.
+# Functions for the awk programs in this file and in changes.sh. They work on the current line, $0. So those programs
+# assign a stored line to $0 to look at its fields. In awk, the parameters after a wide gap are local variables.
+#
+# An environment is a Python venv or a conda environment, and belongs to the node. It is known by its marker,
+# pyvenv.cfg or conda-meta, as in ../staging/ignore.py.
 AWK_FUNCTIONS='
-    function get_name() { return substr($0, index($0, " ./") + 1) }
-    function get_parent(name) { return sub("/[^/]*$", "", name) ? name : "" }
-    function note_environment() { if (/\/(pyvenv[.]cfg|conda-meta)$/) { marker = get_name(); environments[get_parent(marker)] = marker } }
+    # Return the ./NAME at the end of the current line.
+    function get_name() {
+        return substr($0, index($0, " ./") + 1)
+    }
+
+    # Return the directory of a name, or "" for ".".
+    function get_parent(name) {
+        return sub("/[^/]*$", "", name) ? name : ""
+    }
+
+    # If the current line is a marker, record it in `environments`, under its directory.
+    function note_environment() {
+        if (/\/(pyvenv[.]cfg|conda-meta)$/) {
+            marker = get_name()
+            environments[get_parent(marker)] = marker
+        }
+    }
+
+    # Return the directory of the environment that contains this name, or "".
     function find_environment(name) {
-        while (marker != "" && (name = get_parent(name)) != "") if (name in environments) return name
+        if (marker == "") return ""
+        for (name = get_parent(name); name != ""; name = get_parent(name)) {
+            if (name in environments) return name
+        }
         return ""
     }
 '
 
-join_lines() { awk '{ line = line $0 } sub("//$", "", line) { print line; line = ""; next } { line = line "\037" }'; }
-split_names() { tr '\n\037' '\0\n'; } # for xargs -0
+# --- lists of files
 
-decode_name() { # sets decoded
-    case $1 in *[[:cntrl:]]*) decoded=$(printf %s. "$1" | tr '\037' '\n') decoded=${decoded%.} ;; *) decoded=$1 ;; esac
+# Filter output in STATUS_FORMAT into one line per file: remove the final `//`, and put \037 for line breaks in a name.
+join_lines() {
+    awk '
+        { line = line $0 }
+        sub("//$", "", line) {
+            print line
+            line = ""
+            next
+        }
+        { line = line "\037" }'
 }
 
-list_workspace() { # writes `listing`, with lines `CTIME INODE SIZE MODE MTIME ./NAME`
-    { list_files >listing.new || { chmod -R u+rX root && list_files >listing.new; }; } && join_lines <listing.new >listing && rm listing.new
+# Filter a list for `xargs -0`: end each line with NUL, and restore the line breaks in names.
+split_names() {
+    tr '\n\037' '\0\n'
+}
+
+# decode_name NAME
+# Set `decoded` to the real name for a name from a list.
+decode_name() {
+    local name="$1"
+    case $name in
+        *[[:cntrl:]]*)
+            # The added dot keeps `$(...)` from removing a final line break.
+            decoded=$(printf %s. "$name" | tr '\037' '\n')
+            decoded=${decoded%.}
+            ;;
+        *) decoded=$name ;;
+    esac
+}
+
+# Write the file `listing`. Call it in the workspace's directory.
+list_workspace() {
+    if ! list_files >listing.new; then
+        # A job may have taken away permissions.
+        chmod -R u+rX root || return
+        list_files >listing.new || return
+    fi
+    join_lines <listing.new >listing || return
+    rm listing.new
 } 2>/dev/null
 
-list_files() ( # of an environment's packages, only the records of their files
-    cd root && find . \( -name __pycache__ -o -name .gridtui-uv \) -prune -o -name site-packages -type d -exec sh -c '
+# Print the status of everything in root/, in STATUS_FORMAT. The caches of Python and uv are left out.
+# Of the many packages in an environment, this lists only the RECORD files, in which each package names its files.
+list_files() (
+    # This script gets the format as $0, and a directory site-packages as $1. It fails unless that is in an environment.
+    local list_packages='
         [ -e "$1/../../../pyvenv.cfg" ] || [ -e "$1/../../../conda-meta" ] || exit
-        stat -c "$0" "$1" "$1"/*.dist-info/RECORD; :' "$STATUS_FORMAT" {} \; -prune -o ! -path . -exec stat -c "$STATUS_FORMAT" {} +
+        stat -c "$0" "$1" "$1"/*.dist-info/RECORD
+        exit 0'
+    cd root && find . \( -name __pycache__ -o -name .gridtui-uv \) -prune \
+        -o -name site-packages -type d -exec sh -c "$list_packages" "$STATUS_FORMAT" {} \; -prune \
+        -o ! -path . -exec stat -c "$STATUS_FORMAT" {} +
 )
 
-update_workspace() { # the digests of the index's parts. An interruption leaves files that differ from the manifest, which is harmless
-    local part status objects="$home/cache/objects"
+# --- before the job
+
+# update_workspace DIGEST...
+# Make root/ equal to the index, whose parts have these digests. Call it in the workspace's directory. Exits on failure.
+# An interruption leaves files that differ from the manifest, which is harmless.
+update_workspace() {
+    local status objects="$home/cache/objects"
     remove_trees new
-    { mkdir -p root new && : >>manifest && list_workspace; } || fail_update
-    if ! for part; do echo "$part  $part"; done | (cd "$objects" && sha256sum -c - && cat "$@" >&4) 4>index >/dev/null 2>&1; then
+    mkdir -p root new || fail_update
+    : >>manifest || fail_update
+    list_workspace || fail_update
+
+    if ! assemble_index "$objects" "$@"; then
+        # A part may be damaged. Without them, the controller sends them again.
         (cd "$objects" && rm -f "$@")
-        echo "an input is missing in the node's cache" >&2
-        exit 66
+        fail_for_missing_input
     fi
     plan_update >plan || fail_update
-    if [ ! -s plan ]; then
-        :
-    elif python3 -I -S -c 'import hashlib' 2>/dev/null; then
-        python3 -I -S -c "$APPLY_PLAN" "$objects" <plan
-    else
-        (apply_plan "$objects") <plan
-    fi || {
-        status=$?
+
+    run_plan "$objects"
+    status=$?
+    if [ $status != 0 ]; then
         remove_damaged_objects "$objects" <plan
         exit "$status"
-    }
-    cut -d ' ' -f 2- touched | split_names | (cd root && xargs -0 -r stat -c "$STATUS_FORMAT" 2>/dev/null) | join_lines | awk "$AWK_FUNCTIONS"'
-        FILENAME == "touched" { digests[get_name()] = $1; next }
-        { print digests[get_name()], $0 >>"manifest.new"; delete digests[get_name()] }
-        END { for (name in digests) print "?", name }' touched - >absent || fail_update
-    mv manifest.new manifest || fail_update
+    fi
+    complete_manifest || fail_update
 }
 
-# A plan stops at its first damaged content. Without this, each further one would cost the job another attempt.
-remove_damaged_objects() ( # the cache's objects. Reads a plan
-    cd "$1" || exit
-    awk '$1 == "fetch" || $1 == "try" { print substr($4, index($4, ":") + 1) }' | sort -u | xargs -r sha256sum |
-        awk '$1 "" != $2 "" { print $2 }' | xargs -r rm -f
-) 2>/dev/null
-
-# CMake stores absolute paths. In another workspace, it would build the sources of the first and report success.
-unconfigure_cmake() { # the build folders in the workspace
-    local path
-    for path; do
-        grep -qs '^CMAKE_HOME_DIRECTORY:.*/gridtui/workspaces/' "workspace/root$path/CMakeCache.txt" || continue
-        ! grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "workspace/root$path/CMakeCache.txt" || continue
-        find "workspace/root$path" -depth -name CMakeFiles -type d -exec sh -c 'cd "${1%/*}" &&
-            rm -rf CMakeFiles CMakeCache.txt CTestTestfile.cmake &&
-            grep -ls "CMAKE generated file" Makefile build.ninja | xargs rm -f' sh {} \; 2>/dev/null
-        printf '%s\n' "$path" >>workspace.unconfigured
-        log_warning "${path##*/}/ was configured in another workspace, so here it lacks CMakeCache.txt, CMakeFiles/ and each generated Makefile, build.ninja and CTestTestfile.cmake; to build, run cmake again"
-    done
-}
-
-keep_cmake_files() { # the attempt's directory. What unconfigure_cmake has removed counts as deleted only if the job has configured again
-    local path
-    [ -e "$1/workspace.unconfigured" ] || return 0
-    while IFS= read -r path; do
-        if [ ! -d "root$path" ] || [ -e "root$path/CMakeCache.txt" ]; then continue; fi
-        { grep -vF -e "- .$path/" changes || [ $? = 1 ]; } >changes.new && mv changes.new changes || return
-    done <"$1/workspace.unconfigured"
-}
-
-warn_of_absent() { # the project's path in the workspace
-    [ -s workspace/absent ] || return 0
-    log_warning "$(top=.$1/ awk '{ name = substr($0, length(ENVIRON["top"]) + 3); sub("/.*", "/", name) }
-        !seen[name]++ && ++count <= 3 { names = names (count > 1 ? ", " : "") name }
-        END { printf "this workspace lacks %d products of earlier runs, in %s: over 1 GB of ignored ones are not sent", NR, names }
-        ' workspace/absent); fix: run on the node that has made them, or add --data DIR"
-}
-
+# Exit because the workspace cannot be written. 73 is EX_CANTCREAT of sysexits.h.
 fail_update() {
     echo "cannot update the workspace$(explain_write_error)" >&2
     exit 73
 }
 
-# A step is `ACTION MODE TIME NUMBER:DIGEST ./NAME`. Contents are fetched first, so a file that was renamed need not be sent.
-plan_update() { # prints the steps. Writes the lines of the manifest that stay, and `DIGEST ./NAME` of the others to `touched`
-    : >manifest.new && : >touched && awk "$AWK_FUNCTIONS"'
-        function add(phase, text) { steps[phase, ++counts[phase]] = text }
-        function plan_entry(number,    name, digest, is_optional, old, whole) {
-            name = get_name(); digest = $3; is_optional = sub(/^[?]/, "", digest); split(listed[name], old, " ")
-            whole = substr($2, 1, index($2, ".") - 1)
-            if ($1 ~ /^4/) {
-                if (old[5] !~ /^4/) add(3, "remove 0 0 - " name)
-                add(old[5] ~ /^4/ ? 2 : 4, "directory " $1 " 0 - " name)
-            } else if (old[1] != digest "" || substr(old[5], 1, 1) != substr($1, 1, 1)) {
-                add(1, (is_optional ? "try " : "fetch ") $1 " " $2 " " number ":" digest " " (digest in sources ? sources[digest] : name))
-                if (old[5] ~ /^4/ || is_optional) add(3, "remove 0 0 - " name)
-                add(5, "place 0 0 " number ":" digest " " name)
-            } else if (old[5] != $1 "" || old[6] != $2 "" && old[6] != whole "" && old[6] != whole ".000000000") {
-                add(5, "adjust " $1 " " $2 " - " name)
-            }
-            delete listed[name]
-            print digest, name >>"touched"
-        }
-        # Most files are unchanged. Two lookups show that: of their status in the manifest, and of their line of the index.
-        FILENAME == "manifest" { at = index($0, " "); recorded[substr($0, at + 1)] = substr($0, 1, at - 1); next }
-        FILENAME == "listing" {
-            note_environment(); digest = $4 ~ /^4/ || !($0 in recorded) ? "-" : recorded[$0]
-            if (digest != "-") delete recorded[$0]
-            present[$4 " " ($4 ~ /^8/ ? $5 : 0) " " digest " " get_name()] = digest " " $0
-            next
-        }
-        $0 in present { print present[$0] >>"manifest.new"; kept[++kept_count] = $0; delete present[$0]; next }
-        { wanted[++count] = $0; if ($3 != "-") is_needed[substr($3, length($3) - 63)] = 1 }
-        END {
-            for (i = 1; i <= kept_count; i++) if (substr(kept[i], index(kept[i], " ./") - 64, 64) in is_needed) { $0 = kept[i]; sources[$3] = get_name() }
-            for (line in recorded) if (recorded[line] != "-") { $0 = line; was_sent[get_name()] = 1 }
-            for (line in present) { $0 = present[line]; listed[get_name()] = $0; if ($1 != "-") was_sent[sources[$1] = get_name()] = 1 }
-            for (i = 1; i <= count; i++) { $0 = wanted[i]; plan_entry(i) }
-            for (name in environments) for (; name != ""; name = get_parent(name)) shelters[name] = 1
-            for (name in listed) {
-                if (name in shelters || !(name in was_sent) && find_environment(name) != "") print listed[name] >>"manifest.new"
-                else if (!(get_parent(name) in listed) || get_parent(name) in shelters || find_environment(name) != "") add(3, "remove 0 0 - " name)
-            }
-            for (phase = 1; phase <= 5; phase++) for (i = 1; i <= counts[phase]; i++) print steps[phase, i]
-        }' manifest listing index
+# Exit because a content is missing or damaged. 66 is EX_NOINPUT of sysexits.h.
+fail_for_missing_input() {
+    echo "an input is missing in the node's cache" >&2
+    exit 66
 }
 
-apply_plan() { # the cache's objects. For nodes without Python, at several processes per file
-    local action mode time item name path source status
-    while IFS= read -r name; do
-        action=${name%% *} name=${name#* } mode=${name%% *} name=${name#* } time=${name%% *} name=${name#* }
-        decode_name "${name#* }"
-        item=${name%% *} path=root/$decoded
+# assemble_index CACHE DIGEST...
+# Join the parts with these digests into the file `index`. Fails if one is missing or damaged.
+assemble_index() {
+    local objects="$1" digest
+    shift
+    # `sha256sum -c` reads lines `DIGEST  FILE`, and an object's name is its digest. Descriptor 4 is the index.
+    for digest in "$@"; do
+        echo "$digest  $digest"
+    done | (cd "$objects" && sha256sum -c - && cat "$@" >&4) 4>index >/dev/null 2>&1
+}
+
+# This awk program reads the manifest, the listing and the index, and prints the plan.
+# It also writes the manifest's lines that stay to `manifest.new`, and `DIGEST ./NAME` for the others to `touched`.
+#
+# A step of the plan is `ACTION MODE TIME ITEM ./NAME`, with 0 or - for what it does not need. ITEM is NUMBER:DIGEST,
+# the name of a file in new/. The steps come in five phases:
+#   1  fetch, try      Copy a content to new/ITEM, from the cache or else from NAME. `try` is for an optional file.
+#                      This comes first, so that a file that was only renamed need not be sent.
+#   2  directory       Set the mode of an existing directory.
+#   3  remove          Remove NAME.
+#   4  directory       Create a directory.
+#   5  place, adjust   Move new/ITEM to NAME, or only set the mode and time of NAME.
+PLAN_UPDATE='
+    function add_step(phase, text) {
+        steps[phase, ++step_counts[phase]] = text
+    }
+
+    function add_removal(name) {
+        add_step(3, "remove 0 0 - " name)
+    }
+
+    # Whether a file has the wanted time. A file system or busybox may have kept only the whole seconds.
+    # Appending "" makes awk compare texts, and not numbers.
+    function has_time(actual, wanted,    seconds) {
+        seconds = substr(wanted, 1, index(wanted, ".") - 1)
+        return actual == wanted "" || actual == seconds "" || actual == seconds ".000000000"
+    }
+
+    # Add the steps for the line of the index that is in $0. The number makes its ITEM unique.
+    function plan_entry(number,    name, mode, time, digest, is_optional, old, was_directory, item, source) {
+        name = get_name()
+        mode = $1
+        time = $2
+        digest = $3
+        is_optional = sub(/^[?]/, "", digest)
+        # What has this name now, if anything: old[1] is its digest, old[5] its mode, and old[6] its time.
+        split(listed[name], old, " ")
+        was_directory = old[5] ~ /^4/
+
+        if (mode ~ /^4/) {
+            if (!was_directory) add_removal(name)
+            add_step(was_directory ? 2 : 4, "directory " mode " 0 - " name)
+        } else if (old[1] != digest "" || substr(old[5], 1, 1) != substr(mode, 1, 1)) {
+            # The content or the type differs.
+            item = number ":" digest
+            source = (digest in sources) ? sources[digest] : name
+            add_step(1, (is_optional ? "try " : "fetch ") mode " " time " " item " " source)
+            if (was_directory || is_optional) add_removal(name)
+            add_step(5, "place 0 0 " item " " name)
+        } else if (old[5] != mode "" || !has_time(old[6], time)) {
+            add_step(5, "adjust " mode " " time " - " name)
+        }
+        delete listed[name]
+        print digest, name >>"touched"
+    }
+
+    # Record in `sources` the unchanged files whose content is needed elsewhere. The 64 digits precede the name.
+    function find_unchanged_sources(    i) {
+        for (i = 1; i <= unchanged_count; i++) {
+            if (substr(unchanged[i], index(unchanged[i], " ./") - 64, 64) in is_needed) {
+                $0 = unchanged[i]
+                sources[$3] = get_name()
+            }
+        }
+    }
+
+    # Record what is there but matches no line of the index: in `listed` by name, and in `sources` by digest.
+    # was_sent gets the names that have or had a known digest. These belong to the project, even in an environment.
+    function collect_mismatches(    line, name) {
+        for (line in recorded) {
+            if (recorded[line] == "-") continue
+            $0 = line
+            was_sent[get_name()] = 1
+        }
+        for (line in present) {
+            $0 = present[line]
+            name = get_name()
+            listed[name] = $0
+            if ($1 != "-") {
+                sources[$1] = name
+                was_sent[name] = 1
+            }
+        }
+    }
+
+    # Remove what remains in `listed`, because the index does not have it. Environments and their parents stay.
+    function plan_removals(    name, parent, is_sheltered) {
+        for (name in environments) {
+            for (parent = name; parent != ""; parent = get_parent(parent)) is_sheltered[parent] = 1
+        }
+        for (name in listed) {
+            parent = get_parent(name)
+            if (name in is_sheltered || (!(name in was_sent) && find_environment(name) != "")) {
+                print listed[name] >>"manifest.new"
+            } else if (!(parent in listed) || parent in is_sheltered || find_environment(name) != "") {
+                # In the other cases, it goes with its parent.
+                add_removal(name)
+            }
+        }
+    }
+
+    # Most files are unchanged. Two lookups show that: of their status in `recorded`, and of their line in `present`.
+
+    # `recorded` maps an earlier line of the listing to the digest.
+    FILENAME == "manifest" {
+        gap = index($0, " ")
+        recorded[substr($0, gap + 1)] = substr($0, 1, gap - 1)
+        next
+    }
+
+    # `present` maps the line that the index would have for this file to its line for the new manifest.
+    FILENAME == "listing" {
+        note_environment()
+        digest = "-"
+        if ($4 !~ /^4/ && $0 in recorded) digest = recorded[$0]
+        if (digest != "-") delete recorded[$0]
+        time = ($4 ~ /^8/) ? $5 : 0
+        present[$4 " " time " " digest " " get_name()] = digest " " $0
+        next
+    }
+
+    # The remaining lines are those of the index. This one needs no step.
+    $0 in present {
+        print present[$0] >>"manifest.new"
+        unchanged[++unchanged_count] = $0
+        delete present[$0]
+        next
+    }
+
+    # This one needs steps. The last 64 characters of $3 are the digest without a `?`.
+    {
+        entries[++entry_count] = $0
+        if ($3 != "-") is_needed[substr($3, length($3) - 63)] = 1
+    }
+
+    END {
+        find_unchanged_sources()
+        collect_mismatches()
+        for (i = 1; i <= entry_count; i++) {
+            $0 = entries[i]
+            plan_entry(i)
+        }
+        plan_removals()
+        for (phase = 1; phase <= 5; phase++) {
+            for (i = 1; i <= step_counts[phase]; i++) print steps[phase, i]
+        }
+    }
+'
+
+# Print the plan, and write the files `manifest.new` and `touched`. See PLAN_UPDATE.
+plan_update() {
+    : >manifest.new || return
+    : >touched || return
+    awk "$AWK_FUNCTIONS$PLAN_UPDATE" manifest listing index
+}
+
+# run_plan CACHE
+# Carry out the steps in the file `plan`: with Python if the node has it, because that is much faster.
+run_plan() {
+    local objects="$1"
+    [ -s plan ] || return 0
+    if python3 -I -S -c 'import hashlib' 2>/dev/null; then
+        python3 -I -S -c "$APPLY_PLAN" "$objects" <plan
+    else
+        (apply_plan "$objects") <plan
+    fi
+}
+
+# apply_plan CACHE
+# Carry out the plan on standard input, like apply_plan.py, but at several processes per file. Exits on failure.
+apply_plan() {
+    local objects="$1" step action mode time item path
+    while IFS= read -r step; do
+        # Take four words from the front. The rest is the name, whose spaces `read` would not keep.
+        action=${step%% *}
+        step=${step#* }
+        mode=${step%% *}
+        step=${step#* }
+        time=${step%% *}
+        step=${step#* }
+        item=${step%% *}
+        decode_name "${step#* }"
+        path=root/$decoded
+
         case $action in
             fetch | try)
-                for source in "$1/${item#*:}" "$path" ''; do
-                    [ "$source" ] || break
-                    if [ ! -f "$source" ] || [ -L "$source" ]; then continue; fi
-                    cp --reflink=auto "$source" "new/$item" 2>/dev/null || cp "$source" "new/$item" || fail_update
-                    [ "$(sha256sum <"new/$item")" != "${item#*:}  -" ] || break
-                    rm -f "new/$item" "$1/${item#*:}"
-                done
-                [ "$source" ] || [ "$action" = try ] || { echo "an input is missing in the node's cache" >&2; exit 66; }
-                [ "$source" ] || continue
-                case $mode in
-                    a*) source=$(cat "new/$item" && echo .) && ln -sf -- "${source%.}" "new/$item" ;;
-                    *) adjust_file "new/$item" "$mode" "$time" ;;
-                esac
+                if fetch_item "$item" "$objects" "$path"; then
+                    finish_item "new/$item" "$mode" "$time" || fail_update
+                elif [ "$action" = fetch ]; then
+                    fail_for_missing_input
+                fi
                 ;;
-            remove) remove_trees "$path" ;;
-            directory) mkdir -p "$path" && adjust_file "$path" "$mode" ;;
-            place) if [ -e "new/$item" ] || [ -L "new/$item" ]; then { [ ! -L "$path" ] || rm "$path"; } && mv -f "new/$item" "$path"; fi ;;
-            adjust) adjust_file "$path" "$mode" "$time" ;;
+            remove) remove_trees "$path" || fail_update ;;
+            directory)
+                mkdir -p "$path" || fail_update
+                adjust_file "$path" "$mode" || fail_update
+                ;;
+            place) place_item "new/$item" "$path" || fail_update ;;
+            adjust) adjust_file "$path" "$mode" "$time" || fail_update ;;
         esac
-        status=$?
-        [ $status = 0 ] || fail_update
     done
 }
 
-adjust_file() { # path, mode, optional time. busybox takes only whole seconds
-    chmod "$((0x$2 >> 6 & 7))$((0x$2 >> 3 & 7))$((0x$2 & 7))" "$1" || return
-    [ -z "${3-}" ] || touch -d "@$3" "$1" 2>/dev/null || touch -d "@${3%.*}" "$1"
+# fetch_item ITEM CACHE PATH
+# Copy a content to new/ITEM, from the cache or else from PATH. ITEM is NUMBER:DIGEST.
+# Fails if neither has a file with that digest. A damaged object is removed from the cache.
+fetch_item() {
+    local target="new/$1" digest="${1#*:}" objects="$2" path="$3" source
+    for source in "$objects/$digest" "$path"; do
+        if [ ! -f "$source" ] || [ -L "$source" ]; then
+            continue
+        fi
+        # Not every `cp` has --reflink.
+        if ! cp --reflink=auto "$source" "$target" 2>/dev/null; then
+            cp "$source" "$target" || fail_update
+        fi
+        if [ "$(sha256sum <"$target")" = "$digest  -" ]; then
+            return 0
+        fi
+        rm -f "$target" "$objects/$digest"
+    done
+    return 1
 }
 
-APPLY_PLAN='
-import fcntl, hashlib, os, sys
-def fetch(source, target, digest):
-    if os.path.islink(source) or not os.path.isfile(source):
-        return False
-    with open(source, "rb") as old, open(target, "w+b") as new:
-        try:
-            fcntl.ioctl(new, 0x40049409, old.fileno())  # a reflink: ioctl_ficlone(2)
-            reader = new
-        except OSError:
-            reader = old
-        found = hashlib.sha256()
-        for chunk in iter(lambda: reader.read(1 << 20), b""):
-            found.update(chunk)
-            if reader is old:
-                new.write(chunk)
-    if found.hexdigest().encode() != digest:
-        os.unlink(target)
-        if not source.startswith(b"root/"):
-            os.unlink(source)
-    return os.path.exists(target)
-def adjust(path, mode, time):
-    os.chmod(path, mode & 0o777)
-    os.utime(path, ns=(int(time.replace(b".", b"")),) * 2)
-def apply(action, mode, time, item, name):
-    mode, new, path, digest = int(mode, 16), b"new/" + item, b"root/" + name, item[-64:]
-    if action in (b"fetch", b"try"):
-        if not fetch(os.fsencode(sys.argv[1]) + b"/" + digest, new, digest) and not fetch(path, new, digest):
-            return action == b"try" or sys.exit("an input is missing in the node\x27s cache")
-        if mode < 0xA000:
-            return adjust(new, mode, time)
-        target = open(new, "rb").read()
-        os.unlink(new)
-        os.symlink(target, new)
-    elif action == b"remove" and os.path.isdir(path) and not os.path.islink(path):
-        os.chmod(path, 0o700)
-        for child in os.listdir(path):
-            apply(action, b"0", time, item, name + b"/" + child)
-        os.rmdir(path)
-    elif action == b"remove" and os.path.lexists(path):
-        os.unlink(path)
-    elif action == b"directory":
-        os.makedirs(path, exist_ok=True)
-        os.chmod(path, mode & 0o777)
-    elif action == b"place" and os.path.lexists(new):
-        os.rename(new, path)
-    elif action == b"adjust":
-        adjust(path, mode, time)
-try:
-    for line in sys.stdin.buffer:
-        apply(*line[:-1].replace(b"\x1f", b"\n").split(b" ", 4))
-except OSError as error:
-    sys.exit("cannot update the workspace: " + error.strerror)
-'
+# finish_item PATH MODE TIME
+# Give a fetched file its mode and time. If the mode is that of a link, replace the file with a link to its content.
+finish_item() {
+    local path="$1" mode="$2" time="$3" target
+    case $mode in
+        a*)
+            # The added dot keeps `$(...)` from removing a final line break.
+            target=$(cat "$path" && echo .) || return
+            ln -sf -- "${target%.}" "$path"
+            ;;
+        *) adjust_file "$path" "$mode" "$time" ;;
+    esac
+}
 
-accept_workspace() ( # what is there now will not count as a result
-    cd -P workspace && list_workspace && awk "$AWK_FUNCTIONS"'
-        FILENAME == "manifest" { digests[substr($0, length($1) + 2)] = $1; next }
-        { print ($0 in digests ? digests[$0] : "-"), $0 }' manifest listing >manifest.new && mv manifest.new manifest
+# place_item SOURCE TARGET
+# Move a fetched file or link to its place. SOURCE is missing if it is an optional file that could not be fetched.
+place_item() {
+    local source="$1" target="$2"
+    [ -e "$source" ] || [ -L "$source" ] || return 0
+    # `mv` would follow a link to a directory.
+    if [ -L "$target" ]; then
+        rm "$target" || return
+    fi
+    mv -f "$source" "$target"
+}
+
+# adjust_file PATH MODE [TIME]
+# Set a file's permissions from a hexadecimal mode, and its modification time if one is given.
+adjust_file() {
+    local path="$1" mode="0x$2" time="${3-}"
+    # The three octal digits are for the user, the group and others.
+    chmod "$((mode >> 6 & 7))$((mode >> 3 & 7))$((mode & 7))" "$path" || return
+    [ "$time" ] || return 0
+    # busybox takes only whole seconds.
+    touch -d "@$time" "$path" 2>/dev/null || touch -d "@${time%.*}" "$path"
+}
+
+# remove_damaged_objects CACHE
+# Check all objects that the plan on standard input needs, and remove the damaged ones from the cache.
+# A plan stops at its first damaged content. Without this, each further one would cost the job another attempt.
+remove_damaged_objects() (
+    # Print the DIGEST of each step that fetches NUMBER:DIGEST.
+    local print_digests='$1 == "fetch" || $1 == "try" { print substr($4, index($4, ":") + 1) }'
+    # Print each object whose sum, as a text, differs from its name.
+    local print_damaged='$1 "" != $2 "" { print $2 }'
+    cd "$1" || exit
+    awk "$print_digests" | sort -u | xargs -r sha256sum | awk "$print_damaged" | xargs -r rm -f
+) 2>/dev/null
+
+# After the plan, add the files in `touched` to the new manifest, with their new status, and let it replace the old one.
+# Those of them that do not exist are optional files that could not be fetched. They go to the file `absent`.
+complete_manifest() {
+    cut -d ' ' -f 2- touched | split_names | (cd root && xargs -0 -r stat -c "$STATUS_FORMAT" 2>/dev/null) |
+        join_lines | awk "$AWK_FUNCTIONS"'
+            FILENAME == "touched" {
+                digests[get_name()] = $1
+                next
+            }
+            {
+                print digests[get_name()], $0 >>"manifest.new"
+                delete digests[get_name()]
+            }
+            END {
+                for (name in digests) print "?", name
+            }' touched - >absent || return
+    mv manifest.new manifest
+}
+
+# --- for the input script
+
+# unconfigure_cmake FOLDER...
+# Remove CMake's configuration from those build folders that were configured in another workspace, and warn of it.
+# CMake stores absolute paths. Here, it would build the sources of the other workspace, and report success.
+unconfigure_cmake() {
+    local folder cache warning
+    for folder in "$@"; do
+        cache=workspace/root$folder/CMakeCache.txt
+        grep -qs '^CMAKE_HOME_DIRECTORY:.*/gridtui/workspaces/' "$cache" || continue
+        if grep -qF "CMAKE_HOME_DIRECTORY:INTERNAL=$(cd -P workspace && pwd)/" "$cache"; then
+            continue
+        fi
+
+        # Clean each directory that contains CMakeFiles/.
+        find "workspace/root$folder" -depth -name CMakeFiles -type d -exec sh -c '
+            cd "${1%/*}" || exit
+            rm -rf CMakeFiles CMakeCache.txt CTestTestfile.cmake || exit
+            grep -ls "CMAKE generated file" Makefile build.ninja | xargs rm -f
+        ' sh {} \; 2>/dev/null
+        printf '%s\n' "$folder" >>workspace.unconfigured
+
+        warning="${folder##*/}/ was configured in another workspace, so here it lacks CMakeCache.txt, CMakeFiles/"
+        warning="$warning and each generated Makefile, build.ninja and CTestTestfile.cmake; to build, run cmake again"
+        log_warning "$warning"
+    done
+}
+
+# warn_of_absent PROJECT
+# Warn in the job's log if the workspace lacks optional files. PROJECT is the project's path below root/.
+warn_of_absent() {
+    local project="$1" summary
+    [ -s workspace/absent ] || return 0
+    # The prefix goes through the environment, because `awk -v` would interpret backslashes.
+    summary=$(PROJECT_PREFIX=.$project/ awk '
+        # Reduce "? ./PROJECT/build/a.o" to "build/", and collect the first three different results.
+        {
+            name = substr($0, length("? ") + length(ENVIRON["PROJECT_PREFIX"]) + 1)
+            sub("/.*", "/", name)
+            if (name in seen) next
+            seen[name] = 1
+            count++
+            if (count == 1) names = name
+            else if (count <= 3) names = names ", " name
+        }
+        END {
+            printf "this workspace lacks %d products of earlier runs, in %s", NR, names
+            printf ": over 1 GB of ignored ones are not sent"
+        }' workspace/absent)
+    log_warning "$summary; fix: run on the node that has made them, or add --data DIR"
+}
+
+# Write a new manifest from the workspace as it is, so that what is there now will not count as a result.
+# An unchanged file keeps its digest.
+accept_workspace() (
+    cd -P workspace || exit
+    list_workspace || exit
+    awk '
+        FILENAME == "manifest" {
+            digests[substr($0, length($1) + 2)] = $1
+            next
+        }
+        {
+            digest = ($0 in digests) ? digests[$0] : "-"
+            print digest, $0
+        }' manifest listing >manifest.new && mv manifest.new manifest
 )
 
-leave_workspace() { # whether the job may have begun: copies its results to where unnest_work expects them, and frees the workspace
-    local folder
+# --- after the job
+
+# leave_workspace MAY_HAVE_BEGUN
+# Take the job's results out of its workspace, and free the workspace. Call it in the attempt's directory.
+# The results go to root/ there, and `work` then links to the job's folder in it, as unnest_work (files.sh) expects.
+# The argument is empty if the job's command has certainly not begun, so that there are no results.
+leave_workspace() {
+    local may_have_begun="$1" folder
     unlink_data
-    folder=$(readlink work) folder=${folder#"$(cd -P workspace && pwd)"/}
-    if [ -z "$1" ] || [ "${folder#root/}" = "$folder" ]; then
-        [ ! -L work ] || { rm work && mkdir work; }
-    elif (copy_results); then
-        ln -sfn "$folder" work
+    # Get the job's folder relative to the workspace. It begins with root/ if the input script has got that far.
+    folder=$(readlink work)
+    folder=${folder#"$(cd -P workspace && pwd)"/}
+
+    if [ -z "$may_have_begun" ] || [ "${folder#root/}" = "$folder" ]; then
+        if [ -L work ]; then
+            rm work && mkdir work
+        fi
     else
-        # Probably the disk is full. Renaming needs no space.
-        remove_own_files workspace/root "$(stat -c %.Z tmp/.gridtui)"
-        remove_trees root workspace.changes workspace/manifest tmp/.gridtui
-        [ ! -d workspace/root ] || { mv workspace/root root && remove_environments root; }
+        (copy_results) || move_workspace
         ln -sfn "$folder" work
     fi
     rm -f workspace
 } 2>/dev/null
 
+# Move all files of the workspace into the attempt's directory, because the results could not be copied.
+# Probably the disk is full, and renaming needs no space.
+move_workspace() {
+    remove_own_files workspace/root "$(stat -c %.Z tmp/.gridtui)"
+    remove_trees root workspace.changes workspace/manifest tmp/.gridtui
+    if [ -d workspace/root ]; then
+        mv workspace/root root && remove_environments root
+    fi
+}
+
+# remove_own_files DIRECTORY START_TIME
+# Remove what gridtui itself has put into a workspace: uv's files, and the repository that ../workspaces/git.py makes.
 # These are no results, and may not enter the project, so they would stay on the node until someone fetches them.
-remove_own_files() { # a workspace's files, the time of the start. Of a repository from workspaces/git.py, what the job has written stays
-    local repository
-    find "$1" -name .gridtui-uv -prune -exec rm -rf {} +
-    find "$1" -type d -name .git -prune ! -path "*$nl*" | while IFS= read -r repository; do
+# What the job has written to that repository since its start stays.
+remove_own_files() {
+    local directory="$1" start="$2" repository
+    # Read lines `CTIME PATH`, and print the paths that have not changed since the start.
+    local print_older='$1 + 0 < start + 0 { print substr($0, length($1) + 2) }'
+    find "$directory" -name .gridtui-uv -prune -exec rm -rf {} +
+
+    find "$directory" -type d -name .git -prune ! -path "*$nl*" | while IFS= read -r repository; do
+        # Only our repository has this file.
         [ -f "$repository/gridtui" ] || continue
         rm -f "$repository/index"
         # We write neither loose objects nor logs. So the job's commits also stay if the clock was set back.
-        find "$repository" -type f ! -path "*$nl*" ! -path '*/.git/objects/??/*' ! -path '*/.git/logs/*' -exec stat -c '%.Z %n' {} + |
-            awk -v start="$2" '$1 + 0 < start + 0 { print substr($0, length($1) + 2) }' | tr '\n' '\0' | xargs -0 -r rm -f
+        find "$repository" -type f ! -path "*$nl*" ! -path '*/.git/objects/??/*' ! -path '*/.git/logs/*' \
+            -exec stat -c '%.Z %n' {} + |
+            awk -v start="$start" "$print_older" | tr '\n' '\0' | xargs -0 -r rm -f
         find "$repository" -depth -type d -exec rmdir {} +
     done
 }
 
-# The file `workspace.changes` has these records, each ended by NUL: `= TIME` of the start, `+ MODE TIME ./NAME`, `- ./NAME`,
-# `? ./NAME` for an optional file that the job did not get, `@ ./NAME` followed by the target of that link,
-# `! INODE TIME PATH` for a file that has changed outside the workspace, and `* FOLDER` followed by the changed files of a data set.
+# Copy the files that the job has changed into the attempt's root/, describe all changes in its file workspace.changes,
+# and update the manifest. Call it in the attempt's directory, and in a subshell, because it changes the directory.
 copy_results() {
-    local attempt="$PWD" start name
+    local attempt="$PWD" start
     start=$(stat -c %.Z tmp/.gridtui)
     remove_trees root
-    [ -z "$start" ] || { list_changed_paths; list_changed_data; } >workspace.notes
-    mkdir root && cd -P workspace && list_workspace && compare_workspace "$start" >changes && keep_cmake_files "$attempt" || return
+    if [ "$start" ]; then
+        {
+            list_changed_paths
+            list_changed_data
+        } >workspace.notes
+    fi
+    mkdir root || return
+
+    cd -P workspace || return
+    list_workspace || return
+    compare_workspace "$start" >changes || return
+    keep_cmake_files "$attempt" || return
+
     cd root || return
     if [ -s ../copied ]; then
-        split_names <../copied | xargs -0 -r sh -c 'for name; do [ -r "$name" ] || [ -L "$name" ] || chmod u+r "$name"; done' sh
-        split_names <../hashed | xargs -0 -r sha256sum >../sums &
-        split_names <../copied | xargs -0 sh -c 'set -- -RpP --parents "$@" "$0"; cp --reflink=auto "$@" || cp -f "$@"' "$attempt/root"
-        set -- $?
-        wait $!
-        [ "$1" = 0 ] || return
+        copy_changed_files "$attempt/root" || return
     fi
-    [ ! -s ../created ] || split_names <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
-    [ ! -s ../absent ] && [ ! -s ../changes ] && [ ! -s ../created ] && [ ! -s "$attempt/workspace.notes" ] || {
-        echo "= $start" | cat - ../absent ../changes | split_names
-        cat "$attempt/workspace.notes"
-        while IFS= read -r name; do decode_name "$name" && printf '@ %s\0%s\0' "$decoded" "$(readlink "$decoded")"; done <../links
-    } >"$attempt/workspace.changes" || return
-    cd .. && : >>sums && awk "$AWK_FUNCTIONS"'
-        FILENAME == "sums" { digests[get_name()] = $1; next }
-        { print (get_name() in digests ? digests[get_name()] : "-"), $0 }' sums touched >>manifest.new && mv manifest.new manifest
+    if [ -s ../created ]; then
+        split_names <../created | (cd "$attempt/root" && chmod -R u+rwX . && xargs -0 mkdir -p) || return
+    fi
+    if [ -s ../absent ] || [ -s ../changes ] || [ -s ../created ] || [ -s "$attempt/workspace.notes" ]; then
+        print_changes "$attempt" "$start" >"$attempt/workspace.changes" || return
+    fi
+
+    cd .. && add_results_to_manifest
     rm -f listing changes copied hashed created links touched sums
     return 0
 }
 
-compare_workspace() { # the time of the start: prints the changes, and sorts the names into lists
-    local list
-    for list in manifest.new copied hashed created links touched; do : >$list || return; done
-    awk -v start="$1" "$AWK_FUNCTIONS"'
-        function copy(name) { if (!(name in is_copied)) print name >>"copied"; is_copied[name] = 1 }
-        FILENAME == "manifest" { at = index($0, " "); digests[substr($0, at + 1)] = substr($0, 1, at - 1); next }
-        { note_environment() }
-        $0 in digests { print digests[$0], $0 >>"manifest.new"; delete digests[$0]; next }
-        { others[++other_count] = $0 }
-        END {
-            for (line in digests) { $0 = digests[line] " " line; recorded[get_name()] = $0 }
-            for (i = 1; i <= other_count; i++) {
-                $0 = others[i]; name = get_name(); line = name in recorded ? recorded[name] : ""; split(line, old, " ")
-                if (substr(old[5], 1, 1) == substr($4, 1, 1)) delete recorded[name]; else line = ""
-                # A sandbox changes the ctime too, but before the job starts (files.sh).
-                is_same = substr(line, length(old[1] old[2]) + 3) == substr($0, length($1) + 2) && $1 + 0 < start + 0
-                if (line != "" && (is_same || $4 ~ /^4/)) print old[1], $0 >>"manifest.new"
-                else { changed[++count] = $0; was_sent[name] = old[1] ~ /^[0-9a-f]/ }
-            }
-            for (name in recorded) if (name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
-            for (i = 1; i <= count; i++) {
-                $0 = changed[i]; name = get_name(); environment = was_sent[name] ? "" : find_environment(name)
-                print >>"touched"
-                # `git status` rewrites the index of the repository that workspaces/git.py has made.
-                if (name ~ "/[.]git/index$" && (getline line <("root/" get_parent(name) "/gridtui")) >= 0) continue
-                if (environment != "") {
-                    if ($4 !~ /^8/) continue
-                    if (environments[environment] !~ /conda-meta$/) copy(environments[environment])
-                    else if (substr(name, length(environment) + 2) ~ "^(s?bin|lib[^/]*|include|share|etc|man|ssl|conda-meta|compiler_compat|[^/]*-linux-gnu)/") continue
-                }
-                if ($4 ~ /^4/) { print name >>"created"; continue }
-                if ($4 !~ /^[8a]/) continue
-                print "+", $4, $5, name
-                copy(name)
-                if ($4 ~ /^a/) print name >>"links"; else if (environment == "") print name >>"hashed"
-                if (sub(/-(wal|journal)$/, "", name) && !(name in is_copied)) databases[name] = 1
-            }
-            # A journal is of no use without its SQLite database.
-            for (name in databases) { while ((getline <"listing") > 0) if ($4 ~ /^8/ && get_name() in databases) copy(get_name()); break }
-        }' manifest listing
+# This awk program compares the manifest with the listing after a job. `start` is the time at which the job started.
+# It prints `- ./NAME` for what was deleted, and `+ MODE TIME ./NAME` for each new or changed file or link.
+# It also writes these lists:
+#   manifest.new   the lines of the manifest that stay
+#   touched        the listing's lines of everything that is new or changed
+#   copied         the names of the files and links to copy as results
+#   hashed         those of them whose digest the next manifest needs
+#   links          those of them that are symbolic links
+#   created        the names of new directories
+COMPARE_WORKSPACE='
+    function copy(name) {
+        if (!(name in is_copied)) print name >>"copied"
+        is_copied[name] = 1
+    }
+
+    # Decide whether the line of the listing in $0 has really changed. If so, add it to `changed`.
+    # Its name is removed from `recorded` if it had the same type before, so that only deletions remain there.
+    function compare_entry(    name, old_line, old, is_same_type, old_rest, is_untouched) {
+        name = get_name()
+        old_line = (name in recorded) ? recorded[name] : ""
+        # old[1] is its digest, old[2] its ctime, and old[5] its mode.
+        split(old_line, old, " ")
+        is_same_type = substr(old[5], 1, 1) == substr($4, 1, 1)
+        if (is_same_type) delete recorded[name]
+
+        # If only the ctime differs, and is before the start, then a sandbox has changed it (files.sh).
+        old_rest = substr(old_line, length(old[1] old[2]) + 3)
+        is_untouched = old_rest == substr($0, length($1) + 2) && $1 + 0 < start + 0
+        if (is_same_type && (is_untouched || $4 ~ /^4/)) {
+            print old[1], $0 >>"manifest.new"
+        } else {
+            changed[++changed_count] = $0
+            was_sent[name] = old[1] ~ /^[0-9a-f]/
+        }
+    }
+
+    # Whether this is the index of the repository that ../workspaces/git.py has made, which has a file `gridtui`.
+    # `git status` rewrites that index.
+    function is_own_git_index(name,    line) {
+        return name ~ "/[.]git/index$" && (getline line <("root/" get_parent(name) "/gridtui")) >= 0
+    }
+
+    # Whether a name is in one of the directories into which conda installs.
+    function is_installed_by_conda(name, environment,    directories) {
+        directories = "s?bin|lib[^/]*|include|share|etc|man|ssl|conda-meta|compiler_compat|[^/]*-linux-gnu"
+        return substr(name, length(environment) + 2) ~ ("^(" directories ")/")
+    }
+
+    # Sort the changed line of the listing in $0 into the lists, and print it if it is a result.
+    function report_change(    name, mode, environment) {
+        name = get_name()
+        mode = $4
+        environment = was_sent[name] ? "" : find_environment(name)
+        print >>"touched"
+        if (is_own_git_index(name)) return
+
+        # In an environment, only regular files can be results. The controller needs the marker of a venv to judge them.
+        if (environment != "") {
+            if (mode !~ /^8/) return
+            if (environments[environment] !~ /conda-meta$/) copy(environments[environment])
+            else if (is_installed_by_conda(name, environment)) return
+        }
+
+        if (mode ~ /^4/) print name >>"created"
+        if (mode !~ /^[8a]/) return
+        print "+", mode, $5, name
+        copy(name)
+        if (mode ~ /^a/) print name >>"links"
+        else if (environment == "") print name >>"hashed"
+
+        # A journal is of no use without its SQLite database, whose name lacks the suffix.
+        if (sub(/-(wal|journal)$/, "", name) && !(name in is_copied)) {
+            databases[name] = 1
+            needs_databases = 1
+        }
+    }
+
+    # Copy those of `databases` that exist as regular files.
+    function copy_databases() {
+        while ((getline <"listing") > 0) {
+            if ($4 ~ /^8/ && get_name() in databases) copy(get_name())
+        }
+    }
+
+    # `digests` maps an earlier line of the listing to the digest.
+    FILENAME == "manifest" {
+        gap = index($0, " ")
+        digests[substr($0, gap + 1)] = substr($0, 1, gap - 1)
+        next
+    }
+
+    # The remaining lines are those of the listing.
+    { note_environment() }
+    $0 in digests {
+        print digests[$0], $0 >>"manifest.new"
+        delete digests[$0]
+        next
+    }
+    { differing[++differing_count] = $0 }
+
+    END {
+        # `recorded` maps a name to its line of the manifest, for those that the listing no longer has.
+        for (line in digests) {
+            $0 = digests[line] " " line
+            recorded[get_name()] = $0
+        }
+        for (i = 1; i <= differing_count; i++) {
+            $0 = differing[i]
+            compare_entry()
+        }
+        # The listing omits most of what is in these two directories, so that has not been deleted.
+        for (name in recorded) {
+            if (name !~ "/(__pycache__|site-packages)(/|$)") print "-", name
+        }
+        for (i = 1; i <= changed_count; i++) {
+            $0 = changed[i]
+            report_change()
+        }
+        if (needs_databases) copy_databases()
+    }
+'
+
+# compare_workspace START_TIME
+# Print the job's changes, and sort the names into lists. See COMPARE_WORKSPACE.
+compare_workspace() {
+    local start="$1" list
+    for list in manifest.new copied hashed created links touched; do
+        : >$list || return
+    done
+    awk -v start="$start" "$AWK_FUNCTIONS$COMPARE_WORKSPACE" manifest listing
 }
 
-send_results() { # key, `all` or nothing: prints the size of `workspace.changes`, that file, and with `all` a tar file of work/
-    cd "$spool/$1" && wc -c <workspace.changes && cat workspace.changes || exit
-    [ -z "$2" ] || { cd work && exec tar -cf - .; }
+# keep_cmake_files ATTEMPT_DIRECTORY
+# Remove from the list `changes` the deletions that unconfigure_cmake has caused, so that the project keeps these files.
+# They count as deleted only if the job has configured the build folder again, or has removed it.
+keep_cmake_files() {
+    local folders="$1/workspace.unconfigured" folder
+    [ -e "$folders" ] || return 0
+    while IFS= read -r folder; do
+        if [ ! -d "root$folder" ] || [ -e "root$folder/CMakeCache.txt" ]; then
+            continue
+        fi
+        # The status 1 of grep only means that no line remains.
+        { grep -vF -e "- .$folder/" changes || [ $? = 1 ]; } >changes.new || return
+        mv changes.new changes || return
+    done <"$folders"
+}
+
+# copy_changed_files TARGET
+# Copy the files in the list `copied` to a directory. Meanwhile, write the digests of those in `hashed` to `sums`.
+# Call it in the workspace's root/.
+copy_changed_files() {
+    local target="$1" status
+    # The job may have left unreadable files.
+    split_names <../copied | xargs -0 -r sh -c '
+        for name in "$@"; do
+            [ -r "$name" ] || [ -L "$name" ] || chmod u+r "$name"
+        done' sh
+
+    split_names <../hashed | xargs -0 -r sha256sum >../sums &
+    # The inner shell gets the target as $0. Not every `cp` has --reflink.
+    split_names <../copied | xargs -0 sh -c '
+        cp --reflink=auto -RpP --parents "$@" "$0" || cp -f -RpP --parents "$@" "$0"' "$target"
+    status=$?
+    wait $!
+    return $status
+}
+
+# print_changes ATTEMPT_DIRECTORY START_TIME
+# Print the content of workspace.changes, which ../workspaces/changes.py reads. Call it in the workspace's root/.
+# It has these records, each ended by NUL:
+#   = TIME               the start of the job
+#   ? ./NAME             an optional file that the job did not get
+#   - ./NAME             something deleted
+#   + MODE TIME ./NAME   a new or changed file or link
+#   ! INODE TIME PATH    a file that has changed outside the workspace
+#   * FOLDER             followed by a record with the changed files of a data set
+#   @ ./NAME             followed by a record with the target of that link
+print_changes() {
+    local attempt="$1" start="$2" name
+    echo "= $start" | cat - ../absent ../changes | split_names
+    cat "$attempt/workspace.notes"
+    while IFS= read -r name; do
+        decode_name "$name"
+        printf '@ %s\0%s\0' "$decoded" "$(readlink "$decoded")"
+    done <../links
+}
+
+# Add the lines in `touched` to the new manifest, with their digests from `sums`, and let it replace the old one.
+add_results_to_manifest() {
+    : >>sums || return
+    awk "$AWK_FUNCTIONS"'
+        FILENAME == "sums" {
+            digests[get_name()] = $1
+            next
+        }
+        {
+            name = get_name()
+            digest = (name in digests) ? digests[name] : "-"
+            print digest, $0
+        }' sums touched >>manifest.new || return
+    mv manifest.new manifest
+}
+
+# send_results KEY [all]
+# Print the size of an attempt's file workspace.changes on a line, and then that file.
+# With `all`, a tar archive of its work/ follows. The controller starts this as a command (serve.sh).
+send_results() {
+    local key="$1" wants_files="$2"
+    cd "$spool/$key" || exit
+    wc -c <workspace.changes || exit
+    cat workspace.changes || exit
+    if [ "$wants_files" ]; then
+        cd work && exec tar -cf - .
+    fi
 }

@@ -1,32 +1,79 @@
-# Workspaces: the lasting copies of projects (see ../workspaces). Files in ~/.local/state/gridtui/workspaces:
-#   QUEUE.PROJECT/N/   one workspace; sandboxes have their own, such as bwrap-1. Further ones exist for concurrent jobs
-#     root/            the files, below the project's path on the controller, so that `..` is no directory of ours
-#     manifest         a line `DIGEST STATUS ./NAME` for each, where STATUS is that of list_workspace. `-` is an unknown digest
-#     lock.KEY         the last attempt. It holds the workspace while its directory has the link `workspace`
-#     generation       when the controller last asked for a fresh one
-#   data/sets/NAME/    a data set, of hard links to data/objects/. NAME.used dates its last use
-#   data/changed/      for 14 days, the files that jobs have changed in data sets
+# Workspaces: the lasting copies of projects on a node, and the data sets that they use. ../workspaces/ is the
+# controller's side, and update.sh changes the files in a workspace.
+#
+# The files in ~/.local/state/gridtui/workspaces:
+#   QUEUE.PROJECT/N/   One workspace. Concurrent jobs get further numbers. Sandboxes have their own, such as bwrap-1.
+#     root/            The files, below the project's path on the controller, so that `..` is no directory of ours.
+#     manifest         A line `DIGEST STATUS ./NAME` for each file (update.sh). `-` is an unknown digest.
+#     lock.KEY         Names the attempt that used it last. That attempt holds it while it has the link `workspace`.
+#     generation       When the controller last asked for a fresh workspace.
+#   data/sets/NAME/    A data set. Its data/ has hard links to data/objects/. Its file `complete` dates its creation.
+#                      NAME is PATH_HASH-VERSION. The file NAME.used dates its last use.
+#   data/changed/      The files that jobs have changed in data sets. They stay for 14 days.
+#
+# An attempt is one run of a job. It has a directory in $spool, named by its key, with these files:
+#   work, workspace    Links to the job's folder and to its workspace.
+#   tmp/.gridtui       Created when the job starts (files.sh).
+#   workspace.data     The names of its data sets. workspace.linked has the paths to which they are linked.
+#   workspace.watched  Paths outside the workspace that the job may write to.
+#
+# The input script is shell text from the controller that places a job's inputs. It runs in the attempt's directory.
+# If it exits with an error, the job is refused. A backlog (jobs that wait on the node) may have stored it for a long
+# time, so the functions that it calls must keep their names and arguments. Exit statuses are those of sysexits.h:
+# 66 for a missing input, and 73 if something cannot be written.
+#
+# $home/cache/objects is the cache: the contents that the controller has sent, each named by its SHA-256 digest.
+# home, spool, remove_trees and explain_write_error come from common.sh, and `key` from start.sh.
+
 workspaces=${home%/*}/workspaces
 
-is_workspace_free() { # directory
-    local lock
-    for lock in "$1"/lock.*; do [ -e "$lock" ] && [ ! -L "$spool/${lock##*/lock.}/workspace" ] || return; done
+# --- locks
+
+# is_workspace_free DIRECTORY
+# Succeed if no attempt holds this workspace. One without a lock is still being created, and is not free.
+is_workspace_free() {
+    local directory="$1" lock holder
+    for lock in "$directory"/lock.*; do
+        [ -e "$lock" ] || return 1
+        holder=${lock##*/lock.}
+        [ ! -L "$spool/$holder/workspace" ] || return 1
+    done
 }
 
-lock_workspace() { # directory, key. Only one of several renames can succeed
-    local lock
-    for lock in "$1"/lock.*; do
-        [ ! -L "$spool/${lock##*/lock.}/workspace" ] && mv "$lock" "$1/lock.$2" && printf '' >"$1/lock.$2" && return
+# lock_workspace DIRECTORY KEY
+# Lock a free workspace for an attempt, or fail. This renames the lock, and only one of several renames can succeed.
+lock_workspace() {
+    local directory="$1" new_lock="$1/lock.$2" lock holder
+    for lock in "$directory"/lock.*; do
+        holder=${lock##*/lock.}
+        if [ -L "$spool/$holder/workspace" ]; then
+            continue
+        fi
+        # Writing to the lock dates this use.
+        if mv "$lock" "$new_lock" && printf '' >"$new_lock"; then
+            return 0
+        fi
     done
     return 1
 } 2>/dev/null
 
-take_workspace() { # path without the number: links the first free one as `workspace`, or creates one
-    local number=1
-    mkdir -p "$workspaces/${1%/*}" || return
-    while ln -sfn "$workspaces/$1$number" workspace; do
-        ! lock_workspace "$workspaces/$1$number" "$key" || return 0
-        if mkdir "$workspaces/$1$number" 2>/dev/null; then printf '' >"workspace/lock.$key"; return; fi
+# take_workspace PREFIX
+# Lock the first free workspace of a project, or create a further one, and link it as `workspace`.
+# PREFIX is its path without the number, such as `QUEUE.PROJECT/` or `QUEUE.PROJECT/bwrap-`.
+take_workspace() {
+    local prefix="$1" number=1
+    mkdir -p "$workspaces/${prefix%/*}" || return
+
+    # The link comes first, because a lock counts only together with it.
+    while ln -sfn "$workspaces/$prefix$number" workspace; do
+        if lock_workspace "$workspaces/$prefix$number" "$key"; then
+            return 0
+        fi
+        if mkdir "$workspaces/$prefix$number" 2>/dev/null; then
+            printf '' >"workspace/lock.$key"
+            return
+        fi
+        # If it neither exists nor can be created, the next number is no better.
         [ -d workspace ] || break
         number=$((number + 1))
     done
@@ -34,120 +81,205 @@ take_workspace() { # path without the number: links the first free one as `works
     return 1
 }
 
-has_generation() { # directory, generation
-    local found=0
-    read -r found <"$1/generation"
-    [ "$found" -ge "$2" ]
+# has_generation DIRECTORY GENERATION
+# Succeed if the workspace is at least as fresh as the controller asks for.
+has_generation() {
+    local directory="$1" wanted="$2" generation=0
+    read -r generation <"$directory/generation"
+    [ "$generation" -ge "$wanted" ]
 } 2>/dev/null
 
-enter_workspace() { # for the script that places the inputs. Arguments: those of take_workspace and has_generation, the job's folder, the parts of the index
-    take_workspace "$1" || { echo "cannot create a workspace in $workspaces$(explain_write_error)" >&2; exit 73; }
+# --- for the input script
+
+# enter_workspace PREFIX GENERATION FOLDER DIGEST...
+# Take a workspace, make it equal to the project, and let `work` point to the job's FOLDER in it. Exits on failure.
+# A workspace of an older GENERATION is emptied first. The digests name the parts of the project's index (update.sh).
+enter_workspace() {
+    local prefix="$1" generation="$2" folder="$3"
+    shift 3
+    if ! take_workspace "$prefix"; then
+        echo "cannot create a workspace in $workspaces$(explain_write_error)" >&2
+        exit 73
+    fi
+
     (
         cd -P workspace || exit
-        has_generation . "$2" || { remove_trees root manifest && echo "$2" >generation; } || exit
-        shift 3
-        trap 'rm -rf new index listing listing.new plan touched' EXIT # they may have filled the disk
+        if ! has_generation . "$generation"; then
+            remove_trees root manifest || exit
+            echo "$generation" >generation || exit
+        fi
+        # Remove the temporary files in any case, because they may have filled the disk.
+        trap 'rm -rf new index listing listing.new plan touched' EXIT
         update_workspace "$@"
     ) || exit
-    rmdir work && ln -s "$(cd -P workspace && pwd)/root$3" work || exit
+
+    rmdir work || exit
+    ln -s "$(cd -P workspace && pwd)/root$folder" work || exit
 }
 
-use_data() { # names of data sets
+# use_data NAME...
+# Record that the attempt uses these data sets. Exits if one is missing.
+use_data() {
     local name
-    for name; do
-        [ -d "$workspaces/data/sets/$name" ] || { echo "a data set is missing in the node's cache" >&2; exit 66; }
+    for name in "$@"; do
+        if [ ! -d "$workspaces/data/sets/$name" ]; then
+            echo "a data set is missing in the node's cache" >&2
+            exit 66
+        fi
         touch "$workspaces/data/sets/$name.used"
     done
     printf '%s\n' "$@" >workspace.data
 }
 
-link_data() { # name of a set, its path in the workspace. Unlike a symbolic link, this is a directory for `find` and `tar` too
-    printf '%s\0' "workspace/root$2" >>workspace.linked && cp -al "$workspaces/data/sets/$1/data" "workspace/root$2" || exit
+# link_data NAME PATH
+# Put a data set at a path in the workspace, as a tree of hard links. Exits on failure.
+# Unlike a symbolic link, that is a directory for `find` and `tar` too.
+link_data() {
+    local name="$1" target="workspace/root$2"
+    printf '%s\0' "$target" >>workspace.linked || exit
+    cp -al "$workspaces/data/sets/$name/data" "$target" || exit
 }
 
-unlink_data() { # keeps what the job has added, as root can
-    [ ! -e workspace.linked ] || xargs -0 sh -c 'find "$@" -type d -exec chmod u+w {} +
-        find "$@" -depth \( -type f -links +1 -o -type l \) -delete; find "$@" -depth -type d -exec rmdir {} +' sh <workspace.linked
-}
-
-keep_changed_data() ( # the name of a set: links its changed and added files into data/changed/, because they have no other copy
-    local folder
-    cd "$workspaces/data/sets/$1" || exit
-    folder=$workspaces/data/changed/$1.$(stat -c %Y complete)
-    find data ! -type d -newer complete -exec sh -c 'mkdir -p "$0" && touch "$0" && cp -lPf --parents "$@" "$0"' "$folder" {} +
-) 2>/dev/null
-
-check_data() { # the name of a set that is about to be used, or nothing for all: removes those that were changed, as root can do
-    local name
-    cd "$workspaces/data/sets" && { [ -z "$1" ] || printf '' >"$1.used"; } || exit
-    for name in ${1:-*}; do
-        [ "$(find "$name/data" -newer "$name/complete" 2>/dev/null | head -n 1)" ] || continue
-        echo changed
-        keep_changed_data "$name"
-        find "$name/data" -type f -newer "$name/complete" -exec sh -c 'for file; do find ../objects -samefile "$file" -delete; done' sh {} +
-        find "$name" -type d -exec chmod u+w {} +
-        rm -rf "$name" "$name.used"
-    done
-}
-
-watch_paths() { # absolute paths that the job may write to, although they are not in its workspace. `~` is the home
+# watch_paths PATH...
+# Record absolute paths that the job may write to, although they are not in its workspace. `~` stands for the home.
+watch_paths() {
     printf '%s\n' "$@" >workspace.watched
 }
 
-# These two print records for `workspace.changes` (update.sh). Call them in the attempt's directory, after the job.
-list_changed_paths() { # for each path of watch_paths, the first file of this login that has changed since the start
-    local path file
+# add_tools DIRECTORY
+# Record a directory that the job appends to its PATH (command.py).
+add_tools() {
+    printf %s "$1" >tmp/.gridtui-tools
+}
+
+# --- after the job, in the attempt's directory
+
+# Undo link_data. Files that the job has added stay. Only root can add any, because the directories are read-only.
+unlink_data() {
+    [ -e workspace.linked ] || return 0
+    xargs -0 sh -c '
+        find "$@" -type d -exec chmod u+w {} +
+        find "$@" -depth \( -type f -links +1 -o -type l \) -delete
+        find "$@" -depth -type d -exec rmdir {} +
+    ' sh <workspace.linked
+}
+
+# keep_changed_data NAME
+# Link the changed and added files of a data set into data/changed/NAME.TIME, because they have no other copy.
+keep_changed_data() (
+    local name="$1" folder
+    cd "$workspaces/data/sets/$name" || exit
+    folder=$workspaces/data/changed/$name.$(stat -c %Y complete)
+    # The inner shell gets the folder as $0, and the files as its arguments.
+    find data ! -type d -newer complete -exec sh -c '
+        mkdir -p "$0" && touch "$0" && cp -lPf --parents "$@" "$0"
+    ' "$folder" {} +
+) 2>/dev/null
+
+# For each path of watch_paths, print the first file of this login that has changed there since the job started.
+# The output has records `! INODE MTIME FILE` for the file workspace.changes (update.sh).
+list_changed_paths() {
+    local path
     [ -e workspace.watched ] || return 0
     while IFS= read -r path; do
-        case $path in \~/*) path=$HOME/${path#??} ;; esac
-        # Our own files always change.
-        case $workspaces/ in "${path%/}"/*) continue ;; esac
-        case $path in "${workspaces%/*}"/*) continue ;; esac
+        case $path in
+            \~/*) path=$HOME/${path#??} ;;
+        esac
+
+        # Our own files always change. So skip a path above them, and a path among them.
+        case $workspaces/ in
+            "${path%/}"/*) continue ;;
+        esac
+        case $path in
+            "${workspaces%/*}"/*) continue ;;
+        esac
+
+        # The arguments are what to search. A missing path below the top level may be the start of a name.
         set -- "$path"
-        case $path in /*/*) [ -e "$path" ] || set -- "$path"* ;; esac # it may be the start of a name
+        case $path in
+            /*/*) [ -e "$path" ] || set -- "$path"* ;;
+        esac
         [ -e "$1" ] || continue
-        # A data set may have millions of files.
-        find -H "$@" -maxdepth 4 | head -n 3000 | while IFS= read -r file; do
-            # shellcheck disable=SC3067 # dash, bash and busybox have -O
-            if [ ! -O "$file" ] || [ tmp/.gridtui -nt "$file" ]; then continue; fi
-            [ -f "$file" ] || [ -d "$file" ] || continue
-            printf '! %s %s\0' "$(stat -L -c '%i %Y' "$file")" "$file"
-            break
-        done
+        # Limit the search, because a data set may have millions of files.
+        find -H "$@" -maxdepth 4 | head -n 3000 | print_first_changed
     done <workspace.watched
 }
 
-list_changed_data() { # each folder of data/changed/ that has got files since the start, and their first names
+# Read paths, and print a record for the first file or directory that is ours and has changed since the job started.
+print_first_changed() {
+    local file
+    while IFS= read -r file; do
+        # dash, bash and busybox have -O, which tests whether we own the file.
+        # shellcheck disable=SC3067
+        if [ ! -O "$file" ] || [ tmp/.gridtui -nt "$file" ]; then
+            continue
+        fi
+        if [ -f "$file" ] || [ -d "$file" ]; then
+            printf '! %s %s\0' "$(stat -L -c '%i %Y' "$file")" "$file"
+            break
+        fi
+    done
+}
+
+# Save what the job has changed in its data sets, and print each folder of data/changed/ that has got files since the
+# start. The output has records `* FOLDER` for the file workspace.changes (update.sh), each followed by up to 100 names.
+list_changed_data() {
     local name folder
     [ -e workspace.data ] || return 0
     while read -r name; do
         keep_changed_data "$name"
         for folder in "$workspaces/data/changed/$name".*; do
-            if [ ! -d "$folder" ] || [ tmp/.gridtui -nt "$folder" ]; then continue; fi
+            if [ ! -d "$folder" ] || [ tmp/.gridtui -nt "$folder" ]; then
+                continue
+            fi
             printf '* %s\0%s\0' "$folder" "$(cd "$folder" && find . ! -type d | head -n 100 | sort)"
         done
     done <workspace.data
 }
 
-add_tools() { printf %s "$1" >tmp/.gridtui-tools; } # a directory for the end of the job's PATH (project.sh)
+# --- tasks that the controller starts as commands (serve.sh)
 
-survey_workspace() { # arguments of enter_workspace: prints what the controller need not send
-    local number=1 program
-    mkdir -p "$home/cache/objects" "$workspaces/data/sets" && cd -P "$workspaces" && : >clock || exit
+# survey_workspace PREFIX GENERATION
+# Print what the node has already, so that the controller need not send it. The arguments are as for enter_workspace.
+#
+# First come lines `NAME VALUE` about the node. Unless PREFIX is empty, the digests in the cache follow, then the line
+# `workspace`, and then the digests in the workspace that the next job would take. Digests are cut to 16 characters.
+survey_workspace() {
+    local prefix="$1" generation="$2" number=1 program marker
+    mkdir -p "$home/cache/objects" "$workspaces/data/sets" || exit
+    cd -P "$workspaces" || exit
+
+    # A new file shows the time of the file system, which may be a server's.
+    : >clock || exit
     stat -c 'clock %.Y' clock
     echo "directory $PWD"
-    for program in "$(command -v uv)" "$HOME/.local/bin/uv" "$HOME/.cargo/bin/uv"; do [ ! -x "$program" ] || echo "uv $program"; done
+    for program in "$(command -v uv)" "$HOME/.local/bin/uv" "$HOME/.cargo/bin/uv"; do
+        if [ -x "$program" ]; then
+            echo "uv $program"
+        fi
+    done
     echo "machine $(uname -m)"
-    for program in data/sets/*.used; do [ ! -d "${program%.used}" ] || echo "data ${program##*/}"; done
-    [ "$1" ] || return 0
+    for marker in data/sets/*.used; do
+        if [ -d "${marker%.used}" ]; then
+            echo "data ${marker##*/}"
+        fi
+    done
+    [ "$prefix" ] || return 0
+
+    # Each name begins with `./`.
     (cd "$home/cache/objects" && find . -type f) | cut -c 3-18
     echo workspace
-    while [ -d "$1$number" ] && ! is_workspace_free "$1$number"; do number=$((number + 1)); done
-    ! has_generation "$1$number" "$2" || cut -c 1-16 "$1$number/manifest" 2>/dev/null
+    while [ -d "$prefix$number" ] && ! is_workspace_free "$prefix$number"; do
+        number=$((number + 1))
+    done
+    if has_generation "$prefix$number" "$generation"; then
+        cut -c 1-16 "$prefix$number/manifest" 2>/dev/null
+    fi
     return 0
 }
 
-receive_objects() { # adds the tar file on standard input to the cache. Whoever uses an object verifies it
+# Add the files of the tar archive on standard input to the cache, and exit. Whoever uses an object verifies it.
+receive_objects() {
     local directory status
     directory=$(mktemp -d "$home/cache/new.XXXXXX") || exit
     (cd "$directory" && tar -xomf - && mv -f -- * ../objects/)
@@ -156,30 +288,119 @@ receive_objects() { # adds the tar file on standard input to the cache. Whoever 
     exit $status
 }
 
-# Results leave a workspace when their job ends, or else the attempt keeps its lock. So none can expire here.
-expire_workspaces() ( # at most once an hour
-    local path days name
-    cd "$workspaces" && [ -z "$(find expired -mmin -60)" ] && : >expired || exit
-    for path in ./*.*/*[0-9]; do
-        case $path in */1 | *-1) days=13 ;; *) days=1 ;; esac
-        if [ ! -d "$path" ] || [ "$(find "$path" -maxdepth 1 -mtime -$((days + 1)))" ]; then continue; fi
-        # The directory is gone before anyone can lock it again.
-        is_workspace_free "$path" && mkdir -p "$spool/expiry.$$" && ln -sfn . "$spool/expiry.$$/workspace" &&
-            lock_workspace "$path" "expiry.$$" && mv "$path" "trash-$$" && remove_trees "trash-$$"
-        rm -rf "$spool/expiry.$$"
+# check_data [NAME]
+# Remove data sets that a job has changed, as root can do, and print `changed` for each of them.
+# NAME is a set that is about to be used. Without it, all sets are checked.
+check_data() {
+    local wanted="$1" name
+    cd "$workspaces/data/sets" || exit
+    if [ "$wanted" ]; then
+        printf '' >"$wanted.used" || exit
+    fi
+
+    for name in ${wanted:-*}; do
+        [ "$(find "$name/data" -newer "$name/complete" 2>/dev/null | head -n 1)" ] || continue
+        echo changed
+        keep_changed_data "$name"
+        # A changed file is a hard link to an object, so that object is damaged too.
+        find "$name/data" -type f -newer "$name/complete" -exec sh -c '
+            for file in "$@"; do
+                find ../objects -samefile "$file" -delete
+            done
+        ' sh {} +
+        find "$name" -type d -exec chmod u+w {} +
+        rm -rf "$name" "$name.used"
     done
+}
+
+# --- expiry
+
+# Remove workspaces, data sets and cached files that have not been used for long. Does so at most once an hour.
+#
+# No result can expire here. Results leave a workspace when their job ends, or else the attempt keeps its lock.
+# Descriptor 3 is the listener's FIFO, which a background process must not keep open.
+expire_workspaces() (
+    local path
+    cd "$workspaces" || exit
+    [ -z "$(find expired -mmin -60)" ] || exit
+    : >expired || exit
+
+    for path in ./*.*/*[0-9]; do
+        expire_workspace "$path"
+    done
+    # Remove the directories of projects that have no workspace left.
     rmdir ./*.*
     for path in data/sets/*.used; do
-        name=${path##*/} name=${name%.used} days=13
-        [ -z "$(find data/sets -maxdepth 1 -name "${name%-*}-*.used" -newer "$path")" ] || days=0 # it has a successor
-        if [ -z "$(find "$path" -mtime +$days)" ] || grep -qsF -e "$name" "$spool"/*/workspace.data "$home"/backlog/*/text_*; then continue; fi
-        rm "$path" && find "${path%.used}" -type d -exec chmod u+w {} + && rm -rf "${path%.used}"
+        expire_data_set "$path"
     done
-    # staging/settle.sh enforces the cache's size, but does not run for small transfers.
-    [ "$(find "$home/backlog" -name '*,*')" ] || find "$home/cache/objects" -type f -mtime +60 -exec rm -f {} +
-    for path in data/changed/*; do [ -z "$(find "$path" -prune -mtime +13)" ] || remove_trees "$path"; done
+    expire_other_files
+) >/dev/null 2>&1 3<&-
+
+# expire_workspace PATH
+# Remove a project's first workspace after 14 days without use, and a further one after two days.
+expire_workspace() {
+    local path="$1" days holder="expiry.$$"
+    case $path in
+        */1 | *-1) days=14 ;;
+        *) days=2 ;;
+    esac
+    if [ ! -d "$path" ] || [ "$(find "$path" -maxdepth 1 -mtime -$days)" ]; then
+        return 0
+    fi
+
+    # Lock it in the name of a pretended attempt. After the rename, it is gone before anyone can lock it again.
+    if is_workspace_free "$path" && mkdir -p "$spool/$holder" && ln -sfn . "$spool/$holder/workspace"; then
+        lock_workspace "$path" "$holder" && mv "$path" "trash-$$" && remove_trees "trash-$$"
+    fi
+    rm -rf "${spool:?}/$holder"
+}
+
+# expire_data_set MARKER
+# Remove a data set after 14 days without use, or after one day if another version of it has been used since.
+# MARKER is its file data/sets/NAME.used. A set stays while an attempt or a script in a backlog names it.
+expire_data_set() {
+    local marker="$1" directory="${1%.used}" name days=14
+    name=${directory##*/}
+    if [ "$(find data/sets -maxdepth 1 -name "${name%-*}-*.used" -newer "$marker")" ]; then
+        days=1
+    fi
+
+    # `-mtime +N` means at least N + 1 days.
+    [ "$(find "$marker" -mtime +$((days - 1)))" ] || return 0
+    if grep -qsF -e "$name" "$spool"/*/workspace.data "$home"/backlog/*/text_*; then
+        return 0
+    fi
+    rm "$marker" || return
+    find "$directory" -type d -exec chmod u+w {} + || return
+    rm -rf "$directory"
+}
+
+# Remove old cached contents, and what removed data sets and interrupted work have left. Call it in $workspaces.
+expire_other_files() {
+    local path
+    # ../staging/settle.sh enforces the cache's size, but does not run for small transfers.
+    # A job that waits in a backlog, whose entry has a comma in its name, may need any object.
+    if [ -z "$(find "$home/backlog" -name '*,*')" ]; then
+        find "$home/cache/objects" -type f -mtime +60 -exec rm -f {} +
+    fi
+
+    for path in data/changed/*; do
+        if [ "$(find "$path" -prune -mtime +13)" ]; then
+            remove_trees "$path"
+        fi
+    done
+
+    # Remove the objects that no data set has linked to for a day.
     find data/objects -type f -links 1 -cmin +1440 -exec rm -f {} +
+
+    # The package manager uv is sent as a data set. Its directory goes with the last such set.
     set -- data/sets/uv.*.used
     [ -e "$1" ] || remove_trees uv
-    for path in trash-* data/sets/new.* "$home"/cache/new.*; do [ -z "$(find "$path" -prune -mmin +600)" ] || remove_trees "$path"; done
-) >/dev/null 2>&1 3<&-
+
+    # Remove temporary directories after ten hours.
+    for path in trash-* data/sets/new.* "$home"/cache/new.*; do
+        if [ "$(find "$path" -prune -mmin +600)" ]; then
+            remove_trees "$path"
+        fi
+    done
+}

@@ -48,7 +48,11 @@ def furnish(home: Path) -> None:
     here(home).mkdir(parents=True)
     # Shorten the keeper's check interval and its wait for open output from five seconds to one.
     text = build_script()
-    for usual, quick in ((b"TICK_SECONDS=5", b"TICK_SECONDS=1"), (b"=450 DRAIN_TIMEOUT=500", b"=50 DRAIN_TIMEOUT=100")):
+    for usual, quick in (
+        (b"TICK_SECONDS=5", b"TICK_SECONDS=1"),
+        (b"CHECK_INTERVAL=450", b"CHECK_INTERVAL=50"),
+        (b"DRAIN_TIMEOUT=500", b"DRAIN_TIMEOUT=100"),
+    ):
         assert usual in text
         text = text.replace(usual, quick)
     (home / f"runner-{VERSION}").write_bytes(text)

@@ -137,7 +137,8 @@ async def test_the_time_frozen_does_not_count(runner, tmp_path):
 @pytest.mark.slow
 async def test_a_job_that_ignores_sigterm_and_forks_is_killed_whole(runner: RunnerClient, home: Path) -> None:
     wanted = build_request(
-        "trap '' TERM; (while :; do sleep 1; done) & echo $! >child; sleep 1000 & echo $$ >self; while :; do sleep 1; done"
+        "trap '' TERM; (while :; do sleep 1; done) & echo $! >child; "
+        "sleep 1000 & echo $$ >self; while :; do sleep 1; done"
     )
     await runner.start(wanted, LAUNCHER)
     work = home / "spool" / str(wanted.key) / "work"

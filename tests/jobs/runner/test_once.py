@@ -69,7 +69,7 @@ class World:
         raise AssertionError("no runner")
 
     async def renew(self, broken: RunnerClient | None) -> RunnerClient:
-        """Reconnect once for all callers with the same broken runner, since each new channel closes the previous one."""
+        """Reconnect once for all callers with the same broken runner: each new channel closes the previous one."""
         async with self.opening:
             runner = self.runners.get(QUEUE)
             return runner if runner and runner is not broken else await self.open(QUEUE)

@@ -56,7 +56,8 @@ class Tree:
         """Store the result of an earlier check."""
         now = uptime()
         (self.cache / "owner").write_text(
-            f"{now - round(seconds * 100)} {newest} {now - round((idle + seconds) * 100)} {other} {every} 0 {busy} 0 .\n"
+            f"{now - round(seconds * 100)} {newest} {now - round((idle + seconds) * 100)} "
+            f"{other} {every} 0 {busy} 0 .\n"
         )
 
 

@@ -85,10 +85,12 @@ def test_each_variable_is_local_or_belongs_to_one_part():
 
 
 def test_the_manual_has_each_transition():
-    code = installer.read_parts().partition("case $state:$1 in")[2].partition("esac")[0]
+    code = build_script().decode().partition("case $state:$event in")[2].partition("esac")[0]
     manual = (Path(__file__).parents[3] / "docs/DEVELOPMENT.md").read_text()
     rows = [line.split("|")[1:4] for line in manual.splitlines() if line.count("|") == 5]
-    for line in code.strip().splitlines():
-        for state, event in re.findall(r"(\w+):(\w+)", line):
+    branches = code.split(";;")
+    assert len(branches) > 20
+    for branch in branches:
+        for state, event in re.findall(r"(\w+):(\w+)", branch):
             (row,) = (row for row in rows if f"`{state}`" in row[0] and f"`{event}`" in row[1])
-            assert re.findall(r"`(\w+)`", row[2]) == re.findall(r"state=(\w+)", line)
+            assert re.findall(r"`(\w+)`", row[2]) == re.findall(r"state=(\w+)", branch)

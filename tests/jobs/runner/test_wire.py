@@ -37,7 +37,8 @@ def parse_line(line: str) -> object:
 
 def test_a_whole_report() -> None:
     found = parse_report(
-        b"0123abcd.12.7.3 ended exit=3 cause=exit level=bwrap took=1234 cpu=1m2.5s,0m0.250000s memory=4096 wrote=99 why=",
+        b"0123abcd.12.7.3 ended exit=3 cause=exit level=bwrap took=1234 "
+        b"cpu=1m2.5s,0m0.250000s memory=4096 wrote=99 why=",
         "node",
     )
     assert found is not None
@@ -191,4 +192,4 @@ def test_remaining_files() -> None:
 def test_the_runner_keeps_the_words_that_are_part_of_the_protocol() -> None:
     script = build_script().decode()
     assert f'closed = "{wire.OUTSIDE_HOURS}"' in script
-    assert f'refuse "{wire.BY_OWNER} allows no $1' in script
+    assert f'refuse "{wire.BY_OWNER} allows no $kind' in script

@@ -1,0 +1,167 @@
+# The last steps of a keeper: put the job's files in order, and report how it has ended.
+#
+# A keeper is the process that supervises one attempt, which is one run of a job. It works in the attempt's directory,
+# $job, and the job has run in work/ there. The file `report` gets a line of NAME=VALUE pairs (see wire.py), the first
+# names of the job's files, and a line with a dot. The file `ended` is created after it, and shows that it is complete.
+#
+# A backlog has jobs that the node starts and repeats by itself (backlog.sh). A channel is a controller's connection.
+#
+# From other parts of the runner:
+#   keeper.sh   what it has found out: cause (one word), reason, exit_status, has_begun (the job's own command was
+#               started), survivors (processes that refuse our signals), is_forgotten (the controller wants the attempt
+#               removed), and the measured values
+#   start.sh    key (QUEUE.JOB.INDEX.ATTEMPT), queue, level (of the sandbox; `plain` is none)
+#   common.sh   now (centiseconds since boot), run, nl (a newline)
+
+# Release the attempt's resources, collect its files, and write and send its report.
+# The report needs no new data blocks, so this works on a full disk.
+finish_attempt() {
+    read_clock
+    # This comes before the report, because the controller then sends the next job at once.
+    release_claim
+    if [ "$cause" = refused ]; then
+        # The pulse normally removes released claims, but it may not be running.
+        rm -f "$own_claim"
+    fi
+    if [ "$survivors" ]; then
+        find_survivors kill
+    fi
+
+    if [ "$is_forgotten" ]; then
+        if [ "$survivors" ]; then
+            send_report "ended exit=- cause=cancelled survivors=$survivors"
+        fi
+        cd / && remove_trees "$job"
+        return
+    fi
+
+    if [ "$has_begun" ] && [ "$cause:$exit_status" != exit:0 ]; then
+        # A job that has not succeeded may be resumed from its checkpoint.
+        save_at_end
+    fi
+    # Afterwards, work/ is a real directory that has only what remains to be fetched.
+    if [ -L workspace ]; then
+        leave_workspace "$has_begun"
+    fi
+    unnest_work
+    collect_strays
+    remove_unchanged
+    write_report
+}
+
+# Write the files `report` and `ended`, and send the report's first line to the controller.
+write_report() {
+    local files='files=0 bytes=0 disk=0' totals names='' line
+    # count_files prints a line of totals, and then names. It starts processes, so it is skipped where possible.
+    if [ "$has_begun" ] && has_work_files; then
+        files=$(count_files)
+    fi
+    totals=${files%%"$nl"*}
+    if [ "$totals" != "$files" ]; then
+        names=${files#*"$nl"}$nl
+    fi
+
+    line="exit=${exit_status:--} cause=$cause level=$level took=$((now - started_at))"
+    line="$line cpu=${cpu_time:--} memory=${peak_memory:--}"
+    if [ -e workspace.changes ]; then
+        line="$line changes=1"
+    fi
+    if [ "$survivors" ]; then
+        line="$line survivors=$survivors"
+    fi
+    if [ "$throttled_time" ]; then
+        line="$line throttled=$throttled_time"
+    fi
+    # The reason comes last, because it has spaces. Only its first line is used.
+    line="$line wrote=${output_bytes:--} $totals why=${reason%%"$nl"*}"
+    if find_entry "$key" started/ && continue_unfinished; then
+        line="continued=1 $line"
+    fi
+
+    # Overwrite the space that was allocated at the start. With 480 bytes for the line, the names fit too.
+    printf '%.480s\n%s.\n' "$line" "$names" 1<>"$job/report"
+    # The job may have taken the last inode. Then a file that is no longer needed gets that name.
+    printf '' >"$job/ended" || mv -f "$job/cmd" "$job/ended"
+    send_report "ended $line"
+}
+
+# Succeed if work/ is not empty. Starts no process.
+has_work_files() {
+    local path
+    # The last two patterns match hidden names, except for `.` and `..`.
+    for path in work/* work/.[!.]* work/..?*; do
+        if [ -e "$path" ] || [ -L "$path" ]; then
+            return 0
+        fi
+    done
+    return 1
+}
+
+# Put the next attempt of a job from the backlog into that backlog, if this attempt has not finished the job.
+# Fails if the job is done, or if the controller has to decide.
+continue_unfinished() {
+    local attempt_number="${key##*.}"
+    case $cause:$exit_status in
+        exit:0) return 1 ;;
+        exit:* | wall:* | memory:* | disk:*)
+            [ -z "$survivors" ] || return 1
+            continue_job "$key" failed
+            ;;
+        broken:*)
+            [ "$attempt_number" -lt 3 ] || return 1
+            continue_job "$key" lost
+            ;;
+        # Another user was faster in reserving the resources.
+        refused:75) continue_job "$key" displaced ;;
+        evicted:*)
+            # A connected dispatcher can move the job to another node, so it need not wait for the next boot.
+            if is_shutting_down && has_dispatcher "$queue"; then
+                return 1
+            fi
+            continue_job "$key" displaced
+            ;;
+        *) return 1 ;;
+    esac
+}
+
+# Move what the job has written to `..` into work/.gridtui-parent, so that it can be fetched.
+# This is for jobs without a project, whose `..` is the attempt's directory. Unlike nest_work (files.sh), it usually
+# starts no process. A sandbox does not let a job write there.
+collect_strays() {
+    local name
+    for name in *; do
+        case $name in
+            # These are the files of the runner and the launcher.
+            beat | began | box | box.* | buried | checkpoint | checkpoint.* | cmd | ctl | door | end | end.[01]) ;;
+            enter.* | folder | forgotten | go | in | keeper | launcher | out | over | pid | refused | report) ;;
+            script | secrets.pipe | sent | state | times | tmp | work | workspace.* | [0-9]) ;;
+            *)
+                if [ "$level" = plain ]; then
+                    mkdir -p work/.gridtui-parent && mv "./$name" work/.gridtui-parent
+                fi
+                ;;
+        esac
+    done
+} 2>/dev/null
+
+# send_report TEXT
+# Send the event `! KEY TEXT` to the channels of this job's queue, and to those without a queue, whose name is `-`.
+#
+# Inactive channels are skipped. They may be disconnected, so that a write could block forever. The next controller
+# polls anyway.
+send_report() {
+    local text="$1" directory
+    for directory in "$run/ears/${key%%.*}".* "$run"/ears/-.*; do
+        if [ ! -p "$directory/fifo" ] || ! is_channel_active "$directory"; then
+            continue
+        fi
+        # Opening a FIFO to write (descriptor 6) blocks without a reader, so we open it as a reader too (descriptor 5).
+        # We do that only briefly, so that the write fails if the real reader exits.
+        {
+            if { exec 6>"$directory/fifo"; } 5<>"$directory/fifo"; then
+                printf '! %s %.480s\n' "$key" "$text" >&6
+            fi
+        } 2>/dev/null
+        exec 6>&-
+    done
+}
