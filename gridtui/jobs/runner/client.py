@@ -90,7 +90,7 @@ def _is_turned_away(report: AttemptReport) -> bool:
 
     An eviction by a shutdown does not count, because the node would no longer answer a question about its state.
     """
-    return report.cause is Cause.REFUSED or (report.cause is Cause.EVICTED and report._is_by_owner)
+    return report.cause is Cause.REFUSED or (report.cause is Cause.EVICTED and report.is_by_owner)
 
 
 def _has_short_output(report: AttemptReport) -> bool:
@@ -647,7 +647,7 @@ def _parse_greeting(reply: list[bytes], previous: Greeting) -> Greeting:
         session_bound=clean(values.get("fleeting", previous.session_bound), 300),
         reserved=_parse_reservations(reply),
         policy=policy,
-        _is_lasting=previous._is_lasting or "lasting" in values,
+        is_lasting=previous.is_lasting or "lasting" in values,
     )
 
 

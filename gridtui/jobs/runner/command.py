@@ -17,6 +17,7 @@ from functools import cache, lru_cache
 from pathlib import Path
 
 from ..._base.scripts import read_stripped_script
+from ...model.engines import may_use_runner
 from ...ssh import quote
 from ..model import STDIN_INPUT, SandboxLevel, Spec, StartRequest, get_checkout, uses_terminal, uses_workspace
 from ..spec import arrays, headers
@@ -58,7 +59,7 @@ def build_scripts(
     that enters the attempt and runs that command. Without `has_secrets`, they do not read the job's secrets.
     """
     spec = request.spec
-    if spec._has_terminal and not session:
+    if uses_terminal(spec) and not session:
         # The job is only a placeholder. The terminal's session runs the command.
         placeholder = f"gt_status={_HANGUP_STATUS}\n" + _read_script("shell")
         session_scripts = build_scripts(request, session=spec.command)
@@ -99,11 +100,11 @@ def _build_setup(request: StartRequest, is_session: bool, reads_secrets: bool) -
     if reads_secrets:
         setup += 'eval "$GRIDTUI_SECRETS"; unset GRIDTUI_SECRETS\n'
 
-    if spec.project and request.engine in ("", "ssh"):
+    if spec.project and may_use_runner(request.engine):
         # This file names a directory with programs that the controller has sent (add_tools in workspace.sh).
         tools = _locate_temporary(request, is_session, "$GRIDTUI_DIR") + "/.gridtui-tools"
         setup += f"[ ! -s {tools} ] || PATH=$PATH:$(cat {tools})\n"
-    if spec._root and not request.level:
+    if uses_workspace(spec) and not request.level:
         setup += _build_editable_check(spec)
 
     if not is_session and any(job_input.name == STDIN_INPUT for job_input in spec.inputs):
@@ -152,7 +153,7 @@ def _build_secrets_reader(request: StartRequest, is_session: bool) -> str:
 
 def _build_editable_check(spec: Spec) -> str:
     """Return the line that runs editable.sh if the project is a Python package."""
-    root = os.path.relpath("/", f"/{spec._folder}")  # such as `../..`
+    root = os.path.relpath("/", f"/{get_checkout(spec).folder}")  # such as `../..`
     is_no_package = f"[ ! -e {root}/pyproject.toml ] && [ ! -e {root}/setup.py ] && [ ! -e pyproject.toml ]"
     check = quote("/bin/sh", "-c", _read_script("editable"), "sh", root, spec.command[:_MAX_CHECKED_COMMAND])
     return f"{is_no_package} || {check} >&2\n"
@@ -240,7 +241,7 @@ def _wrap_in_login_shell(request: StartRequest, setup: str, command: str, is_ses
     is_sandboxed = request.level and not is_session
     has_login = is_session or (request.level is SandboxLevel.PLAIN and request.engine != "kubernetes")
     terminal = "1" if is_session else ""
-    folder = request.spec._folder if is_sandboxed else ""  # a sandbox starts in the project's root
+    folder = get_checkout(request.spec).folder if is_sandboxed else ""  # a sandbox starts in the project's root
     shell = "${SHELL:-/bin/sh}" if has_login else ""
     assignments = (
         f"gt_setup={quote(setup)} gt_command={quote(command)} "

@@ -114,7 +114,7 @@ class Greeting:
     """Reservations of all queues."""
     policy: OwnerPolicy | None = None
     """The limits that the owner has set for this login, if it is a guest."""
-    _is_lasting: bool = False
+    is_lasting: bool = False
     """Whether a backlog resumes after a reboot."""
 
     @property
@@ -205,7 +205,7 @@ def parse_report(rest: bytes, node: str) -> AttemptReport | None:
     if phase in (Phase.LOST, Phase.UNKNOWN):
         # These have only a reason, without `why=`.
         reason = details.removeprefix("continued=1 ")
-        return AttemptReport(key, phase, node, why=clean(reason, 300), _is_continued=reason != details)
+        return AttemptReport(key, phase, node, why=clean(reason, 300), is_continued=reason != details)
     return _parse_details(key, phase, node, details)
 
 
@@ -239,11 +239,11 @@ def _parse_details(key: AttemptKey, phase: Phase, node: str, details: str) -> At
         files=_parse_number(values.get("files")),
         no_output=values.get("wrote") == "0",
         age=_parse_centiseconds(values.get("age")),
-        _is_continued="continued" in values,
-        _has_changes="changes" in values,
-        _throttled=_parse_number(values.get("throttled")) or 0,
-        _is_by_owner=reason.startswith(BY_OWNER),
-        _survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
+        is_continued="continued" in values,
+        has_changes="changes" in values,
+        throttled=_parse_number(values.get("throttled")) or 0,
+        is_by_owner=reason.startswith(BY_OWNER),
+        survivors=describe_survivors(node, _parse_pids(values.get("survivors", ""))),
     )
 
 
