@@ -1,6 +1,10 @@
-"""Immutable values shared by all packages.
+"""Immutable values shared by all packages, and functions that format values for display.
 
-The core uses seconds, bytes, bytes per second, degrees Celsius, watts and percent (0 to 100). Times are seconds since the epoch.
+The *controller* is the machine that runs gridtui, and a *node* is a machine that it manages. A *probe* measures one
+thing on a node, and a *sample* holds the results of all probes at one moment. A *rule* judges a sample.
+
+The core uses seconds, bytes, bytes per second, degrees Celsius, watts and percent (0 to 100). Times are seconds since
+the epoch.
 
 Private, except for the names that docs/reference/python.md documents.
 """
@@ -22,7 +26,11 @@ NOTHING: Mapping[str, Any] = MappingProxyType({})
 
 
 def _nothing() -> Mapping[str, Any]:
-    return NOTHING  # a mappingproxy is unhashable before Python 3.12, so it cannot be a plain default
+    """Return the shared empty mapping, as the `default_factory` of a field.
+
+    It cannot be a plain default, because a mappingproxy is unhashable before Python 3.12.
+    """
+    return NOTHING
 
 
 class Layer(StrEnum):
@@ -55,7 +63,10 @@ class PingMethod(StrEnum):
 
 
 class State(IntEnum):
-    """Monitoring-plugins states; the number is the exit status. Use `worst` to combine: UNKNOWN is not the worst."""
+    """A node's health, as the Monitoring Plugins define it. The number is the exit status.
+
+    Combine states with `worst` and not with `max`, because UNKNOWN is not the worst.
+    """
 
     OK = 0
     WARNING = 1
@@ -101,7 +112,7 @@ class Node:
     identity: str | None = None
     """`ansible_ssh_private_key_file`, `~` expanded."""
     ssh_options: Mapping[str, str] = field(default_factory=_nothing)
-    """OpenSSH options from `ansible_ssh_common_args` and `ansible_ssh_extra_args`, by lower-case name (`proxyjump`, ...)."""
+    """OpenSSH options from `ansible_ssh_common_args` and `ansible_ssh_extra_args`, by lower-case name (`proxyjump`)."""
     groups: tuple[str, ...] = ()
     """Sorted, without `all`."""
     vars: Mapping[str, Any] = field(default_factory=_nothing)
@@ -123,7 +134,10 @@ class Node:
     problem: str = ""
     """Why the node is unusable (a required variable has no value), with file, line and fix."""
     encrypted: frozenset[str] = frozenset()
-    """Fields encrypted with ansible-vault. They are never printed, stored or put on a command line; see `public`."""
+    """The names of the fields whose values were encrypted with ansible-vault.
+
+    Their values are never printed, stored or put on a command line; see `public`.
+    """
     job_user: str | None = None
     """`gridtui_job_user`: the login for jobs and their placement; None: `user`."""
     checks: tuple[CustomCheck, ...] = ()
@@ -135,8 +149,9 @@ class Node:
     auto_power: bool = False
     """`gridtui_power: auto`."""
     wake_command: str = field(default="", repr=False)
-    """`gridtui_wake_command`. Like the next, it may contain secrets."""
+    """`gridtui_wake_command`. It may contain secrets."""
     sleep_command: str = field(default="", repr=False)
+    """`gridtui_sleep_command`. It may contain secrets."""
 
     @property
     def owner(self) -> str:
@@ -147,7 +162,11 @@ class Node:
         """Return this node with its job login as `user`."""
         if self.job_user in (None, self.user):
             return self
-        encrypted = self.encrypted | {"user"} if "job_user" in self.encrypted else self.encrypted - {"user"}
+
+        # The new `user` is secret exactly if `job_user` is.
+        encrypted = self.encrypted - {"user"}
+        if "job_user" in self.encrypted:
+            encrypted |= {"user"}
         return replace(self, user=self.job_user, encrypted=encrypted)
 
     def public(self, name: str) -> Any:
@@ -161,18 +180,19 @@ class Node:
 
 
 def list_names(names: Iterable[str]) -> list[str]:
-    """Return each name once. A string is one name, not a name per character."""
-    return [names] if isinstance(names, str) else list(dict.fromkeys(names))
+    """Return the names in their order, without duplicates. A string is one name, not a name per character."""
+    if isinstance(names, str):
+        return [names]
+    return list(dict.fromkeys(names))
 
 
 def find_nodes(nodes: Mapping[str, Node], names: Iterable[str]) -> list[Node]:
-    """Return the node of each name once. Raises UnknownNodeError."""
+    """Return the nodes with these names, without duplicates. Raises UnknownNodeError."""
     wanted = list_names(names)
     unknown = [name for name in wanted if name not in nodes]
     if unknown:
-        raise UnknownNodeError(
-            f"unknown node `{clean(str(unknown[0]))}`", hint="`gridtui inventory list` shows the names"
-        )
+        shown = clean(str(unknown[0]))
+        raise UnknownNodeError(f"unknown node `{shown}`", hint="`gridtui inventory list` shows the names")
     return [nodes[name] for name in wanted]
 
 
@@ -229,7 +249,11 @@ class RoundTrips:
 
     @property
     def loss(self) -> float:
-        return 100.0 * (self.sent - self.received) / self.sent if self.sent else 0.0
+        """The percentage of the pings that got no reply."""
+        if not self.sent:
+            return 0.0
+        lost = self.sent - self.received
+        return 100.0 * lost / self.sent
 
 
 class Obstacle(StrEnum):
@@ -244,7 +268,10 @@ class Obstacle(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Unsupported:
-    """The result of a probe that does not apply to a node (no GPU, PSI or sensors). Used instead of an error or a zero."""
+    """The result of a probe that does not apply to a node, for example because it has no GPU, PSI or sensors.
+
+    Probes return this instead of an error or a zero.
+    """
 
     why: str = ""
     obstacle: Obstacle | None = field(default=None, kw_only=True, repr=False)
@@ -252,19 +279,21 @@ class Unsupported:
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """The cost of one sample. `node_cpu` is CPU seconds on the node, including children; `seconds` runs from request to last byte."""
+    """What it took to collect one sample."""
 
     node_cpu: float | None = None
+    """CPU seconds on the node, including child processes."""
     bytes: int = 0
     seconds: float = 0.0
+    """From the request to the last byte of the answer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
     """The probe results of one node at one moment.
 
-    `parts` maps each probe's name to its value or `Unsupported`. `metrics` is the flat view for rules, selections and columns (see
-    `metrics.METRICS`); unknown metrics are absent.
+    `parts` maps each probe's name to its value or `Unsupported`. `metrics` is the flat view for rules, selections and
+    columns (see `metrics.METRICS`); unknown metrics are absent.
     """
 
     node: str
@@ -277,7 +306,10 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Properties of a node that are read once per connection. Text is sanitised; unknown values are '', 0 or None."""
+    """Properties of a node that are read once per connection.
+
+    Text is sanitised. Unknown values are '', 0 or None.
+    """
 
     node: str
     time: float = 0.0
@@ -314,7 +346,11 @@ class Facts:
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """One object's value for one rule. `Sample.parts["readings"]` maps each rule whose source answered to its readings by object."""
+    """The value that one object, such as a disk, has for one rule.
+
+    `Sample.parts["readings"]` holds the readings by rule and then by object. It has only the rules whose source has
+    answered.
+    """
 
     value: float
     text: str = ""
@@ -360,17 +396,18 @@ class Reason:
 
 
 def join_key(rule: str, object: str) -> str:
+    """Return a problem's key: `disk:/boot`, or only the rule if it has no object."""
     return f"{rule}:{object}" if object else rule
 
 
 def split_key(key: str) -> tuple[str, str]:
-    """Return the rule and the object."""
+    """Split a problem's key into its rule and its object, which may be ''."""
     rule, _, object = key.partition(":")
     return rule, object
 
 
 class MuteKind(StrEnum):
-    """The ways to suppress a node's alerts."""
+    """The ways to suppress a node's alerts. Each member says what it suppresses."""
 
     ACKNOWLEDGED = "acknowledged"
     """The current alert, until it is resolved or gets worse."""
@@ -389,6 +426,7 @@ class Mute:
     """An acknowledgement, silence or maintenance of one node. `health.mutes` defines its effect."""
 
     hush: MuteKind
+    """The released name of `kind`."""
     node: str
     since: float
     until: float | None = None
@@ -396,7 +434,10 @@ class Mute:
     who: str = ""
     why: str = ""
     rules: tuple[tuple[str, State], ...] = ()
-    """For an acknowledgement: the covered problems (`Reason.key`) and their states. A bare rule covers all its objects."""
+    """For an acknowledgement: the problems that it covers (`Reason.key`), and their states.
+
+    A key that names only a rule covers all objects of that rule.
+    """
     ended: float | None = None
     """When a user ended it or, for an acknowledgement, when all of `rules` were resolved."""
     place: str = ""
@@ -435,7 +476,10 @@ class Verdict:
     @property
     def problem_since(self) -> float:
         """When the worst confirmed reason began; without one, `since`."""
-        return next((reason.since for reason in self.reasons if not reason.soft), self.since)
+        for reason in self.reasons:
+            if not reason.soft:
+                return reason.since
+        return self.since
 
     @property
     def known(self) -> bool:
@@ -465,76 +509,83 @@ class Status:
     facts: Facts | None = None
 
 
-_SUSPECT = re.compile(r"[^\x20-\x7e]+")
-_MARKS = 4
+_NOT_PRINTABLE_ASCII = re.compile(r"[^\x20-\x7e]+")
+_MAX_MARKS = 4
 """Combining marks per character: enough for every script, too few to draw over adjacent lines."""
 _FILLERS = frozenset("\u115f\u1160\u3164\uffa0")
 """Blank Hangul letters."""
-_TONES = frozenset(map(chr, range(0x1F3FB, 0x1F400)))
+_SKIN_TONES = frozenset(map(chr, range(0x1F3FB, 0x1F400)))
 """Emoji skin tone modifiers."""
 
 
 def clean(text: str | bytes, limit: int = 4096) -> str:
-    """Sanitise untrusted text into one line of at most `limit` characters. Bytes are decoded as UTF-8 with replacement.
+    """Sanitise untrusted text into one line of at most `limit` characters.
 
-    Control, format, surrogate, private and unassigned characters (Unicode C*) and line separators become `·`, so no terminal sequence,
-    bidirectional override or newline survives. Variation selectors, skin tones and excess combining marks are removed, because terminals
-    disagree on their width. Markup such as `[red]` is unchanged: front ends must print the result as plain text.
+    Bytes are decoded as UTF-8 with replacement. Control, format, surrogate, private and unassigned characters (Unicode
+    C*) and line separators become `·`, so no terminal sequence, bidirectional override or newline survives. Variation
+    selectors, skin tones and excess combining marks are removed, because terminals disagree on their width. Markup such
+    as `[red]` is unchanged: front ends must print the result as plain text.
     """
     if isinstance(text, bytes):
-        text = text[: limit * 4].decode("utf-8", "replace")
+        text = text[: limit * 4].decode("utf-8", "replace")  # a character has at most 4 bytes
     if len(text) > limit:
         text = text[: limit - 1] + "…"
-    return _SUSPECT.sub(_neutral, text)
+    return _NOT_PRINTABLE_ASCII.sub(_sanitise_match, text)
 
 
-def _neutral(match: re.Match[str]) -> str:
+def _sanitise_match(match: re.Match[str]) -> str:
+    """Return what `clean` shows for a run of characters that are not printable ASCII."""
     shown: list[str] = []
-    marks = 0 if match.start() else _MARKS  # a leading mark has no base character
+    # Counts the combining marks on the current character. At the start of the text there is none to put them on.
+    marks = 0 if match.start() else _MAX_MARKS
     for char in match.group():
         category = unicodedata.category(char)
-        if category[0] == "C" or category in ("Zl", "Zp") or char in _FILLERS:
+        if category[0] == "C" or category in ("Zl", "Zp") or char in _FILLERS:  # control, line separator or blank
             shown.append("·")
             marks = 0
-        elif category in ("Mn", "Me"):
+        elif category in ("Mn", "Me"):  # a combining mark
             marks += 1
-            if marks <= _MARKS and not ("\ufe00" <= char <= "\ufe0f" or char >= "\U000e0100"):
+            is_variation_selector = "\ufe00" <= char <= "\ufe0f" or char >= "\U000e0100"
+            if marks <= _MAX_MARKS and not is_variation_selector:
                 shown.append(char)
-        elif char not in _TONES:
+        elif char not in _SKIN_TONES:
             shown.append(char)
             marks = 0
-        elif not shown:
+        elif not shown:  # a skin tone without an emoji before it
             shown.append("·")
     return "".join(shown)
 
 
 def duration(seconds: float) -> str:
     """Format a duration in one or two units: `4 s`, `3 min`, `2 h 5 min`, `12 d 3 h`."""
-    left = max(0, round(seconds))
-    if left < 60:
-        return f"{left} s"
-    units = (("d", 86400), ("h", 3600), ("min", 60))
-    for index, (name, size) in enumerate(units):
-        if left >= size:
-            count, rest = divmod(left, size)
-            if index + 1 < len(units):
-                below, below_size = units[index + 1]
-                part = rest // below_size
-                if part:
-                    return f"{count} {name} {part} {below}"
-            return f"{count} {name}"
-    raise AssertionError(left)
+    whole_seconds = max(0, round(seconds))
+    if whole_seconds < 60:
+        return f"{whole_seconds} s"
+
+    hours, minutes = divmod(whole_seconds // 60, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days} d {hours} h" if hours else f"{days} d"
+    if hours:
+        return f"{hours} h {minutes} min" if minutes else f"{hours} h"
+    return f"{minutes} min"
 
 
-FIRST_SECONDARY_GPU, FIRST_MIG_GPU = 500, 1000
-"""Jobs know a GPU by one number: its index, 500 + index for AMD beside NVIDIA, or 1000 + 100 * index + MIG device."""
+# Jobs know each GPU by one number. That is usually its index, with two exceptions.
+FIRST_SECONDARY_GPU = 500
+"""An AMD GPU in a node that also has NVIDIA GPUs has the number 500 + index."""
+FIRST_MIG_GPU = 1000
+"""A MIG device (a partition of an NVIDIA GPU) has the number 1000 + 100 * index of the GPU + index of the device."""
 
 
 def name_gpu(number: int) -> str:
-    """Return `2`, `amd0`, or `1:3` for a MIG instance."""
+    """Return the name that users see for a GPU's number: `2`, `amd0`, or `1:3` for MIG device 3 of GPU 1."""
     if number >= FIRST_MIG_GPU:
-        return "{}:{}".format(*divmod(number - FIRST_MIG_GPU, 100))
-    return f"amd{number - FIRST_SECONDARY_GPU}" if number >= FIRST_SECONDARY_GPU else str(number)
+        gpu, device = divmod(number - FIRST_MIG_GPU, 100)
+        return f"{gpu}:{device}"
+    if number >= FIRST_SECONDARY_GPU:
+        return f"amd{number - FIRST_SECONDARY_GPU}"
+    return str(number)
 
 
 def size(count: float) -> str:
@@ -542,7 +593,9 @@ def size(count: float) -> str:
     value = float(count)
     for unit in ("B", "kB", "MB", "GB", "TB"):
         if abs(value) < 1000:
-            return f"{value:.0f} {unit}" if unit == "B" or abs(value) >= 100 else f"{value:.1f} {unit}"
+            if unit == "B" or abs(value) >= 100:
+                return f"{value:.0f} {unit}"
+            return f"{value:.1f} {unit}"
         value /= 1024
     return f"{value:.1f} PB"
 

@@ -1,7 +1,8 @@
 """Parse and format durations, sizes, percentages and booleans for options, settings, variables and the dashboard.
 
-docs/REFERENCE.md lists the formats. Callers choose only the unit of a bare number and the valid range. Parsing uses integer arithmetic, so
-`0.1h` is exactly 360 seconds. Invalid input raises UsageError with examples.
+docs/REFERENCE.md lists the formats. Callers choose only the valid range and the unit of a *bare* number, which is one
+that is written without a unit. Parsing uses integer arithmetic, so `0.1h` is exactly 360 seconds. Invalid input raises
+UsageError with examples. Its message quotes the user's `text` and names the `kind` of amount, such as "size".
 """
 
 from __future__ import annotations
@@ -22,13 +23,25 @@ MAX_BYTES = (1 << 63) - 1
 _MAX_LENGTH = 400
 """Maximum length of a number. The longest float without an exponent has 345 characters."""
 _DIGITS = r"(?:[0-9]+(?:_[0-9]+)*(?:\.[0-9]*)?|\.[0-9]+)(?:e[+-]?[0-9]+)?"
-_NUMBER_WITH_UNIT = re.compile(rf"([+-]?)\s*({_DIGITS})\s*(.*)", re.ASCII | re.DOTALL)
-_PART = re.compile(rf"({_DIGITS})\s*([a-zµμ]*)\s*")
-# Compiled on first use: `check` runs every minute and does not need them.
-_CLOCK = r"(?:([0-9]{1,6})-)?([0-9]{1,6}):([0-5][0-9]):([0-5][0-9])"
+"""A number without a sign: `1_000`, `1.5`, `.5`, `1e3`."""
+_NUMBER_WITH_UNIT = re.compile(rf"(?P<sign>[+-]?)\s*(?P<digits>{_DIGITS})\s*(?P<unit>.*)", re.ASCII | re.DOTALL)
+_DURATION_PART = re.compile(rf"({_DIGITS})\s*([a-zµμ]*)\s*")
+"""A number and its unit, such as the `1h` of `1h30m`."""
+_HOUR_AND_MINUTE = re.compile(r"([01]?[0-9]|2[0-4])(?::([0-5][0-9]))?", re.ASCII)
+"""`9` or `22:30`."""
+
+# These are compiled on first use: `check` runs every minute and does not need them.
+_CLOCK = r"(?:(?P<days>[0-9]{1,6})-)?([0-9]{1,6}):([0-5][0-9]):([0-5][0-9])"
+"""A duration as `[DAYS-]HOURS:MINUTES:SECONDS`."""
 _HALF_CLOCK = r"[0-9]+:[0-9]+"
-_TIME = r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?"
+"""`1:30`, which is ambiguous as a duration."""
+_TIME_OF_DAY = r"([01]?[0-9]|2[0-3]):([0-5][0-9])(?::([0-5][0-9]))?"
+"""`14:30` or `14:30:15`."""
 _SEPARATOR = r"[0-9][,\s][0-9]"
+"""A comma or a space between digits, as in `1,5` or `10 000`."""
+
+_MINUTES_PER_DAY = 1440
+_SECONDS_PER_DAY = 86400
 
 _NANO = 10**9
 _UNITS = (
@@ -41,12 +54,22 @@ _UNITS = (
     (86400 * _NANO, "d day days"),
     (604800 * _NANO, "w week weeks"),
 )
-_TIMES = {name: factor for factor, names in _UNITS for name in names.split()}
-"""Nanoseconds of each unit."""
+_NANOSECONDS = {name: factor for factor, names in _UNITS for name in names.split()}
+"""The length of each unit of time, by every name that it has."""
+
+_TIME_UNIT = "|".join(sorted(_NANOSECONDS, key=len, reverse=True))  # longest first, so that `min` is not read as `m`
+_NUMBER_AND_TIME_UNIT = rf"{_DIGITS}\s*(?:{_TIME_UNIT})"
+_DURATION_WITH_UNITS = rf"(?i:{_NUMBER_AND_TIME_UNIT}(?:\s*{_NUMBER_AND_TIME_UNIT})*)(?!\S)"
+"""`1h 30m` or `2 days`, followed by a space or the end of the text."""
+_DURATION_LIKE = r"[0-9][0-9.]*[A-Za-z][0-9.A-Za-z]*"
+"""A word that was probably meant as a duration, even if it is invalid: `2hh`."""
+
+_SIZE_PREFIXES = ("", "K", "M", "G", "T", "P")
+_SIZE_ENDINGS = ("", "b", "i", "ib")
 _SIZES = {"byte": 1, "bytes": 1} | {
-    letter + tail: 1 << 10 * power for power, letter in enumerate("kmgtp", 1) for tail in ("", "b", "i", "ib")
+    letter + ending: 1024**power for power, letter in enumerate("kmgtp", 1) for ending in _SIZE_ENDINGS
 }
-"""1 K is 1024 bytes everywhere, as `model.size` shows it."""
+"""The bytes of each unit. `k`, `kb`, `ki` and `kib` are all 1024 bytes, as `model.size` shows it."""
 _METRIC_UNITS: Mapping[str, Mapping[str, int]] = {
     "%": dict.fromkeys(("", "%", "percent", "per cent"), 1000),
     "°C": dict.fromkeys(("", "c", "°c"), 1000),
@@ -54,7 +77,7 @@ _METRIC_UNITS: Mapping[str, Mapping[str, int]] = {
     "1/s": dict.fromkeys(("", "/s", "1/s"), 1000),
     "": {"": 1000},
 }
-"""Thousandths of each unit that a metric may have (`metrics.Unit`)."""
+"""For a metric's unit (`metrics.Unit`), the units that a user may write. Their factors are in thousandths."""
 
 _EXAMPLES = {
     "duration": "try `90s`, `2h`, `1d`",
@@ -79,6 +102,7 @@ _KINDS = {
     "1/s": "number per second",
     "": "number",
 }
+"""The kind of amount that each `metrics.Unit` measures."""
 
 _YES = frozenset(("true", "yes", "on", "y", "t", "1", "1.0"))
 _NO = frozenset(("false", "no", "off", "n", "f", "0", "0.0"))
@@ -86,24 +110,27 @@ _NO = frozenset(("false", "no", "off", "n", "f", "0", "0.0"))
 
 def invalid(kind: str, text: str, reason: str = "") -> UsageError:
     """Build the error for an invalid amount, with examples as its hint."""
-    return UsageError(f"invalid {kind} `{clean(text.strip(), 60)}`{reason and f': {reason}'}", hint=_EXAMPLES[kind])
+    shown = clean(text.strip(), 60)
+    message = f"invalid {kind} `{shown}`"
+    if reason:
+        message += f": {reason}"
+    return UsageError(message, hint=_EXAMPLES[kind])
 
 
 # ---- durations ----
 
 
 def parse_duration(text: str, *, bare: int | None = 1, least: float = 0.0, most: float = MAX_SECONDS) -> float:
-    """Parse `90`, `1.5h`, `1h30m`, `2 days`, `1:30:00` or `1-02:00:00`. `bare` is the unit of a bare number in seconds; None requires a
-    unit."""
-    seconds = _seconds(text, bare)
-    if not least <= seconds <= most:
-        limit = (
-            f"the minimum is {format_exact_duration(least)}"
-            if seconds < least
-            else f"the maximum is {format_exact_duration(most)}"
-        )
-        raise invalid("duration", text, limit)
-    return seconds
+    """Parse `90`, `1.5h`, `1h30m`, `2 days`, `1:30:00` or `1-02:00:00` into seconds.
+
+    `bare` is the unit of a bare number, in seconds. With None, a unit is required.
+    """
+    seconds = _parse_seconds(text, bare)
+    if least <= seconds <= most:
+        return seconds
+    if seconds < least:
+        raise invalid("duration", text, f"the minimum is {format_exact_duration(least)}")
+    raise invalid("duration", text, f"the maximum is {format_exact_duration(most)}")
 
 
 def parse_positive_duration(text: str, *, bare: int = 1, most: float = MAX_SECONDS) -> float:
@@ -114,45 +141,76 @@ def parse_positive_duration(text: str, *, bare: int = 1, most: float = MAX_SECON
     return seconds
 
 
-def _seconds(text: str, bare: int | None) -> float:
-    """Parse a duration without checking its range."""
+def _parse_seconds(text: str, bare: int | None) -> float:
+    """Parse a duration without checking its range. It may be negative."""
     body = text.strip().lower()
     if len(body) > _MAX_LENGTH:
         raise invalid("duration", text, "too many characters")
+
     sign = -1 if body.startswith("-") else 1
-    body = body[1:].lstrip() if body[:1] in ("+", "-") else body
-    if ":" in body and (match := re.fullmatch(_CLOCK, body)):
-        days, hours, minutes, rest = (int(part or 0) for part in match.groups())
-        if match[1] is not None and hours > 23:
-            raise invalid("duration", text, "hours must be below 24")
-        return float(sign * (((days * 24 + hours) * 60 + minutes) * 60 + rest))
-    if ":" in body and re.fullmatch(_HALF_CLOCK, body):
-        raise invalid("duration", text, "hours and minutes or minutes and seconds? write `1h30m`, `1m30s` or `1:30:00`")
+    if body.startswith(("+", "-")):
+        body = body[1:].lstrip()
+
+    if ":" in body:
+        if match := re.fullmatch(_CLOCK, body):
+            return float(sign * _count_clock_seconds(match, text))
+        if re.fullmatch(_HALF_CLOCK, body):
+            reason = "hours and minutes or minutes and seconds? write `1h30m`, `1m30s` or `1:30:00`"
+            raise invalid("duration", text, reason)
+    return sign * _add_duration_parts(body, bare, text)
+
+
+def _count_clock_seconds(match: re.Match[str], text: str) -> int:
+    """Return the seconds of a duration that `_CLOCK` has matched."""
+    days, hours, minutes, seconds = (int(part or 0) for part in match.groups())
+    if match["days"] is not None and hours > 23:
+        raise invalid("duration", text, "hours must be below 24")
+    return days * _SECONDS_PER_DAY + hours * 3600 + minutes * 60 + seconds
+
+
+def _add_duration_parts(body: str, bare: int | None, text: str) -> float:
+    """Return the seconds of a duration such as `1h30m`. `body` is `text` in lower case and without its sign."""
+    if not body:
+        raise invalid("duration", text)
+
+    # The sum so far, in nanoseconds. It is a fraction, so that nothing is rounded before the end.
     numerator = 0
     denominator = 1
+    previous_factor = math.inf
     position = 0
-    last = math.inf
-    while position < len(body) or not position:
-        match = _PART.match(body, position)
+    while position < len(body):
+        match = _DURATION_PART.match(body, position)
         if match is None:
             raise invalid("duration", text, _separator_hint(body))
-        number, unit = match.groups()
-        alone = not position and match.end() == len(body)
-        if not unit and (bare is None or not alone):
-            raise invalid(
-                "duration", text, f"`{number}` needs a unit" if match.end() == len(body) else _separator_hint(body)
-            )
-        factor = _TIMES.get(unit) if unit else (bare or 0) * _NANO
-        if factor is None:
-            raise invalid("duration", text, f"unknown unit `{unit}`" if position else "")
-        if factor >= last:
+        factor = _find_time_factor(match, bare, text)
+        if factor >= previous_factor:
             raise invalid("duration", text, "write each unit once, the largest first")
-        above, below = _ratio(number, "duration", text)
-        numerator = numerator * below + above * factor * denominator
-        denominator = denominator * below
+
+        part_numerator, part_denominator = _parse_fraction(match[1], "duration", text)
+        numerator = numerator * part_denominator + part_numerator * factor * denominator
+        denominator *= part_denominator
+        previous_factor = factor
         position = match.end()
-        last = factor
-    return sign * _divide(numerator, denominator * _NANO, "duration", text)
+    return _divide(numerator, denominator * _NANO, "duration", text)
+
+
+def _find_time_factor(part: re.Match[str], bare: int | None, text: str) -> int:
+    """Return the unit of one `_DURATION_PART`, in nanoseconds. Only a number that stands alone may be bare."""
+    number, unit = part.groups()
+    is_first = part.start() == 0
+    is_last = part.end() == len(part.string)
+
+    if unit in _NANOSECONDS:
+        return _NANOSECONDS[unit]
+    if unit:
+        reason = "" if is_first else f"unknown unit `{unit}`"
+        raise invalid("duration", text, reason)
+
+    if not is_last:
+        raise invalid("duration", text, _separator_hint(part.string))
+    if bare is None or not is_first:
+        raise invalid("duration", text, f"`{number}` needs a unit")
+    return bare * _NANO
 
 
 def split_duration(text: str, *, most: float = MAX_SECONDS) -> tuple[float, str] | None:
@@ -161,54 +219,64 @@ def split_duration(text: str, *, most: float = MAX_SECONDS) -> tuple[float, str]
     Raises UsageError if the first word resembles a duration but is invalid.
     """
     text = text.strip()
-    if match := re.match(_LEADING, text[:_MAX_LENGTH]):
-        with contextlib.suppress(UsageError):  # in `8h 2 weeks of work`, the second duration is part of the text
-            return parse_positive_duration(match[0], most=most), text[match.end() :].strip()
-    first, _, rest = text.partition(" ")
-    return (parse_positive_duration(first, most=most), rest.strip()) if re.fullmatch(_DURATION_LIKE, first) else None
+    if match := re.match(_DURATION_WITH_UNITS, text[:_MAX_LENGTH]):
+        rest = text[match.end() :]
+        # This fails for `8h 2 weeks of work`. Then only the first word is the duration.
+        with contextlib.suppress(UsageError):
+            return parse_positive_duration(match[0], most=most), rest.strip()
 
-
-_NAMED = rf"{_DIGITS}\s*(?:{'|'.join(sorted(_TIMES, key=len, reverse=True))})"
-_LEADING = rf"(?i:{_NAMED}(?:\s*{_NAMED})*)(?!\S)"
-_DURATION_LIKE = r"[0-9][0-9.]*[A-Za-z][0-9.A-Za-z]*"
-
-
-_TIME_OF_DAY = re.compile(r"([01]?[0-9]|2[0-4])(?::([0-5][0-9]))?", re.ASCII)
+    first_word, _, rest = text.partition(" ")
+    if not re.fullmatch(_DURATION_LIKE, first_word):
+        return None
+    return parse_positive_duration(first_word, most=most), rest.strip()
 
 
 def parse_hours(text: str) -> tuple[int, int]:
     """Parse a daily period (`22:00-06:00`, `9-17`) into its begin and end, in minutes after midnight."""
-    begin, dash, end = text.strip().partition("-")
-    first = _TIME_OF_DAY.fullmatch(begin.strip())
-    last = _TIME_OF_DAY.fullmatch(end.strip())
-    if not dash or not first or not last:
+    begin_text, _, end_text = text.strip().partition("-")
+    begin = _parse_minute_of_day(begin_text)
+    end = _parse_minute_of_day(end_text)
+    if begin is None or end is None:
         raise UsageError(f"invalid hours of the day `{clean(text, 60)}`", hint="try `22:00-06:00`")
-    minutes = tuple(int(match[1]) * 60 + int(match[2] or 0) for match in (first, last))
-    if minutes[0] >= 1440 or minutes[1] > 1440:
+    if begin >= _MINUTES_PER_DAY or end > _MINUTES_PER_DAY:
         raise UsageError(f"invalid hours of the day `{clean(text, 60)}`", hint="a day goes from 0:00 to 24:00")
-    return minutes[0], minutes[1]
+    return begin, end
+
+
+def _parse_minute_of_day(text: str) -> int | None:
+    """Parse `9` or `22:30` into minutes after midnight. Return None for other text."""
+    match = _HOUR_AND_MINUTE.fullmatch(text.strip())
+    if not match:
+        return None
+    hour, minute = match.groups()
+    return int(hour) * 60 + int(minute or 0)
 
 
 def is_within_hours(minute: int, begin: int, end: int) -> bool:
-    """The period may cross midnight. Equal `begin` and `end` mean the whole day."""
-    return begin <= minute < end if begin < end else minute >= begin or minute < end
+    """Whether `minute` is in a daily period from `parse_hours`. Equal `begin` and `end` mean the whole day."""
+    if begin < end:
+        return begin <= minute < end
+    return minute >= begin or minute < end  # the period crosses midnight
 
 
 def parse_time(text: str, now: float) -> float:
-    """Parse `now`, an age (`2h`, `2 days ago`), the latest `14:30` or an ISO date into seconds since the epoch."""
-    word = text.strip().lower()
-    if word == "now":
+    """Parse `now`, the latest `14:30`, an age (`2h`, `2 days ago`) or an ISO date into seconds since the epoch."""
+    lowered = text.strip().lower()
+    if lowered == "now":
         return now
-    if match := re.fullmatch(_TIME, word):
+
+    if match := re.fullmatch(_TIME_OF_DAY, lowered):
         from datetime import datetime
 
         hour, minute, second = (int(part or 0) for part in match.groups())
         day = datetime.fromtimestamp(now)
         today = day.replace(hour=hour, minute=minute, second=second, microsecond=0).timestamp()
-        return today if today <= now else today - 86400
-    age = word.removesuffix("ago").removeprefix("-").strip()
-    if re.fullmatch(_LEADING, age[:_MAX_LENGTH]):
+        return today if today <= now else today - _SECONDS_PER_DAY
+
+    age = lowered.removesuffix("ago").removeprefix("-").strip()
+    if re.fullmatch(_DURATION_WITH_UNITS, age[:_MAX_LENGTH]):
         return now - parse_positive_duration(age)
+
     from datetime import datetime
 
     try:
@@ -224,31 +292,37 @@ def parse_time(text: str, now: float) -> float:
 
 def parse_size(text: str, *, bare: int = 1, most: int = MAX_BYTES) -> int:
     """Parse `4096`, `8G`, `1.5 TB` or `10Mi` into bytes. `bare` is the unit of a number without a prefix."""
-    return _bytes(text, "size", _units(bare), most)
+    return _parse_bytes(text, "size", _list_size_units(bare), most)
 
 
 def parse_rate(text: str, *, bare: int = 1, least: int = 0) -> int:
     """Parse bytes per second: a size, with or without `/s`."""
-    per_second = _bytes(text, "rate", _units(bare, rate=True), MAX_BYTES)
+    per_second = _parse_bytes(text, "rate", _list_size_units(bare, rate=True), MAX_BYTES)
     if per_second < least:
         raise invalid("rate", text, f"the minimum is {format_exact_size(least)}")
     return per_second
 
 
-def _units(bare: int = 1, rate: bool = False) -> Mapping[str, int]:
-    units = _SIZES | dict.fromkeys(("", "b", "i", "ib"), bare)
-    return units | {f"{name}/s": factor for name, factor in units.items()} if rate else units
+def _list_size_units(bare: int = 1, rate: bool = False) -> Mapping[str, int]:
+    """Return the bytes of each unit. A unit without a prefix is `bare` bytes. With `rate`, `/s` may follow a unit."""
+    units = _SIZES | dict.fromkeys(_SIZE_ENDINGS, bare)
+    if rate:
+        units |= {f"{name}/s": factor for name, factor in units.items()}
+    return units
 
 
-def _bytes(text: str, kind: str, units: Mapping[str, int], most: int) -> int:
+def _parse_bytes(text: str, kind: str, units: Mapping[str, int], most: int) -> int:
+    """Parse a number with one of `units` into whole bytes, from 0 to `most`. `1.3K` is rounded down."""
     numerator, denominator, factor = _parse_with_unit(text, kind, units)
     if numerator < 0:
         raise invalid(kind, text, "it is negative")
-    if factor == 1 and numerator % denominator:
+
+    count, remainder = divmod(numerator, denominator)
+    if factor == 1 and remainder:
         raise invalid(kind, text, "not a whole number of bytes")
-    if numerator // denominator > most:
+    if count > most:
         raise invalid(kind, text, "too large")
-    return numerator // denominator
+    return count
 
 
 # ---- other values ----
@@ -258,15 +332,16 @@ def parse_quantity(text: str, unit: str) -> float:
     """Parse a metric value in its unit (`metrics.Unit`): `90%`, `8G`, `20ms`, `80C`. It may be negative."""
     kind = _KINDS[unit]
     if unit == "s":
-        return _seconds(text, 1)
+        return _parse_seconds(text, bare=1)
+
     if unit in ("B", "B/s"):
-        units = _units(rate=unit == "B/s")
-        parts = 1
+        units = _list_size_units(rate=unit == "B/s")
+        scale = 1
     else:
         units = _METRIC_UNITS[unit]
-        parts = 1000
+        scale = 1000  # their factors are in thousandths
     numerator, denominator, _ = _parse_with_unit(text, kind, units)
-    return _divide(numerator, denominator * parts, kind, text)
+    return _divide(numerator, denominator * scale, kind, text)
 
 
 def is_quantity(text: str, unit: str) -> bool:
@@ -280,8 +355,15 @@ def is_quantity(text: str, unit: str) -> bool:
 
 def parse_number(text: str) -> float | None:
     """Parse a plain number. Return None for any other text."""
-    match = _NUMBER_WITH_UNIT.fullmatch(text.strip().lower()) if len(text) <= _MAX_LENGTH else None
-    return parse_quantity(text, "") if match and not match[3] and is_quantity(text, "") else None
+    if len(text) > _MAX_LENGTH:
+        return None
+    match = _NUMBER_WITH_UNIT.fullmatch(text.strip().lower())
+    if not match or match["unit"]:
+        return None
+    try:
+        return parse_quantity(text, "")
+    except UsageError:  # too large
+        return None
 
 
 def parse_share(text: str) -> tuple[int, bool]:
@@ -289,16 +371,21 @@ def parse_share(text: str) -> tuple[int, bool]:
     match = re.fullmatch(r"([0-9]{1,9})\s*(%?)", text.strip(), re.ASCII)
     if not match:
         raise invalid("share", text, _separator_hint(text))
-    if match[2] and int(match[1]) > 100:
+
+    number = int(match[1])
+    is_percentage = bool(match[2])
+    if is_percentage and number > 100:
         raise invalid("share", text, "the maximum is 100%")
-    return int(match[1]), bool(match[2])
+    return number, is_percentage
 
 
 def parse_bool(text: str) -> bool:
     """Parse `true`, `yes`, `on`, `1` and their opposites, ignoring case."""
     word = text.strip().lower()
-    if word in _YES or word in _NO:
-        return word in _YES
+    if word in _YES:
+        return True
+    if word in _NO:
+        return False
     raise invalid("truth value", text)
 
 
@@ -312,7 +399,8 @@ def format_exact_duration(value: float) -> str:
     left = int(value)
     parts = []
     for unit in ("d", "h", "m", "s"):
-        count, left = divmod(left, _TIMES[unit] // _NANO)
+        unit_seconds = _NANOSECONDS[unit] // _NANO
+        count, left = divmod(left, unit_seconds)
         if count:
             parts.append(f"{count}{unit}")
     return "".join(parts) or "0s"
@@ -321,10 +409,11 @@ def format_exact_duration(value: float) -> str:
 def format_exact_size(count: int) -> str:
     """Format a size as the shortest text that parses back exactly."""
     power = 0
-    while count and power < 5 and count % 1024 == 0:
-        count = count // 1024
-        power = power + 1
-    return f"{count}{('', 'K', 'M', 'G', 'T', 'P')[power]}"
+    highest_power = len(_SIZE_PREFIXES) - 1
+    while count and count % 1024 == 0 and power < highest_power:
+        count //= 1024
+        power += 1
+    return f"{count}{_SIZE_PREFIXES[power]}"
 
 
 def format_number(value: float) -> str:
@@ -343,35 +432,51 @@ def format_number(value: float) -> str:
 
 
 def _parse_with_unit(text: str, kind: str, units: Mapping[str, int]) -> tuple[int, int, int]:
-    """Parse a number with a unit into (numerator, denominator, factor of the unit). The numerator includes the factor."""
+    """Parse a number with one of `units` into an exact fraction. Return (numerator, denominator, factor of the unit).
+
+    The numerator includes the factor: `1.5K` gives (15 * 1024, 10, 1024).
+    """
     if len(text) > _MAX_LENGTH:
         raise invalid(kind, text, "too many characters")
     match = _NUMBER_WITH_UNIT.fullmatch(text.strip().lower())
     if match is None:
         raise invalid(kind, text)
     sign, digits, unit = match.groups()
-    factor = units.get(" ".join(unit.split()).replace(" /", "/"))
+
+    tidy_unit = " ".join(unit.split()).replace(" /", "/")  # `mb  /s` becomes `mb/s`
+    factor = units.get(tidy_unit)
     if factor is None:
-        bits = kind in ("size", "rate") and ("bit" in unit or unit.endswith("bps"))
-        raise invalid(kind, text, "bits or bytes? write bytes" if bits else _separator_hint(text))
-    numerator, denominator = _ratio(digits, kind, text)
-    return (-numerator if sign == "-" else numerator) * factor, denominator, factor
+        looks_like_bits = "bit" in unit or unit.endswith("bps")
+        if kind in ("size", "rate") and looks_like_bits:
+            raise invalid(kind, text, "bits or bytes? write bytes")
+        raise invalid(kind, text, _separator_hint(text))
+
+    numerator, denominator = _parse_fraction(digits, kind, text)
+    if sign == "-":
+        numerator = -numerator
+    return numerator * factor, denominator, factor
 
 
-def _ratio(digits: str, kind: str, text: str) -> tuple[int, int]:
-    """Convert a decimal number into (numerator, denominator)."""
-    mantissa, _, power = digits.partition("e")
-    whole, _, part = mantissa.replace("_", "").partition(".")
-    count = int(whole + part)
-    shift = int(power or 0) - len(part)
-    if not count or shift < -2 * _MAX_LENGTH:
+def _parse_fraction(digits: str, kind: str, text: str) -> tuple[int, int]:
+    """Convert a decimal number into (numerator, denominator): `1.25` gives (125, 100), and `2e3` gives (2000, 1)."""
+    mantissa, _, exponent_text = digits.partition("e")
+    whole, _, decimals = mantissa.replace("_", "").partition(".")
+
+    # The number is significand * 10**exponent.
+    significand = int(whole + decimals)
+    exponent = int(exponent_text or 0) - len(decimals)
+    is_negligible = exponent < -2 * _MAX_LENGTH
+    if not significand or is_negligible:
         return 0, 1
-    if shift > _MAX_LENGTH:
+    if exponent > _MAX_LENGTH:
         raise invalid(kind, text, "too large")
-    return count * 10 ** max(0, shift), 10 ** max(0, -shift)
+    if exponent < 0:
+        return significand, 10**-exponent
+    return significand * 10**exponent, 1
 
 
 def _divide(numerator: int, denominator: int, kind: str, text: str) -> float:
+    """Turn a fraction into a float. Raises UsageError if it is too large for one."""
     try:
         return numerator / denominator
     except OverflowError:
@@ -379,4 +484,5 @@ def _divide(numerator: int, denominator: int, kind: str, text: str) -> float:
 
 
 def _separator_hint(text: str) -> str:
+    """Return advice if `text` has a number like `1,5` or `10 000`, or else ''."""
     return "use a decimal point and no thousands separator" if re.search(_SEPARATOR, text) else ""

@@ -15,6 +15,8 @@ Unit = Literal["%", "B", "B/s", "s", "°C", "W", "1/s", ""]
 
 @dataclass(frozen=True, slots=True)
 class Metric:
+    """A number that gridtui measures on nodes, such as `mem.free`."""
+
     name: str
     unit: Unit
     """'' for a plain number."""
@@ -105,11 +107,14 @@ _ALL = (
 )
 
 CHECK = "check"
-"""The rule for custom checks. Their metrics are `check.NAME` (the exit status) and `check.NAME.LABEL` (performance data)."""
+"""The name of the rule for custom checks.
+
+Their metrics are `check.NAME` (the exit status) and `check.NAME.LABEL` (performance data).
+"""
 
 
 class _MetricTable(Mapping[str, Metric]):
-    """Lists the built-in metrics, and also answers for those of custom checks."""
+    """The metrics by name. It lists only the built-in ones, but a look-up also finds any `check.NAME`."""
 
     _built_in = MappingProxyType({metric.name: metric for metric in _ALL})
 
@@ -129,13 +134,13 @@ METRICS: Mapping[str, Metric] = MappingProxyType(_MetricTable())
 """All metrics by name, in documentation order."""
 
 UPDATE_COUNTS = frozenset({"updates", "updates.security"})
-"""They cost seconds on a node, so `check` measures them only for a threshold or a selection."""
+"""The metrics that count updates. That takes seconds, so `check` measures them only for a threshold or a selection."""
 
 MAX_LISTS_AGE = 7 * 86400.0
 """Seconds after which package lists are old. Debian and Red Hat publish security updates on most days."""
 
 YIELD_TO_LABELS = frozenset({*UPDATE_COUNTS, "updates.age", "updates.unknown", "packages.broken"})
-"""Released inventories may have labels of these names."""
+"""Metrics whose names labels may use too, because earlier releases allowed that. In a selection, the label wins."""
 
 FROM_COMMANDS = ("smart.", "mounts.", "containers.", "updates", f"{CHECK}.")
 """Prefixes of the metrics that need a command of their own, beside the sample."""
