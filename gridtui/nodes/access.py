@@ -1,4 +1,8 @@
-"""How the nodes of one inventory are reached. The connections load on first use."""
+"""How the nodes of one inventory are reached. The SSH code is imported on first use.
+
+A *front end* is the command line, the dashboard or a server. The *monitor* samples the nodes continuously. An *alarm*
+is a message that the user should see, such as a changed host key.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ SecretPrompt = Callable[[str], Awaitable["str | None"]]
 
 
 class NodeAccess:
-    """An inventory with its settings, the prompts for secrets, and one pool of connections that all operations share."""
+    """An inventory with its settings, the prompts for secrets, and the connections that all operations share."""
 
     def __init__(self, inventory: Inventory, settings: Settings, ask: SecretPrompt | None = None) -> None:
         settings = apply_read_only_variable(settings)
@@ -38,7 +42,7 @@ class NodeAccess:
         """`settings` before they were adapted to the size of the fleet."""
         self.settings = scale_intervals(settings, len(inventory.nodes))
         self.prometheus: PrometheusReader | None = None
-        """The source of samples, unless that is SSH."""
+        """Set if the samples come from Prometheus instead of SSH."""
         self.ask = ask
         self.ask_sudo: SudoPrompt | None = None
         """Set by a front end that can ask for the sudo password."""
@@ -50,9 +54,9 @@ class NodeAccess:
         """Set by a front end whose user would miss a warning that is only in the event log."""
         self.pool: Pool | None = None
         self.holders = 0
-        """The `hold_connections` contexts and the running monitor."""
+        """How many users the pool has: one for each `hold_connections` context, and one for a running monitor."""
         self.lifecycle = ShieldedSteps()
-        """Everything that starts, changes or stops the monitor, or closes the connections."""
+        """Runs each step that starts, changes or stops the monitor, or closes the connections: one at a time."""
 
     @property
     def nodes(self) -> Mapping[str, Node]:
@@ -65,7 +69,10 @@ class NodeAccess:
 
     @asynccontextmanager
     async def hold_connections(self) -> AsyncIterator[Pool]:
-        """Keep connections open between calls, without monitoring. The last context to exit closes them, unless a monitor runs."""
+        """Keep connections open between calls, without monitoring.
+
+        The last context to exit closes them, unless a monitor runs.
+        """
         self.pool = self.pool or self.make_pool()
         self.holders += 1
         try:
@@ -78,18 +85,23 @@ class NodeAccess:
     def make_pool(
         self, until: float = math.inf, last: Container[str] = (), on_notice: Callable[[str, str], None] | None = None
     ) -> Pool:
+        """Create a new pool of connections. Notices go to `on_notice`, or else to `alarm`.
+
+        `until` is the caller's deadline, in the event loop's time. The nodes named in `last` log in after all others.
+        """
         from ..ssh import Pool
 
         return Pool(self.settings.ssh, ask=self.ask, note=on_notice or self.alarm, until=until, last=last)
 
     async def close_pool(self, *, force: bool = False) -> None:
+        """Close the shared connections if nobody holds them any more. With `force`, close them in any case."""
         if self.pool and (force or not self.holders):
             pool = self.pool
             self.pool = None
             await pool.close()
 
     def create_runner(self, sudo: SudoSession | None = None) -> ScriptRunner:
-        """Needs a running monitor, or `hold_connections`."""
+        """Return a runner of scripts on the shared connections. Needs a running monitor, or `hold_connections`."""
         from ..exec.scripts import ScriptRunner, SudoSession
 
         if self.pool is None:
@@ -98,25 +110,28 @@ class NodeAccess:
 
     @asynccontextmanager
     async def run_scripts(self, nodes: Sequence[Node], sudo: SudoSession | None = None) -> AsyncIterator[ScriptRunner]:
-        """Hold connections for some scripts. `nodes` are those on which they need root."""
+        """Hold the connections, and yield a runner of scripts. `nodes` are those on which the scripts need root."""
         async with self.hold_connections():
             runner = self.create_runner(sudo)
             await runner.sudo.unlock(nodes, self.inventory.sources)
             yield runner
 
     async def unlock_sudo_passwords(self, nodes: Sequence[Node]) -> list[Node]:
+        """Return the nodes with the inventory's sudo passwords decrypted and evaluated."""
         from ..inventory.become import unlock_passwords
 
         return await asyncio.to_thread(unlock_passwords, nodes, self.inventory.sources)
 
     async def find_sudo_password(self, nodes: Sequence[Node]) -> str | None:
-        """Ask for the sudo password if one of the nodes wants it. Raises GridtuiError if it is wrong."""
+        """Ask for the sudo password if one of the nodes wants it, and return it. Raises GridtuiError if it is wrong."""
         from ..playbooks.remote import verify_password
 
         async with self.hold_connections() as pool:
-            secret, refusals = await verify_password(await self.unlock_sudo_passwords(nodes), pool, self.ask_sudo)
+            unlocked = await self.unlock_sudo_passwords(nodes)
+            secret, refusals = await verify_password(unlocked, pool, self.ask_sudo)
         if refusals and secret is None:
-            message = f"sudo: the password was refused on {next(iter(refusals))}; not tried on other nodes"
+            refusing_node = next(iter(refusals))
+            message = f"sudo: the password was refused on {refusing_node}; not tried on other nodes"
             raise GridtuiError(message, cause=Cause.WRONG_SUDO_PASSWORD)
         return secret
 
@@ -128,7 +143,10 @@ class NodeAccess:
             self.note(node or "", text)
 
     def warn(self, text: str) -> None:
-        """Raise an alarm that the user must see. A script has no monitor or terminal, and gets it through `logging`."""
+        """Report an alarm that the user must see.
+
+        A Python script has neither a monitor nor a terminal, so it gets the alarm through `logging`.
+        """
         if self.on_warning:
             self.on_warning(text)
         if self.on_alarm or self.note:
@@ -139,12 +157,18 @@ class NodeAccess:
             logging.getLogger("gridtui").warning("%s", text)
 
     def identify_check(self, where: str = "", exclude: str = "") -> list[str]:
-        """Return what the stored state of a check is named after."""
-        sources = map(str, find_origin(self.inventory))
-        return [*sources, where, exclude, *(self.prometheus.identity if self.prometheus else ())]
+        """Return the words that identify the stored state of `gridtui check` for this inventory and selection."""
+        words = [str(source) for source in find_origin(self.inventory)]
+        words += [where, exclude]
+        if self.prometheus:
+            words += self.prometheus.identity
+        return words
 
     def locate_recording(self) -> Path:
         """Return where this inventory's history is recorded. Raises StateError."""
         from ..monitor.recorder import path_for
 
-        return path_for(find_origin(self.inventory), self.prometheus.identity if self.prometheus else self.nodes)
+        origin = find_origin(self.inventory)
+        if self.prometheus:
+            return path_for(origin, self.prometheus.identity)
+        return path_for(origin, self.nodes)

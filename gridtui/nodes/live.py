@@ -1,4 +1,10 @@
-"""What is known about the nodes right now, and the monitor that keeps it current. The monitor loads on first use."""
+"""What is known about the nodes right now, and the monitor that keeps it current.
+
+The *monitor* pings and samples the nodes continuously. Its code is imported on first use. The *background monitor* is
+another process that does the same; an *attached* monitor takes its samples from there instead of connecting to the
+nodes. The *recorder* writes the history of an inventory to a file, its *recording*. A *mute* suppresses a node's
+alerts. An inventory's *origin* is the paths after which its state files are named.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +37,21 @@ if TYPE_CHECKING:
     from ..monitor.memory_sync import MemorySync
     from ..monitor.mutes import FleetAlerts
     from ..monitor.precedence import Precedence
+    from ..monitor.prometheus.live import PrometheusSource
     from ..monitor.recorder import Recorder
     from ..ssh import Connection, Pool
 
+_FIRST_FACT_PAUSES = (5, 25)
+"""Seconds before the facts of the nodes are stored for the first and the second time."""
+_FACT_PAUSE = 300
+"""Seconds between the later times."""
+
 
 class LiveState:
-    """The statuses, events and mutes of the nodes. It monitors them from `start` to `close`, or within `monitoring`."""
+    """The statuses, events and mutes of the nodes.
+
+    It monitors the nodes from `start` to `close`, or within a `monitoring` context.
+    """
 
     def __init__(self, access: NodeAccess) -> None:
         self._access = access
@@ -47,15 +62,16 @@ class LiveState:
         self.attached = False
         """Whether the samples come from the background monitor."""
         self.is_background = False
+        """Whether this process is the background monitor itself."""
         self.monitor: Monitor | None = None
         """The running monitor."""
         self.job_monitor: Monitor | None = None
         """The running monitor of the job logins, which follows the same inventory and mutes; see `JobView`."""
         self._last_monitor: Monitor | None = None
-        """Answers `status`, `history` and `log`, also after `close`."""
+        """The latest monitor. It answers `status`, `history` and `log`, also after `close`."""
         self._tasks: list[asyncio.Task[None]] = []
         self._watchers = 0
-        """The `monitoring` contexts."""
+        """How many `monitoring` contexts are open."""
         self._started = False
         """Whether `start` keeps the monitor running until `close`."""
         self._reload_error = ""
@@ -71,7 +87,10 @@ class LiveState:
         from ..inventory import reload
 
         paths = self._access.inventory.sources if sources is None else list_paths(sources)
-        discovered = self._access.prometheus.inventory if self._access.prometheus and not paths else None
+        discovered = None
+        if self._access.prometheus and not paths:  # without files, Prometheus says which nodes there are
+            discovered = self._access.prometheus.inventory
+
         try:
             loaded = discovered or await asyncio.to_thread(reload.load_again, self._access.inventory, paths)
             changes = await self._access.lifecycle.run(self._replace_inventory(loaded))
@@ -82,7 +101,10 @@ class LiveState:
         return changes
 
     def set_thresholds(self, thresholds: dict[str, Any]) -> bool:
-        """Replace the thresholds of the settings, unless the background monitor applies its own. Raises SettingsError."""
+        """Replace the thresholds of the settings. Raises SettingsError.
+
+        Returns False and changes nothing if no monitor runs, or if the background monitor applies its own.
+        """
         if self.monitor is None or self.attached:
             return False
         self.monitor.set_thresholds(thresholds)
@@ -90,15 +112,16 @@ class LiveState:
         return True
 
     async def _replace_inventory(self, loaded: Inventory) -> str:
+        """Make everything that uses the nodes follow a new inventory. Return a summary of the changes, or ''."""
         from ..inventory import reload
 
-        before = self._access.nodes
+        old_nodes = self._access.nodes
         monitor = self.monitor
-        if (
-            self._recorder and monitor and find_origin(loaded) != find_origin(self._access.inventory)
-        ):  # another recording
+        # An inventory with another origin has another recording.
+        if self._recorder and monitor and find_origin(loaded) != find_origin(self._access.inventory):
             await self._recorder.close()
             self._recorder = None
+
         try:
             if monitor:
                 monitor.set_nodes(loaded.nodes)
@@ -107,108 +130,138 @@ class LiveState:
             self._access.inventory = loaded
             self._access.warnings = loaded.warnings
         finally:
+            # Record again, also if the new nodes were rejected.
             if monitor and self._access.settings.history.on and not self._recorder:
                 monitor.bus.log.clear()  # `log` would repeat events that this recording has
                 await self._start_recorder(monitor)
-        self.alerts.set_nodes(self._access.nodes)
+
+        new_nodes = self._access.nodes
+        self.alerts.set_nodes(new_nodes)
         if self._access.pool:
-            self._access.pool.retire(reload.find_obsolete_logins(before, self._access.nodes))
-        changes = reload.describe_changes(before, self._access.nodes)
+            self._access.pool.retire(reload.find_obsolete_logins(old_nodes, new_nodes))
+
+        changes = reload.describe_changes(old_nodes, new_nodes)
         if changes and monitor:
             if self._recorder:
-                self._recorder.set_nodes(self._access.nodes)
-            monitor.emit(MessageLogged(time.time(), None, f"inventory reloaded: {changes}"))
+                self._recorder.set_nodes(new_nodes)
+            _log_message(monitor, f"inventory reloaded: {changes}")
         return changes
 
     async def start(self, *, attach: bool = True) -> None:
-        """Monitor until `close`, without waiting for any node. With `attach`, use the background monitor if it is running."""
+        """Monitor until `close`, without waiting for any node.
+
+        With `attach`, use the background monitor if it is running.
+        """
         async with self.monitoring(attach=attach):
-            self._started = self.monitor is not None  # unless `close` overtook this call
+            self._started = self.monitor is not None  # a concurrent `close` may have stopped it already
 
     @asynccontextmanager
     async def monitoring(self, *, attach: bool = True) -> AsyncIterator[None]:
-        """Monitor the nodes for the duration of the context, unless the fleet is already started."""
+        """Monitor the nodes for the duration of the context. A monitor that is already running is shared."""
 
-        async def enter() -> None:
-            if self.monitor is None:
-                self._access.holders += 1
-                try:
-                    await self._start_monitoring(attach)
-                except BaseException:
-                    await self._stop_monitoring()
-                    self._last_monitor = None
-                    raise
+        async def start_if_stopped() -> None:
+            if self.monitor is not None:
+                return
+            self._access.holders += 1
+            try:
+                await self._start_monitoring(attach)
+            except BaseException:
+                await self._stop_monitoring()
+                self._last_monitor = None
+                raise
 
-        async def stop_watching() -> None:
+        async def stop_if_unused() -> None:
+            # Another context may have begun while this step waited for its turn.
             if self.monitor and not self._watchers and not self._started:
                 await self._stop_monitoring()
                 self._last_monitor = None
 
         self._watchers += 1
         try:
-            await self._access.lifecycle.run(enter())
+            await self._access.lifecycle.run(start_if_stopped())
             yield
         finally:
             self._watchers -= 1
             if not self._watchers and not self._started:
-                await self._access.lifecycle.run(stop_watching())
+                await self._access.lifecycle.run(stop_if_unused())
 
     async def _start_monitoring(self, attach: bool) -> None:
+        """Start the monitor, the recorder and the tasks that run beside them."""
         await import_in_steps(
             "asyncssh", "gridtui.ssh.pool", "gridtui.monitor.probes.catalogue", "gridtui.monitor.monitor"
         )
         from ..monitor import Monitor
 
+        access = self._access
         memory = await self._load_memory()
-        source = None
-        if self._access.prometheus:
-            from ..monitor.prometheus.live import PrometheusSource
 
-            self._access.prometheus.require_nodes()
-            source = PrometheusSource(self._access.prometheus)
-        self._access.pool = self._access.pool or self._access.make_pool()
-        shared = (
-            await self._attach(self._access.pool)
-            if attach and not source and self._access.settings.monitor.attach
-            else None
-        )
-        monitor = Monitor(
-            self._access.nodes, self._access.settings, self._access.pool, self.alerts.store, source or shared
-        )
+        # The samples come from Prometheus, from the background monitor, or else from our own connections.
+        prometheus = self._create_prometheus_source()
+        access.pool = access.pool or access.make_pool()
+        background = None
+        if attach and not prometheus and access.settings.monitor.attach:
+            background = await self._attach(access.pool)
+
+        monitor = Monitor(access.nodes, access.settings, access.pool, self.alerts.store, prometheus or background)
         monitor.recall = memory.recall
-        self.monitor = self._last_monitor = monitor
-        self._access.on_alarm = lambda node, text: monitor.emit(MessageLogged(time.time(), node, text, alarm=True))
+        self.monitor = monitor
+        self._last_monitor = monitor
+        access.on_alarm = lambda node, text: _log_message(monitor, text, node=node, alarm=True)
         if self.attached:
-            monitor.emit(MessageLogged(time.time(), None, "using the background monitor"))
+            _log_message(monitor, "using the background monitor")
         await monitor.start()
-        if self._access.settings.history.on:
+
+        if access.settings.history.on:
             await self._start_recorder(monitor)
-        if not self.attached and (absence := memory.describe_absence()):
-            monitor.emit(MessageLogged(time.time(), None, absence))
-        self._tasks.append(asyncio.create_task(memory.run(monitor, lambda: self.attached)))
-        if source:
-            source.start(monitor)
-        self._tasks += map(asyncio.create_task, self.list_upkeep(monitor))
+        if not self.attached:
+            absence = memory.describe_absence()
+            if absence:
+                _log_message(monitor, absence)
+
+        self._start_task(memory.run(monitor, lambda: self.attached))
+        if prometheus:
+            prometheus.start(monitor)
+        for work in self.list_upkeep(monitor):
+            self._start_task(work)
         if self.notifies:
-            self._tasks.append(asyncio.create_task(self._follow_alerts(monitor)))
+            self._start_task(self._follow_alerts(monitor))
+
+    def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run `work` in a task, which is cancelled when the monitor stops."""
+        self._tasks.append(asyncio.create_task(work))
+
+    def _create_prometheus_source(self) -> PrometheusSource | None:
+        """Return the monitor's source of samples if that is Prometheus, or else None."""
+        if not self._access.prometheus:
+            return None
+        from ..monitor.prometheus.live import PrometheusSource
+
+        self._access.prometheus.require_nodes()
+        return PrometheusSource(self._access.prometheus)
 
     async def _load_memory(self) -> MemorySync:
+        """Load what earlier checks and monitors have stored about the nodes."""
         from ..monitor.memory_sync import MemorySync
         from ..monitor.posture_schedule import get_store_path
 
         has_posture = self._access.settings.posture.check and not self._access.prometheus
-        memory = MemorySync(
-            self._access.identify_check,
-            lambda: get_store_path(find_origin(self._access.inventory)) if has_posture else None,
-        )
+
+        def locate_posture_store() -> Path | None:
+            if not has_posture:
+                return None
+            return get_store_path(find_origin(self._access.inventory))
+
+        memory = MemorySync(self._access.identify_check, locate_posture_store)
         await asyncio.to_thread(memory.load)
         return memory
 
     async def _attach(self, pool: Pool) -> AttachedSource | None:
+        """Connect to this inventory's background monitor. Return None if there is none that can be used."""
         from .._base import watch_socket
 
         name = watch_socket.identify(find_origin(self._access.inventory))
-        if not await asyncio.to_thread(Path(watch_socket.get_directory(), name).is_socket):
+        socket_path = Path(watch_socket.get_directory(), name)
+        if not await asyncio.to_thread(socket_path.is_socket):
             return None
         from ..monitor.attached import AttachedSource
 
@@ -216,23 +269,26 @@ class LiveState:
             self.attached = False
             if self.monitor:
                 self.monitor.use_ssh()
-                text = "the background monitor is no longer available; connecting to the nodes"
-                self.monitor.emit(MessageLogged(time.time(), None, text))
+                _log_message(self.monitor, "the background monitor is no longer available; connecting to the nodes")
 
-        request = describe_monitoring(self._access.configured), os.environ.get("SSH_AUTH_SOCK", "")
-        source = await AttachedSource.open(name, request, pool)
+        own_settings = describe_monitoring(self._access.configured)
+        ssh_agent = os.environ.get("SSH_AUTH_SOCK", "")
+        source = await AttachedSource.open(name, (own_settings, ssh_agent), pool)
         if source:
             self.attached = True
             source.on_lost = detach
         return source
 
     def list_upkeep(self, monitor: Monitor) -> list[Coroutine[Any, Any, None]]:
-        """Return the work beside a monitor that does not depend on its login."""
-        members = [self._follow_members()] if any(map(serf_seeds, self._access.inventory.sources)) else []
-        return [*members, self._remember_facts(monitor)]
+        """Return the coroutines to run beside any monitor, whether it uses the admin login or the job login."""
+        upkeep = []
+        if any(serf_seeds(source) for source in self._access.inventory.sources):
+            upkeep.append(self._follow_members())
+        upkeep.append(self._remember_facts(monitor))
+        return upkeep
 
     async def _remember_facts(self, monitor: Monitor) -> None:
-        """Store what it takes to wake each node."""
+        """Store the facts that are needed to wake each node: regularly, and once more when cancelled."""
         from ..monitor.network import MachineStore
 
         machines = MachineStore()
@@ -242,33 +298,38 @@ class LiveState:
             return asyncio.to_thread(machines.remember, observed)
 
         try:
-            for pause in itertools.chain((5, 25), itertools.repeat(300)):
+            for pause in itertools.chain(_FIRST_FACT_PAUSES, itertools.repeat(_FACT_PAUSE)):
                 await asyncio.sleep(pause)
                 await remember()
         finally:
             await remember()
 
     async def _follow_alerts(self, monitor: Monitor) -> None:
+        """Send notifications about the monitor's alerts, until cancelled."""
         from ..monitor.notify.live import LiveNotifier
 
+        def get_reload_error() -> str:
+            # Only the background monitor has to send it. A dashboard shows it.
+            return self._reload_error if self.is_background else ""
+
         notifier = LiveNotifier(
-            self._access.settings,
-            lambda: self._access.inventory,
-            monitor,
-            self._get_precedence(),
-            lambda: self._reload_error if self.is_background else "",  # a dashboard shows it
+            self._access.settings, lambda: self._access.inventory, monitor, self._get_precedence(), get_reload_error
         )
         await notifier.run()
 
     def _get_precedence(self) -> Precedence:
+        """Return the object through which other processes leave recording and notifying to the background monitor."""
         from .._base.watch_socket import identify
         from ..monitor.precedence import Precedence
 
-        return Precedence(
-            lambda: state_folder() / f"wanted-{identify(find_origin(self._access.inventory))}.lock", self.is_background
-        )
+        def locate_request() -> Path:
+            name = identify(find_origin(self._access.inventory))
+            return state_folder() / f"wanted-{name}.lock"
+
+        return Precedence(locate_request, self.is_background)
 
     async def _follow_members(self) -> None:
+        """Refresh the members of the inventory's Serf sources, until cancelled. Report each new warning once."""
         from ..inventory.discovery.serf import INTERVAL
 
         reported: Sequence[str] = self._access.warnings
@@ -278,18 +339,19 @@ class LiveState:
                 warnings = await asyncio.to_thread(
                     refresh_members, self._access.inventory.sources, lambda: self._access.settings
                 )
-                # Another process may have written the change first.
-                if any(
-                    path.stat().st_mtime >= self._access.inventory.loaded_at
-                    for path in self._access.inventory.sources
-                    if serf_seeds(path)
-                ):
+                if self._have_members_changed():
                     await self.on_members_changed()
             except (GridtuiError, OSError) as error:
                 warnings = [str(error)]
             for text in set(warnings).difference(reported):
                 self._access.alarm(None, text)
             reported = warnings
+
+    def _have_members_changed(self) -> bool:
+        """Whether the file of a Serf source is newer than the loaded inventory. Another process may have written it."""
+        inventory = self._access.inventory
+        serf_files = [path for path in inventory.sources if serf_seeds(path)]
+        return any(path.stat().st_mtime >= inventory.loaded_at for path in serf_files)
 
     async def close(self) -> None:
         """Stop monitoring, and close all connections."""
@@ -302,6 +364,7 @@ class LiveState:
         await self._access.lifecycle.run(disconnect())
 
     async def _stop_monitoring(self) -> None:
+        """Stop the tasks, the recorder and the monitor. Close the connections, unless someone else holds them."""
         monitor = self.monitor
         self.monitor = None
         self._access.on_alarm = None
@@ -325,8 +388,9 @@ class LiveState:
         from ..monitor import recorder
 
         def on_notice(text: str, alarm: bool) -> None:
-            if alarm or not self.attached:  # the background monitor is expected to hold the lock
-                monitor.emit(MessageLogged(time.time(), None, text, alarm=alarm))
+            # While attached, it is no news that another process is recording.
+            if alarm or not self.attached:
+                _log_message(monitor, text, alarm=alarm)
 
         self._recorder = recorder.Recorder(
             self._access.locate_recording,
@@ -349,27 +413,41 @@ class LiveState:
     @property
     def recording_error(self) -> str:
         """Why recording currently fails, or ''."""
-        return self._recorder.error if self._recorder and self._recorder.lost else ""
+        if self._recorder and self._recorder.lost:
+            return self._recorder.error
+        return ""
 
     @property
     def controller(self) -> Verdict | None:
-        """The controller's verdict, if it has a problem that makes nodes appear unhealthy."""
+        """The verdict on this machine, if it has a problem that makes nodes appear unhealthy."""
         verdict = self.monitor.controller if self.monitor else None
         return verdict if verdict and verdict.reasons else None
 
     def status(self, name: str) -> Status:
-        """Return a node's status without blocking: pending before `start`, and the last one after `close`. Raises KeyError."""
+        """Return a node's status without blocking. Raises KeyError.
+
+        Before `start`, the status is pending. After `close`, it is the last one that the monitor had.
+        """
         return self._last_monitor.status(name) if self._last_monitor else self.build_status(name)
 
     def build_status(self, name: str, exam: Examination | None = None) -> Status:
-        """Build the status that selections use while the fleet is not started."""
+        """Build a node's status without a monitor, for selections. It is pending unless there is an `exam`."""
         now = time.time()
         node = self._access.nodes[name]
         reach = exam.reach if exam else Reach(now, pending=True)
-        state = State.UNKNOWN if reach.pending else State.OK if reach.up else State.CRITICAL
+        if reach.pending:
+            state = State.UNKNOWN
+        elif reach.up:
+            state = State.OK
+        else:
+            state = State.CRITICAL
+
         verdict = Verdict(name, state, now, reach.failed, maintenance=node.maintenance)
-        if self._alerts:  # not imported just for this: the dashboard's first paint asks for every node
+        # Mutes apply only if they are loaded already. Importing them would delay the dashboard's first paint, which
+        # asks for every node.
+        if self._alerts:
             verdict = self._alerts.store.apply(verdict, now)
+
         if exam is None:
             return Status(node, reach, RoundTrips(PingMethod.ICMP), verdict)
         return Status(node, reach, exam.trips, verdict, exam.sample, exam.facts)
@@ -383,100 +461,133 @@ class LiveState:
         if monitor is None:
             return ()
         live = monitor.history(name, metric)
-        past = self._recorder.recent if self._recorder and not self.attached else None  # it would overlap
         missing = monitor.length - len(live)
-        if missing > 0 and self._access.prometheus and (earlier := self._access.prometheus.charts.get((name, metric))):
-            return [*earlier[-missing:], *live]
-        if past is None or missing <= 0:
+        if missing <= 0:
+            return live
+
+        if self._access.prometheus:
+            earlier = self._access.prometheus.charts.get((name, metric))
+            if earlier:
+                return [*earlier[-missing:], *live]
+
+        # The recording would overlap with the values that the background monitor has sent.
+        past = self._recorder.recent if self._recorder and not self.attached else None
+        if past is None:
             return live
         node = monitor.watch(name).node
         intervals = self._access.settings.intervals
-        echoes = metric in ("rtt", "echoes")
-        every = node.ping_interval or intervals.ping if echoes else node.interval or intervals.fast
-        return [*past.values(name, metric, every, missing), *live]
+        if metric in ("rtt", "echoes"):
+            interval = node.ping_interval or intervals.ping
+        else:
+            interval = node.interval or intervals.fast
+        return [*past.values(name, metric, interval, missing), *live]
 
     def copy_histories(self, names: Iterable[str], wanted: Container[str]) -> dict[str, LiveHistory]:
-        """Return the monitor's values with their times, for `read_timeline`."""
+        """Return the monitor's values of the `wanted` metrics with their times, by node, for `read_timeline`."""
         monitor = self._last_monitor
         if monitor is None:
             return {}
         histories = {name: monitor.watch(name).copy_history(wanted) for name in names}
-        return (
-            {name: self._access.prometheus.extend_history(name, own) for name, own in histories.items()}
-            if self._access.prometheus
-            else histories
-        )
+        prometheus = self._access.prometheus
+        if not prometheus:
+            return histories
+        return {name: prometheus.extend_history(name, history) for name, history in histories.items()}
 
     def log(self) -> Sequence[Event]:
-        """Return the last 1,000 events except status updates, oldest first, including those recorded before the start."""
+        """Return the last 1,000 events except status updates, oldest first.
+
+        Includes events that were recorded before the start.
+        """
         monitor = self._last_monitor
         if monitor is None:
             return ()
         live = monitor.bus.log
         past = self._recorder.recent if self._recorder else None
         missing = (live.maxlen or 0) - len(live)
-        return (*past.events[-missing:], *live) if past and missing else tuple(live)
+        if past and missing:
+            return (*past.events[-missing:], *live)
+        return tuple(live)
 
     async def events(self, *, statuses: bool = True) -> AsyncGenerator[Event, None]:
-        """Yield new events until `close`. Each caller has its own bounded queue; updates of `statuses` coalesce per node."""
+        """Yield new events until `close`. With `statuses`, these include the updates of each node's status.
+
+        Each caller has its own bounded queue, which keeps only the newest status update of a node.
+        """
         if self.monitor:
             async for event in self.monitor.events(statuses):
                 yield event
 
     async def follow_news(self, *, from_start: bool) -> AsyncGenerator[Event, None]:
-        """Yield the events that are worth a line. `from_start` includes those of nodes that answered while the monitor started."""
+        """Yield the events that are worth a line of output.
+
+        With `from_start`, begin with the events of the nodes that answered while the monitor started.
+        """
         from ..monitor.event_text import is_news
 
-        if self.monitor:
-            bus = self.monitor.bus
-            async for event in bus.read(False, [event for event in bus.log if event.node] if from_start else ()):
-                if isinstance(event, VerdictChanged) and not event.before.known:  # the log knows the remembered state
-                    event = next((logged for logged in bus.log if getattr(logged, "after", None) is event.after), event)
-                if is_news(event):
-                    yield event
+        if not self.monitor:
+            return
+        bus = self.monitor.bus
+        earlier = [event for event in bus.log if event.node] if from_start else []
+        async for event in bus.read(statuses=False, earlier=earlier):
+            if isinstance(event, VerdictChanged) and not event.before.known:
+                event = _find_logged_change(event, bus.log)
+            if is_news(event):
+                yield event
 
     def refresh(self, names: Iterable[str]) -> None:
-        """Request a full sample of these nodes, so that a repair shows within two seconds. Skips nodes that are not connected."""
+        """Request a full sample of these nodes, so that a repair shows within two seconds.
+
+        Nodes that are not connected are skipped.
+        """
         if self.monitor:
             self.monitor.refresh(list_names(names))
 
     def retry(self, name: str) -> None:
         """Reconnect to a node now, even after a rejected login."""
         if self.monitor:
-            self.monitor.pool.forget(self._access.nodes[name].for_jobs())  # the watcher resets only its own login
+            # The node's watcher resets only its own login, so the job login is reset here.
+            self.monitor.pool.forget(self._access.nodes[name].for_jobs())
             self.monitor.watch(name).retry()
             if self.attached and self.status(name).reach.needs_login:
                 self._tasks = [task for task in self._tasks if not task.done()]
-                self._tasks.append(asyncio.create_task(self._log_in(self.monitor, name)))
+                self._start_task(self._log_in(self.monitor, name))
         if self.job_monitor:
             self.job_monitor.watch(name).retry()
 
     async def _log_in(self, monitor: Monitor, name: str) -> None:
-        """The background monitor cannot ask questions, but it uses the master that this login leaves."""
+        """Log in to a node for the background monitor, which cannot ask for a password or a code.
+
+        This login leaves an SSH master connection open, which the background monitor then uses.
+        """
         try:
             await monitor.pool.connect(self._access.nodes[name])
         except SshError as error:
-            monitor.emit(MessageLogged(time.time(), name, str(error)))
+            _log_message(monitor, str(error), node=name)
         monitor.watch(name).retry()
 
     async def connect_admin(self, name: str) -> Connection:
         """Return a connection to a monitored node as the admin login, which may use sudo. Raises SshError."""
         watch = self.monitor.watch(name) if self.monitor else None
-        if (
-            watch is None
-            or self._access.pool is None
-            or not (watch.connection or watch.reach.up or self._access.prometheus)
-        ):
+        pool = self._access.pool
+        if watch is None or pool is None:
             raise ShellError(f"{name} is not connected")
-        if watch.connection is None:
-            self._access.pool.wake(node := self._access.nodes[name])
-            return await self._access.pool.connect(node)
-        return watch.connection
+        if watch.connection is not None:
+            return watch.connection
+
+        # The monitor has no connection of its own if it gets its samples from elsewhere.
+        may_be_reachable = watch.reach.up or self._access.prometheus
+        if not may_be_reachable:
+            raise ShellError(f"{name} is not connected")
+        node = self._access.nodes[name]
+        pool.wake(node)
+        return await pool.connect(node)
 
     def get_setup_error(self, name: str) -> SshError | None:
         """Return what the user must fix before gridtui can log in to a node."""
         watch = self.monitor.watch(name) if self.monitor else None
-        return watch.setup_error if watch and watch.reach.failed else None
+        if watch and watch.reach.failed:
+            return watch.setup_error
+        return None
 
     def explain_verdict(self, name: str) -> Sequence[ReasonDetail]:
         """Return the threshold and sample counts behind each reason of a node's verdict."""
@@ -504,9 +615,31 @@ class LiveState:
         return self._alerts
 
     def apply_mutes(self) -> None:
-        for monitor in filter(None, (self.monitor, self.job_monitor)):
-            monitor.apply_mutes()
+        """Make the running monitors follow a change of the mutes."""
+        if self.monitor:
+            self.monitor.apply_mutes()
+        if self.job_monitor:
+            self.job_monitor.apply_mutes()
 
 
 def list_paths(sources: str | Path | Sequence[str | Path]) -> tuple[Path, ...]:
-    return tuple(map(Path, [sources] if isinstance(sources, str | os.PathLike) else sources))
+    """Convert one source, or several, into a tuple of paths."""
+    if isinstance(sources, str | os.PathLike):
+        return (Path(sources),)
+    return tuple(Path(source) for source in sources)
+
+
+def _log_message(monitor: Monitor, text: str, *, node: str | None = None, alarm: bool = False) -> None:
+    """Add a message to the monitor's events. Without `node`, it is about this machine."""
+    monitor.emit(MessageLogged(time.time(), node, text, alarm=alarm))
+
+
+def _find_logged_change(change: VerdictChanged, log: Iterable[Event]) -> Event:
+    """Return the log's version of a node's first verdict, or else `change` itself.
+
+    The log's version starts from the state that was remembered from an earlier run, and not from "unknown".
+    """
+    for logged in log:
+        if getattr(logged, "after", None) is change.after:
+            return logged
+    return change

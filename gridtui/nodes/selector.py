@@ -1,4 +1,9 @@
-"""Turn a selection into nodes. If it tests live values that no monitor has, the candidates are examined first."""
+"""Turn a selection, such as `@web & cpu<20`, into nodes.
+
+`where` selects nodes (the option `-w`), and `exclude` takes some of them out again (`-x`). A selection may test *live
+values*, which come from the nodes and not from the inventory. A running monitor has them. Otherwise the *candidates*
+(the nodes that may match) are *examined* first: gridtui connects to each and measures it once.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from .. import inventory as inventories
 from ..errors import LoginError, SelectionError
 from ..inventory import RequiredData
-from ..model import NOTHING, Node, clean, find_nodes, login_key
+from ..model import NOTHING, Node, Status, clean, find_nodes, login_key
 from ..model.metrics import CHECK, FROM_COMMANDS, UPDATE_COUNTS
 from .access import NodeAccess
 from .live import LiveState
@@ -33,25 +38,31 @@ class NodeSelector:
         """Resolve a selection against current values, in inventory order. Raises SelectionError."""
         chosen = inventories.select(text, self._access.inventory)
         self.validate(chosen)
-        live = self._live
-        return chosen.resolve(self._access.inventory, live.status if live.monitor else live.build_status)
+        get_status = self._live.status if self._live.monitor else self._live.build_status
+        return chosen.resolve(self._access.inventory, get_status)
 
     def candidates(self, chosen: Selection) -> list[str]:
         """Return the nodes that may match a selection; exact if it needs no live values. Raises SelectionError."""
         self.validate(chosen)
         if chosen.needs:
-            if "state" in chosen.fields and not self._live.monitor:  # depends on sleep
-                self._live.alerts.store.refresh()
+            if "state" in chosen.fields and not self._live.monitor:
+                self._live.alerts.store.refresh()  # the stored mutes say which nodes are asleep
             return chosen.candidates(self._access.inventory)
+
         matcher = chosen.bind(self._access.inventory)
-        if matcher.static is None:  # depends on maintenance
-            self._live.alerts.store.refresh()
+        if matcher.static is None:
+            self._live.alerts.store.refresh()  # it tests `state=maintenance`, which depends on the stored mutes
         return matcher.names(self._live.build_status)
 
     def validate(self, chosen: Selection) -> None:
-        for name in (field.split(".")[1] for field in chosen.fields if field.startswith(f"{CHECK}.")):
-            if not any(check.name == name for node in self._access.nodes.values() for check in node.checks):
+        """Raise SelectionError if a selection tests an unknown custom check, or a field that Prometheus lacks."""
+        for field in chosen.fields:
+            if not field.startswith(f"{CHECK}."):
+                continue
+            name = field.split(".")[1]  # the field is `check.NAME` or `check.NAME.LABEL`
+            if not any(_has_check(node, name) for node in self._access.nodes.values()):
                 raise SelectionError(f"unknown check `{clean(name, 60)}`", hint="define it in gridtui_checks")
+
         if self._access.prometheus:
             from ..monitor.prometheus import require_fields
 
@@ -61,7 +72,7 @@ class NodeSelector:
     async def choose(self, where: str = "", exclude: str = "", *, ping_only: bool = False) -> list[str]:
         """Return the selected names in inventory order, examining nodes first if the selection needs live values.
 
-        Without `ping_only`, such hosts are left out, and a selection of nothing else raises SelectionError.
+        Hosts that are only pinged are left out, unless `ping_only` is set. Raises SelectionError if that leaves none.
         """
         names = await self._choose(where, exclude)
         return names if ping_only else self.keep_logins(names)
@@ -74,52 +85,67 @@ class NodeSelector:
         return logins
 
     async def _choose(self, where: str, exclude: str) -> list[str]:
+        """Resolve a selection with the monitor's values if it has them, or else by examining the nodes."""
         wanted = where.strip()
         unwanted = exclude.strip()
-        if self._live.monitor and (wanted or unwanted) and self._has_values(wanted, unwanted):
-            excluded = set(self.select(exclude)) if unwanted else set()
-            names = [name for name in (self.select(where) if wanted else self._access.nodes) if name not in excluded]
-            self._require_samples(where, exclude, (name for name in names if not self._live.status(name).reach.up))
-            return names
-        return list(await self.select_once(where, exclude))
+        is_everything = not wanted and not unwanted
+        if is_everything or not self._live.monitor or not self._has_values(wanted, unwanted):
+            return list(await self.select_once(where, exclude))
+
+        excluded = set(self.select(exclude)) if unwanted else set()
+        included = self.select(where) if wanted else self._access.nodes
+        names = [name for name in included if name not in excluded]
+        unmeasured = (name for name in names if not self._live.status(name).reach.up)
+        self._require_samples(where, exclude, unmeasured)
+        return names
 
     def _has_values(self, where: str, exclude: str) -> bool:
-        """Whether the monitor can answer yet. Just after the start, `exclude="cpu>50"` would exclude nothing."""
+        """Whether the monitor has the live values for a selection yet.
+
+        Just after its start it has none, and `exclude="cpu>50"` would exclude nothing.
+        """
         chosen = inventories.combine_selections(where, exclude, self._access.inventory)
-        for status in map(self._live.status, chosen.candidates(self._access.inventory) if chosen.needs else ()):
-            has_sample = RequiredData.SAMPLE not in chosen.needs or (status.sample and "cpu" in status.sample.metrics)
-            has_sample = has_sample and all(
-                status.sample and name in status.sample.metrics for name in chosen.fields & UPDATE_COUNTS
-            )
-            has_facts = RequiredData.FACTS not in chosen.needs or status.facts
-            if status.reach.pending or (status.reach.up and not (status.node.ping_only or (has_sample and has_facts))):
-                return False
-        return True
+        if not chosen.needs:
+            return True
+        names = chosen.candidates(self._access.inventory)
+        return all(_is_measured(self._live.status(name), chosen) for name in names)
 
     async def resolve_nodes(self, names: Iterable[str] | None, where: str, exclude: str) -> list[Node]:
+        """Return the nodes with these `names`. If `names` is None, return the selected nodes."""
         wanted = await self.choose(where, exclude) if names is None else names
         return find_nodes(self._access.nodes, wanted)
 
     async def select_once(self, where: str, exclude: str) -> Sequence[str]:
+        """Resolve a selection without the monitor. If it needs live values, examine its candidates."""
         chosen = inventories.combine_selections(where, exclude, self._access.inventory)
         if not chosen.needs:
             return self.candidates(chosen)
+
         exams = await self.examine(where, exclude, sample=False)
-        self._require_samples(where, exclude, (name for name, exam in exams.items() if not (exam and exam.reach.up)))
+        unmeasured = (name for name, exam in exams.items() if not (exam and exam.reach.up))
+        self._require_samples(where, exclude, unmeasured)
         return list(exams)
 
     def _require_samples(self, where: str, exclude: str, unmeasured: Iterable[str]) -> None:
-        """A node that Prometheus does not scrape may accept SSH, and must not slip through `-x cpu>50`."""
-        if self._access.prometheus and (names := list(unmeasured)):
-            from ..inventory.conditions import is_live
+        """Raise SelectionError if a selection tests a live value, and Prometheus has no data for a selected node.
 
-            fields = inventories.combine_selections(where.strip(), exclude.strip()).fields - {"state", "layer"}
-            field = min(filter(is_live, fields), default="")
-            if field:
-                hint = "add `state=up` to the selection, or use `gridtui --source ssh`"
-                raise SelectionError(
-                    f"cannot test `{field}` on {inventories.fold(names)}: no data in Prometheus", hint=hint
-                )
+        A node that Prometheus does not scrape may still accept SSH. It must not slip through `-x cpu>50`.
+        """
+        if not self._access.prometheus:
+            return
+        names = list(unmeasured)
+        if not names:
+            return
+        from ..inventory.conditions import is_live
+
+        chosen = inventories.combine_selections(where.strip(), exclude.strip())
+        fields = chosen.fields - {"state", "layer"}  # these are known without data
+        live_fields = sorted(field for field in fields if is_live(field))
+        if live_fields:
+            raise SelectionError(
+                f"cannot test `{live_fields[0]}` on {inventories.fold(names)}: no data in Prometheus",
+                hint="add `state=up` to the selection, or use `gridtui --source ssh`",
+            )
 
     async def examine(
         self,
@@ -138,25 +164,29 @@ class NodeSelector:
         rules: Mapping[str, Rules] = NOTHING,
         _rejected: Mapping[str, LoginError] = NOTHING,
     ) -> dict[str, Examination | None]:
-        """Examine the selected nodes concurrently. Nodes not reached within `max_runtime` map to None. Raises SelectionError.
+        """Examine the selected nodes concurrently, or those in `names`. Raises SelectionError.
 
-        A selection by live values is resolved after examining all its candidates. `also` maps names to an extra query; nodes in `last` log
-        in after all others. `on_notice` gets the connection notices of this call in place of `note`. Nodes with `rules` also run their custom
-        checks and slow queries.
+        Nodes that are not reached within `max_runtime` map to None. A selection by live values is resolved after all
+        its candidates have been examined.
+
+        `sample` and `facts` say what to collect. `also` maps a node's name to an extra query. Nodes in `last` log in
+        after all others. `on_notice` gets the connection notices of this call in place of `note`. Nodes with `rules`
+        also run their custom checks and slow queries. `_rejected` has the logins that failed before, and are not tried
+        again.
         """
-        from ..monitor.health import rules_by_node
         from ..monitor.oneshot import examine_nodes
 
-        chosen = inventories.combine_selections(
-            *((where, exclude) if names is None else ("", "")), self._access.inventory
-        )
-        nodes = find_nodes(self._access.nodes, self.candidates(chosen) if names is None else names)
+        if names is None:
+            chosen = inventories.combine_selections(where, exclude, self._access.inventory)
+            names = self.candidates(chosen)
+        else:
+            chosen = inventories.combine_selections("", "", self._access.inventory)
+        nodes = find_nodes(self._access.nodes, names)
+
+        # Also collect whatever the selection tests.
         sample = sample or RequiredData.SAMPLE in chosen.needs
         facts = facts or RequiredData.FACTS in chosen.needs
-        if not rules and any(name.startswith(FROM_COMMANDS) for name in chosen.fields):
-            rules = rules_by_node(nodes, self._access.settings)
-        if chosen.fields & UPDATE_COUNTS:
-            rules = {name: replace(own, counts_updates=True) for name, own in rules.items()}
+        rules = self._extend_rules(rules, chosen, nodes)
 
         def make_pool(until: float) -> Pool:
             pool = self._access.make_pool(until, last, on_notice)
@@ -164,7 +194,6 @@ class NodeSelector:
                 pool.logins.reject(login_key(self._access.nodes[name]), error)
             return pool
 
-        timeout = self._access.settings.intervals.ping_timeout
         if self._access.prometheus:
             exams = await self._access.prometheus.examine(self._access.nodes, max_runtime)
             results: dict[str, Examination | None] = {node.name: exams[node.name] for node in nodes}
@@ -172,10 +201,43 @@ class NodeSelector:
                 for node in nodes:
                     on_result(exams[node.name])
         else:
+            timeout = self._access.settings.intervals.ping_timeout
             results = await examine_nodes(
                 nodes, make_pool, sample, facts, counters or {}, also, timeout, max_runtime, on_result, rules
             )
+
         if not chosen.needs:
             return results
-        names = chosen.resolve(self._access.inventory, lambda name: self._live.build_status(name, results.get(name)))
-        return {name: results[name] for name in names if name in results}
+        selected = chosen.resolve(self._access.inventory, lambda name: self._live.build_status(name, results.get(name)))
+        return {name: results[name] for name in selected if name in results}
+
+    def _extend_rules(
+        self, rules: Mapping[str, Rules], chosen: Selection, nodes: Sequence[Node]
+    ) -> Mapping[str, Rules]:
+        """Return rules, by node, that make an examination run the extra commands whose results a selection tests."""
+        from ..monitor.health import rules_by_node
+
+        if not rules and any(field.startswith(FROM_COMMANDS) for field in chosen.fields):
+            rules = rules_by_node(nodes, self._access.settings)
+        if chosen.fields & UPDATE_COUNTS:
+            rules = {name: replace(node_rules, counts_updates=True) for name, node_rules in rules.items()}
+        return rules
+
+
+def _has_check(node: Node, name: str) -> bool:
+    return any(check.name == name for check in node.checks)
+
+
+def _is_measured(status: Status, chosen: Selection) -> bool:
+    """Whether a node's status has all the values that a selection tests, or cannot be expected to get them."""
+    if status.reach.pending:
+        return False
+    if not status.reach.up or status.node.ping_only:
+        return True
+
+    metrics = status.sample.metrics if status.sample else NOTHING
+    if RequiredData.SAMPLE in chosen.needs and "cpu" not in metrics:  # the CPU usage needs two samples
+        return False
+    if RequiredData.FACTS in chosen.needs and not status.facts:
+        return False
+    return all(name in metrics for name in chosen.fields & UPDATE_COUNTS)
