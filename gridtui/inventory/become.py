@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from .._base.scripts import read_stripped_script
 from ..errors import Cause, GridtuiError
 from ..model import Node
 from ..ssh.quote import portable
@@ -19,6 +20,7 @@ from . import loader, templates, vault
 from .documents import VaultValue
 
 Ask = Callable[[str], Awaitable["str | None"]]
+"""Shows a question, and returns the password that the user has typed, or None."""
 RunCommand = Callable[[str, bytes], Awaitable[bytes]]
 """Runs a shell command with this input on a node, and returns its output."""
 
@@ -30,12 +32,19 @@ WRONG_PASSWORD = re.compile(rb"incorrect (password|authentication)|try again|Aut
 _NEEDS_PASSWORD = re.compile(rb"(password|authentication) is required")
 _NO_TERMINAL = "there is no terminal to ask for it; fix: use --become-password-fd, or sudo_password in Python"
 _INPUT_MARK = "gridtui-input"
-_NAMES = ("ansible_sudo_pass", "ansible_become_pass", "ansible_become_password")
-"""In Ansible's order of precedence."""
+"""The line between the password and the script in the input of a root shell."""
+_ROOT_SHELL = Path(__file__).with_name("root_shell.sh")
+_READ_PASSWORD = "-k -S -p :"  # noqa: S105
+"""Options of sudo: ignore an earlier authentication, and read the password from the input, with `:` as the prompt."""
+_VARIABLES = ("ansible_sudo_pass", "ansible_become_pass", "ansible_become_password")
+"""The variables that may hold the password. As in Ansible, the first one that is set wins."""
 
 
 def explain_refusal(line: str) -> str:
-    """Return a message of sudo. That of sudo-rs for a missing rule does not name its cause."""
+    """Return a line from sudo for display.
+
+    If sudoers has no rule for a command, the message of sudo-rs does not name the cause. That message is reworded.
+    """
     return re.sub(r"I'm sorry (\S+)\. I'm afraid I can't do that", r"sudoers does not allow this for \1", line)
 
 
@@ -67,26 +76,35 @@ class SudoPrompt:
         self._secret: str | None = None
         self._expiry: asyncio.TimerHandle | None = None
         self._until = 0.0
+        """When the password expires, in seconds since the epoch."""
 
     @property
     def is_known(self) -> bool:
-        # The loop's clock stops while a laptop sleeps.
+        """Whether a password is remembered."""
+        # The timer alone is not enough, because the event loop's clock stops while a laptop sleeps.
         return self._secret is not None and time.time() < self._until
 
     async def __call__(self, question: str) -> str | None:
         return self._secret if self.is_known else await self._ask(question)
 
     def remember(self, secret: str | None) -> None:
+        """Keep a password for `REMEMBER` seconds. None forgets it."""
         if self._expiry:
             self._expiry.cancel()
-        self._secret, self._until = secret, time.time() + REMEMBER
-        self._expiry = asyncio.get_running_loop().call_later(REMEMBER, self.remember, None) if secret else None
+            self._expiry = None
+
+        self._secret = secret
+        self._until = time.time() + REMEMBER
+        if secret:
+            self._expiry = asyncio.get_running_loop().call_later(REMEMBER, self.remember, None)
 
 
 class SudoPassword:
     """A password that is requested at the first prompt and verified on one node before the others get it.
 
-    With central accounts, a typo sent to 200 nodes would lock the account.
+    With central accounts, a typo sent to 200 nodes would lock the account. So the first node that calls `get` takes a
+    lock, and the other nodes wait. That node releases the lock by calling one of the `mark_*` methods. Once a node has
+    accepted the password, the lock is no longer needed.
     """
 
     def __init__(self, ask: Ask | None, missing: str = "") -> None:
@@ -97,9 +115,13 @@ class SudoPassword:
         self._retries = ask.tries - 1 if isinstance(ask, SudoPrompt) else 0
         self._secret: str | None = None
         self._lock = asyncio.Lock()
+        """Held by the node that is verifying the password."""
         self._accepted = False
+        """Whether any node has accepted the password."""
         self._refusing: list[str] = []
+        """The nodes that have refused it, in order."""
         self._stored: dict[str, SudoPassword] = {}
+        """One object for each password from the inventory, so that each is verified on one node too."""
 
     @property
     def _rejected_by(self) -> str:
@@ -107,11 +129,16 @@ class SudoPassword:
         return self._refusing[0] if self._refusing and not self._accepted else ""
 
     def for_node(self, node: Node) -> SudoPassword:
-        """As in Ansible, a password in the inventory wins."""
+        """Return the password to use on a node. As in Ansible, one from the inventory wins over a typed one."""
         secret = find_password(node)
         if secret:
             return self._stored.setdefault(secret, SudoPassword(answer_with(secret)))
-        return SudoPassword(None, why) if not self._ask and (why := explain_missing(node)) else self
+
+        if not self._ask:
+            reason = explain_missing(node)
+            if reason:
+                return SudoPassword(None, reason)
+        return self
 
     async def get(self, node: str) -> str:
         """Return the password. The caller must then call one of the `mark_*` methods. Raises NoPasswordError."""
@@ -119,6 +146,7 @@ class SudoPassword:
             raise WrongPasswordError()
         if self._accepted and self._secret is not None:
             return self._secret
+
         await self._lock.acquire()
         try:
             if self._rejected_by:
@@ -132,18 +160,21 @@ class SudoPassword:
         except BaseException:
             self._lock.release()
             raise
-        if self._accepted:  # verified while this node was waiting
+
+        # The lock stays held while this node verifies the password, unless another node has done so in the meantime.
+        if self._accepted:
             self._lock.release()
         return self._secret
 
     @property
     def may_retry(self) -> bool:
+        """Whether the user may type another password after a refusal."""
         return self._retries > 0 and not self._accepted
 
     async def retry(self, node: str) -> str | None:
         """Ask for another password, instead of `mark_refused`. The other nodes go on waiting."""
         assert isinstance(self._ask, SudoPrompt)
-        self._retries = self._retries - 1
+        self._retries -= 1
         self._asked = False
         self._secret = None
         self._ask.remember(None)
@@ -152,7 +183,7 @@ class SudoPassword:
         return self._secret
 
     async def repeat(self, question: str) -> str | None:
-        """Return the accepted password, or else ask."""
+        """Return the password once a node has accepted it. Until then, ask `question`, if there is a way to ask."""
         if self._accepted or not self._ask:
             return self._secret
         return await self._ask(question)
@@ -179,26 +210,28 @@ class SudoPassword:
             self._lock.release()
 
     async def verify(self, node: Node, run: RunCommand, program: str = "true") -> str | None:
-        """Return the password that sudo takes for `program`, or None if it asks for none. For commands that cannot answer a prompt.
+        """Return the password that sudo takes for `program` on a node, or None if it asks for none.
 
-        Raises NoPasswordError, and what `run` raises.
+        This is for commands that cannot answer a prompt. Raises NoPasswordError, and what `run` raises.
         """
-
-        def try_sudo(options: str, input: bytes) -> Awaitable[bytes]:
-            script = f'[ "$(id -u)" = 0 ] || LC_ALL=C sudo {options} {program} 2>&1 >/dev/null; echo "status $?"'
-            return run(f"exec {portable(script)}", input)
-
-        if not _NEEDS_PASSWORD.search(await try_sudo("-n", b"")):
+        reply = await _try_sudo(run, "-n", program, b"")  # -n: fail instead of asking
+        if not _NEEDS_PASSWORD.search(reply):
             return None
+
         password = self.for_node(node)
         secret = await password.get(node.name)
         try:
-            reply = await try_sudo("-k -S -p :", f"{secret}\n".encode())
-            while WRONG_PASSWORD.search(reply) and password.may_retry and (typed := await password.retry(node.name)):
-                secret, reply = typed, await try_sudo("-k -S -p :", f"{typed}\n".encode())
+            reply = await _try_sudo(run, _READ_PASSWORD, program, f"{secret}\n".encode())
+            while WRONG_PASSWORD.search(reply) and password.may_retry:
+                typed = await password.retry(node.name)
+                if not typed:
+                    break
+                secret = typed
+                reply = await _try_sudo(run, _READ_PASSWORD, program, f"{secret}\n".encode())
         except BaseException:
             password.mark_unverified()
             raise
+
         if reply.endswith(b"status 0\n"):
             password.mark_accepted()
         elif WRONG_PASSWORD.search(reply):
@@ -209,8 +242,14 @@ class SudoPassword:
         return secret
 
 
+async def _try_sudo(run: RunCommand, options: str, program: str, input: bytes) -> bytes:
+    """Run `program` with sudo on a node, unless the login is root. Return the error output, and a line `status N`."""
+    script = f'[ "$(id -u)" = 0 ] || LC_ALL=C sudo {options} {program} 2>&1 >/dev/null; echo "status $?"'
+    return await run(f"exec {portable(script)}", input)
+
+
 def answer_with(secret: str) -> Ask:
-    """Return a prompt that needs no terminal."""
+    """Return an `Ask` that always answers with this password, and so needs no terminal."""
 
     async def answer(_: str) -> str:
         return take_first_line(secret)
@@ -219,26 +258,34 @@ def answer_with(secret: str) -> Ask:
 
 
 def take_first_line(secret: str) -> str:
-    """sudo would count each further line as another attempt, or pass it on to the command."""
+    """Return the first line of a password.
+
+    sudo would count each further line as another attempt, or pass it on to the command.
+    """
     return secret.partition("\n")[0].removesuffix("\r")
 
 
 def build_root_shell(name: str, sudo: str = "sudo -S -p :") -> str:
-    """Return a command that runs its input as root, after `build_password_input`."""
-    # If sudo does not ask, the shell must not run the password.
-    skip = f'while read -r l && [ "$l" != {_INPUT_MARK} ]; do :; done; exec /bin/sh -s {name}'
-    return f"{sudo} {portable(skip)}"
+    """Return a command that runs a script as root. Its input must be `build_password_input`, and then the script.
+
+    `name` is an argument for the shell, which `ps` shows. It may be ''.
+    """
+    arguments = [name] if name else []
+    command = portable(read_stripped_script(_ROOT_SHELL), _INPUT_MARK, *arguments)
+    return f"{sudo} {command}"
 
 
 def build_password_input(secret: str) -> bytes:
+    """Return what the command from `build_root_shell` must read before its script."""
     return f"{secret}\n{_INPUT_MARK}\n".encode()
 
 
 def find_password(node: Node) -> str | None:
-    """Return the node's password, unless it has none or `unlock_passwords` has not evaluated it."""
+    """Return the node's password from the inventory. None if it has none, or if it still needs `unlock_passwords`."""
     value = _find_value(node)
     if isinstance(value, VaultValue):
-        return take_first_line(value.plain) if isinstance(value.plain, str) else None
+        is_decrypted = isinstance(value.plain, str)
+        return take_first_line(value.plain) if is_decrypted else None
     if not isinstance(value, str | int) or value == "" or templates.has_template(value):
         return None
     return take_first_line(str(value))
@@ -247,30 +294,46 @@ def find_password(node: Node) -> str | None:
 def explain_missing(node: Node) -> str:
     """Return why `unlock_passwords` could not evaluate the node's password, or ""."""
     value = _find_value(node)
-    return f"cannot evaluate the inventory's: {value}" if isinstance(value, templates.TemplateError) else ""
+    if isinstance(value, templates.TemplateError):
+        return f"cannot evaluate the inventory's: {value}"
+    return ""
 
 
 def unlock_passwords(nodes: Sequence[Node], sources: Sequence[Path]) -> list[Node]:
-    """Return the nodes with their passwords decrypted and evaluated. Blocks, and may run the vault's password program."""
-    if all(map(find_password, nodes)):
+    """Return the nodes with their passwords decrypted and evaluated. Blocks, and may run the vault's password program.
+
+    Where that fails, the variable holds the TemplateError, for `explain_missing`.
+    """
+    if all(find_password(node) for node in nodes):
         return list(nodes)
+
+    # The password may be in an encrypted file, which was not decrypted when the inventory was loaded.
     secrets = vault.Vault(is_unlocked=True)
-    unlocked = loader.parse(sources, vault=secrets).inventory.nodes if any(vault.list_encrypted_files(sources)) else {}
+    reloaded: Mapping[str, Node] = {}
+    if any(vault.list_encrypted_files(sources)):
+        reloaded = loader.parse(sources, vault=secrets).inventory.nodes
 
     def unlock(node: Node) -> Node:
-        complete = unlocked.get(node.name, node)
+        complete = reloaded.get(node.name, node)
         value = _find_value(complete)
         if value is None:
             return node
+
         scope = templates.TemplateScope({**complete.vars, "inventory_hostname": node.name}, secrets.decrypt_value)
         try:
             value = VaultValue(plain=str(templates.render(value, scope)))
         except templates.TemplateError as error:
             value = error
-        return replace(node, vars={**node.vars, _NAMES[0]: value})
+        winning_variable = _VARIABLES[0]
+        return replace(node, vars={**node.vars, winning_variable: value})
 
-    return list(map(unlock, nodes))
+    return [unlock(node) for node in nodes]
 
 
 def _find_value(node: Node) -> object:
-    return next((node.vars[name] for name in _NAMES if node.vars.get(name) is not None), None)
+    """Return the value of the node's password variable as it is, or None."""
+    for name in _VARIABLES:
+        value = node.vars.get(name)
+        if value is not None:
+            return value
+    return None
