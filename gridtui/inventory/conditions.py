@@ -1,6 +1,10 @@
 """Conditions of the selection language: `load<0.5`, `mem.free>8G`, `site=berlin`.
 
-Each condition is compiled once into a predicate. An unknown value makes every comparison false, including `!=`.
+A condition tests a *field*. The node's name and its labels are *static* fields, which come from the inventory. The
+others are *live*: they come from the node's status. These are metrics (`load`), facts (`os`), `state`, `layer` (the
+layer at which a node is unreachable) and `attested` (whether the node's TPM confirms its boot).
+
+Each live condition is compiled once into a predicate. An unknown value makes every comparison false, including `!=`.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ class Condition:
 NodePredicate = Callable[[str, Status | None], bool]
 """Takes a node's name and status, and returns whether the node is selected."""
 
-_ORDER: Mapping[str, Callable[[Any, Any], bool]] = {
+_COMPARISONS: Mapping[str, Callable[[Any, Any], bool]] = {
     "=": operator.eq,
     "!=": operator.ne,
     "<": operator.lt,
@@ -55,22 +59,35 @@ _ORDER: Mapping[str, Callable[[Any, Any], bool]] = {
     ">": operator.gt,
     ">=": operator.ge,
 }
+_ORDERING_OPERATORS = ("<", "<=", ">", ">=")
 _STATES: Mapping[str, State] = {state.name.lower(): state for state in State}
 _STATE_NAMES = ("up", "down", "asleep", "maintenance", *_STATES)
+_ROUND_TRIP_READERS: Mapping[str, Callable[[Status], float | None]] = {
+    "rtt": lambda status: status.trips.last,
+    "rtt.min": lambda status: status.trips.min,
+    "rtt.avg": lambda status: status.trips.avg,
+    "rtt.max": lambda status: status.trips.max,
+    "jitter": lambda status: status.trips.jitter,
+    "loss": lambda status: status.trips.loss,
+}
 
 
 def required_data(condition: Condition) -> frozenset[RequiredData]:
     """Return the live data that a condition requires. Names and labels require none."""
     field = condition.field
+    if field in MEASURED_BY_MONITOR or field == "layer":
+        return frozenset({RequiredData.REACH})
     if field in METRICS:
-        return frozenset({RequiredData.REACH if field in MEASURED_BY_MONITOR else RequiredData.SAMPLE})
+        return frozenset({RequiredData.SAMPLE})
     if field == "state":
+        if condition.value == "maintenance":
+            return frozenset()
         if condition.value in ("up", "down"):
             return frozenset({RequiredData.REACH})
-        return frozenset() if condition.value == "maintenance" else frozenset({RequiredData.REACH, RequiredData.SAMPLE})
-    if field == "layer":
-        return frozenset({RequiredData.REACH})
-    return frozenset({RequiredData.FACTS}) if is_live(field) else frozenset()
+        return frozenset({RequiredData.REACH, RequiredData.SAMPLE})
+    if is_live(field):
+        return frozenset({RequiredData.FACTS})
+    return frozenset()
 
 
 def check(condition: Condition) -> None:
@@ -86,27 +103,40 @@ def is_live(field: str) -> bool:
 
 def select_static(condition: Condition, nodes: Mapping[str, Node]) -> frozenset[str]:
     """Return the nodes that match a condition on `name` or a label. Raises SelectionError for an unknown field."""
-    if condition.field == "name":
-        test = _text_test(condition)
-        return frozenset(name for name in nodes if test(name))
     field = condition.field
-    carriers = {name: value for name, node in nodes.items() if (value := node.labels.get(field)) is not None}
-    if not carriers:
-        labels = {label for node in nodes.values() for label in node.labels}
-        known = [*METRICS, *FACTS, *sorted(labels)]
-        near = difflib.get_close_matches(field, known, 1)
-        hint = f"did you mean {near[0]}?" if near else "use a metric, a fact or a label"
-        raise condition.build_error(f"unknown field `{clean(field, 40)}`", hint)
-    if condition.op in ("<", "<=", ">", ">="):
-        wanted = _parse_quantity(condition)
-        compare = _ORDER[condition.op]
-        return frozenset(
-            name
-            for name, value in carriers.items()
-            if (number := amounts.parse_number(value)) is not None and compare(number, wanted)
-        )
-    test = _text_test(condition)
-    return frozenset(name for name, value in carriers.items() if test(value))
+    if field == "name":
+        matches = _compile_text_test(condition)
+        return frozenset(name for name in nodes if matches(name))
+
+    values = {name: node.labels[field] for name, node in nodes.items() if field in node.labels}
+    if not values:
+        raise _unknown_field_error(condition, nodes)
+
+    if condition.op in _ORDERING_OPERATORS:
+        matches = _compile_numeric_label_test(condition)
+    else:
+        matches = _compile_text_test(condition)
+    return frozenset(name for name, value in values.items() if matches(value))
+
+
+def _unknown_field_error(condition: Condition, nodes: Mapping[str, Node]) -> SelectionError:
+    labels = {label for node in nodes.values() for label in node.labels}
+    known = [*METRICS, *FACTS, *sorted(labels)]
+    near = difflib.get_close_matches(condition.field, known, 1)
+    hint = f"did you mean {near[0]}?" if near else "use a metric, a fact or a label"
+    return condition.build_error(f"unknown field `{clean(condition.field, 40)}`", hint)
+
+
+def _compile_numeric_label_test(condition: Condition) -> Callable[[str], bool]:
+    """Compile a condition such as `rack>3` into a test of the label's value. Text that is no number never matches."""
+    wanted = _parse_quantity(condition)
+    compare = _COMPARISONS[condition.op]
+
+    def test(value: str) -> bool:
+        number = amounts.parse_number(value)
+        return number is not None and compare(number, wanted)
+
+    return test
 
 
 def compile_live(condition: Condition) -> NodePredicate:
@@ -124,168 +154,219 @@ def compile_live(condition: Condition) -> NodePredicate:
         return _compile_number(condition)
     if field in ("has", "gpu.name"):
         return _compile_list(condition)
-    if condition.op in ("<", "<=", ">", ">="):
+    if condition.op in _ORDERING_OPERATORS:
         return _compile_version(condition)
     return _compile_text(condition)
 
 
 def _compile_metric(condition: Condition) -> NodePredicate:
+    """Compile a condition such as `load<0.5` or `rtt>20ms`."""
     name = condition.field
     wanted = _parse_quantity(condition, METRICS[name].unit)
-    compare = _ORDER[condition.op]
-    if name in MEASURED_BY_MONITOR:
-        read = _TRIPS[name]
+    compare = _COMPARISONS[condition.op]
 
-        def on_trips(_: str, status: Status | None) -> bool:
-            value = read(status) if status is not None and status.trips.sent else None
-            return value is not None and compare(value, wanted)
+    def matches_round_trips(_: str, status: Status | None) -> bool:
+        if status is None or not status.trips.sent:
+            return False
+        value = _ROUND_TRIP_READERS[name](status)
+        return value is not None and compare(value, wanted)
 
-        return on_trips
-
-    def on_sample(_: str, status: Status | None) -> bool:
+    def matches_sample(_: str, status: Status | None) -> bool:
         # The last sample of an unreachable node is stale.
         if status is None or status.sample is None or status.reach.failed is not None:
             return False
         value = status.sample.metrics.get(name)
         return value is not None and compare(value, wanted)
 
-    return on_sample
-
-
-_TRIPS: Mapping[str, Callable[[Status], float | None]] = {
-    "rtt": lambda status: status.trips.last,
-    "rtt.min": lambda status: status.trips.min,
-    "rtt.avg": lambda status: status.trips.avg,
-    "rtt.max": lambda status: status.trips.max,
-    "jitter": lambda status: status.trips.jitter,
-    "loss": lambda status: status.trips.loss,
-}
+    return matches_round_trips if name in MEASURED_BY_MONITOR else matches_sample
 
 
 def _compile_state(condition: Condition) -> NodePredicate:
-    word, equal = _parse_choice(condition, _STATE_NAMES)
+    """Compile a condition such as `state=up` or `state!=warning`."""
+    word, wants_equal = _parse_choice(condition, _STATE_NAMES)
+    if word in ("up", "down", "asleep"):
+        return _compile_reach(word, wants_equal)
+
+    def matches_maintenance(_: str, status: Status | None) -> bool:
+        if status is None:
+            return False
+        in_maintenance = status.node.maintenance or status.verdict.maintenance
+        return in_maintenance == wants_equal
+
     if word == "maintenance":
-        return lambda _, status: status is not None and (status.node.maintenance or status.verdict.maintenance) is equal
-    if word == "up":
-        return lambda _, status: status is not None and not status.reach.pending and status.reach.up is equal
-    if word in ("down", "asleep"):
-        return lambda _, status: (
-            status is not None
-            and not status.reach.pending
-            and (status.reach.failed is not None and status.verdict.asleep is (word == "asleep")) is equal
-        )
+        return matches_maintenance
     wanted = _STATES[word]
-    return lambda _, status: status is not None and (status.verdict.state is wanted) is equal
+
+    def matches_health(_: str, status: Status | None) -> bool:
+        if status is None:
+            return False
+        is_equal = status.verdict.state is wanted
+        return is_equal == wants_equal
+
+    return matches_health
+
+
+def _compile_reach(word: str, wants_equal: bool) -> NodePredicate:
+    """Compile the state `up`, `down` or `asleep`. A node that gridtui has put to sleep does not count as down."""
+
+    def test(_: str, status: Status | None) -> bool:
+        if status is None or status.reach.pending:
+            return False
+        if status.reach.failed is None:
+            actual = "up"
+        elif status.verdict.asleep:
+            actual = "asleep"
+        else:
+            actual = "down"
+        is_equal = actual == word
+        return is_equal == wants_equal
+
+    return test
 
 
 def _compile_layer(condition: Condition) -> NodePredicate:
-    word, equal = _parse_choice(condition, [layer.value for layer in Layer])
+    """Compile a condition such as `layer=login`. Only unreachable nodes can match it."""
+    word, wants_equal = _parse_choice(condition, [layer.value for layer in Layer])
     wanted = Layer(word)
-    return lambda _, status: (
-        status is not None and status.reach.failed is not None and (status.reach.failed is wanted) is equal
-    )
+
+    def test(_: str, status: Status | None) -> bool:
+        if status is None or status.reach.failed is None:
+            return False
+        is_equal = status.reach.failed is wanted
+        return is_equal == wants_equal
+
+    return test
 
 
 def _compile_attested(condition: Condition) -> NodePredicate:
-    word, equal = _parse_choice(condition, ("true", "false", "yes", "no"))
-    wanted = (word in ("true", "yes")) is equal
+    """Compile a condition such as `attested=true`. A node that is not up does not count as attested."""
+    word, wants_equal = _parse_choice(condition, ("true", "false", "yes", "no"))
+    is_yes = word in ("true", "yes")
+    wants_attested = is_yes if wants_equal else not is_yes
 
-    def is_attested(status: Status) -> bool:
-        return status.reach.up and status.facts is not None and status.facts.extra.get("attestation") == ATTESTED
+    def test(_: str, status: Status | None) -> bool:
+        if status is None:
+            return False
+        facts = status.facts
+        is_attested = status.reach.up and facts is not None and facts.extra.get("attestation") == ATTESTED
+        return is_attested == wants_attested
 
-    return lambda _, status: status is not None and is_attested(status) is wanted
+    return test
 
 
 def _compile_number(condition: Condition) -> NodePredicate:
+    """Compile a condition on a fact that is a number, such as `cpus>=8`. The value 0 means that it is unknown."""
     wanted = _parse_quantity(condition)
-    compare = _ORDER[condition.op]
+    compare = _COMPARISONS[condition.op]
     read: Callable[[Facts], int] = operator.attrgetter(condition.field)
 
     def test(_: str, status: Status | None) -> bool:
-        value = read(status.facts) if status is not None and status.facts is not None else 0
+        if status is None or status.facts is None:
+            return False
+        value = read(status.facts)
         return value > 0 and compare(value, wanted)
 
     return test
 
 
 def _compile_list(condition: Condition) -> NodePredicate:
+    """Compile a condition on a fact that is a list: `has=docker`, `gpu.name~A100`.
+
+    `=` and `~` select a node if any entry matches, and `!=` selects it if none does.
+    """
     if condition.op not in ("=", "!=", "~"):
         raise _text_operator_error(condition)
-    equal = condition.op != "!="
-    matches = _text_test(condition if equal else replace(condition, op="="), True)
-    gpus = condition.field == "gpu.name"
+    wants_match = condition.op != "!="
+    positive = condition if wants_match else replace(condition, op="=")
+    matches = _compile_text_test(positive, any_case=True)
+    is_about_gpus = condition.field == "gpu.name"
 
     def test(_: str, status: Status | None) -> bool:
         if status is None or status.facts is None:
             return False
-        values = status.facts.gpus if gpus else status.facts.capabilities
-        if not values and status.reach.method is PingMethod.NONE:  # not known to Prometheus
+        values = status.facts.gpus if is_about_gpus else status.facts.capabilities
+        # With Prometheus as the source, which measures no pings, an empty list means that it is unknown.
+        if not values and status.reach.method is PingMethod.NONE:
             return False
-        return any(matches(value) for value in values) is equal
+        has_match = any(matches(value) for value in values)
+        return has_match == wants_match
 
     return test
 
 
 def _compile_text(condition: Condition) -> NodePredicate:
-    matches = _text_test(condition, True)
+    """Compile a condition on a fact that is text, such as `os=debian`. An empty fact is unknown."""
+    matches = _compile_text_test(condition, any_case=True)
     read = _fact_reader(condition.field)
 
     def test(_: str, status: Status | None) -> bool:
-        value = read(status.facts) if status is not None and status.facts is not None else ""
+        if status is None or status.facts is None:
+            return False
+        value = read(status.facts)
         return bool(value) and matches(value)
 
     return test
 
 
 def _compile_version(condition: Condition) -> NodePredicate:
+    """Compile a comparison of versions, such as `kernel>=6.1`."""
     if condition.field not in ("os.version", "kernel"):
         raise _text_operator_error(condition)
     wanted = _parse_version(condition.value)
-    compare = _ORDER[condition.op]
-    read = _fact_reader(condition.field)
     if not wanted:
         raise condition.build_error(f"invalid version `{clean(condition.value, 40)}`", "try 12 or 6.1")
+    compare = _COMPARISONS[condition.op]
+    read = _fact_reader(condition.field)
 
     def test(_: str, status: Status | None) -> bool:
-        value = _parse_version(read(status.facts)) if status is not None and status.facts is not None else ()
-        return bool(value) and compare(value, wanted)
+        if status is None or status.facts is None:
+            return False
+        version = _parse_version(read(status.facts))
+        return bool(version) and compare(version, wanted)
 
     return test
 
 
 def _fact_reader(field: str) -> Callable[[Facts], str]:
+    """Return a function that reads a field from `Facts`. The field `os.version` is the attribute `os_version`."""
     reader: Callable[[Facts], str] = operator.attrgetter(field.replace(".", "_"))
     return reader
 
 
 def _parse_version(text: str) -> tuple[int, ...]:
+    """Return the numbers of the first version in `text`: (6, 1, 0) for `v6.1.0-13-amd64`. Empty if there is none."""
     match = re.match(r"\D{0,20}?(\d{1,9}(?:\.\d{1,9})*)", text, re.ASCII)
-    return tuple(int(part) for part in match[1].split(".")) if match else ()
+    if not match:
+        return ()
+    return tuple(int(part) for part in match[1].split("."))
 
 
-def _text_test(condition: Condition, any_case: bool = False) -> Callable[[str], bool]:
-    """`=` matches a glob; `~` searches for a regular expression."""
-    flags = re.IGNORECASE if any_case else 0
-    if condition.op in ("<", "<=", ">", ">="):
+def _compile_text_test(condition: Condition, any_case: bool = False) -> Callable[[str], bool]:
+    """Compile a condition into a test of a text. `=` and `!=` match a glob; `~` searches for a regular expression."""
+    if condition.op in _ORDERING_OPERATORS:
         raise _text_operator_error(condition)
+
+    flags = re.IGNORECASE if any_case else 0
     try:
-        if condition.op == "~":
-            search = re.compile(condition.value, flags).search
-            return lambda value: search(value) is not None
-        match = re.compile(fnmatch.translate(condition.value), flags).match
+        expression = condition.value if condition.op == "~" else fnmatch.translate(condition.value)
+        pattern = re.compile(expression, flags)
     except (re.error, RecursionError, OverflowError) as error:
         raise condition.build_error(f"invalid regular expression `{clean(condition.value, 60)}`: {error}") from None
-    equal = condition.op == "="
-    return lambda value: (match(value) is not None) is equal
+
+    if condition.op == "~":
+        return lambda value: pattern.search(value) is not None
+    if condition.op == "=":
+        return lambda value: pattern.match(value) is not None
+    return lambda value: pattern.match(value) is None
 
 
 def _parse_choice(condition: Condition, choices: Sequence[str]) -> tuple[str, bool]:
-    """Return the value, and whether the operator is `=` rather than `!=`."""
+    """Check that a condition's value is one of `choices`. Return it, and True for `=` or False for `!=`."""
     if condition.op not in ("=", "!="):
         raise condition.build_error(f"invalid operator `{condition.op}` for {condition.field}", "compare with = or !=")
     if condition.value not in choices:
         near = difflib.get_close_matches(condition.value, choices, 1)
-        hint = f"did you mean {near[0]}?" if near else f"use one of {', '.join(choices)}"
+        hint = f"did you mean {near[0]}?" if near else "use one of " + ", ".join(choices)
         raise condition.build_error(f"unknown {condition.field} `{clean(condition.value, 40)}`", hint)
     return condition.value, condition.op == "="
 
@@ -296,6 +377,7 @@ def _text_operator_error(condition: Condition) -> SelectionError:
 
 
 def _parse_quantity(condition: Condition, unit: Unit = "") -> float:
+    """Parse a condition's value as a number in `unit`. `reboot` also takes `yes` and `no`. Raises SelectionError."""
     value = condition.value
     name = condition.field
     if condition.op == "~":

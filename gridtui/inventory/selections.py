@@ -4,7 +4,13 @@ selection = operand { operator operand }      left to right with equal precedenc
 operator  = "," or   "&" and   "!" but not   "^" either, not both
 operand   = node set | condition | "attested" | "(" selection ")" | "!" operand (all but)
 node set  = node[01-20] | web* | @group | @*
-condition = field ("=" | "!=" | "<" | "<=" | ">" | ">=" | "~") value; quote values that contain spaces or operators
+condition = field ("=" | "!=" | "<" | "<=" | ">" | ">=" | "~") value
+
+A value that contains spaces or operators must be quoted.
+
+The text is parsed into a tree of operands. *Binding* it to an inventory *compiles* each operand. A *static* operand
+needs only the inventory, and becomes a set of names. A *live* one, such as `load<1`, depends on the nodes' statuses,
+and becomes a *predicate*: a function that tests one node.
 """
 
 from __future__ import annotations
@@ -12,8 +18,9 @@ from __future__ import annotations
 import difflib
 import fnmatch
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from ..errors import SelectionError
 from ..model import Status, amounts, clean
@@ -27,7 +34,8 @@ MAX_LENGTH = 1 << 20
 """Characters per selection; enough for 5,000 names."""
 MAX_DEPTH = 50
 
-_CONDITION = re.compile(r"([A-Za-z][A-Za-z0-9_.-]*)\s*(!=|<=|>=|=|<|>|~)\s*")
+_CONDITION = re.compile(r"(?P<field>[A-Za-z][A-Za-z0-9_.-]*)\s*(?P<op>!=|<=|>=|=|<|>|~)\s*")
+"""A condition up to its value, such as `mem.free > `."""
 _BLANK = re.compile(r"\s*")
 _UNIT = re.compile(r"\s+[A-Za-zµμ°%/]+(?=\s*(?:[,&!^)]|$))")
 """A unit after a space, as in `mem.free > 8 G`. To be unambiguous, it must be followed by an operator or the end."""
@@ -35,26 +43,44 @@ _UNIT = re.compile(r"\s+[A-Za-zµμ°%/]+(?=\s*(?:[,&!^)]|$))")
 
 @dataclass(frozen=True, slots=True)
 class _NodeSet:
+    """An operand that names nodes or groups. `position` is its offset in `selection`, for errors."""
+
     text: str
     position: int
     selection: str
 
+    def build_error(self, message: str, hint: str = "") -> SelectionError:
+        return SelectionError(message, text=self.selection, position=self.position, hint=hint)
+
 
 @dataclass(frozen=True, slots=True)
 class _Not:
+    """`!operand`: all nodes but those of the operand."""
+
     operand: _Operand
 
 
 @dataclass(frozen=True, slots=True)
 class _Chain:
+    """Several operands with operators between them, which apply from left to right."""
+
     first: _Operand
     rest: tuple[tuple[str, _Operand], ...]
+    """Each further operand, with the operator before it."""
 
 
 _Operand = _NodeSet | Condition | _Not | _Chain
 _Compiled = frozenset[str] | NodePredicate
-_Bounds = tuple[frozenset[str], frozenset[str]]
-"""The nodes that are certainly selected, and those that may be, depending on live data."""
+"""The selected names for a static operand, or the predicate for a live one."""
+
+
+class _Bounds(NamedTuple):
+    """What is known about the result of an operand without live data."""
+
+    certain: frozenset[str]
+    """The nodes that are selected in any case."""
+    possible: frozenset[str]
+    """The nodes that may be selected, including the certain ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +89,7 @@ class Selection:
 
     text: str
     needs: frozenset[RequiredData]
+    """The live data that its conditions need. Empty if it needs none."""
     _root: _Operand
     _exclude: Selection | None = None
     fields: frozenset[str] = frozenset()
@@ -77,17 +104,19 @@ class Selection:
                 compiled = compiled - exclude.static
             else:
                 compiled = _combine_pair(_as_predicate(compiled), "!", exclude.matches)
-        return NodeMatcher(inventory, compiled if isinstance(compiled, frozenset) else None, _as_predicate(compiled))
+
+        static = compiled if isinstance(compiled, frozenset) else None
+        return NodeMatcher(inventory, static, _as_predicate(compiled))
 
     def resolve(self, inventory: Inventory, status: Callable[[str], Status | None] = lambda _: None) -> list[str]:
-        """Return the selected names in inventory order. `status` returns a node's current status. Raises SelectionError."""
+        """Return the selected names in inventory order. `status` gives a node's status. Raises SelectionError."""
         return self.bind(inventory).names(status)
 
     def candidates(self, inventory: Inventory) -> list[str]:
         """Return the nodes that may be selected, and therefore must be measured. Raises SelectionError."""
-        self.bind(inventory)
-        names = self._bounds(inventory)[1]
-        return [name for name in inventory.nodes if name in names]
+        self.bind(inventory)  # only for its errors
+        possible = self._bounds(inventory).possible
+        return [name for name in inventory.nodes if name in possible]
 
     def but_not(self, exclude: Selection) -> Selection:
         """Return this selection without the nodes that `exclude` selects."""
@@ -96,8 +125,10 @@ class Selection:
         return Selection(self.text, self.needs | exclude.needs, self._root, exclude, self.fields | exclude.fields)
 
     def _bounds(self, inventory: Inventory) -> _Bounds:
-        bounds = _bounds(self._root, inventory)
-        return bounds if self._exclude is None else _join("!", bounds, self._exclude._bounds(inventory))
+        bounds = _find_bounds(self._root, inventory)
+        if self._exclude is None:
+            return bounds
+        return _combine_bounds(bounds, "!", self._exclude._bounds(inventory))
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,128 +151,176 @@ class NodeMatcher:
 
 
 def select(text: str, inventory: Inventory | None = None) -> Selection:
-    """Parse a selection, and check its names if an inventory is given. Raises SelectionError with the position of the error."""
+    """Parse a selection, and check its names if an inventory is given.
+
+    Raises SelectionError with the position of the error.
+    """
     if len(text) > MAX_LENGTH:
         raise SelectionError("the selection is too long", text=text[:200], position=0)
     if not text.strip():
         raise SelectionError("the selection is empty", text=text, position=0, hint="`@*` selects all nodes")
+
     parser = _SelectionParser(text)
-    root = parser.parse_chain(0)
+    root = parser.parse_chain(depth=0)
     if parser.position < len(text):
         raise parser.build_error("unmatched `)`")
-    tests = [test for test in parser.conditions if not (inventory and _is_label(test.field, inventory))]
-    for condition in tests:
-        if condition.field not in YIELD_TO_LABELS:  # `bind` checks these
+
+    needs: set[RequiredData] = set()
+    fields: set[str] = set()
+    for condition in parser.conditions:
+        if inventory and _is_label(condition.field, inventory):
+            continue
+        if condition.field not in YIELD_TO_LABELS:  # these may turn out to be labels, so `bind` checks them
             conditions.check(condition)
-    needs = frozenset(need for condition in tests for need in conditions.required_data(condition))
-    parsed = Selection(text, needs, root, fields=frozenset(condition.field for condition in tests))
+        needs |= conditions.required_data(condition)
+        fields.add(condition.field)
+
+    selection = Selection(text, frozenset(needs), root, fields=frozenset(fields))
     if inventory is not None:
-        parsed.bind(inventory)
-    return parsed
+        selection.bind(inventory)
+    return selection
 
 
 def combine_selections(where: str, exclude: str, inventory: Inventory | None = None) -> Selection:
-    """Combine `-w` and `-x`. An empty `where` selects all nodes; an empty `exclude` excludes none. Raises SelectionError."""
+    """Combine `-w` and `-x`. Raises SelectionError.
+
+    An empty `where` selects all nodes, and an empty `exclude` excludes none.
+    """
     chosen = select(where or "@*", inventory)
-    return chosen.but_not(select(exclude, inventory)) if exclude else chosen
+    if not exclude:
+        return chosen
+    return chosen.but_not(select(exclude, inventory))
 
 
 class _SelectionParser:
+    """Parses the grammar in the module's docstring. Each method consumes text at `position`, and advances it.
+
+    `depth` counts the `(` and `!` around the current operand. The methods raise SelectionError.
+    """
+
     def __init__(self, text: str) -> None:
         self.text = text
         self.position = 0
         self.conditions: list[Condition] = []
+        """All conditions that were parsed so far."""
 
     def parse_chain(self, depth: int) -> _Operand:
-        first = self.operand(depth)
+        """Parse operands and the operators between them, up to a `)` or the end."""
+        first = self.parse_operand(depth)
         rest: list[tuple[str, _Operand]] = []
         while self.skip_spaces() not in ("", ")"):
-            char = self.text[self.position]
-            if char not in ",&!^":
-                raise self.build_error(
-                    f"an operator is missing before `{clean(self.text[self.position :], 20)}`",
-                    "`,` or, `&` and, `!` but not, `^` either",
-                )
+            operator = self.text[self.position]
+            if operator not in ",&!^":
+                shown = clean(self.text[self.position :], 20)
+                hint = "`,` or, `&` and, `!` but not, `^` either"
+                raise self.build_error(f"an operator is missing before `{shown}`", hint)
             self.position += 1
-            rest.append((char, self.operand(depth)))
+            rest.append((operator, self.parse_operand(depth)))
         return _Chain(first, tuple(rest)) if rest else first
 
-    def operand(self, depth: int) -> _Operand:
+    def parse_operand(self, depth: int) -> _Operand:
+        """Parse a negation, a selection in parentheses, a condition or a node set."""
         if depth > MAX_DEPTH:
             raise self.build_error("parentheses are nested too deeply")
         char = self.skip_spaces()
         if char in ("", ")", ",", "&", "^"):
             raise self.build_error("a node set or a condition is missing here")
+
         if char == "!":
             self.position += 1
-            return _Not(self.operand(depth + 1))
+            return _Not(self.parse_operand(depth + 1))
         if char == "(":
-            start = self.position
-            self.position += 1
-            inner = self.parse_chain(depth + 1)
-            if self.skip_spaces() != ")":
-                self.position = start
-                raise self.build_error("this `(` is not closed")
-            self.position += 1
-            return inner
+            return self.parse_parentheses(depth + 1)
         if match := _CONDITION.match(self.text, self.position):
-            start = self.position
-            self.position = match.end()
-            condition = Condition(match[1], match[2], self.value() + self.unit(match[1]), start, self.text)
-            self.conditions.append(condition)
-            return condition
-        start = self.position
+            return self.parse_condition(match)
         if char in "\"'=<>~|;":
             raise self.build_error(f"`{char}` cannot begin a node set or a condition")
+        return self.parse_node_set()
+
+    def parse_parentheses(self, depth: int) -> _Operand:
+        """Parse `(selection)`, and return what is inside."""
+        start = self.position
+        self.position += 1
+        inner = self.parse_chain(depth)
+        if self.skip_spaces() != ")":
+            self.position = start  # the error points to the opening one
+            raise self.build_error("this `(` is not closed")
+        self.position += 1
+        return inner
+
+    def parse_condition(self, match: re.Match[str]) -> Condition:
+        """Parse the condition whose field and operator `_CONDITION` has matched."""
+        field = match["field"]
+        self.position = match.end()
+        value = self.read_value()
+        unit = self.read_unit(field)
+
+        condition = Condition(field, match["op"], value + unit, match.start(), self.text)
+        self.conditions.append(condition)
+        return condition
+
+    def parse_node_set(self) -> _NodeSet:
+        """Parse a node set. The word `attested` also counts as a condition, because only an inventory can tell."""
+        start = self.position
         word = self.read_word()
         if word == ATTESTED:
             self.conditions.append(Condition(word, "=", "true", start, self.text))
         return _NodeSet(word, start, self.text)
 
-    def value(self) -> str:
-        char = self.text[self.position : self.position + 1]
-        if char and char in "\"'":
-            end = self.text.find(char, self.position + 1)
+    def read_value(self) -> str:
+        """Consume the value of a condition: a word, or text in quotes. It is returned without the quotes."""
+        if self.text.startswith(('"', "'"), self.position):
+            quote = self.text[self.position]
+            end = self.text.find(quote, self.position + 1)
             if end < 0:
                 raise self.build_error("this quote is not closed")
             value = self.text[self.position + 1 : end]
             self.position = end + 1
             return value
+
         value = self.read_word()
         if not value:
             raise self.build_error("a value is missing here")
         return value
 
-    def unit(self, field: str) -> str:
-        """Consume a unit that is separated from a metric's value by a space."""
-        match = _UNIT.match(self.text, self.position) if field in METRICS else None
-        if match is None or not amounts.is_quantity(f"1{match[0]}", METRICS[field].unit):
+    def read_unit(self, field: str) -> str:
+        """Consume a unit that is separated from a metric's value by a space. Return it with the space, or ''."""
+        if field not in METRICS:
+            return ""
+        match = _UNIT.match(self.text, self.position)
+        if match is None:
+            return ""
+
+        unit = match[0]
+        fits_metric = amounts.is_quantity(f"1{unit}", METRICS[field].unit)
+        if not fits_metric:
             return ""
         self.position = match.end()
-        return match[0]
+        return unit
 
     def read_word(self) -> str:
         """Consume text up to the next space or operator outside brackets."""
         start = self.position
-        inside = False
+        in_brackets = False
         while self.position < len(self.text):
             char = self.text[self.position]
-            if inside:
-                inside = char != "]"
+            if in_brackets:
+                in_brackets = char != "]"
             elif char == "[":
-                inside = True
+                in_brackets = True
             elif char.isspace() or char in ",&!^()":
                 break
             self.position += 1
-        if inside:
+
+        if in_brackets:
             self.position = self.text.index("[", start)
             raise self.build_error("this bracket is not closed")
         return self.text[start : self.position]
 
     def skip_spaces(self) -> str:
         """Skip whitespace and return the next character, or ''."""
-        match = _BLANK.match(self.text, self.position)
-        self.position = match.end() if match else self.position
+        if match := _BLANK.match(self.text, self.position):
+            self.position = match.end()
         return self.text[self.position : self.position + 1]
 
     def build_error(self, message: str, hint: str = "") -> SelectionError:
@@ -250,45 +329,62 @@ class _SelectionParser:
 
 def _is_label(field: str, inventory: Inventory) -> bool:
     """Whether a label takes the place of the live field of that name."""
-    return field in (ATTESTED, *YIELD_TO_LABELS) and any(field in node.labels for node in inventory.nodes.values())
+    if field != ATTESTED and field not in YIELD_TO_LABELS:
+        return False
+    return any(field in node.labels for node in inventory.nodes.values())
 
 
 def _compile(operand: _Operand, inventory: Inventory) -> _Compiled:
+    """Compile an operand into a set of names if it is static, or else into a predicate. Raises SelectionError."""
     if isinstance(operand, _NodeSet):
         if operand.text == ATTESTED and ATTESTED not in inventory.nodes:
             return conditions.compile_live(Condition(ATTESTED, "=", "true", operand.position, operand.selection))
         return _look_up(operand, inventory)
+
     if isinstance(operand, Condition):
         if conditions.is_live(operand.field) and not _is_label(operand.field, inventory):
             return conditions.compile_live(operand)
         return conditions.select_static(operand, inventory.nodes)
+
     if isinstance(operand, _Not):
         inner = _compile(operand.operand, inventory)
         if isinstance(inner, frozenset):
             return frozenset(inventory.nodes) - inner
         return lambda name, status: not inner(name, status)
+
     return _compile_chain(operand, inventory)
 
 
 def _compile_chain(chain: _Chain, inventory: Inventory) -> _Compiled:
-    """Use set operations up to the first live condition, then a list of steps: nested closures would overflow on long chains."""
-    result = _compile(chain.first, inventory)
-    gathered = set(result) if isinstance(result, frozenset) else set()
-    steps: list[tuple[str, NodePredicate]] = []
-    live = None if isinstance(result, frozenset) else result
-    for op, operand in chain.rest:
-        right = _compile(operand, inventory)
-        if live is None and isinstance(right, frozenset):
-            _UPDATE[op](gathered, right)
-        else:
-            live = _as_predicate(frozenset(gathered)) if live is None else live
-            steps.append((op, _as_predicate(right)))
-    if live is None:
-        return frozenset(gathered)
-    return _combine_pair(live, *steps[0]) if len(steps) == 1 else _combine_steps(live, steps)
+    """Compile a chain. Its operands are combined as sets up to the first live one, and from there on as predicates."""
+    first = _compile(chain.first, inventory)
+    rest = [(op, _compile(operand, inventory)) for op, operand in chain.rest]
+    if isinstance(first, frozenset):
+        first, rest = _combine_leading_sets(first, rest)
+    if not rest:
+        return first
+
+    steps = [(op, _as_predicate(operand)) for op, operand in rest]
+    if len(steps) == 1:  # the usual case, for which there is a faster predicate
+        op, second = steps[0]
+        return _combine_pair(_as_predicate(first), op, second)
+    return _combine_steps(_as_predicate(first), steps)
 
 
-_UPDATE: Mapping[str, Callable[[set[str], frozenset[str]], None]] = {
+def _combine_leading_sets(
+    first: frozenset[str], rest: list[tuple[str, _Compiled]]
+) -> tuple[frozenset[str], list[tuple[str, _Compiled]]]:
+    """Apply the (operator, operand) pairs in `rest` to `first`, up to the first live one. Also return those left."""
+    selected = set(first)
+    for index, (op, operand) in enumerate(rest):
+        if not isinstance(operand, frozenset):
+            return frozenset(selected), rest[index:]
+        update = _SET_UPDATES[op]
+        update(selected, operand)
+    return frozenset(selected), []
+
+
+_SET_UPDATES: Mapping[str, Callable[[set[str], frozenset[str]], None]] = {
     ",": set.update,
     "&": set.intersection_update,
     "!": set.difference_update,
@@ -296,101 +392,155 @@ _UPDATE: Mapping[str, Callable[[set[str], frozenset[str]], None]] = {
 }
 
 
-def _bounds(operand: _Operand, inventory: Inventory) -> _Bounds:
+def _find_bounds(operand: _Operand, inventory: Inventory) -> _Bounds:
+    """Return the nodes that an operand certainly selects, and those that it may select."""
     if isinstance(operand, _Not):
-        lower, upper = _bounds(operand.operand, inventory)
-        return frozenset(inventory.nodes) - upper, frozenset(inventory.nodes) - lower
+        inner = _find_bounds(operand.operand, inventory)
+        all_nodes = frozenset(inventory.nodes)
+        return _Bounds(certain=all_nodes - inner.possible, possible=all_nodes - inner.certain)
+
     compiled = _compile(operand, inventory)
     if isinstance(compiled, frozenset):
-        return compiled, compiled
+        return _Bounds(certain=compiled, possible=compiled)
+
     if isinstance(operand, _Chain):
-        bounds = _bounds(operand.first, inventory)
+        bounds = _find_bounds(operand.first, inventory)
         for op, right in operand.rest:
-            bounds = _join(op, bounds, _bounds(right, inventory))
+            bounds = _combine_bounds(bounds, op, _find_bounds(right, inventory))
         return bounds
-    return frozenset(), frozenset(inventory.nodes)
+
+    # A live condition may select any node.
+    return _Bounds(certain=frozenset(), possible=frozenset(inventory.nodes))
 
 
-def _join(op: str, left: _Bounds, right: _Bounds) -> _Bounds:
-    low, high = left
-    right_low, right_high = right
+def _combine_bounds(left: _Bounds, op: str, right: _Bounds) -> _Bounds:
+    """Return the bounds of `left op right`."""
     if op == ",":
-        return low | right_low, high | right_high
+        return _Bounds(certain=left.certain | right.certain, possible=left.possible | right.possible)
     if op == "&":
-        return low & right_low, high & right_high
+        return _Bounds(certain=left.certain & right.certain, possible=left.possible & right.possible)
     if op == "!":
-        return low - right_high, high - right_low
-    return (low - right_high) | (right_low - high), (high | right_high) - (low & right_low)
+        return _Bounds(certain=left.certain - right.possible, possible=left.possible - right.certain)
+
+    # `^` selects the nodes that are on exactly one side.
+    certainly_only_left = left.certain - right.possible
+    certainly_only_right = right.certain - left.possible
+    possibly_either = left.possible | right.possible
+    certainly_both = left.certain & right.certain
+    return _Bounds(certain=certainly_only_left | certainly_only_right, possible=possibly_either - certainly_both)
 
 
 def _combine_pair(first: NodePredicate, op: str, second: NodePredicate) -> NodePredicate:
+    """Return the predicate for `first op second`."""
     if op == ",":
         return lambda name, status: first(name, status) or second(name, status)
     if op == "&":
         return lambda name, status: first(name, status) and second(name, status)
     if op == "!":
         return lambda name, status: first(name, status) and not second(name, status)
-    return lambda name, status: first(name, status) is not second(name, status)
+    return lambda name, status: first(name, status) != second(name, status)  # `^`
 
 
 def _combine_steps(first: NodePredicate, steps: Sequence[tuple[str, NodePredicate]]) -> NodePredicate:
+    """Return the predicate that starts with `first`, and applies each (operator, predicate) from left to right.
+
+    It is a loop, because nested calls of `_combine_pair` would overflow the stack on a long chain.
+    """
+
     def test(name: str, status: Status | None) -> bool:
-        chosen = first(name, status)
+        selected = first(name, status)
         for op, step in steps:
-            if op == "^":
-                chosen = chosen is not step(name, status)
-            elif op == ",":
-                chosen = chosen or step(name, status)
-            elif chosen:
-                chosen = step(name, status) is (op == "&")
-        return chosen
+            if op == ",":
+                selected = selected or step(name, status)
+            elif op == "&":
+                selected = selected and step(name, status)
+            elif op == "!":
+                selected = selected and not step(name, status)
+            else:  # `^`
+                selected = selected != step(name, status)
+        return selected
 
     return test
 
 
 def _as_predicate(compiled: _Compiled) -> NodePredicate:
-    if isinstance(compiled, frozenset):
-        chosen = compiled
-        return lambda name, _: name in chosen
-    return compiled
+    """Return a compiled operand as a predicate, even if it is a set of names."""
+    if not isinstance(compiled, frozenset):
+        return compiled
+    return lambda name, _status: name in compiled
 
 
 def _look_up(operand: _NodeSet, inventory: Inventory) -> frozenset[str]:
-    def build_error(message: str, hint: str = "") -> SelectionError:
-        return SelectionError(message, text=operand.selection, position=operand.position, hint=hint)
+    """Return the nodes of a node set, or of its groups if it begins with `@`.
 
-    groups = operand.text.startswith("@")
+    Raises SelectionError if any of its names or wildcards matches nothing.
+    """
+    means_groups = operand.text.startswith("@")
     try:
-        words = names.expand_node_set(operand.text[1:] if groups else operand.text)
+        patterns = names.expand_node_set(operand.text.removeprefix("@"))
     except names.NodeSetError as error:
-        raise build_error(f"`{clean(operand.text, 60)}`: {error}") from None
-    if groups and words == ["*"]:
+        raise operand.build_error(f"`{clean(operand.text, 60)}`: {error}") from None
+    if means_groups and patterns == ["*"]:
         return frozenset(inventory.nodes)
-    known = inventory.groups if groups else inventory.nodes
-    selected: set[str] = set()
+
+    known = inventory.groups if means_groups else inventory.nodes
+    matched: set[str] = set()
     missing: list[str] = []
-    for word in words:
-        wild = "*" in word or "?" in word
-        hits = fnmatch.filter(known, word) if wild else [word] if word in known else []
-        if not hits:
-            missing.append(word)
-        elif groups:
-            selected.update(host for group in hits for host in inventory.groups[group])
-        else:
-            selected.update(hits)
+    for pattern in patterns:
+        matches = _match_names(pattern, known)
+        matched.update(matches)
+        if not matches:
+            missing.append(pattern)
     if missing:
-        sign, what = ("@", "group") if groups else ("", "node")
-        near = difflib.get_close_matches(missing[0], known, 1) if len(missing) == 1 else []
-        if not groups and missing[0] in inventory.groups:
-            hint = f"there is a group of that name: @{missing[0]}"
-        elif near:
-            hint = f"did you mean {sign}{near[0]}?"
-        elif not groups and any(missing[0] in name for name in inventory.nodes):
-            hint = f"to match part of a name, use *{missing[0]}*"
-        else:
-            hint = "see `gridtui inventory list`"
-        if len(missing) == 1:
-            raise build_error(f"unknown {what} `{sign}{clean(missing[0], 60)}`", hint)
-        shown = clean(names.fold(missing), 80)
-        raise build_error(f"unknown {what}s `{sign}{shown}`", hint)
-    return frozenset(selected)
+        raise _unknown_names_error(operand, missing, inventory)
+
+    if not means_groups:
+        return frozenset(matched)
+    hosts: set[str] = set()
+    for group in matched:
+        hosts.update(inventory.groups[group])
+    return frozenset(hosts)
+
+
+def _match_names(pattern: str, known: Collection[str]) -> list[str]:
+    """Return the `known` names that are equal to `pattern`, or that match its wildcards."""
+    if "*" in pattern or "?" in pattern:
+        return fnmatch.filter(known, pattern)
+    return [pattern] if pattern in known else []
+
+
+def _unknown_names_error(operand: _NodeSet, missing: Sequence[str], inventory: Inventory) -> SelectionError:
+    """Build the error for the names in a node set that are `missing` from the inventory."""
+    if operand.text.startswith("@"):
+        noun = "group"
+        prefix = "@"
+        hint = _suggest_group(missing, inventory)
+    else:
+        noun = "node"
+        prefix = ""
+        hint = _suggest_node(missing, inventory)
+    hint = hint or "see `gridtui inventory list`"
+
+    if len(missing) == 1:
+        return operand.build_error(f"unknown {noun} `{prefix}{clean(missing[0], 60)}`", hint)
+    shown = clean(names.fold(missing), 80)
+    return operand.build_error(f"unknown {noun}s `{prefix}{shown}`", hint)
+
+
+def _suggest_group(missing: Sequence[str], inventory: Inventory) -> str:
+    """Return a hint if a single unknown group looks like a typo, or else ''."""
+    near = difflib.get_close_matches(missing[0], inventory.groups, 1) if len(missing) == 1 else []
+    return f"did you mean @{near[0]}?" if near else ""
+
+
+def _suggest_node(missing: Sequence[str], inventory: Inventory) -> str:
+    """Return a hint on what the first of the unknown nodes may have meant, or ''."""
+    word = missing[0]
+    if word in inventory.groups:
+        return f"there is a group of that name: @{word}"
+    near = difflib.get_close_matches(word, inventory.nodes, 1) if len(missing) == 1 else []
+    if near:
+        return f"did you mean {near[0]}?"
+    if any(word in name for name in inventory.nodes):
+        return f"to match part of a name, use *{word}*"
+    return ""
