@@ -1,4 +1,7 @@
-"""Change the hosts in the text of one file, and leave all other bytes as they are: the interface, and the INI format."""
+"""Change the hosts in the text of one file, and leave all other bytes as they are.
+
+This module has the interface of an editor, and the editor for the INI format. A *position* is an index into the text.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,11 @@ from typing import Any
 
 from .ini_file import SECTION, is_plain_text
 
-_LINE = re.compile(r"[^\r\n]*")
-_WORD = re.compile(r"""[ \t]*((?:[^\s'"\\#]|\\.|'[^']*'|"(?:[^"\\]|\\.)*")+)""")
+_REST_OF_LINE = re.compile(r"[^\r\n]*")
+_LINE_CONTENT = re.compile(r"[^\s\ufeff][^\r\n]*")
+"""A line that is not blank, without its indentation."""
+_WORD = re.compile(r"""[ \t]*(?P<word>(?:[^\s'"\\#]|\\.|'[^']*'|"(?:[^"\\]|\\.)*")+)""")
+"""A word as the shell reads it, such as `name="a b"`, with the spaces before it. A comment is not a word."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,8 +30,10 @@ class Mention:
     editor: FileEditor
     group: str = ""
     pattern: str = ""
+    """The host or range as it is written: `web1`, `web[1:3]:2222`."""
     start: int = 0
     variables: tuple[str, ...] = ()
+    """The names of the variables that are set there."""
     keys: tuple[str, ...] = ()
     """The path in a YAML file; empty for a file in `host_vars`."""
 
@@ -35,81 +43,123 @@ class Mention:
 
 
 class FileEditor(ABC):
+    """The text of one inventory file in memory, with methods that change its hosts."""
+
     def __init__(self, path: Path, original: bytes | None) -> None:
         """`original` is None for a new file."""
         self.path = path
         self.original = original
-        self._bom = codecs.BOM_UTF8 if original and original.startswith(codecs.BOM_UTF8) else b""
-        self.text = (original or b"").removeprefix(self._bom).decode("utf-8", "surrogateescape")
-        match = re.search(r"\r*\n|\r", self.text)
-        self.newline = match[0] if match else "\n"
+
+        data = original or b""
+        self._bom = codecs.BOM_UTF8 if data.startswith(codecs.BOM_UTF8) else b""
+        self.text = data.removeprefix(self._bom).decode("utf-8", "surrogateescape")
+        first_break = re.search(r"\r*\n|\r", self.text)
+        self.newline = first_break[0] if first_break else "\n"
+        """The line break that this file uses."""
 
     @property
     def content(self) -> bytes:
+        """The bytes of the file with all changes so far."""
         return self._bom + self.text.encode("utf-8", "surrogateescape")
 
     @abstractmethod
-    def mentions(self) -> Iterator[Mention]: ...
+    def mentions(self) -> Iterator[Mention]:
+        """Yield each place where the file lists a host or a range."""
+
     @abstractmethod
-    def groups(self) -> set[str]: ...
+    def groups(self) -> set[str]:
+        """Return the groups to which this file can add a host without defining them first."""
+
     @abstractmethod
-    def add_host(self, group: str, name: str) -> None: ...
+    def add_host(self, group: str, name: str) -> None:
+        """List a host at the end of a group, and create the group if the file lacks it."""
+
     @abstractmethod
-    def remove_host(self, mention: Mention) -> None: ...
+    def remove_host(self, mention: Mention) -> None:
+        """Remove a host with its variables."""
+
     @abstractmethod
-    def rename_host(self, mention: Mention, pattern: str) -> None: ...
+    def rename_host(self, mention: Mention, pattern: str) -> None:
+        """Replace the name of a host, and keep its variables."""
+
     @abstractmethod
     def move_host(self, mention: Mention, group: str) -> None:
         """Move a host with its variables and comments."""
 
     @abstractmethod
     def set_variable(self, mention: Mention, variable: str, value: Any) -> None:
-        """None deletes the variable."""
+        """Set a variable of a host. The value None deletes the variable."""
 
     def splice(self, start: int, end: int, text: str) -> None:
+        """Replace what is between two positions with `text`."""
         self.text = self.text[:start] + text + self.text[end:]
 
     def line_start(self, at: int) -> int:
+        """Return the position at which the line that contains `at` begins."""
         return self.text.rfind(self.newline[-1], 0, at) + 1
 
     def line_end(self, at: int) -> int:
-        return next(_LINE.finditer(self.text, at)).end()
+        """Return the position at which the line that contains `at` ends, before its line break."""
+        return next(_REST_OF_LINE.finditer(self.text, at)).end()
 
     def insert_lines(self, at: int, lines: Sequence[str]) -> None:
         """Insert below the line that contains `at`, or at the top for 0."""
-        end = self.line_end(at) if at else 0
         text = self.newline.join(lines)
-        self.splice(end, end, self.newline + text if at else text + self.newline)
+        if at == 0:
+            self.splice(0, 0, text + self.newline)
+        else:
+            end = self.line_end(at)
+            self.splice(end, end, self.newline + text)
 
     def delete_lines(self, start: int, end: int) -> None:
+        """Delete the lines from the one that contains `start` to the one that contains `end`."""
         head = self.text[: self.line_start(start)]
         tail = self.text[self.line_end(end) :]
-        self.text = head + tail.partition(self.newline[-1])[2] if tail else head.removesuffix(self.newline)
+        if tail:
+            _, _, after_line_break = tail.partition(self.newline[-1])
+            self.text = head + after_line_break
+        else:  # the file had no line break at its end, and still has none
+            self.text = head.removesuffix(self.newline)
 
 
 class IniEditor(FileEditor):
+    """Edits an INI inventory, in which each host is one line: `web1 ansible_port=2222`."""
+
     def mentions(self) -> Iterator[Mention]:
         for group, start in self._host_lines():
-            if not SECTION.fullmatch(self.text, start, self.line_end(start)) and (words := self._words(start)):
-                variables = tuple(word[1].partition("=")[0] for word in words[1:])
-                yield Mention(self, group, words[0][1].strip("'\""), start, variables)
+            is_header = SECTION.fullmatch(self.text, start, self.line_end(start))
+            if is_header:
+                continue
+            words = [match["word"] for match in self._words(start)]
+            if words:
+                pattern, *assignments = words
+                variables = tuple(assignment.partition("=")[0] for assignment in assignments)
+                yield Mention(self, group, pattern.strip("'\""), start, variables)
 
     def groups(self) -> set[str]:
         return {group for group, _ in self._host_lines()}
 
     def add_host(self, group: str, name: str) -> None:
+        """Add a line after the group's last line, with the same indentation. A new group goes to the end."""
         starts = [start for line_group, start in self._host_lines() if line_group == group]
         if starts:
-            self.insert_lines(starts[-1] + 1, [self.text[self.line_start(starts[-1]) : starts[-1]] + name])
-        else:
-            end = len(self.text.rstrip())
-            self.insert_lines(end, [*([""] if end else []), f"[{group}]", name])
+            last = starts[-1]
+            indent = self.text[self.line_start(last) : last]
+            self.insert_lines(last + 1, [indent + name])  # + 1, because 0 would mean the top of the file
+            return
+
+        section = [f"[{group}]", name]
+        end = len(self.text.rstrip())
+        if end:
+            section.insert(0, "")  # an empty line between the sections
+        self.insert_lines(end, section)
 
     def remove_host(self, mention: Mention) -> None:
         self.delete_lines(mention.start, mention.start)
 
     def rename_host(self, mention: Mention, pattern: str) -> None:
-        self.splice(*self._words(mention.start)[0].span(1), pattern)
+        old_name = self._words(mention.start)[0]
+        self.splice(old_name.start("word"), old_name.end("word"), pattern)
 
     def move_host(self, mention: Mention, group: str) -> None:
         line = self.text[mention.start : self.line_end(mention.start)]
@@ -117,32 +167,54 @@ class IniEditor(FileEditor):
         self.add_host(group, line)
 
     def set_variable(self, mention: Mention, variable: str, value: Any) -> None:
+        """Replace the last `variable=...` on the host's line, or append one. The value None deletes it."""
         words = self._words(mention.start)
-        old = next((word for word in reversed(words) if word[1].startswith(f"{variable}=")), None)
-        # Ansible removes the shell's quotes and then reads a Python literal, so the text 1.10 needs quotes of both kinds.
-        text = value if isinstance(value, str) and is_plain_text(value) else repr(value)
-        quote = '"' if "'" in text else old[1][-1] if old else ""
-        text = f"{quote}{text}{quote}" if quote in ("'", '"') and not {quote, "\\"} & set(text) else shlex.quote(text)
-        if old and value is None:
-            self.splice(*old.span(), "")
-        elif old:
-            self.splice(*old.span(1), f"{variable}={text}")
-        elif value is not None:
-            self.splice(words[-1].end(), words[-1].end(), f" {variable}={text}")
+        assignments = [match for match in words if match["word"].startswith(f"{variable}=")]
+        if not assignments:
+            if value is not None:
+                end = words[-1].end()
+                self.splice(end, end, f" {variable}={_format_value(value)}")
+            return
+
+        old = assignments[-1]
+        if value is None:
+            self.splice(old.start(), old.end(), "")  # with the spaces before it
+        else:
+            text = _format_value(value, old_quote=old["word"][-1])
+            self.splice(old.start("word"), old.end("word"), f"{variable}={text}")
 
     def _host_lines(self) -> Iterator[tuple[str, int]]:
-        """The group and position of each header and host in the sections that list hosts."""
-        group = "ungrouped"
-        for line in re.finditer(r"[^\s\ufeff][^\r\n]*", self.text):
-            if section := SECTION.fullmatch(line[0]):
-                group = section[1] if section[2] in (None, "hosts") else ""
-            if group and line[0][0] not in "#;":
-                yield group, line.start()
+        """Yield the group and the position of each header and host in the sections that list hosts."""
+        group = "ungrouped"  # '' in the sections `:vars` and `:children`
+        for match in _LINE_CONTENT.finditer(self.text):
+            line = match[0]
+            if section := SECTION.fullmatch(line):
+                lists_hosts = section["kind"] in (None, "hosts")
+                group = section["group"] if lists_hosts else ""
+            if group and not line.startswith(("#", ";")):
+                yield group, match.start()
 
     def _words(self, at: int) -> list[re.Match[str]]:
+        """Return the `_WORD` matches from `at` to the end of its line, or to a comment."""
         words = []
         end = self.line_end(at)
-        while word := _WORD.match(self.text, at, end):
-            words.append(word)
-            at = word.end()
+        while match := _WORD.match(self.text, at, end):
+            words.append(match)
+            at = match.end()
         return words
+
+
+def _format_value(value: Any, old_quote: str = "") -> str:
+    """Format a value for a host's line. `old_quote` is the last character of the value that it replaces.
+
+    Ansible removes the shell's quotes and then reads a Python literal. So the text 1.10 needs both: `"'1.10'"`.
+    """
+    is_plain = isinstance(value, str) and is_plain_text(value)
+    literal = value if is_plain else repr(value)
+
+    # Keep the old value's kind of quotes, if it had any and they need no escapes.
+    quote = '"' if "'" in literal else old_quote
+    needs_escapes = quote in literal or "\\" in literal
+    if quote in ("'", '"') and not needs_escapes:
+        return f"{quote}{literal}{quote}"
+    return shlex.quote(literal)

@@ -16,86 +16,118 @@ from ..errors import InventoryError
 from ..settings import GuardSettings
 from .report import MASK, is_secret
 
-_ASSIGNMENT = re.compile(r"""\b(\w+)["']?[ \t]*[:=][ \t]*""")
+_ASSIGNMENT = re.compile(r"""\b(?P<name>\w+)["']?[ \t]*[:=][ \t]*""")
+"""What comes before a value in YAML, JSON or INI: `name: `, `"name": ` or `name=`."""
 _HOST_VALUE = re.compile(r"""(?:[^\s'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*")+(?=\s+\w+=)""")
+"""A value on a host's line in an INI file, if another `name=` follows it."""
+_CONTEXT_LINES = 2
+_WRITE_BITS = 0o222
 
 
 @dataclass(frozen=True, slots=True)
 class FilePatch:
-    """None stands for a file that does not exist."""
+    """The content of one file before and after a change. None stands for a file that does not exist."""
 
     path: Path
     before: bytes | None
     after: bytes | None
 
     def diff(self) -> Iterator[str]:
-        """Yield the hunks of a unified diff, with secrets masked."""
-        old, new = ((data or b"").decode("utf-8-sig", "replace").splitlines() for data in (self.before, self.after))
+        """Yield the lines of a unified diff, with secrets masked."""
+        old = _split_lines(self.before)
+        new = _split_lines(self.after)
         shown_old = list(_mask_secrets(old))
         shown_new = list(_mask_secrets(new))
-        for hunk in difflib.SequenceMatcher(None, old, new).get_grouped_opcodes(2):
-            yield f"@ line {hunk[0][3] + 1}"
-            for kind, start, end, new_start, new_end in hunk:
-                yield from (f"{' ' if kind == 'equal' else '-'} {line}" for line in shown_old[start:end])
-                yield from (f"+ {line}" for line in shown_new[new_start:new_end] if kind != "equal")
+
+        # The unmasked lines are compared, so that a changed secret shows as a change.
+        for hunk in difflib.SequenceMatcher(None, old, new).get_grouped_opcodes(_CONTEXT_LINES):
+            _, _, _, first_new_index, _ = hunk[0]
+            yield f"@ line {first_new_index + 1}"
+            for kind, old_start, old_end, new_start, new_end in hunk:
+                if kind == "equal":
+                    yield from (f"  {line}" for line in shown_old[old_start:old_end])
+                else:
+                    yield from (f"- {line}" for line in shown_old[old_start:old_end])
+                    yield from (f"+ {line}" for line in shown_new[new_start:new_end])
 
 
 @dataclass(frozen=True, slots=True)
 class InventoryPatch:
+    """One change to an inventory, which may affect several files."""
+
     description: str
     """Such as `add web3`."""
     files: tuple[FilePatch, ...]
     sources: tuple[Path, ...]
     """The inventory's sources after the change."""
     notes: tuple[str, ...] = ()
+    """What the user should know before confirming it."""
 
     def reverse(self) -> InventoryPatch:
-        files = tuple(FilePatch(file.path, file.after, file.before) for file in self.files)
+        """Return the patch that undoes this one."""
+        files = tuple(FilePatch(file.path, before=file.after, after=file.before) for file in self.files)
         deleted = {file.path for file in files if file.after is None}
-        return InventoryPatch(
-            f"undo: {self.description}", files, tuple(path for path in self.sources if path not in deleted)
-        )
+        sources = tuple(path for path in self.sources if path not in deleted)
+        return InventoryPatch(f"undo: {self.description}", files, sources)
 
     def write(self, guard: GuardSettings) -> None:
-        """Replace each file atomically, once all are prepared and still unchanged. Raises InventoryError or UsageError."""
+        """Write the change. Raises InventoryError, or UsageError in read-only mode.
+
+        All new contents are first written to temporary files. Only then, and only if no other program has changed
+        a file, each file is replaced atomically.
+        """
         guard.allow_changes()
-        staged: dict[Path, str] = {}
+        temporaries: dict[Path, str] = {}
         try:
             for file in self.files:
                 _check_unchanged(file)
-                if file.after is not None:
-                    target = file.path.resolve()
-                    target.parent.mkdir(parents=True, exist_ok=True)
-                    handle, staged[file.path] = tempfile.mkstemp(prefix=".gridtui-", dir=target.parent)
-                    with open(handle, "wb") as stream:
-                        if file.before is not None:
-                            _copy_permissions(target, staged[file.path])
-                        stream.write(file.after)
-                        stream.flush()
-                        os.fsync(handle)
+                _write_temporary(file, temporaries)
             for file in self.files:
                 _check_unchanged(file)  # again, because fsync can take seconds
             for file in self.files:
                 if file.after is None:
                     file.path.resolve().unlink()
                 else:
-                    os.replace(staged[file.path], file.path.resolve())
+                    os.replace(temporaries[file.path], file.path.resolve())
         except OSError as error:
             raise InventoryError(f"cannot be written: {error.strerror}", file=str(file.path)) from None
         finally:
-            for temporary in staged.values():
+            for temporary in temporaries.values():
                 with contextlib.suppress(OSError):
                     os.unlink(temporary)
 
 
+def _write_temporary(file: FilePatch, temporaries: dict[Path, str]) -> None:
+    """Write a file's new content, if it has one, to a temporary file beside it.
+
+    The temporary file is entered in `temporaries` at once, so that the caller can remove it after an error.
+    """
+    if file.after is None:
+        return
+    target = file.path.resolve()
+    target.parent.mkdir(parents=True, exist_ok=True)
+    descriptor, temporary = tempfile.mkstemp(prefix=".gridtui-", dir=target.parent)
+    temporaries[file.path] = temporary
+
+    with open(descriptor, "wb") as stream:
+        if file.before is not None:
+            _copy_permissions(target, temporary)
+        stream.write(file.after)
+        stream.flush()
+        os.fsync(descriptor)
+
+
 def _check_unchanged(file: FilePatch) -> None:
-    if (file.path.read_bytes() if file.path.exists() else None) != file.before:
+    """Raise InventoryError if a file no longer has the content from which the patch was made."""
+    current = file.path.read_bytes() if file.path.exists() else None
+    if current != file.before:
         raise InventoryError("changed by another program", file=str(file.path), hint="nothing was written")
 
 
 def _copy_permissions(target: Path, temporary: str) -> None:
+    """Give `temporary` the owner and permissions of `target`. Raises InventoryError if it cannot replace `target`."""
     info = target.stat()
-    if not os.access(target, os.W_OK) or not info.st_mode & 0o222:
+    if not os.access(target, os.W_OK) or not info.st_mode & _WRITE_BITS:
         raise InventoryError("cannot be written: the file is read-only", file=str(target))
     if info.st_nlink > 1:
         raise InventoryError("cannot be replaced without breaking its hard links", file=str(target))
@@ -106,17 +138,42 @@ def _copy_permissions(target: Path, temporary: str) -> None:
     shutil.copystat(target, temporary)  # includes ACLs
 
 
+def _split_lines(data: bytes | None) -> list[str]:
+    """Decode a file's content for display, without a byte order mark."""
+    if data is None:
+        return []
+    return data.decode("utf-8-sig", "replace").splitlines()
+
+
 def _mask_secrets(lines: list[str]) -> Iterator[str]:
-    secret_indent: int | None = None
+    """Yield the lines with secret values masked. Such a value continues on the lines that are indented further."""
+    secret_indent: int | None = None  # the indentation of the line on which the current secret began
     for line in lines:
         indent = len(line) - len(line.lstrip(" \t-"))
-        if secret_indent is not None and (indent > secret_indent or not line.strip()):  # the value continues
-            yield line[:indent] + MASK if line.strip() else line
+        if secret_indent is not None and not line.strip():
+            yield line
+        elif secret_indent is not None and indent > secret_indent:
+            yield line[:indent] + MASK
+        else:
+            masked, has_secret = _mask_line(line, indent)
+            secret_indent = indent if has_secret else None
+            yield masked
+
+
+def _mask_line(line: str, indent: int) -> tuple[str, bool]:
+    """Mask the secret values on one line. Return the line, and whether it had any."""
+    has_secret = False
+    # Go from right to left, so that masking does not move the assignments that are still to come.
+    for assignment in reversed(list(_ASSIGNMENT.finditer(line))):
+        value_start = assignment.end()
+        is_text_block = line[value_start:].startswith(("|", ">"))  # it may be a key or an encrypted value
+        if not (is_secret(assignment["name"]) or is_text_block or "PRIVATE KEY-----" in line):
             continue
-        secret_indent = None
-        for match in reversed(list(_ASSIGNMENT.finditer(line))):
-            if is_secret(match[1]) or line[match.end() :].startswith(("|", ">")) or "PRIVATE KEY-----" in line:
-                value = _HOST_VALUE.match(line, match.end()) if match.start() > indent and "=" in match[0] else None
-                line = line[: match.end()] + MASK + (line[value.end() :] if value else "")
-                secret_indent = indent
-        yield line
+
+        # On a host's line in an INI file, other variables may follow. Elsewhere, the value is the rest of the line.
+        is_host_variable = assignment.start() > indent and "=" in assignment[0]
+        value = _HOST_VALUE.match(line, value_start) if is_host_variable else None
+        rest = line[value.end() :] if value else ""
+        line = line[:value_start] + MASK + rest
+        has_secret = True
+    return line, has_secret

@@ -1,5 +1,9 @@
 """Change a YAML or JSON inventory by replacing spans of its text. Round-trip libraries would reformat other lines.
 
+An *entry* is a key with its value, and `keys` is the way to one from the root, such as ("all", "hosts", "web1"). A
+mapping is written in *block* style, with one entry per line, or in *flow* style: `{a: 1, b: 2}`. An *alias* (`*name`)
+repeats the value that has the *anchor* `&name`. A *position* is an index into the text.
+
 Unusual syntax can give a wrong result, so callers must verify it by loading it.
 """
 
@@ -21,6 +25,10 @@ _COLON = re.compile(r"[ \t]*:")
 _COMMA = re.compile(r"\s*,[ \t]*")
 _ANCHOR = re.compile(r"&\S+\s+")
 _UNREADABLE = re.compile("[\udc80-\udcff]")
+"""The characters that stand for bytes that are not UTF-8."""
+_JSON_START = re.compile(r'\s*\{\s*"')
+_NO_WRAPPING = 1 << 30
+"""A line width that no value reaches."""
 
 
 @dataclass(slots=True)
@@ -28,32 +36,49 @@ class YamlEntry:
     """A key and its value, as positions in the text."""
 
     start: int = 0
+    """Where the key begins."""
     key_end: int = 0
-    value: int = 0
+    value_start: int = 0
     end: int = 0
+    """Where the value ends."""
     in_flow: bool = False
+    """Whether the entry is inside a mapping in flow style."""
     kind: str = "scalar"
-    """Or `block` and `flow` for mappings, `alias`, and `empty`."""
+    """What the value is: `scalar`, `alias`, `empty`, or else `block` or `flow` for a mapping or a list."""
     children: dict[str, YamlEntry] = field(default_factory=dict)
+    """The entries of the value, if it is a mapping."""
 
     @property
     def last(self) -> YamlEntry | None:
+        """The child that comes last in the text, if there is any."""
         return max(self.children.values(), key=lambda child: child.start, default=None)
+
+    def get_section(self, key: str) -> dict[str, YamlEntry]:
+        """Return the entries below one child, such as a group's `hosts`. Empty if there is no such child."""
+        return self.children[key].children if key in self.children else {}
 
 
 class YamlEditor(FileEditor):
-    _parsed: tuple[str, YamlEntry] | None = None
+    """Edits a YAML or JSON file, and writes new entries in the style of those around them.
+
+    Every change of the text makes all `YamlEntry` objects invalid.
+    """
+
+    _parsed_text: str | None = None
+    _parsed_root: YamlEntry
 
     # ---- hosts ----
 
     def mentions(self) -> Iterator[Mention]:
-        for keys, group in self._groups():
-            for pattern, entry in group.children.get("hosts", YamlEntry()).children.items():
-                variables = tuple(entry.children) or (("<<",) if entry.kind == "alias" else ())
-                yield Mention(self, keys[-1], pattern, entry.start, variables, (*keys, "hosts", pattern))
+        for group_keys, group in self._list_groups():
+            for pattern, entry in group.get_section("hosts").items():
+                # An alias has variables whose names are not known here. YAML's merge key stands for them.
+                variables = ("<<",) if entry.kind == "alias" else tuple(entry.children)
+                keys = (*group_keys, "hosts", pattern)
+                yield Mention(self, group_keys[-1], pattern, entry.start, variables, keys)
 
     def groups(self) -> set[str]:
-        return {keys[-1] for keys, _ in self._groups()}
+        return {keys[-1] for keys, _ in self._list_groups()}
 
     def add_host(self, group: str, name: str) -> None:
         self.put((*self._find_group(group), "hosts", name), None)
@@ -63,25 +88,33 @@ class YamlEditor(FileEditor):
 
     def rename_host(self, mention: Mention, pattern: str) -> None:
         entry = self._follow(mention.keys)[-1]
-        self.splice(entry.start, entry.key_end, self._format(pattern, self.text[entry.start]))
+        new_key = self._format(pattern, quote=self.text[entry.start])
+        self.splice(entry.start, entry.key_end, new_key)
 
     def move_host(self, mention: Mention, group: str) -> None:
+        """Remove a host, list it in `group` without a value, and then put its old text in that place."""
         old = self._follow(mention.keys)[-1]
-        keys = (*self._find_group(group), "hosts", mention.pattern)
-        text = self.text[old.start : old.end]
+        old_text = self.text[old.start : old.end]
+        old_indent = self._indent(old)
         comment = self.text[old.end : self.line_end(old.end)]
-        indent = self._indent(old)
+
+        new_keys = (*self._find_group(group), "hosts", mention.pattern)
         self.remove_host(mention)
-        self.put(keys, None)
-        new = self._follow(keys)[-1]
-        if old.kind == "empty" and (old.in_flow or new.in_flow):
+        self.put(new_keys, None)
+        new = self._follow(new_keys)[-1]
+
+        involves_flow = old.in_flow or new.in_flow
+        if old.kind == "empty" and involves_flow:  # there is nothing more to move
             return
-        if new.in_flow and old.kind == "block":
-            (variables,) = yaml.safe_load(indent + text).values()
-            self.put(keys, variables)
-        else:
-            text += "" if old.in_flow or new.in_flow else comment
-            self.splice(new.start, new.end, text.replace("\n" + indent, "\n" + self._indent(new)))
+        if old.kind == "block" and new.in_flow:  # block style cannot be inside flow style, so format it anew
+            (variables,) = yaml.safe_load(old_indent + old_text).values()
+            self.put(new_keys, variables)
+            return
+
+        if not involves_flow:
+            old_text += comment
+        reindented = old_text.replace("\n" + old_indent, "\n" + self._indent(new))
+        self.splice(new.start, new.end, reindented)
 
     def set_variable(self, mention: Mention, variable: str, value: Any) -> None:
         if value is None:
@@ -89,21 +122,33 @@ class YamlEditor(FileEditor):
         else:
             self.put((*mention.keys, variable), value)
 
-    def _groups(self) -> list[tuple[Keys, YamlEntry]]:
+    def _list_groups(self) -> list[tuple[Keys, YamlEntry]]:
+        """Return the keys and the entry of each group at any depth, in the order in which their hosts are written."""
         groups: list[tuple[Keys, YamlEntry]] = [((name,), entry) for name, entry in self._root.children.items()]
-        for keys, group in groups:
-            children = group.children.get("children", YamlEntry()).children
-            groups += [((*keys, "children", name), entry) for name, entry in children.items()]
-        return sorted(groups, key=lambda pair: pair[1].children.get("hosts", pair[1]).start)
+        for keys, group in groups:  # the loop also reaches the groups that it appends
+            subgroups = group.get_section("children")
+            groups += [((*keys, "children", name), entry) for name, entry in subgroups.items()]
+
+        def position_of_hosts(keys_and_group: tuple[Keys, YamlEntry]) -> int:
+            _, group = keys_and_group
+            return group.children.get("hosts", group).start
+
+        return sorted(groups, key=position_of_hosts)
 
     def _find_group(self, name: str) -> Keys:
-        """The path of a group, preferably where it lists hosts; for a new group, the path that it should get."""
-        candidates = [("hosts" in group.children, keys) for keys, group in self._groups() if keys[-1] == name]
-        if candidates:
-            return max(reversed(candidates), key=lambda pair: pair[0])[1]
+        """Return the keys of a group, preferably where it last lists hosts. For a new group, choose its keys."""
+        definitions = [(keys, group) for keys, group in self._list_groups() if keys[-1] == name]
+        with_hosts = [keys for keys, group in definitions if "hosts" in group.children]
+        if with_hosts:
+            return with_hosts[-1]
+        if definitions:
+            keys, _ = definitions[-1]
+            return keys
+
         if name in ("all", "ungrouped"):
             return ("all",)
-        return ("all", "children", name) if list(self._root.children) == ["all"] else (name,)
+        is_all_the_only_top_group = list(self._root.children) == ["all"]
+        return ("all", "children", name) if is_all_the_only_top_group else (name,)
 
     # ---- keys and values ----
 
@@ -111,98 +156,162 @@ class YamlEditor(FileEditor):
         """Set a value, and create the mappings above it. In an existing mapping, only the differences are written."""
         path = self._follow(keys)
         entry = path[-1]
-        missing = keys[len(path) - 1 :]
-        if missing:
-            self._insert(path, missing, value)
+        missing_keys = keys[len(path) - 1 :]  # the path also has the root
+        if missing_keys:
+            self._insert(path, missing_keys, value)
         elif isinstance(value, dict) and value and entry.children:
-            before = yaml.safe_load(self._indent(entry) + self.text[entry.start : entry.end])[keys[-1]]
-            for key in {**value, **before}:
-                if key not in value:
-                    self.delete((*keys, key))
-                elif value[key] != before.get(key):
-                    self.put((*keys, key), value[key])
+            self._update_mapping(keys, entry, value)
         elif entry.kind in ("empty", "block"):
             self.splice(entry.key_end, entry.end, f": {self._format(value)}")
         else:
-            anchor = _ANCHOR.match(self.text, entry.value)
-            start = anchor.end() if anchor else entry.value
-            self.splice(start, entry.end, self._format(value, self.text[start]))
+            anchor = _ANCHOR.match(self.text, entry.value_start)  # it stays, because aliases may need it
+            start = anchor.end() if anchor else entry.value_start
+            self.splice(start, entry.end, self._format(value, quote=self.text[start]))
+
+    def _update_mapping(self, keys: Keys, entry: YamlEntry, new: dict[str, Any]) -> None:
+        """Make the mapping of the `entry` at `keys` equal to `new`, and leave its unchanged entries alone."""
+        entry_text = self._indent(entry) + self.text[entry.start : entry.end]
+        old = yaml.safe_load(entry_text)[keys[-1]]
+        for key in {**new, **old}:
+            if key not in new:
+                self.delete((*keys, key))
+            elif new[key] != old.get(key):
+                self.put((*keys, key), new[key])
 
     def delete(self, keys: Keys) -> None:
+        """Delete an entry, if it exists. If it has its lines to itself, they are deleted too."""
         path = self._follow(keys)
-        if len(path) <= len(keys):
+        exists = len(path) == len(keys) + 1  # the path also has the root
+        if not exists:
             return
         parent, entry = path[-2:]
-        comma = _COMMA.match(self.text, entry.end) if entry.in_flow else None
-        end = comma.end() if comma else entry.end
+
+        following_comma = _COMMA.match(self.text, entry.end) if entry.in_flow else None
+        end = following_comma.end() if following_comma else entry.end
         if self._starts_line(entry) and self._ends_line(end):
             self.delete_lines(entry.start, end)
         else:
             self.splice(entry.start, end, "")
-        previous = max((child.end for child in parent.children.values() if child.start < entry.start), default=0)
-        if entry.in_flow and previous and not comma and (comma := _COMMA.match(self.text, previous, entry.start)):
-            end = self.text.index(",", previous) + 1 if self._ends_line(comma.end()) else comma.end()
-            self.splice(previous, end, "")
+
+        if entry.in_flow and not following_comma:
+            self._delete_comma_before(entry, parent)
+
+    def _delete_comma_before(self, deleted: YamlEntry, parent: YamlEntry) -> None:
+        """Delete the comma that is left over after the last entry of a flow mapping was deleted.
+
+        The positions before the deleted entry are still valid.
+        """
+        earlier_ends = [child.end for child in parent.children.values() if child.start < deleted.start]
+        if not earlier_ends:
+            return
+        previous_end = max(earlier_ends)
+        comma = _COMMA.match(self.text, previous_end, deleted.start)
+        if not comma:
+            return
+
+        end = comma.end()
+        if self._ends_line(end):  # keep the spaces before a comment
+            end = self.text.index(",", previous_end) + 1
+        self.splice(previous_end, end, "")
 
     def _insert(self, path: Sequence[YamlEntry], keys: Keys, value: Any) -> None:
+        """Add a value below the last entry of `path`, with a new entry for each of `keys`."""
         parent = path[-1]
-        last = path[-1].last
         nested = value
         for key in reversed(keys):
             nested = {key: nested}
-        pair = self._format(nested)[1:-1]
-        if parent.kind == "alias":
-            self.splice(parent.value, parent.end, f"{{<<: {self.text[parent.value : parent.end]}, {pair}}}")
+        flow_entry = self._format(nested)[1:-1]  # `a: {b: 1}`, without the outer braces
+
+        if parent.kind == "alias":  # merge the alias into a new mapping
+            alias = self.text[parent.value_start : parent.end]
+            self.splice(parent.value_start, parent.end, "{<<: " + alias + ", " + flow_entry + "}")
         elif parent.kind == "flow":
-            if last is None:
-                self.splice(parent.end - 1, parent.end - 1, pair)
-            elif self._starts_line(last) and self._ends_line(last.end):
-                self.insert_lines(last.end, [self._indent(last) + pair])
-                self.splice(last.end, last.end, ",")
-            else:
-                self.splice(last.end, last.end, f", {pair}")
-        elif parent.in_flow or (
-            last is None and len(path) > 3 and len(keys) == 1 and value and _prefers_flow(path[-2])
-        ):
-            self.splice(parent.key_end, parent.end, f": {{{pair}}}")
+            self._append_in_flow(parent, flow_entry)
+        elif parent.in_flow or _should_start_flow(path, keys, value):
+            self.splice(parent.key_end, parent.end, ": {" + flow_entry + "}")
         else:
-            step = next(
-                (self._indent(top.last) for top in self._root.children.values() if top.kind == "block" and top.last),
-                "  ",
-            )
-            indent = self._indent(last) if last else self._indent(parent) + step if len(path) > 1 else ""
-            lines = [f"{indent}{step * depth}{self._format(key)}:" for depth, key in enumerate(keys)]
-            lines[-1] += "" if value is None else f" {self._format(value)}"
-            self.insert_lines(parent.end, lines)
-            if parent.kind == "scalar":  # `~` or `null`
-                self.splice(parent.key_end, parent.end, ":")
+            self._append_in_block(path, keys, value)
+
+    def _append_in_flow(self, parent: YamlEntry, flow_entry: str) -> None:
+        """Append the text of an entry to a flow mapping. It gets its own line if the entry before it has one."""
+        last = parent.last
+        if last is None:
+            closing_brace = parent.end - 1
+            self.splice(closing_brace, closing_brace, flow_entry)
+        elif self._starts_line(last) and self._ends_line(last.end):
+            self.insert_lines(last.end, [self._indent(last) + flow_entry])
+            self.splice(last.end, last.end, ",")
+        else:
+            self.splice(last.end, last.end, f", {flow_entry}")
+
+    def _append_in_block(self, path: Sequence[YamlEntry], keys: Keys, value: Any) -> None:
+        """Append one line for each of `keys` below the last entry of `path`. The last line has the value."""
+        parent = path[-1]
+        step = self._find_indent_step()
+        if parent.last:
+            indent = self._indent(parent.last)
+        elif len(path) > 1:
+            indent = self._indent(parent) + step
+        else:  # the first entry of the file
+            indent = ""
+
+        lines = []
+        for key in keys:
+            lines.append(f"{indent}{self._format(key)}:")
+            indent += step
+        if value is not None:
+            lines[-1] += f" {self._format(value)}"
+
+        self.insert_lines(parent.end, lines)
+        if parent.kind == "scalar":  # remove its `~` or `null`
+            self.splice(parent.key_end, parent.end, ":")
+
+    def _find_indent_step(self) -> str:
+        """Return the indentation that this file uses for one level. The default is two spaces."""
+        for top_entry in self._root.children.values():
+            if top_entry.kind == "block" and top_entry.last:
+                return self._indent(top_entry.last)
+        return "  "
 
     def _format(self, value: Any, quote: str = "") -> str:
-        """Format a value on one line. `quote` is the first character of the value that it replaces."""
-        if re.match(r'\s*\{\s*"', self.text) or (quote == '"' and isinstance(value, str)):
+        """Format a value on one line.
+
+        `quote` is the first character of the value that it replaces. If that is a quote, a text gets the same one.
+        """
+        is_text = isinstance(value, str)
+        if _JSON_START.match(self.text) or (is_text and quote == '"'):
             return json.dumps(value, ensure_ascii=False)
-        style = "'" if quote == "'" and isinstance(value, str) else None
-        options: dict[str, Any] = {
-            "default_flow_style": True,
-            "allow_unicode": True,
-            "sort_keys": False,
-            "width": 1 << 30,
-        }
-        return str(yaml.safe_dump([value], default_style=style, **options)).strip()[1:-1]
+
+        # Inside a list, a value is quoted so that it is also valid in flow style. The brackets are then removed.
+        as_list: str = yaml.safe_dump(
+            [value],
+            default_style="'" if is_text and quote == "'" else None,
+            default_flow_style=True,
+            allow_unicode=True,
+            sort_keys=False,
+            width=_NO_WRAPPING,
+        )
+        return as_list.strip()[1:-1]
 
     def _indent(self, entry: YamlEntry) -> str:
-        return re.sub(r"\S", " ", self.text[self.line_start(entry.start) : entry.start])
+        """Return the whitespace that reaches from the start of a line to the column of an entry."""
+        before_entry = self.text[self.line_start(entry.start) : entry.start]
+        return re.sub(r"\S", " ", before_entry)
 
     def _starts_line(self, entry: YamlEntry) -> bool:
-        return not self.text[self.line_start(entry.start) : entry.start].strip()
+        """Whether there is only whitespace before an entry on its line."""
+        before_entry = self.text[self.line_start(entry.start) : entry.start]
+        return not before_entry.strip()
 
     def _ends_line(self, at: int) -> bool:
-        return self.text[at : self.line_end(at)].strip()[:1] in ("", "#")
+        """Whether there is only whitespace or a comment from `at` to the end of its line."""
+        rest = self.text[at : self.line_end(at)].strip()
+        return not rest or rest.startswith("#")
 
     # ---- positions ----
 
     def _follow(self, keys: Keys) -> list[YamlEntry]:
-        """The root and the entries on a path, as far as they exist."""
+        """Return the root, followed by the entry for each of `keys`, as far as they exist."""
         path = [self._root]
         for key in keys:
             if key not in path[-1].children:
@@ -212,39 +321,75 @@ class YamlEditor(FileEditor):
 
     @property
     def _root(self) -> YamlEntry:
-        if self._parsed is None or self._parsed[0] is not self.text:
-            # Events, because composed nodes give an alias the position of its anchor.
-            events = yaml.parse(_UNREADABLE.sub("?", self.text), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
-            root = YamlEntry(end=len(self.text.rstrip()), kind="empty")
-            first = next((event for event in events if isinstance(event, yaml.MappingStartEvent)), None)
-            if first:
-                self._read_value(root, first, events)
-            self._parsed = self.text, root
-        return self._parsed[1]
+        """The entry whose children are the top-level keys. The text is parsed again whenever it has changed."""
+        if self._parsed_text is not self.text:
+            self._parsed_root = self._parse()
+            self._parsed_text = self.text
+        return self._parsed_root
 
-    def _read_value(self, entry: YamlEntry, first: Any, events: Iterator[Any]) -> YamlEntry:
-        entry.value = first.start_mark.index
+    def _parse(self) -> YamlEntry:
+        """Find the positions of all entries in the first mapping of the text, and return their root."""
+        # This reads PyYAML's events, because its composed nodes give an alias the position of its anchor.
+        loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+        events = yaml.parse(_UNREADABLE.sub("?", self.text), loader)
+
+        root = YamlEntry(end=len(self.text.rstrip()), kind="empty")
+        for event in events:
+            if isinstance(event, yaml.MappingStartEvent):
+                self._read_value(root, event, events)
+                break
+        return root
+
+    def _read_value(self, entry: YamlEntry, first: Any, events: Iterator[Any]) -> None:
+        """Fill in the value of `entry`. It begins with the event `first`, and its other events come from `events`."""
+        entry.value_start = first.start_mark.index
         entry.end = first.end_mark.index
         if isinstance(first, yaml.CollectionStartEvent):
-            while not isinstance(event := next(events), yaml.CollectionEndEvent):
-                child = self._read_value(YamlEntry(key_end=event.start_mark.index), event, events)
-                if isinstance(first, yaml.MappingStartEvent):
-                    child = YamlEntry(child.value, child.end, in_flow=bool(first.flow_style))
-                    entry.children[getattr(event, "value", "")] = self._read_value(child, next(events), events)
-                entry.end = child.end
-            entry.kind = "flow" if first.flow_style else "block"
-            if first.flow_style and event.end_mark:
-                entry.end = event.end_mark.index
+            self._read_collection(entry, first, events)
         elif isinstance(first, yaml.AliasEvent):
             entry.kind = "alias"
-        elif entry.value == entry.end:
+        elif entry.value_start == entry.end:
             entry.kind = "empty"
             colon = _COLON.match(self.text, entry.key_end)
             entry.end = colon.end() if colon else entry.key_end
-        else:  # a block scalar includes the line breaks after it
-            entry.end = entry.value + len(self.text[entry.value : entry.end].rstrip())
-        return entry
+        else:
+            # A scalar of several lines includes the line breaks after it. They are not part of the entry.
+            scalar = self.text[entry.value_start : entry.end]
+            entry.end = entry.value_start + len(scalar.rstrip())
+
+    def _read_collection(self, entry: YamlEntry, first: Any, events: Iterator[Any]) -> None:
+        """Like `_read_value`, for a mapping or a list. Only the entries of a mapping become children."""
+        is_flow = bool(first.flow_style)
+        entry.kind = "flow" if is_flow else "block"
+
+        event = next(events)
+        while not isinstance(event, yaml.CollectionEndEvent):
+            item = YamlEntry(key_end=event.start_mark.index)
+            self._read_value(item, event, events)
+            entry.end = item.end
+
+            if isinstance(first, yaml.MappingStartEvent):  # the item was a key, and its value follows
+                child = YamlEntry(start=item.value_start, key_end=item.end, in_flow=is_flow)
+                self._read_value(child, next(events), events)
+                key = getattr(event, "value", "")  # only a scalar has one
+                entry.children[key] = child
+                entry.end = child.end
+            event = next(events)
+
+        if is_flow and event.end_mark:  # include the closing bracket
+            entry.end = event.end_mark.index
 
 
-def _prefers_flow(mapping: YamlEntry) -> bool:
-    return {child.kind for child in mapping.children.values() if child.children} == {"flow"}
+def _should_start_flow(path: Sequence[YamlEntry], keys: Keys, value: Any) -> bool:
+    """Whether to write a host's first variable in flow style, because all other hosts with variables are written so.
+
+    `path` leads to the entry that gets the new `keys` with the `value`.
+    """
+    is_deep_enough_for_host = len(path) > 3  # the root, a group, `hosts` and the host
+    is_first_variable = not path[-1].children and len(keys) == 1 and value
+    if not is_deep_enough_for_host or not is_first_variable:
+        return False
+
+    siblings = path[-2].children.values()
+    styles = {sibling.kind for sibling in siblings if sibling.children}
+    return styles == {"flow"}
