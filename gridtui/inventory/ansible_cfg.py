@@ -1,4 +1,8 @@
-"""Read the inventory path, connection settings and vault passwords from ansible.cfg. As in Ansible, the environment takes precedence."""
+"""Read the inventory path, connection settings and vault passwords from ansible.cfg.
+
+As in Ansible, an environment variable takes precedence over the file. A setting's *origin* is where it was set, for
+messages: the file's path, or `$VARIABLE`.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +23,14 @@ _CONNECTION = {
     "ansible_ssh_common_args": ("ssh_connection", "ssh_common_args", "ANSIBLE_SSH_COMMON_ARGS"),
     "ansible_ssh_extra_args": ("ssh_connection", "ssh_extra_args", "ANSIBLE_SSH_EXTRA_ARGS"),
 }
-"""Inventory variable to the setting that provides its default: section, key and environment variable."""
+"""For each inventory variable, the setting that provides its default: section, key and environment variable."""
 
 
 def trusted_cwd() -> str:
-    """The working directory, or '' if it is world-writable (`/tmp`): there, another user could control what ssh runs."""
+    """Return the working directory, or '' if it is gone or everyone may write to it.
+
+    In a directory like `/tmp`, another user could leave files that control what ssh runs.
+    """
     try:
         folder = os.getcwd()
         return "" if os.stat(folder).st_mode & stat.S_IWOTH else folder
@@ -32,7 +39,10 @@ def trusted_cwd() -> str:
 
 
 def find() -> Path | None:
-    """The first of `$ANSIBLE_CONFIG`, `./ansible.cfg`, `~/.ansible.cfg` and `/etc/ansible/ansible.cfg` that can be read."""
+    """Return the configuration file that Ansible would use, or None.
+
+    It is the first readable one of `$ANSIBLE_CONFIG`, `./ansible.cfg`, `~/.ansible.cfg` and `/etc/ansible/ansible.cfg`.
+    """
     places = [_expand("~/.ansible.cfg"), Path("/etc/ansible/ansible.cfg")]
     if trusted_cwd():
         places.insert(0, Path("ansible.cfg"))
@@ -40,7 +50,11 @@ def find() -> Path | None:
     if named:
         path = _expand(named)
         places.insert(0, path / "ansible.cfg" if path.is_dir() else path)
-    return next((path for path in places if os.access(path, os.R_OK) and not path.is_dir()), None)
+
+    for path in places:
+        if os.access(path, os.R_OK) and not path.is_dir():
+            return path
+    return None
 
 
 def read(file: Path) -> ConfigParser:
@@ -58,60 +72,91 @@ def read(file: Path) -> ConfigParser:
 
 
 def read_inventory_paths() -> tuple[list[Path], str]:
-    """Return the sources set in `$ANSIBLE_INVENTORY` or ansible.cfg, and their origin. Ansible's built-in default is ignored."""
-    text = os.environ.get("ANSIBLE_INVENTORY")
+    """Return the sources that `$ANSIBLE_INVENTORY` or ansible.cfg names, and the origin of that setting.
+
+    Ansible's built-in default is ignored.
+    """
+    text = os.environ.get("ANSIBLE_INVENTORY", "")
     origin = "$ANSIBLE_INVENTORY"
     folder = Path()
-    if not text and (file := find()):
-        text = read(file).get("defaults", "inventory", fallback=None)
-        origin = str(file)
-        folder = file.parent
-    text = text or ""
+    if not text:
+        file = find()
+        if file:
+            text = read(file).get("defaults", "inventory", fallback="") or ""  # a key without a value gives None
+            origin = str(file)
+            folder = file.parent
+
     if "{{CWD}}" in text:
         text = text.replace("{{CWD}}", os.getcwd())
-    return [folder / _expand(part.strip()) for part in text.split(",") if part.strip()], origin
+    paths = [part.strip() for part in text.split(",")]
+    return [folder / _expand(path) for path in paths if path], origin
 
 
 def read_connection_defaults() -> dict[str, tuple[str, str]]:
-    """Map connection variables to their configured value and its origin. Precedence: inventory, these values, ssh_config."""
-    return {name: setting for name, key in _CONNECTION.items() if (setting := read_setting(*key)[:2])[0]}
+    """Return the value and the origin of each connection variable for which Ansible is configured with a default.
+
+    The inventory overrides these values, and they override ssh_config.
+    """
+    defaults = {}
+    for name, (section, key, variable) in _CONNECTION.items():
+        value, origin, _ = read_setting(section, key, variable)
+        if value:
+            defaults[name] = (value, origin)
+    return defaults
 
 
 def find_vault_passwords() -> list[tuple[str, Path]]:
     """Return the label and path of each vault password file or program. `prompt` is returned as a path too."""
     identities, _, _ = read_setting("defaults", "vault_identity_list", "ANSIBLE_VAULT_IDENTITY_LIST")
-    label, _, _ = read_setting("defaults", "vault_identity", "ANSIBLE_VAULT_IDENTITY")
+    configured_label, _, _ = read_setting("defaults", "vault_identity", "ANSIBLE_VAULT_IDENTITY")
+    default_label = configured_label or "default"
+
     passwords = []
-    for identity in identities.split(","):
-        name, at, path = identity.strip().strip("'\"").partition("@")
-        if path or name:
-            passwords.append((name if at else label or "default", _expand(path if at else name)))
+    for entry in identities.split(","):
+        identity = entry.strip().strip("'\"")  # `LABEL@PATH` or `PATH`
+        if identity in ("", "@"):
+            continue
+        if "@" in identity:
+            label, path = identity.split("@", 1)
+            passwords.append((label, _expand(path)))
+        else:
+            passwords.append((default_label, _expand(identity)))
+
     path, _, folder = read_setting("defaults", "vault_password_file", "ANSIBLE_VAULT_PASSWORD_FILE")
     if path:
-        passwords.append((label or "default", folder / _expand(path.replace("{{CWD}}", os.getcwd()))))
+        path = path.replace("{{CWD}}", os.getcwd())
+        passwords.append((default_label, folder / _expand(path)))
     return passwords
 
 
 def read_setting(section: str, key: str, variable: str) -> tuple[str, str, Path]:
-    """Return a setting's value, its origin, and the base directory for relative paths in it."""
+    """Return a setting's value, its origin, and the base directory for relative paths in it.
+
+    The environment `variable` overrides `key` in `section` of the file. The value is '' if neither is set.
+    """
     value = os.environ.get(variable)
     if value is not None:
         return value, f"${variable}", Path()
+
     file = find()
     if file is None:
         return "", "", Path()
     info = file.stat()
     parser = _read_cached(file, os.getcwd(), info.st_mtime_ns, info.st_size)
+
     value = (parser.get(section, key, fallback=None) or "").strip()
-    if len(value) > 1 and value[0] == value[-1] and value[0] in "'\"":
+    is_quoted = len(value) > 1 and value[0] in "'\"" and value[-1] == value[0]
+    if is_quoted:
         value = value[1:-1]
     return value, str(file), file.parent
 
 
 @lru_cache(maxsize=4)
 def _read_cached(file: Path, _folder: str, _changed: int, _size: int) -> ConfigParser:
+    """Like `read`. The unused arguments are part of the cache's key, so that a changed file is read again."""
     return read(file)
 
 
 def _expand(path: str) -> Path:
+    """Expand environment variables and `~` in a path."""
     return Path(os.path.expanduser(os.path.expandvars(path)))

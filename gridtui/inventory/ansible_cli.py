@@ -11,7 +11,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,10 +24,15 @@ TIMEOUT = 120.0
 """Seconds. Cloud plugins can take tens of seconds."""
 
 _WARNING = "[WARNING]: "
-_FAILED = re.compile(
-    r"\[WARNING\]: (?:\* )?Failed to parse (?:\S+ with \S+ plugin|inventory with \S+ plugin)[.:]? *(?:Failed to parse inventory: )?"
+_PLUGIN_FAILED = re.compile(
+    r"\[WARNING\]: (?:\* )?Failed to parse (?:\S+ with \S+ plugin|inventory with \S+ plugin)[.:]? *"
+    r"(?:Failed to parse inventory: )?"
 )
-_UNREAD = re.compile(r"\[WARNING\]: Unable to parse (.+) as an inventory source")
+"""The start of the warning that one plugin cannot read a source. The reason follows it."""
+_SOURCE_SKIPPED = re.compile(r"\[WARNING\]: Unable to parse (?P<source>.+) as an inventory source")
+"""The warning that comes after all plugins have failed."""
+_MESSAGE_START = re.compile(r"^(?=\[\w+\]: )", re.MULTILINE)
+"""The position before `[WARNING]: ` or `[ERROR]: ` at the start of a line."""
 
 
 def find(name: str = "ansible-inventory") -> str | None:
@@ -37,27 +42,62 @@ def find(name: str = "ansible-inventory") -> str | None:
 
 
 def command(path: str) -> list[str]:
-    """Return the argv for an Ansible command. It names the interpreter, so that library warnings can be suppressed."""
+    """Return the argv that runs the Ansible command at `path`.
+
+    It names the script's Python interpreter, so that options can suppress the warnings of libraries.
+    """
     try:
         with open(path, encoding="utf-8") as file:
-            python, second = shlex.split(file.readline()[2:]), file.readline()
-        if second.startswith("'''exec'"):  # the shell wrapper that installers write for long interpreter paths
-            python = shlex.split(second)[1:-2]
+            shebang = file.readline()
+            second_line = file.readline()
+        interpreter = shlex.split(shebang[2:])  # without `#!`
+        # If the interpreter's path is long, installers write a shell wrapper: '''exec' INTERPRETER "$0" "$@"
+        if second_line.startswith("'''exec'"):
+            interpreter = shlex.split(second_line)[1:-2]
     except (OSError, ValueError):  # not a script
         return [path]
-    return [*python, *python_options(), path] if "python" in "".join(python) else [path]
+
+    if "python" not in "".join(interpreter):
+        return [path]
+    return [*interpreter, *python_options(), path]
 
 
 def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, str], list[str]]:
-    """Return the result of `ansible-inventory --list`, the skipped files with reasons, and other warnings. Raises InventoryError."""
-    named = ", ".join(str(source) for source in sources)
+    """Let `ansible-inventory --list` read the sources. Raises InventoryError.
+
+    Returns its JSON document, the reason for each file in a directory that it has skipped, and its other warnings.
+    """
+    shown_sources = ", ".join(str(source) for source in sources)
+    done = _run_ansible_inventory(sources, shown_sources)
+    stderr = done.stderr.decode("utf-8", "replace")
+    lines = [clean(line, 500) for line in stderr.splitlines() if line.strip()]
+    evidence = Evidence(command=" ".join(done.args), exit_status=done.returncode, stderr="\n".join(lines[-20:]))
+
+    skipped = _parse_skipped(stderr)
+    _reject_skipped_sources(sources, skipped, evidence)
+    if done.returncode:
+        message = f"ansible-inventory failed: {_find_error(lines)}"
+        raise InventoryError(message, file=shown_sources, hint="see -v", evidence=evidence)
+
+    try:
+        data = documents.parse_ansible_json(done.stdout.decode("utf-8"))
+    except (ValueError, RecursionError):
+        raise InventoryError("ansible-inventory did not return JSON", file=shown_sources, evidence=evidence) from None
+    if not isinstance(data, dict):
+        raise InventoryError("ansible-inventory did not return an inventory", file=shown_sources, evidence=evidence)
+    return data, skipped, _list_other_warnings(lines)
+
+
+def _run_ansible_inventory(sources: Sequence[Path], shown_sources: str) -> subprocess.CompletedProcess[bytes]:
+    """Run `ansible-inventory --list`. Raises InventoryError, about `shown_sources`, if it does not run to its end."""
     ansible = find()
     if ansible is None:
         raise InventoryError(
             "only Ansible can read this inventory, and ansible-inventory is not installed",
-            file=named,
+            file=shown_sources,
             hint="install ansible-core, or write a plain YAML or INI inventory",
         )
+
     argv = [*command(ansible), "--list"]
     if not ansible_cfg.trusted_cwd():
         argv += ["--playbook-dir", os.devnull]  # ignore other users' group_vars
@@ -65,47 +105,52 @@ def list_inventory(sources: Sequence[Path]) -> tuple[dict[str, Any], dict[str, s
         argv += ["-i", os.path.abspath(source)]
     environment = {
         **os.environ,
-        # Skip unreadable files in directories. Explicit sources are checked below.
+        # Skip unreadable files in directories. `_reject_skipped_sources` checks the sources themselves.
         "ANSIBLE_INVENTORY_ANY_UNPARSED_IS_FAILED": "false",
         "ANSIBLE_INVENTORY_UNPARSED_FAILED": "true",
         "ANSIBLE_NOCOLOR": "true",
         "ANSIBLE_DEPRECATION_WARNINGS": "false",
     }
+
     try:
-        done = subprocess.run(
+        return subprocess.run(
             argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT, check=False, env=environment
         )
     except subprocess.TimeoutExpired:
-        raise InventoryError(f"ansible-inventory timed out after {TIMEOUT:.0f} s", file=named) from None
+        raise InventoryError(f"ansible-inventory timed out after {TIMEOUT:.0f} s", file=shown_sources) from None
     except OSError as error:
-        raise InventoryError(f"cannot run {ansible}: {error.strerror}", file=named) from None
-    stderr = done.stderr.decode("utf-8", "replace")
-    lines = [clean(line, 500) for line in stderr.splitlines() if line.strip()]
-    evidence = Evidence(command=" ".join(argv), exit_status=done.returncode, stderr="\n".join(lines[-20:]))
-    left_out = _parse_skipped(stderr)
+        raise InventoryError(f"cannot run {ansible}: {error.strerror}", file=shown_sources) from None
+
+
+def _reject_skipped_sources(sources: Sequence[Path], skipped: Mapping[str, str], evidence: Evidence) -> None:
+    """Raise InventoryError if Ansible has skipped a whole source, and not only a file in a directory."""
     for source in sources:
-        reason = left_out.pop(os.path.abspath(source), None)
-        if reason is not None:
-            inside = next((f"{file}: {cause}" for file, cause in left_out.items()), "no inventory found")
-            raise InventoryError(
-                f"ansible-inventory failed: {reason or inside}", file=str(source), hint="see -v", evidence=evidence
-            )
-    if done.returncode:
-        errors = [line for line in lines if line.startswith(("[ERROR]", "ERROR!"))] or lines[-1:] or ["no message"]
-        message = f"ansible-inventory failed: {clean(errors[0], 300)}"
-        raise InventoryError(message, file=named, hint="see -v", evidence=evidence)
-    try:
-        data = documents.parse_ansible_json(done.stdout.decode("utf-8"))
-    except (ValueError, RecursionError):
-        raise InventoryError("ansible-inventory did not return JSON", file=named, evidence=evidence) from None
-    if not isinstance(data, dict):
-        raise InventoryError("ansible-inventory did not return an inventory", file=named, evidence=evidence)
-    warnings = [
-        f"Ansible: {line.removeprefix(_WARNING)}"
-        for line in lines
-        if line.startswith(_WARNING) and not (_FAILED.match(line) or line.startswith(f"{_WARNING}Unable to parse "))
-    ]
-    return data, left_out, warnings
+        path = os.path.abspath(source)
+        if path not in skipped:
+            continue
+        reason = skipped[path]
+        if not reason:  # a directory has no reason of its own, but its files do
+            file_reasons = [f"{file}: {cause}" for file, cause in skipped.items() if file != path]
+            reason = file_reasons[0] if file_reasons else "no inventory found"
+        raise InventoryError(f"ansible-inventory failed: {reason}", file=str(source), hint="see -v", evidence=evidence)
+
+
+def _find_error(lines: Sequence[str]) -> str:
+    """Return the first error in Ansible's error output, or else its last line."""
+    for line in lines:
+        if line.startswith(("[ERROR]", "ERROR!")):
+            return clean(line, 300)
+    return clean(lines[-1], 300) if lines else "no message"
+
+
+def _list_other_warnings(lines: Sequence[str]) -> list[str]:
+    """Return the warnings in Ansible's error output that are not about skipped files."""
+    warnings = []
+    for line in lines:
+        is_about_skipped_file = _PLUGIN_FAILED.match(line) or line.startswith(f"{_WARNING}Unable to parse ")
+        if line.startswith(_WARNING) and not is_about_skipped_file:
+            warnings.append("Ansible: " + line.removeprefix(_WARNING))
+    return warnings
 
 
 def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
@@ -113,8 +158,10 @@ def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
     ansible = find("ansible")
     if ansible is None:
         raise UsageError("ansible is not installed", hint="install ansible-core: `pip install ansible-core`")
+
     argv = [*command(ansible), "all,localhost", "--list-hosts", f"--limit={pattern}"]
-    argv += [part for source in sources for part in ("-i", os.path.abspath(source))]
+    for source in sources:
+        argv += ["-i", os.path.abspath(source)]
     environment = {
         **os.environ,
         "ANSIBLE_NOCOLOR": "true",
@@ -122,23 +169,32 @@ def list_hosts(sources: Sequence[Path], pattern: str) -> list[str]:
         "LC_ALL": "C.UTF-8",
     }
     done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, check=False, env=environment)
+
     if done.returncode:
-        reason = re.search(rb"(?:\[ERROR\]:|ERROR!) (.*)", done.stderr)
-        raise UsageError(
-            f"invalid --limit: {clean(reason[1].replace(b', ignoring', b'') if reason else done.stderr[-300:], 300)}"
-        )
+        reason = done.stderr[-300:]
+        if match := re.search(rb"(?:\[ERROR\]:|ERROR!) (.*)", done.stderr):
+            reason = match[1].replace(b", ignoring", b"")
+        raise UsageError(f"invalid --limit: {clean(reason, 300)}")
+    # Ansible prints a heading, and then each host indented by four spaces.
     return re.findall(r"^    (\S.*)", os.fsdecode(done.stdout), re.M)
 
 
 def _parse_skipped(stderr: str) -> dict[str, str]:
-    """Map each unreadable source to the error of the first plugin that tried it; later plugins only guess."""
+    """Return the reason for each source or file that Ansible could not read, by its path.
+
+    Ansible prints a warning for each plugin that has failed, and then one that names the path. The reason is that of
+    the first plugin that really tried; later plugins only guess.
+    """
     reasons: dict[str, str] = {}
-    reason = ""
-    for message in re.split(r"^(?=\[\w+\]: )", stderr, flags=re.MULTILINE):
-        text = " ".join(message.split("\n\n")[0].split())  # older versions of Ansible break lines
-        if match := _UNREAD.fullmatch(text):
-            reasons[match[1]] = clean(reason, 300).rstrip(".")
-            reason = ""
-        elif (match := _FAILED.match(text)) and "no root 'plugin' key" not in text:
-            reason = reason or text[match.end() :]
+    first_reason = ""
+    for message in _MESSAGE_START.split(stderr):
+        first_paragraph = message.split("\n\n")[0]
+        text = " ".join(first_paragraph.split())  # older versions of Ansible break lines
+        if match := _SOURCE_SKIPPED.fullmatch(text):
+            reasons[match["source"]] = clean(first_reason, 300).rstrip(".")
+            first_reason = ""
+        elif match := _PLUGIN_FAILED.match(text):
+            has_tried = "no root 'plugin' key" not in text  # the plugin `auto` says that about any plain inventory
+            if has_tried and not first_reason:
+                first_reason = text[match.end() :]
     return reasons

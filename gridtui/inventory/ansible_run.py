@@ -1,7 +1,14 @@
 """Evaluate complex templates in a single Ansible run, and cache the results.
 
-Ansible gets a generated inventory with the variables that the templates can use, and runs `debug`, which contacts no node. Inventory and
-playbook are passed through pipes because they can contain decrypted values.
+A *request* is a pair of a host's name and the name of one of its variables, whose value is a template. Ansible gets a
+generated inventory with the variables that the templates can use, and runs `debug`, which contacts no node. Inventory
+and playbook are passed through pipes because they can contain decrypted values.
+
+In the generated inventory, the template of request number N is the variable `gridtui_of_template_N` of its host.
+Variables such as `ansible_host` get the same prefix, because they would otherwise change how Ansible itself runs.
+
+A template is *pure* if its result depends only on variables, and not on files, the time or the like. A variable is
+*hidden* if it may be set in an encrypted file that cannot be decrypted.
 """
 
 from __future__ import annotations
@@ -33,41 +40,57 @@ from .vault import Vault, VaultError
 TIMEOUT = 120.0
 """Seconds per run. Each template adds 0.1 s: one that uses `hostvars` takes Ansible 50 ms."""
 _PREFIX = "gridtui_of_"
-"""Prefix for variables that would otherwise change how Ansible itself runs."""
+"""The prefix of generated and renamed variables. The templates of the plays spell it out."""
 _RESULT = re.compile(
-    r"^(ok|failed|fatal): \[([^\]\n]+)\](?:: FAILED!)?(?: =>)? (?:\(item=(batch )?([0-9]+)\) => )?(?=\{)", re.MULTILINE
+    r"^(?P<status>ok|failed|fatal): \[[^\]\n]+\](?:: FAILED!)?(?: =>)? "
+    r"(?:\(item=(?P<batch>batch )?(?P<index>[0-9]+)\) => )?(?=\{)",
+    re.MULTILINE,
 )
-_BATCH = 100
+"""What Ansible prints before the JSON of a result: `ok: [web1] => (item=3) => `, or with `(item=batch 0)`."""
+_UNDEFINED = re.compile(r"^'(?P<own>[^']+)' is undefined|HostVarsVars.* has no attribute '(?P<of_other_host>[^']+)'")
+"""Ansible's errors for a variable that is not set."""
+_BATCH_SIZE = 100
+_EXIT_HOST_FAILED = 2
+"""The exit status of ansible-playbook if some templates have no value."""
 _CACHE = "templates.json"
-_MAX_CACHED = 20
+_MAX_CACHED_RUNS = 20
 
 _BLOCK = re.compile(r"\{\{.*?\}\}|\{%.*?%\}", re.DOTALL)
+"""`{{ ... }}` or `{% ... %}`."""
 _WORD = re.compile(r"'[^']*'|\"[^\"]*\"|\w+")
+"""A quoted string or a name."""
 _UNREADABLE = {"__ansible_vault": "$ANSIBLE_VAULT;1.1;AES256\n3030\n"}
 """A value that makes every template fail, even with `default`."""
 
 _HOST_SPECIFIC = frozenset(
     ["group_names", "inventory_dir", "inventory_file", "inventory_hostname", "inventory_hostname_short"]
 )
+"""Variables that Ansible itself sets, and that differ between hosts."""
 _USES_OTHERS = frozenset(["hostvars", "groups", "play_hosts", "ansible_play_hosts", "ansible_play_hosts_all"])
+"""Variables through which a template can reach other hosts."""
 _PURE = frozenset(
-    """abs and basename bool capitalize combine count d default defined dict dict2items difference dirname divisibleby else elif endswith
-    eq equalto even extract first flatten float for format ge get gt if in index int intersect ipaddr ipv4 ipv6 is items items2dict join keys
-    last le length list lower lstrip lt map mapping match max min mod ne none not number odd or quote range regex regex_escape
-    regex_findall regex_replace regex_search reject rejectattr replace reverse round rstrip search select selectattr sequence set sort
-    split splitext startswith string strip sum ternary title trim true undefined union unique upper values zip""".split()  # noqa: SIM905
+    """abs and basename bool capitalize combine count d default defined dict dict2items difference dirname divisibleby
+    else elif endswith eq equalto even extract first flatten float for format ge get gt if in index int intersect ipaddr
+    ipv4 ipv6 is items items2dict join keys last le length list lower lstrip lt map mapping match max min mod ne none
+    not number odd or quote range regex regex_escape regex_findall regex_replace regex_search reject rejectattr replace
+    reverse round rstrip search select selectattr sequence set sort split splitext startswith string strip sum ternary
+    title trim true undefined union unique upper values zip""".split()  # noqa: SIM905
 )
 """Filters, tests and functions whose result depends only on their arguments."""
 _CALL = re.compile(r"\|\s*([\w.]+)|([\w.]+)\s*\(|\bis\s+(?:not\s+)?([\w.]+)")
+"""A filter (`| name`), a function (`name(`) or a test (`is name`). One of the three groups has the name."""
 _LITERAL = re.compile(r"'[^']*'|\"[^\"]*\"")
+"""A quoted string."""
 
 
 @dataclass(frozen=True, slots=True)
 class TemplateResult:
-    """The value of a variable, or a TemplateError."""
+    """The result of one request."""
 
     value: Any
+    """The value of the variable, or a TemplateError."""
     encrypted: bool = False
+    """Whether the template uses an encrypted value."""
 
 
 def evaluate(
@@ -78,33 +101,54 @@ def evaluate(
     vault: Vault,
 ) -> dict[tuple[str, str], TemplateResult]:
     """Evaluate each requested (host, variable) pair. `defaults` apply where a host does not set a variable."""
-    results: dict[tuple[str, str], TemplateResult] = {}
-    duplicates: dict[tuple[Any, ...], list[tuple[str, str]]] = {}
+    # Ansible evaluates only the first of the requests that must have the same result.
+    equal_requests: dict[tuple[Any, ...], list[tuple[str, str]]] = {}
     used_names: list[set[str]] = []
     for name, variable in requests:
-        variables = hosts[name].variables
-        used = templates.find_used_names(variables[variable], variables)
-        hidden = _find_hidden(used, hosts[name], vault)
-        # The hosts of a group share its template objects. Evaluate these once unless they use host-specific values.
-        own = name if used & _HOST_SPECIFIC else ""
-        values = sorted((word, id(variables[word])) for word in used & variables.keys())
-        key = (own, id(variables[variable]), *hidden, *values)
-        if key not in duplicates:
+        host = hosts[name]
+        used = templates.find_used_names(host.variables[variable], host.variables)
+        key = _identify_inputs(host, variable, used, vault)
+        if key not in equal_requests:
+            equal_requests[key] = []
             used_names.append(used)
-        duplicates.setdefault(key, []).append((name, variable))
-    if duplicates:
-        task = _TemplateRun([pairs[0] for pairs in duplicates.values()], used_names, hosts, tree, defaults, vault)
-        for pairs, answer in zip(duplicates.values(), task.run(), strict=True):
-            results.update(dict.fromkeys(pairs, answer))
+        equal_requests[key].append((name, variable))
+    if not equal_requests:
+        return {}
+
+    distinct_requests = [equals[0] for equals in equal_requests.values()]
+    answers = _TemplateRun(distinct_requests, used_names, hosts, tree, defaults, vault).run()
+
+    results: dict[tuple[str, str], TemplateResult] = {}
+    for equals, answer in zip(equal_requests.values(), answers, strict=True):
+        for request in equals:
+            results[request] = answer
     return results
 
 
+def _identify_inputs(host: EffectiveHost, variable: str, used: set[str], vault: Vault) -> tuple[Any, ...]:
+    """Return a key that is equal for requests with the same template, and the same values of the `used` variables.
+
+    The hosts of a group share the objects of its values, so `id` is enough to compare them.
+    """
+    variables = host.variables
+    hidden = _find_hidden(used, host, vault)
+    specific_host = host.name if used & _HOST_SPECIFIC else ""
+    values = sorted((name, id(variables[name])) for name in used & variables.keys())
+    return (specific_host, id(variables[variable]), *hidden, *values)
+
+
 def _find_hidden(names: set[str], host: EffectiveHost, vault: Vault) -> dict[str, TemplateError]:
-    """Return an error for each variable that may be set in an undecryptable file: a default must not replace it."""
+    """Return an error for each of `names` that is hidden for this host. A template's default must not replace it."""
     if not vault.has_files:
         return {}
-    unset = sorted(names - host.variables.keys() - _HOST_SPECIFIC - _USES_OTHERS)
-    return {name: error for name in unset if (error := vault.find_hidden(name, host.owners))}
+
+    errors = {}
+    unset = names - host.variables.keys() - _HOST_SPECIFIC - _USES_OTHERS
+    for name in sorted(unset):
+        error = vault.find_hidden(name, host.owners)
+        if error:
+            errors[name] = error
+    return errors
 
 
 class _TemplateRun:
@@ -119,55 +163,88 @@ class _TemplateRun:
         defaults: Mapping[str, str],
         vault: Vault,
     ) -> None:
+        """Generate the inventory. `used_names` has, for each request, the variables that its template uses."""
         self._requests = requests
-        self._used_names = list(used_names)
+        self._hosts = hosts
         self._defaults = defaults
         self._vault = vault
+
+        # The `_export_*` methods fill in these three.
         self._unreadable: dict[str, TemplateError] = {}
-        self._pure = True
+        """The variables that are hidden or cannot be decrypted, with the reason."""
         self._decrypted: set[str] = set()
-        shared_names: set[str] = set()
+        self._is_pure = True
+
+        # Through `hostvars`, a template can reach any variable that is mentioned anywhere along the way.
+        self._shared_names: set[str] = set()
         if any(used & _USES_OTHERS for used in used_names):
-            every = [host.variables for host in hosts.values()]
             values = [hosts[name].variables[variable] for name, variable in requests]
-            shared_names = templates.find_mentioned_names(values, every)
-            self._used_names = [shared_names if used & _USES_OTHERS else used for used in used_names]
-        names = set().union(shared_names, *used_names)
-        set_controller = {"ansible_host", "playbook_dir", "inventory_dir", "inventory_file", *defaults}
-        known = names & set_controller.union(*(host.variables for host in hosts.values()))
-        self._renamed = {name for name in known if name.startswith("ansible_") or name.endswith(("_dir", "_file"))}
-        self._unknown_facts = any(name.startswith("ansible_") for name in names - known)
-        self._secret = any(map(is_secret, known))
-        inside = hosts if shared_names else {name: hosts[name] for name, _ in requests}
-        variables = {name: self._export_variables(host, known, names - set_controller) for name, host in inside.items()}
-        for index, (name, variable) in enumerate(requests):
-            own = variables[name]
-            own[f"{_PREFIX}template_{index}"] = self._export_value(variable, hosts[name].variables[variable])
-            if self._used_names[index] is shared_names:
-                own.setdefault(f"{_PREFIX}templates", []).append(index)
-            for word, value in {"ansible_host": name, **defaults}.items():
-                if word in known:
-                    own.setdefault(_PREFIX + word, value)
-        self._inventory: dict[str, Any] = {"all": {"hosts": variables}}
+            all_variables = [host.variables for host in hosts.values()]
+            self._shared_names = templates.find_mentioned_names(values, all_variables)
+        self._used_names = [self._shared_names if used & _USES_OTHERS else used for used in used_names]
+
+        wanted = set().union(self._shared_names, *used_names)
+        always_set = {"ansible_host", "playbook_dir", "inventory_dir", "inventory_file", *defaults}
+        set_anywhere = always_set.union(*(host.variables for host in hosts.values()))
+        self._exported = wanted & set_anywhere
+        """The variables that go into the generated inventory."""
+        self._maybe_hidden = wanted - always_set
+        self._renamed = {name for name in self._exported if _affects_ansible(name)}
+        self._may_use_facts = any(name.startswith("ansible_") for name in wanted - self._exported)
+        self._has_secret_names = any(is_secret(name) for name in self._exported)
+        self._inventory = self._build_inventory(tree)
+
+    def _build_inventory(self, tree: InventoryTree) -> dict[str, Any]:
+        """Build the inventory with the templates. It has all hosts only if a template can reach other hosts."""
+        requested_hosts = {name: self._hosts[name] for name, _ in self._requests}
+        included = self._hosts if self._shared_names else requested_hosts
+
+        variables_by_host = {name: self._export_variables(host) for name, host in included.items()}
+        for index, (name, _) in enumerate(self._requests):
+            self._export_request(index, variables_by_host[name])
+
+        inventory: dict[str, Any] = {"all": {"hosts": variables_by_host}}
         for group in tree.groups.values():
             if group.name != "all":
-                members = {name: None for name in group.hosts if name in inside}
-                self._inventory[group.name] = {"hosts": members, "children": dict.fromkeys(group.children)}
+                members = {name: None for name in group.hosts if name in included}
+                inventory[group.name] = {"hosts": members, "children": dict.fromkeys(group.children)}
+        return inventory
 
-    def _export_variables(self, host: EffectiveHost, known: set[str], names: set[str]) -> dict[str, Any]:
+    def _export_request(self, index: int, host_variables: dict[str, Any]) -> None:
+        """Add a request's template, and the defaults that it may need, to the generated variables of its host."""
+        name, variable = self._requests[index]
+        template = self._hosts[name].variables[variable]
+        host_variables[f"{_PREFIX}template_{index}"] = self._export_value(variable, template)
 
-        hidden = _find_hidden(names, host, self._vault)
+        runs_on_own_host = self._used_names[index] is self._shared_names
+        if runs_on_own_host:
+            host_variables.setdefault(f"{_PREFIX}templates", []).append(index)
+
+        defaults = {"ansible_host": name, **self._defaults}
+        for default_name, value in defaults.items():
+            if default_name in self._exported:
+                host_variables.setdefault(_PREFIX + default_name, value)
+
+    def _export_variables(self, host: EffectiveHost) -> dict[str, Any]:
+        """Return a host's variables for the generated inventory. A hidden one fails every template that uses it."""
+        hidden = _find_hidden(self._maybe_hidden, host, self._vault)
         self._unreadable |= hidden
-        variables = {name: value for name, value in host.magic_variables().items() if name in known}
-        variables |= {name: host.variables[name] for name in sorted(known & host.variables.keys())}
-        values = {self._rename(name): self._export_value(name, value) for name, value in variables.items()}
-        return values | {self._rename(name): _UNREADABLE for name in hidden}
+
+        variables = {name: value for name, value in host.magic_variables().items() if name in self._exported}
+        for name in sorted(self._exported & host.variables.keys()):
+            variables[name] = host.variables[name]
+
+        exported = {self._rename(name): self._export_value(name, value) for name, value in variables.items()}
+        for name in hidden:
+            exported[self._rename(name)] = _UNREADABLE
+        return exported
 
     def _rename(self, name: str) -> str:
+        """Return the name that a variable has in the generated inventory."""
         return _PREFIX + name if name in self._renamed else name
 
     def _export_value(self, name: str, value: Any) -> Any:
-        """Decrypt a value and rename the variables in it for the generated inventory."""
+        """Return the value of the variable `name` as Ansible gets it: decrypted, and with variables renamed."""
         if isinstance(value, VaultValue):
             try:
                 plain = self._vault.decrypt_value(value)
@@ -180,98 +257,165 @@ class _TemplateRun:
             return {key: self._export_value(name, item) for key, item in value.items()}
         if isinstance(value, list):
             return [self._export_value(name, item) for item in value]
+        if not isinstance(value, str):
+            return value
         if not templates.has_template(value):
-            return self._rename(value) if isinstance(value, str) else value  # `hostvars[gate][key]`
-        self._pure = self._pure and _is_pure(value)
-        return _BLOCK.sub(lambda block: _WORD.sub(self._rename_match, block[0]), value)
+            return self._rename(value)  # it may be the name of a variable, like `key` in `hostvars[gate][key]`
 
-    def _rename_match(self, match: re.Match[str]) -> str:
+        self._is_pure = self._is_pure and _is_pure(value)
+        return _BLOCK.sub(lambda block: _WORD.sub(self._rename_word, block[0]), value)
+
+    def _rename_word(self, match: re.Match[str]) -> str:
+        """Rename a `_WORD` of a template. A name may be in quotes, as in `hostvars[gate]['ansible_host']`."""
         word = match[0]
-        quote = word[0] if word[0] in "'\"" else ""
-        return quote + self._rename(word.strip(quote) if quote else word) + quote
+        if not word.startswith(("'", '"')):
+            return self._rename(word)
+        quote = word[0]
+        return quote + self._rename(word.strip(quote)) + quote
 
     def _build_playbook(self) -> list[dict[str, Any]]:
-        """Build two plays: templates that use `hostvars` run on their own host, which is slow; all others run in batches.
+        """Build the playbook, with up to two plays.
 
-        A task costs more than a template, hence the batches. The templates of a failed batch are retried one by one.
+        Templates that use `hostvars` run on their own host, which is slow. All others run in batches.
         """
-        independent = [[index, name] for index, (name, _) in enumerate(self._requests) if not self._uses_others(index)]
-        others = sorted({name for index, (name, _) in enumerate(self._requests) if self._uses_others(index)})
-        template = f"'{_PREFIX}template_' ~ "
-        value = f"hostvars[{{0}}[1]][{template}{{0}}[0]]"
-        batch = f"{{% set all = [] %}}{{% for one in item %}}{{% set _ = all.append([one[0], {value.format('one')}]) %}}{{% endfor %}}"
-        failed = f"{{{{ {_PREFIX}batches.results | selectattr('failed') | map(attribute='item') | flatten(1) }}}}"
+        batched: list[tuple[int, str]] = []
+        slow_hosts = set()
+        for index, (name, _) in enumerate(self._requests):
+            if self._used_names[index] & _USES_OTHERS:
+                slow_hosts.add(name)
+            else:
+                batched.append((index, name))
+
         plays = []
-        if independent:
-            batches = [independent[at : at + _BATCH] for at in range(0, len(independent), _BATCH)]
-            first = _build_task(batch + "{{ all | to_json }}", batches, "batch {{ item[0][0] }}")
-            first["register"] = f"{_PREFIX}batches"
-            retry = _build_task(f"{{{{ {value.format('item')} }}}}", failed, "{{ item[0] }}")
-            plays.append(_build_play(["localhost"], first, retry))
-        if others:
-            message = f"{{{{ lookup('vars', {template}item) }}}}"
-            plays.append(_build_play(others, _build_task(message, f"{{{{ {_PREFIX}templates }}}}", "{{ item }}")))
+        if batched:
+            plays.append(_build_batch_play(batched))
+        if slow_hosts:
+            plays.append(_build_host_play(sorted(slow_hosts)))
         return plays
 
-    def _uses_others(self, index: int) -> bool:
-        return bool(self._used_names[index] & _USES_OTHERS)
-
     def run(self) -> list[TemplateResult]:
-        """Return the results in request order."""
+        """Return the results in the order of the requests."""
+        results = []
+        for index, (value, error) in enumerate(self._fetch_answers()):
+            is_encrypted = bool(self._used_names[index] & self._decrypted)
+            if error:
+                results.append(TemplateResult(self._build_error(index, error), is_encrypted))
+            else:
+                results.append(TemplateResult(value, is_encrypted))
+        return results
+
+    def _fetch_answers(self) -> list[tuple[Any, str]]:
+        """Return a (value, error) pair for each request: from the cache, or else by running Ansible."""
         inventory = json.dumps(self._inventory, default=str)
         playbook = json.dumps(self._build_playbook())
         inputs = "\0".join([inventory, playbook, *_describe_installation()])
         key = hashlib.sha256(inputs.encode("utf-8", "surrogateescape")).hexdigest()
-        has_secrets = self._decrypted or self._secret
-        cacheable = self._pure and not has_secrets and not (self._unknown_facts and _caches_facts())
-        cache = _read_cache() if cacheable else {}
-        results = cache.get(key)
-        if not isinstance(results, list) or len(results) != len(self._requests):
-            text, failure = _run(inventory, playbook, TIMEOUT + len(self._requests) / 10)
-            results = self._parse_output(text, failure)
-            if cacheable and not failure:
-                _write_cache(cache, key, results)
-        return [
-            TemplateResult(
-                self._build_error(index, error) if error else value,
-                not self._used_names[index].isdisjoint(self._decrypted),
-            )
-            for index, (value, error) in enumerate(results)
-        ]
+
+        is_cacheable = self._is_cacheable()
+        cache = _read_cache() if is_cacheable else {}
+        cached = cache.get(key)
+        if isinstance(cached, list) and len(cached) == len(self._requests):
+            return cached
+
+        output, failure = _run(inventory, playbook, TIMEOUT + len(self._requests) / 10)
+        answers = self._parse_output(output, failure)
+        if is_cacheable and not failure:
+            _write_cache(cache, key, answers)
+        return answers
+
+    def _is_cacheable(self) -> bool:
+        """Whether the results contain no secret, and depend only on the inventory and on Ansible's configuration."""
+        if not self._is_pure or self._decrypted or self._has_secret_names:
+            return False
+        return not (self._may_use_facts and _caches_facts())
 
     def _build_error(self, index: int, reason: str) -> TemplateError:
+        """Turn Ansible's `reason` for the failure of a request into an error that reveals no secret."""
         used_names = self._used_names[index]
-        if "ecrypt" in reason and (hidden := sorted(used_names & self._unreadable.keys())):
-            error = self._unreadable[hidden[0]]
-            return error if len(hidden) == 1 else TemplateError("it uses a value that cannot be decrypted", error.hint)
-        missing = re.search(r"^'([^']+)' is undefined|HostVarsVars.* has no attribute '([^']+)'", reason)
-        name = missing and (missing[1] or missing[2])
-        if name not in used_names and any(word in self._decrypted or is_secret(word) for word in used_names):
+
+        if "ecrypt" in reason:  # "decrypt" or "Decryption"
+            unreadable = sorted(used_names & self._unreadable.keys())
+            if len(unreadable) == 1:
+                return self._unreadable[unreadable[0]]
+            if unreadable:
+                hint = self._unreadable[unreadable[0]].hint
+                return TemplateError("it uses a value that cannot be decrypted", hint)
+
+        undefined = None
+        if match := _UNDEFINED.search(reason):
+            undefined = match["own"] or match["of_other_host"]
+
+        # A name that the templates spell out is safe to show. Any other part of the reason may come from a secret.
+        uses_secret = any(name in self._decrypted or is_secret(name) for name in used_names)
+        if uses_secret and undefined not in used_names:
             return TemplateError("Ansible reported an error; the message is not shown because it may contain a secret")
-        if name:
-            return TemplateError(f"`{name}` is not set", "set it, or add `| default('...')`")
+        if undefined:
+            return TemplateError(f"`{undefined}` is not set", "set it, or add `| default('...')`")
         return TemplateError(reason)
 
-    def _parse_output(self, text: str, failure: str) -> list[tuple[Any, str]]:
-        """Parse Ansible's output into a (value, error) pair per template."""
-        results: dict[int, tuple[Any, str]] = {}
+    def _parse_output(self, output: str, failure: str) -> list[tuple[Any, str]]:
+        """Parse Ansible's output into a (value, error) pair per request. One without a result gets the `failure`."""
+        answers: dict[int, tuple[Any, str]] = {}
         decoder = json.JSONDecoder()
-        for match in _RESULT.finditer(text):
-            if match[4] is None:  # a host's last line
+        for match in _RESULT.finditer(output):
+            if match["index"] is None:  # the summary after a host's last item
                 continue
-            message = decoder.raw_decode(text, match.end())[0].get("msg")
-            if not match[3]:
-                results[int(match[4])] = (
-                    (_parse_value(message), "") if match[1] == "ok" else (None, _parse_error(str(message)))
-                )
-            elif match[1] == "ok":
-                for index, value in json.loads(message) if isinstance(message, str) else message:
-                    results[index] = (_parse_value(value), "")
-        none = (None, failure or "Ansible returned no value")
-        return [results.get(index, none) for index in range(len(self._requests))]
+            result, _ = decoder.raw_decode(output, match.end())
+            message = result.get("msg")
+            is_ok = match["status"] == "ok"
+
+            if match["batch"]:
+                if is_ok:  # the templates of a failed batch come again, one by one
+                    answers.update(_parse_batch(message))
+            elif is_ok:
+                answers[int(match["index"])] = (_parse_value(message), "")
+            else:
+                answers[int(match["index"])] = (None, _parse_error(str(message)))
+
+        no_answer = (None, failure or "Ansible returned no value")
+        return [answers.get(index, no_answer) for index in range(len(self._requests))]
+
+
+def _affects_ansible(name: str) -> bool:
+    """Whether Ansible would act on a variable of this name, or would replace its value with its own."""
+    return name.startswith("ansible_") or name.endswith(("_dir", "_file"))
+
+
+def _build_batch_play(requests: Sequence[tuple[int, str]]) -> dict[str, Any]:
+    """Build the play that evaluates many templates at once, because a task costs more than a template.
+
+    Each of `requests` is the index of a request and the name of its host. The first task prints a list of
+    [index, value] for each batch. The second task repeats the templates of the failed batches one by one.
+    """
+    batches = [requests[start : start + _BATCH_SIZE] for start in range(0, len(requests), _BATCH_SIZE)]
+    print_batch = (
+        "{% set all = [] %}"
+        "{% for one in item %}"
+        "{% set _ = all.append([one[0], hostvars[one[1]]['gridtui_of_template_' ~ one[0]]]) %}"
+        "{% endfor %}"
+        "{{ all | to_json }}"
+    )
+    first_try = _build_task(print_batch, loop=batches, label="batch {{ item[0][0] }}")
+    first_try["register"] = "gridtui_of_batches"
+
+    retry = _build_task(
+        "{{ hostvars[item[1]]['gridtui_of_template_' ~ item[0]] }}",
+        loop="{{ gridtui_of_batches.results | selectattr('failed') | map(attribute='item') | flatten(1) }}",
+        label="{{ item[0] }}",
+    )
+    return _build_play(["localhost"], first_try, retry)
+
+
+def _build_host_play(hosts: list[str]) -> dict[str, Any]:
+    """Build the play in which each host evaluates the templates whose indexes are in its `gridtui_of_templates`."""
+    task = _build_task(
+        "{{ lookup('vars', 'gridtui_of_template_' ~ item) }}", loop="{{ gridtui_of_templates }}", label="{{ item }}"
+    )
+    return _build_play(hosts, task)
 
 
 def _build_task(message: str, loop: Any, label: str) -> dict[str, Any]:
+    """Build a task that prints `message` for each item of `loop`. The output shows `label` as `(item=LABEL)`."""
     return {"debug": {"msg": message}, "loop": loop, "loop_control": {"label": label}, "ignore_errors": True}
 
 
@@ -279,28 +423,43 @@ def _build_play(hosts: list[str], *tasks: dict[str, Any]) -> dict[str, Any]:
     return {"hosts": hosts, "connection": "local", "gather_facts": False, "tasks": tasks}
 
 
+def _parse_batch(message: Any) -> dict[int, tuple[Any, str]]:
+    """Return the (value, error) pairs of a successful batch, by index. Some versions of Ansible print it as text."""
+    pairs = json.loads(message) if isinstance(message, str) else message
+    return {index: (_parse_value(value), "") for index, value in pairs}
+
+
 def _parse_value(message: Any) -> Any:
     """Return a template's value, or None for `omit`, which makes `debug` print its default message."""
     text = str(message)
-    return None if text == "Hello world!" or text.startswith("__omit_place_holder__") else message
+    is_omitted = text == "Hello world!" or text.startswith("__omit_place_holder__")
+    return None if is_omitted else message
 
 
 def _parse_error(message: str) -> str:
     """Extract the template error from Ansible's task error."""
-    message = re.split(r"value for 'msg': |undefined variable\.\. |The error was: ", message)[-1]
-    message = message.strip().splitlines()[0] if message.strip() else "Ansible gave no reason"
-    return clean(message, 300)
+    # The reason follows the last of these introductions.
+    reason = re.split(r"value for 'msg': |undefined variable\.\. |The error was: ", message)[-1]
+    lines = reason.strip().splitlines()
+    return clean(lines[0], 300) if lines else "Ansible gave no reason"
 
 
 def _is_pure(text: str) -> bool:
-    calls = _CALL.findall(_LITERAL.sub("''", text))
-    return all(name.rpartition(".")[2] in _PURE for call in calls for name in call if name)
+    """Whether a template calls only filters, functions and tests that are known to be pure."""
+    without_strings = _LITERAL.sub("''", text)
+    for filter_name, function_name, test_name in _CALL.findall(without_strings):
+        name = filter_name or function_name or test_name
+        short_name = name.rpartition(".")[2]  # `ansible.builtin.lower` is `lower`
+        if short_name not in _PURE:
+            return False
+    return True
 
 
 def _describe_installation() -> list[str]:
     """Return the parts of Ansible's installation and configuration that can affect a result."""
     path = ansible_cli.find("ansible-playbook") or ""
-    parts = [path, str(os.stat(path).st_mtime_ns) if path else ""]
+    installed_at = str(os.stat(path).st_mtime_ns) if path else ""
+    parts = [path, installed_at]
     parts += [f"{name}={value}" for name, value in sorted(os.environ.items()) if name.startswith("ANSIBLE_")]
     file = ansible_cfg.find()
     if file:
@@ -311,48 +470,71 @@ def _describe_installation() -> list[str]:
 
 def _caches_facts() -> bool:
     """Whether Ansible caches facts, so that a fact can change between runs."""
-    return ansible_cfg.read_setting("defaults", "fact_caching", "ANSIBLE_CACHE_PLUGIN")[0] not in ("", "memory")
+    plugin, _, _ = ansible_cfg.read_setting("defaults", "fact_caching", "ANSIBLE_CACHE_PLUGIN")
+    return plugin not in ("", "memory")
 
 
 def _run(inventory: str, playbook: str, timeout: float) -> tuple[str, str]:
-    """Return the output of ansible-playbook, and an error if it did not finish."""
+    """Run ansible-playbook. Return its output and '', or else '' and the reason why it did not finish."""
     ansible = ansible_cli.find("ansible-playbook")
     if not ansible:
         return "", "only Ansible can evaluate it, and ansible-playbook is not installed"
-    with tempfile.TemporaryDirectory(prefix="gridtui-") as name:
-        folder = Path(name)
-        pipe = folder / "inventory"
-        os.mkfifo(pipe, 0o600)
-        (folder / "none").write_text("none")
-        feeder = threading.Thread(target=_feed, args=(pipe, inventory), daemon=True)
-        feeder.start()
-        with subprocess.Popen(
-            [*ansible_cli.command(ansible), "-i", str(pipe), "/dev/stdin"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=_environment(folder),
-            start_new_session=True,  # without a terminal nothing can prompt
-        ) as process:
-            try:
-                out, err = process.communicate(playbook.encode(), timeout)
-            except BaseException as error:
-                _terminate(process)
-                if isinstance(error, subprocess.TimeoutExpired):
-                    return "", f"Ansible timed out after {timeout:.0f} s"
-                raise
-            finally:
-                while feeder.is_alive():  # Ansible never read the pipe
-                    os.close(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK))
-                    feeder.join(0.05)
-    if process.returncode in (0, 2):  # 2: some templates have no value
-        return out.decode("utf-8", "replace").replace(_PREFIX, ""), ""
-    lines = [line for line in err.decode("utf-8", "replace").splitlines() if "ERROR" in line]
-    return "", f"ansible-playbook failed: {clean(lines[0] if lines else f'status {process.returncode}', 300)}"
+
+    try:
+        with tempfile.TemporaryDirectory(prefix="gridtui-") as folder:
+            done = _run_with_pipes(ansible, inventory, playbook, timeout, Path(folder))
+    except subprocess.TimeoutExpired:
+        return "", f"Ansible timed out after {timeout:.0f} s"
+
+    if done.returncode in (0, _EXIT_HOST_FAILED):
+        output = done.stdout.decode("utf-8", "replace")
+        return output.replace(_PREFIX, ""), ""
+
+    lines = done.stderr.decode("utf-8", "replace").splitlines()
+    errors = [line for line in lines if "ERROR" in line]
+    reason = errors[0] if errors else f"status {done.returncode}"
+    return "", f"ansible-playbook failed: {clean(reason, 300)}"
+
+
+def _run_with_pipes(
+    ansible: str, inventory: str, playbook: str, timeout: float, folder: Path
+) -> subprocess.CompletedProcess[bytes]:
+    """Run ansible-playbook without writing inventory or playbook to a disk. Raises subprocess.TimeoutExpired.
+
+    The playbook is the standard input. A thread writes the inventory to a named pipe in the temporary `folder`.
+    """
+    pipe = folder / "inventory"
+    os.mkfifo(pipe, 0o600)
+    (folder / "none").write_text("none")  # a dummy vault password; see `_environment`
+    feeder = threading.Thread(target=_feed, args=(pipe, inventory), daemon=True)
+    feeder.start()
+
+    with subprocess.Popen(
+        [*ansible_cli.command(ansible), "-i", str(pipe), "/dev/stdin"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        env=_environment(folder),
+        start_new_session=True,  # without a terminal nothing can prompt
+    ) as process:
+        try:
+            stdout, stderr = process.communicate(playbook.encode(), timeout)
+        except BaseException:
+            _terminate(process)
+            raise
+        finally:
+            # If Ansible never read the pipe, the thread still waits for a reader. Be one for a moment.
+            while feeder.is_alive():
+                os.close(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK))
+                feeder.join(0.05)
+    return subprocess.CompletedProcess(process.args, process.returncode, stdout, stderr)
 
 
 def _terminate(process: subprocess.Popen[bytes]) -> None:
-    """Send SIGTERM first: the workers have their own sessions, so only Ansible can terminate them."""
+    """End Ansible and its workers.
+
+    SIGTERM comes first, because the workers have their own sessions and only Ansible can terminate them.
+    """
     process.terminate()
     with contextlib.suppress(subprocess.TimeoutExpired):
         process.wait(2)
@@ -361,13 +543,14 @@ def _terminate(process: subprocess.Popen[bytes]) -> None:
 
 
 def _feed(pipe: Path, text: str) -> None:
+    """Write `text` to a named pipe. This blocks until the pipe has a reader."""
     with contextlib.suppress(BrokenPipeError), pipe.open("w", encoding="utf-8") as file:
         file.write(text)
 
 
 def _environment(folder: Path) -> dict[str, str]:
-    """The user's environment, with overrides for every setting that could log, send or hide results, or prompt for a password."""
-    none = str(folder / "none")
+    """Return the user's environment, overriding each setting that could log, send or hide results, or prompt."""
+    dummy_password_file = str(folder / "none")
     return {
         **os.environ,
         "ANSIBLE_CALLBACKS_ENABLED": "ansible.builtin.minimal",
@@ -388,17 +571,15 @@ def _environment(folder: Path) -> dict[str, str]:
         "ANSIBLE_STDOUT_CALLBACK": "ansible.builtin.default",
         "ANSIBLE_STRATEGY": "ansible.builtin.linear",
         "ANSIBLE_VARS_ENABLED": "ansible.builtin.host_group_vars",
-        "ANSIBLE_VAULT_IDENTITY_LIST": f"none@{none}",
-        "ANSIBLE_VAULT_PASSWORD_FILE": none,
+        "ANSIBLE_VAULT_IDENTITY_LIST": f"none@{dummy_password_file}",
+        "ANSIBLE_VAULT_PASSWORD_FILE": dummy_password_file,
         "ANSIBLE_VERBOSITY": "0",
         "LC_ALL": "C.UTF-8",
     }
 
 
-# Only results that contain no secret and depend solely on the inventory and Ansible's configuration are cached.
-
-
 def _read_cache() -> dict[str, Any]:
+    """Return the answers of earlier runs, by a hash of their inputs. A damaged cache counts as empty."""
     with contextlib.suppress(StateError):
         document = store.read_json(store.ensure_state_dir() / _CACHE)
         if isinstance(document, dict) and isinstance(document.get("runs"), dict):
@@ -406,7 +587,9 @@ def _read_cache() -> dict[str, Any]:
     return {}
 
 
-def _write_cache(cache: dict[str, Any], key: str, results: list[tuple[Any, str]]) -> None:
-    runs = dict([*cache.items(), (key, results)][-_MAX_CACHED:])
+def _write_cache(cache: dict[str, Any], key: str, answers: list[tuple[Any, str]]) -> None:
+    """Store the answers of a run, together with the newest runs in `cache`."""
+    all_runs = [*cache.items(), (key, answers)]
+    newest_runs = dict(all_runs[-_MAX_CACHED_RUNS:])
     with contextlib.suppress(StateError):  # then Ansible runs again
-        store.write_json(store.ensure_state_dir() / _CACHE, {"schema": 1, "runs": runs})
+        store.write_json(store.ensure_state_dir() / _CACHE, {"schema": 1, "runs": newest_runs})

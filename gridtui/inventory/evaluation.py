@@ -1,6 +1,8 @@
 """Evaluate and decrypt the variables that gridtui needs, for all nodes at once.
 
-`templates` resolves simple references, and `ansible_run` evaluates the rest. A variable that fails affects only its own node.
+`templates` resolves simple references, and `ansible_run` evaluates the rest. A variable that fails affects only its own
+node. The vault decrypts a file only if it sets a variable that is needed, so it is told which names the templates
+mention.
 """
 
 from __future__ import annotations
@@ -24,6 +26,8 @@ _REMOTE = frozenset(CONNECTION) - {"ansible_connection"}
 
 @dataclass(frozen=True, slots=True)
 class VariableProblem:
+    """Why one variable of a node cannot be evaluated."""
+
     variable: str
     message: str
     hint: str
@@ -41,64 +45,88 @@ class EvaluatedVars:
 
 def needs_evaluation(variable: str, value: Any) -> bool:
     """Whether gridtui reads this variable and must evaluate or decrypt it first."""
+    # This runs for every variable of every host, so the usual plain values are ruled out first.
     if type(value) is str:
         if "{" not in value:
             return False
     elif not isinstance(value, dict | list | VaultValue):
         return False
+
     if variable in _PLAYBOOK_ONLY:
         return isinstance(value, VaultValue)
-    return (variable in CONNECTION or variable.startswith("gridtui_")) and templates.has_template(value)
+    is_read_by_gridtui = variable in CONNECTION or variable.startswith("gridtui_")
+    return is_read_by_gridtui and templates.has_template(value)
 
 
 def evaluate(
     hosts: Mapping[str, EffectiveHost], tree: InventoryTree, defaults: Mapping[str, str], vault: Vault
 ) -> dict[str, EvaluatedVars]:
-    """Return results for the nodes that need evaluation. `defaults` are connection variables from Ansible's configuration."""
-    variables: dict[str, EvaluatedVars] = {}
-    remaining: list[tuple[str, str]] = []
+    """Return the results for the nodes that need evaluation, by name.
+
+    `defaults` are connection variables from Ansible's configuration.
+    """
+    results, for_ansible = _evaluate_simple(hosts, defaults, vault)
+    if for_ansible and vault.has_files:  # `hostvars` can refer to other hosts
+        values = [hosts[name].variables[variable] for name, variable in for_ansible]
+        all_variables = [host.variables for host in hosts.values()]
+        vault.mentioned |= templates.find_mentioned_names(values, all_variables)
+
+    if vault.is_needed():
+        # Ansible is not run yet, because the loader will decrypt the files and then call this again.
+        for name, variable in for_ansible:
+            results[name].values[variable] = None
+        return results
+    if not for_ansible:
+        return results
+
+    from . import ansible_run  # slow to import and rarely needed
+
+    answers = ansible_run.evaluate(for_ansible, hosts, tree, defaults, vault)
+    for (name, variable), answer in answers.items():
+        result = results[name]
+        if isinstance(answer.value, TemplateError):
+            result.problems.append(_build_problem(hosts[name], variable, answer.value))
+        else:
+            result.values[variable] = answer.value
+        if answer.encrypted:
+            result.encrypted.add(variable)
+    return results
+
+
+def _evaluate_simple(
+    hosts: Mapping[str, EffectiveHost], defaults: Mapping[str, str], vault: Vault
+) -> tuple[dict[str, EvaluatedVars], list[tuple[str, str]]]:
+    """Evaluate what needs no Ansible. Return the results by node, and the (node, variable) pairs that remain."""
+    results: dict[str, EvaluatedVars] = {}
+    for_ansible: list[tuple[str, str]] = []
     scopes = _Scopes(hosts, defaults, vault)
     for name, host in hosts.items():
         for variable, value in host.variables.items():
             if not needs_evaluation(variable, value):
                 continue
-            result = variables.setdefault(name, EvaluatedVars())
-            if variable in _PLAYBOOK_ONLY or (variable in _REMOTE and _is_local(host)):
+            result = results.setdefault(name, EvaluatedVars())
+            is_unused = variable in _PLAYBOOK_ONLY or (variable in _REMOTE and _is_local(host))
+            if is_unused:
                 result.values[variable] = None
                 continue
+
             if vault.has_files:
                 vault.mentioned |= templates.find_mentioned_names([value], [host.variables])
             scope = scopes.for_host(name)
             try:
                 result.values[variable] = templates.render(value, scope)
             except NeedsAnsible:
-                remaining.append((name, variable))
+                for_ansible.append((name, variable))
             except TemplateError as error:
                 result.problems.append(_build_problem(host, variable, error))
             if scope.encrypted:
                 result.encrypted.add(variable)
-    if remaining and vault.has_files:  # `hostvars` can refer to other hosts
-        values = [hosts[name].variables[variable] for name, variable in remaining]
-        vault.mentioned |= templates.find_mentioned_names(values, [host.variables for host in hosts.values()])
-    if vault.is_needed():  # evaluation is repeated after the files are decrypted
-        for name, variable in remaining:
-            variables[name].values[variable] = None
-    elif remaining:
-        from . import ansible_run  # slow to import and rarely needed
-
-        answers = ansible_run.evaluate(remaining, hosts, tree, defaults, vault)
-        for (name, variable), answer in answers.items():
-            if isinstance(answer.value, TemplateError):
-                variables[name].problems.append(_build_problem(hosts[name], variable, answer.value))
-            else:
-                variables[name].values[variable] = answer.value
-            if answer.encrypted:
-                variables[name].encrypted.add(variable)
-    return variables
+    return results, for_ansible
 
 
 def _is_local(host: EffectiveHost) -> bool:
-    return str(host.variables.get("ansible_connection")).removeprefix("ansible.builtin.") == "local"
+    connection = str(host.variables.get("ansible_connection"))
+    return connection in ("local", "ansible.builtin.local")
 
 
 def _build_problem(host: EffectiveHost, variable: str, error: TemplateError) -> VariableProblem:
@@ -110,16 +138,24 @@ def _build_problem(host: EffectiveHost, variable: str, error: TemplateError) -> 
 
 
 class _Scopes:
+    """Builds the scopes in which the templates of hosts are evaluated."""
+
     def __init__(self, hosts: Mapping[str, EffectiveHost], defaults: Mapping[str, str], vault: Vault) -> None:
         self._hosts = hosts
         self._defaults = defaults
         self._vault = vault
 
     def for_host(self, name: str) -> TemplateScope:
-        """The variables as a task on this host would see them."""
+        """Return the variables as a task on this host would see them."""
         scope = self._build(self._hosts[name], {"ansible_host": name, **self._defaults})
-        scope.hosts = lambda other: self._build(self._hosts[other], {}) if other in self._hosts else None
+        scope.hosts = self._for_hostvars
         return scope
+
+    def _for_hostvars(self, name: str) -> TemplateScope | None:
+        """Return the variables as `hostvars[name]` has them, which is without defaults. None for an unknown host."""
+        if name not in self._hosts:
+            return None
+        return self._build(self._hosts[name], {})
 
     def _build(self, host: EffectiveHost, defaults: Mapping[str, str]) -> TemplateScope:
         names = {**defaults, **host.magic_variables(), **host.variables}

@@ -1,7 +1,14 @@
-"""Evaluate simple Jinja references without running Ansible.
+"""Evaluate simple Jinja references without running Ansible, and find the variables that any template uses.
 
-Supported, alone or inside text: `{{ name }}`, `{{ name.key }}`, `{{ name['key'] }}`, `{{ hostvars['gate'].ansible_host }}` and `{{
-lookup('env', 'NAME') }}`, each with an optional `| default('text')`. Anything else raises `NeedsAnsible`.
+These *references* are supported, alone or inside text, and each with an optional `| default('text')`:
+
+    {{ name }}
+    {{ name.key }}
+    {{ name['key'] }}
+    {{ hostvars['gate'].ansible_host }}
+    {{ lookup('env', 'NAME') }}
+
+Anything else raises `NeedsAnsible`. `depth` counts the references that have led to a value, to detect loops.
 """
 
 from __future__ import annotations
@@ -16,7 +23,9 @@ from ..model import clean
 from .documents import VaultValue
 
 _REFERENCE = re.compile(r"\{\{((?:(?!\}\}|\{\{).)*)\}\}", re.DOTALL)
+"""`{{ ... }}`. The group is what is between the braces."""
 _TEXT = r"'[^'\\]*'|\"[^\"\\]*\""
+"""A quoted string without escapes."""
 _EXPRESSION = re.compile(
     rf"""\s*
     (?: lookup\(\s*['"](?:ansible\.builtin\.)?env['"]\s*,\s*['"](?P<env>\w+)['"]\s*\)
@@ -25,19 +34,44 @@ _EXPRESSION = re.compile(
     """,
     re.VERBOSE | re.ASCII,
 )
-_STEP = re.compile(r"\.(\w+)|\[\s*['\"]([^'\"]*)['\"]\s*\]")
+"""The inside of a supported reference. Its groups are:
+
+env       the name of an environment variable, or else
+name      the name of a variable, and
+path      the keys after it, such as `.a['b']`
+default   the first argument of `default`: a quoted string or a number
+empty     its second argument, `true`, with which the default also replaces an empty value
+"""
+_KEY = re.compile(r"\.(?P<dotted>\w+)|\[\s*['\"](?P<quoted>[^'\"]*)['\"]\s*\]")
+"""One key of a path: `.key` or `['key']`."""
 _CALL = re.compile(r"(?<!\|)\|(?!\|)\s*[\w.]+|(?<![\w.])\w+\s*\(|\bis\s+(?:not\s+)?[\w.]+")
 """Filters, functions and tests."""
 _COMPUTED = re.compile(r"\bvars\b|\bvarnames\b|\[[^\]]*[~+%|]")
-"""Matches templates that may compute a variable name."""
-_DEPTH = 10
-_SYNTAX = frozenset("and else elif endfor endif endset false False for if in is none None not or set true True".split())  # noqa: SIM905
+"""Matches templates that may compute a variable name, such as `hostvars[gate]['ansible_' ~ key]`."""
+_ANY_VARIABLE = "*"
+"""Stands for all variables, if a template computes a name."""
+_MAX_DEPTH = 10
+_JINJA_KEYWORDS = frozenset(
+    "and else elif endfor endif endset false False for if in is none None not or set true True".split()  # noqa: SIM905
+)
 _ANSIBLE_ONLY = frozenset(["environment", "groups", "hostvars", "omit", "play_hosts", "vars"])
+"""Variables whose values only Ansible knows."""
 
 CONNECTION = (
-    "ansible_host", "ansible_ssh_host", "ansible_port", "ansible_ssh_port", "ansible_user", "ansible_ssh_user", "ansible_connection",
-    "ansible_private_key_file", "ansible_ssh_private_key_file", "ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args",
-)  # fmt: skip
+    "ansible_host",
+    "ansible_ssh_host",
+    "ansible_port",
+    "ansible_ssh_port",
+    "ansible_user",
+    "ansible_ssh_user",
+    "ansible_connection",
+    "ansible_private_key_file",
+    "ansible_ssh_private_key_file",
+    "ansible_ssh_args",
+    "ansible_ssh_common_args",
+    "ansible_ssh_extra_args",
+)
+"""The variables that say how to connect to a host."""
 
 
 class TemplateError(ValueError):
@@ -78,15 +112,18 @@ def has_template(value: Any) -> bool:
         return "{{" in value or "{%" in value
     if isinstance(value, Mapping):
         return any(map(has_template, value.values()))
-    return any(map(has_template, value)) if isinstance(value, list) else isinstance(value, VaultValue)
+    if isinstance(value, list):
+        return any(map(has_template, value))
+    return isinstance(value, VaultValue)
 
 
 def render(value: Any, scope: TemplateScope, depth: int = 0) -> Any:
-    """Resolve references and decrypt values. A single reference keeps its type. Raises TemplateError."""
+    """Resolve the references in a value, and decrypt it, at any depth. Raises TemplateError."""
     if not has_template(value):
         return value
-    if depth > _DEPTH:
+    if depth > _MAX_DEPTH:
         raise TemplateError("its templates refer to one another in a loop")
+
     if isinstance(value, VaultValue):
         scope.encrypted = True
         return render(scope.decrypt_value(value), scope, depth + 1)
@@ -94,109 +131,176 @@ def render(value: Any, scope: TemplateScope, depth: int = 0) -> Any:
         return {key: render(item, scope, depth) for key, item in value.items()}
     if isinstance(value, list):
         return [render(item, scope, depth) for item in value]
-    matches = [_EXPRESSION.fullmatch(text) for text in _REFERENCE.findall(value)]
-    if None in matches or any(mark in _REFERENCE.sub("", value) for mark in ("{{", "{%", "{#")):
+    return _render_text(value, scope, depth)
+
+
+def _render_text(text: str, scope: TemplateScope, depth: int) -> Any:
+    """Replace the references in a text with their values. If it is a single reference, the value keeps its type."""
+    expressions = [_EXPRESSION.fullmatch(inside) for inside in _REFERENCE.findall(text)]
+    outside_references = _REFERENCE.sub("", text)
+    has_other_syntax = any(mark in outside_references for mark in ("{{", "{%", "{#"))
+    if None in expressions or has_other_syntax:
         raise NeedsAnsible("only Ansible can evaluate its template")
-    parts = [_look_up(match, scope, depth) for match in matches if match]
-    if _REFERENCE.fullmatch(value.strip()):
-        return parts[0]
-    if not all(isinstance(part, str | int | float) for part in parts):
+
+    values = [_evaluate_expression(expression, scope, depth) for expression in expressions if expression]
+    if _REFERENCE.fullmatch(text.strip()):
+        return values[0]
+    if not all(isinstance(value, str | int | float) for value in values):
         raise NeedsAnsible("only Ansible can write this value as text")
-    return _REFERENCE.sub(lambda _: str(parts.pop(0)), value)
+    remaining_values = iter(values)
+    return _REFERENCE.sub(lambda _: str(next(remaining_values)), text)
 
 
-def _look_up(match: re.Match[str], scope: TemplateScope, depth: int) -> Any:
+def _evaluate_expression(expression: re.Match[str], scope: TemplateScope, depth: int) -> Any:
+    """Return the value of an `_EXPRESSION`, or its default. Raises TemplateError."""
+    default = expression["default"]
     try:
-        value = os.environ.get(match["env"], "") if match["env"] else _follow(match, scope, depth)
-        if value or not match["empty"]:
-            return value
+        if expression["env"]:
+            value = os.environ.get(expression["env"], "")
+        else:
+            value = _read_variable(expression["name"], expression["path"], scope, depth)
     except UndefinedVariableError:
-        if match["default"] is None:
+        if default is None:
             raise
-    return int(match["default"]) if match["default"].isdigit() else match["default"][1:-1]
+        return _parse_default(default)
+
+    default_replaces_empty = expression["empty"] is not None
+    if not value and default_replaces_empty:
+        return _parse_default(default)
+    return value
 
 
-def _follow(match: re.Match[str], scope: TemplateScope, depth: int) -> Any:
-    """Resolve a variable and the key path after its name."""
-    shown = clean(match["name"] + match["path"], 80)
-    name, *keys = [match["name"], *(step[1] or step[2] for step in _STEP.finditer(match["path"]))]
-    own = scope
+def _parse_default(literal: str) -> int | str:
+    """Parse the argument of `default`: a number, or a string in quotes."""
+    return int(literal) if literal.isdigit() else literal[1:-1]
+
+
+def _read_variable(name: str, path: str, scope: TemplateScope, depth: int) -> Any:
+    """Return the rendered value of a variable, or of the keys in `path` below it. Raises TemplateError."""
+    shown = clean(name + path, 80)
+    keys = [key["dotted"] or key["quoted"] for key in _KEY.finditer(path)]
+    not_set = UndefinedVariableError(f"`{shown}` is not set", "set it, or add `| default('...')`")
+
+    # `hostvars[HOST].NAME` is the variable NAME in the scope of HOST.
+    owner_scope = scope
     if name == "hostvars" and len(keys) > 1 and scope.hosts:
-        other = scope.hosts(keys[0])
-        if other is None:
-            raise UndefinedVariableError(f"unknown host `{clean(keys[0], 80)}`")
-        own = other
-        name = keys[1]
-        keys = keys[2:]
-    missing = UndefinedVariableError(f"`{shown}` is not set", "set it, or add `| default('...')`")
-    if name not in own.names:
-        if name in _ANSIBLE_ONLY | _SYNTAX or (name.startswith("ansible_") and name not in CONNECTION):
+        host, name, *keys = keys
+        host_scope = scope.hosts(host)
+        if host_scope is None:
+            raise UndefinedVariableError(f"unknown host `{clean(host, 80)}`")
+        owner_scope = host_scope
+
+    if name not in owner_scope.names:
+        if _may_be_known_to_ansible(name):
             raise NeedsAnsible(f"only Ansible can evaluate `{shown}`")
-        raise own.hidden(name) or missing
-    value = own.names[name]
+        raise owner_scope.hidden(name) or not_set
+
+    value = owner_scope.names[name]
     for key in keys:
-        if isinstance(value, str | VaultValue):
-            value = render(value, own, depth + 1)
-        if not isinstance(value, Mapping) or hasattr(dict, key):
+        if isinstance(value, str | VaultValue):  # it may turn into a mapping
+            value = render(value, owner_scope, depth + 1)
+        is_method = hasattr(dict, key)  # in Jinja, `value.items` is the method and not a key
+        if not isinstance(value, Mapping) or is_method:
             raise NeedsAnsible(f"only Ansible can evaluate `{shown}`")
         if key not in value:
-            raise missing
+            raise not_set
         value = value[key]
-    value = render(value, own, depth + 1)
-    scope.encrypted |= own.encrypted
+
+    value = render(value, owner_scope, depth + 1)
+    scope.encrypted |= owner_scope.encrypted
     return value
+
+
+def _may_be_known_to_ansible(name: str) -> bool:
+    """Whether Ansible may have a value for a name that the inventory does not set, for example a fact."""
+    if name in _ANSIBLE_ONLY or name in _JINJA_KEYWORDS:
+        return True
+    return name.startswith("ansible_") and name not in CONNECTION
 
 
 def find_used_names(value: Any, variables: Mapping[str, Any]) -> set[str]:
     """Return the variables that the templates in `value` use, directly or through the host's other variables."""
-    return _closure([value], [variables], _roots)
+    return _follow_names([value], [variables], _find_variable_names)
 
 
 def find_mentioned_names(values: Iterable[Any], variables: Sequence[Mapping[str, Any]]) -> set[str]:
-    """Return all identifiers in the templates, followed through every host: a superset of the variables reachable via `hostvars`."""
-    return _closure(values, variables, _identifiers)
+    """Return all identifiers in the templates in `values`, followed through the `variables` of every host.
+
+    This includes all variables that the templates can reach through `hostvars`, and usually some other words.
+    """
+    return _follow_names(values, variables, _find_identifiers)
 
 
-def _closure(
-    values: Iterable[Any], variables: Sequence[Mapping[str, Any]], names: Callable[[str], set[str]]
+def _follow_names(
+    values: Iterable[Any], variables_of_hosts: Sequence[Mapping[str, Any]], find_names: Callable[[str], set[str]]
 ) -> set[str]:
+    """Return the names in `values`, then the names in the values of those variables, and so on.
+
+    `find_names` returns the names in one text.
+    """
     reached: set[str] = set()
-    seen: set[int] = set()
+    searched_ids: set[int] = set()  # the hosts of a group share its values, and each is searched once
     waiting = list(values)
     while waiting:
-        new: set[str] = set()
+        names: set[str] = set()
         for value in waiting:
-            if id(value) not in seen:
-                seen.add(id(value))
-                new.update(*map(names, _texts(value)))
-        if "*" in new:
-            new |= {name for variable in variables for name in variable}
-        new -= reached
-        reached |= new
-        waiting = [variable[name] for name in new for variable in variables if name in variable]
-    return reached - {"*"}
+            if id(value) in searched_ids:
+                continue
+            searched_ids.add(id(value))
+            for text in _list_texts(value):
+                names |= find_names(text)
+        if _ANY_VARIABLE in names:
+            names.update(*variables_of_hosts)
+
+        new_names = names - reached
+        reached |= new_names
+        waiting = []
+        for name in new_names:
+            waiting += [variables[name] for variables in variables_of_hosts if name in variables]
+    return reached - {_ANY_VARIABLE}
 
 
-def _texts(value: Any) -> Iterator[str]:
+def _list_texts(value: Any) -> Iterator[str]:
+    """Yield all strings in a value, at any depth. The keys of mappings are left out."""
     if isinstance(value, str):
         yield value
-    elif isinstance(value, Mapping | list):
-        for item in value.values() if isinstance(value, Mapping) else value:
-            yield from _texts(item)
+    elif isinstance(value, Mapping):
+        for item in value.values():
+            yield from _list_texts(item)
+    elif isinstance(value, list):
+        for item in value:
+            yield from _list_texts(item)
 
 
-def _roots(text: str) -> set[str]:
-    """Return the variable names in a template, without keys. `*` means any variable, for computed names."""
+def _find_variable_names(text: str) -> set[str]:
+    """Return the variables that a template reads: `a` and `c` for `{{ a.b | default(c) }}`.
+
+    If it may compute a name, the result includes `_ANY_VARIABLE`.
+    """
     if not has_template(text):
         return set()
-    inside = " ".join(re.findall(r"\{\{.*?\}\}|\{%.*?%\}", text, re.DOTALL))
-    names = _CALL.sub(" ", re.sub(r"'[^']*'|\"[^\"]*\"", "''", inside))
-    roots = set(re.findall(r"(?<![\w.])[A-Za-z_]\w*", names)) - _SYNTAX
-    return roots | {"*"} if re.search(r"\bvars\b|\bvarnames\b", text) else roots
+
+    blocks = re.findall(r"\{\{.*?\}\}|\{%.*?%\}", text, re.DOTALL)  # `{{ ... }}` and `{% ... %}`
+    without_strings = re.sub(r"'[^']*'|\"[^\"]*\"", "''", " ".join(blocks))
+    without_calls = _CALL.sub(" ", without_strings)
+    words = re.findall(r"(?<![\w.])[A-Za-z_]\w*", without_calls)  # a word after a dot is a key
+
+    names = set(words) - _JINJA_KEYWORDS
+    if re.search(r"\bvars\b|\bvarnames\b", text):
+        names.add(_ANY_VARIABLE)
+    return names
 
 
-def _identifiers(text: str) -> set[str]:
+def _find_identifiers(text: str) -> set[str]:
+    """Return every word in a text that could be the name of a variable, even inside quotes.
+
+    If a template may compute a name, the result includes `_ANY_VARIABLE`.
+    """
     if not has_template(text):
-        return {text} if text.isidentifier() else set()  # `hostvars[gate][key]`
+        # Plain text may be used as a name, like the value of `key` in `hostvars[gate][key]`.
+        return {text} if text.isidentifier() else set()
+
     identifiers = set(re.findall(r"[A-Za-z_]\w*", text))
-    return identifiers | {"*"} if _COMPUTED.search(text) else identifiers
+    if _COMPUTED.search(text):
+        identifiers.add(_ANY_VARIABLE)
+    return identifiers

@@ -1,6 +1,11 @@
 """Decrypt ansible-vault values and files on demand ("Vault payload format 1.1 - 1.2" in Ansible's documentation).
 
-Passwords come from the files or programs in Ansible's configuration, never from a prompt. Decrypted values stay in memory.
+Passwords come from the files or programs in Ansible's configuration, never from a prompt. Decrypted values stay in
+memory.
+
+Getting a password may run a program, so encrypted files of variables start out *locked*: they count as empty. They are
+unlocked only if one of them sets a variable that gridtui needs. To know that without the password, hashes of the
+variable names in each file are cached in the state directory.
 """
 
 from __future__ import annotations
@@ -25,8 +30,12 @@ TIMEOUT = 20.0
 """Seconds allowed for a password program."""
 HINT = "set `vault_password_file` in ansible.cfg, or ANSIBLE_VAULT_PASSWORD_FILE"
 _CORRECT_HINT = "correct it, or `vault_password_file` in ansible.cfg"
-_NAMES = "vault-names.json"
+_NAMES_CACHE = "vault-names.json"
 _MAX_CACHED = 200
+_ALWAYS_NEEDED = ""
+"""Among the name hashes of a file, this says that it sets a variable that gridtui reads directly."""
+_PBKDF2_ITERATIONS = 10_000
+_EXECUTE_BITS = 0o111
 
 
 class VaultError(TemplateError):
@@ -39,7 +48,9 @@ class _VaultFile:
 
     path: Path
     text: str
+    """Still encrypted."""
     digest: str
+    """The hash of `text`."""
     owner: str
     """The group or host that it belongs to."""
 
@@ -56,10 +67,14 @@ class Vault:
         """Names in the templates of variables that gridtui needs."""
         self._files: dict[Path, _VaultFile] = {}
         self._unlocked = is_unlocked
-        self._known: dict[str, frozenset[str]] | None = None
+        self._hashes_by_digest: dict[str, frozenset[str]] | None = None
+        """The name hashes of each file. None until the cache is read."""
         self._passwords: list[tuple[str, bytes]] | None = None
+        """Each password with its label. None until the first one is needed."""
         self._password_error = VaultError("no vault password file is set", HINT)
+        """What to raise if there is no password."""
         self._plain: dict[str, str | VaultError] = {}
+        """The decrypted text of each file, or the reason why there is none, by digest."""
 
     def decrypt_value(self, value: VaultValue) -> Any:
         """Decrypt a value. Raises VaultError."""
@@ -71,7 +86,10 @@ class Vault:
         return bool(self._files)
 
     def variables(self, path: Path, text: str, owner: str) -> dict[str, Any]:
-        """Return the variables of an encrypted file. Empty until `unlock`, because getting the password may run a program."""
+        """Register an encrypted file of the group or host `owner`, and return its variables.
+
+        They are empty while the files are locked, or if this one cannot be decrypted.
+        """
         file = self._files.setdefault(path, _VaultFile(path, text, _digest(text), owner))
         if self._unlocked:
             with contextlib.suppress(VaultError):
@@ -79,38 +97,52 @@ class Vault:
         return {}
 
     def mark_encrypted(self, tree: InventoryTree, sources: Sequence[Path]) -> None:
-        """Mark values from encrypted files as encrypted: ansible-inventory prints them as plain text."""
+        """Mark the hosts' values from encrypted files as encrypted: ansible-inventory prints them as plain text."""
         for path in list_encrypted_files(sources):
-            self.variables(path, path.read_text("utf-8", "replace"), "all")
+            self.variables(path, path.read_text("utf-8", "replace"), "all")  # only to register the file
+
         for file in self._files.values():
-            with contextlib.suppress(VaultError):
-                values = self._contents(file)
-                for host in tree.hosts.values():
-                    same = [name for name, value in values.items() if name in host.vars and host.vars[name] == value]
-                    host.vars.update({name: VaultValue(plain=values[name]) for name in same})
+            try:
+                secrets = self._contents(file)
+            except VaultError:
+                continue
+            for host in tree.hosts.values():
+                _mark_secrets(host.vars, secrets)
 
     def is_needed(self) -> bool:
-        """Whether a file that is still encrypted sets anything that gridtui needs."""
-        return not self._unlocked and any(
-            "" in hashes or any(file.hash_name(name) in hashes for name in self.mentioned)
-            for file in self._files.values()
-            if (hashes := self._name_hashes(file))
-        )
+        """Whether the files are still locked, and one of them sets anything that gridtui needs."""
+        if self._unlocked:
+            return False
+
+        for file in self._files.values():
+            hashes = self._name_hashes(file)
+            if not hashes:
+                continue
+            if _ALWAYS_NEEDED in hashes:
+                return True
+            if any(file.hash_name(name) in hashes for name in self.mentioned):
+                return True
+        return False
 
     def unlock(self) -> bool:
-        """Unlock the files for `variables` if they are needed, and return whether they were."""
-        needed = self.is_needed()
-        self._unlocked |= needed
-        return needed
+        """Unlock the files if they are needed. Returns True if this call did so: the variables must be read again."""
+        if not self.is_needed():
+            return False
+        self._unlocked = True
+        return True
 
     def find_hidden(self, name: str, owners: Container[str]) -> TemplateError | None:
-        """Return an error if an undefined variable may be set in an undecryptable file of one of `owners`."""
+        """Return an error if an undefined variable may be set in an undecryptable file of one of `owners`, or None.
+
+        If a file may set the variable, it is also added to `mentioned`, so that `unlock` finds the file needed.
+        """
         for file in self._files.values():
             if file.owner not in owners:
                 continue
             hashes = self._name_hashes(file)
             if hashes is not None and file.hash_name(name) not in hashes:
                 continue
+
             self.mentioned.add(name)
             try:
                 self._contents(file)
@@ -121,23 +153,30 @@ class Vault:
         return None
 
     def _name_hashes(self, file: _VaultFile) -> frozenset[str] | None:
-        """Return the hashes of a file's variable names, plus '' if gridtui reads one directly; None if it cannot be decrypted.
+        """Return the hashes of a file's variable names, or None if they are not cached and it cannot be decrypted.
 
-        They are cached in the state directory, so that a check from cron does not run the password program every minute.
+        They are cached in the state directory, so that a check from cron does not run the password program every
+        minute. They include `_ALWAYS_NEEDED` if gridtui reads one of the variables directly.
         """
-        if self._known is None:
-            self._known = _read_names()
-        if file.digest not in self._known:
-            try:
-                names = list(self._contents(file))
-            except VaultError:
-                return None
-            own = any(name in CONNECTION or name.startswith("gridtui_") for name in names)
-            self._known[file.digest] = frozenset([*map(file.hash_name, names), *([""] if own else [])])
-            _store_names(self._known)
-        return self._known[file.digest]
+        if self._hashes_by_digest is None:
+            self._hashes_by_digest = _read_names()
+        if file.digest in self._hashes_by_digest:
+            return self._hashes_by_digest[file.digest]
+
+        try:
+            names = list(self._contents(file))
+        except VaultError:
+            return None
+        hashes = frozenset(file.hash_name(name) for name in names)
+        if any(name in CONNECTION or name.startswith("gridtui_") for name in names):
+            hashes |= {_ALWAYS_NEEDED}
+
+        self._hashes_by_digest[file.digest] = hashes
+        _store_names(self._hashes_by_digest)
+        return hashes
 
     def _contents(self, file: _VaultFile) -> Mapping[str, Any]:
+        """Return the variables in an encrypted file, which is decrypted only once. Raises VaultError."""
         plain = self._plain.get(file.digest)
         if plain is None:
             try:
@@ -147,15 +186,20 @@ class Vault:
             self._plain[file.digest] = plain
         if isinstance(plain, VaultError):
             raise plain
+
         try:
             data = documents.parse_yaml(plain, file.path, lambda _: None)
         except InventoryError as error:
             # Omit the reason: YAML errors can quote the decrypted text.
-            self._plain[file.digest] = invalid = VaultError(f"line {error.line} of its plain text is not valid YAML")
+            invalid = VaultError(f"line {error.line} of its plain text is not valid YAML")
+            self._plain[file.digest] = invalid
             raise invalid from None
-        return {name: value for name, value in data.items() if isinstance(name, str)} if isinstance(data, dict) else {}
+        if not isinstance(data, dict):
+            return {}
+        return {name: value for name, value in data.items() if isinstance(name, str)}
 
     def _decrypt(self, text: str) -> str:
+        """Decrypt a text with the configured passwords, which the first call reads. Raises VaultError."""
         if self._passwords is None:
             self._passwords = []
             for label, path in ansible_cfg.find_vault_passwords():
@@ -168,35 +212,64 @@ class Vault:
         return _decrypt(text, self._passwords)
 
 
+def _mark_secrets(variables: dict[str, Any], secrets: Mapping[str, Any]) -> None:
+    """Turn each of `variables` into a VaultValue if `secrets` has the same value under the same name."""
+    for name, secret in secrets.items():
+        if name in variables and variables[name] == secret:
+            variables[name] = VaultValue(plain=secret)
+
+
 def list_encrypted_files(sources: Sequence[Path]) -> Iterator[Path]:
-    """The encrypted files of variables that ansible-inventory reads for these sources."""
-    folders = {source if source.is_dir() else source.parent for source in map(Path.absolute, sources)}
-    here = ansible_cfg.trusted_cwd()
-    if here:
-        folders.add(Path(here))
-    kinds = ("group_vars", "host_vars")
-    for path in sorted(path for folder in folders for kind in kinds for path in (folder / kind).rglob("*")):
-        if path.is_file() and os.access(path, os.R_OK):
-            with path.open("rb") as file:
-                begin = file.read(len(documents.VAULT_HEADER))
-            if begin == documents.VAULT_HEADER.encode():
-                yield path
+    """Yield the encrypted files of variables that ansible-inventory reads for these sources."""
+    folders = set()
+    for source in sources:
+        absolute = source.absolute()
+        folders.add(absolute if absolute.is_dir() else absolute.parent)
+    cwd = ansible_cfg.trusted_cwd()
+    if cwd:
+        folders.add(Path(cwd))
+
+    paths: list[Path] = []
+    for folder in folders:
+        paths += (folder / "group_vars").rglob("*")
+        paths += (folder / "host_vars").rglob("*")
+    for path in sorted(paths):
+        if _is_encrypted_file(path):
+            yield path
+
+
+def _is_encrypted_file(path: Path) -> bool:
+    if not path.is_file() or not os.access(path, os.R_OK):
+        return False
+    header = documents.VAULT_HEADER.encode()
+    with path.open("rb") as file:
+        return file.read(len(header)) == header
 
 
 def _decrypt(text: str, passwords: Sequence[tuple[str, bytes]]) -> str:
     """Decrypt `text` with one of the (label, password) pairs. Raises VaultError."""
-    first, *lines = text.split() or [""]
-    header = first.split(";")
-    if len(header) < 3 or header[1] not in ("1.1", "1.2") or header[2] != "AES256":
-        raise VaultError(
-            f"its encryption format, `{clean(first, 60)}`, is unknown", "encrypt it again with ansible-vault"
-        )
-    label = header[3] if len(header) > 3 else ""
-    for _, password in sorted(passwords, key=lambda pair: pair[0] != label):
-        plain = _try_password("".join(lines), password)
+    header, *lines = text.split() or [""]
+    wanted_label = _parse_header(header)
+    body = "".join(lines)
+
+    # The label is only a hint on which password to try first.
+    with_label = [password for label, password in passwords if label == wanted_label]
+    others = [password for label, password in passwords if label != wanted_label]
+    for password in with_label + others:
+        plain = _try_password(body, password)
         if plain is not None:
             return plain.decode("utf-8", "replace")
     raise VaultError("no vault password matches", _CORRECT_HINT)
+
+
+def _parse_header(header: str) -> str:
+    """Check a header such as `$ANSIBLE_VAULT;1.2;AES256;LABEL`, and return its label or ''. Raises VaultError."""
+    match header.split(";"):
+        case [_, "1.1" | "1.2", "AES256"]:
+            return ""
+        case [_, "1.1" | "1.2", "AES256", label, *_]:
+            return label
+    raise VaultError(f"its encryption format, `{clean(header, 60)}`, is unknown", "encrypt it again with ansible-vault")
 
 
 def _try_password(body: str, password: bytes) -> bytes | None:
@@ -205,39 +278,53 @@ def _try_password(body: str, password: bytes) -> bytes | None:
 
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # a dependency of asyncssh
 
+    # The body is the hex form of three lines, each of which is in hex again.
     try:
-        salt, digest, data = (bytes.fromhex(part.decode()) for part in bytes.fromhex(body).split(b"\n"))
+        lines = bytes.fromhex(body).split(b"\n")
+        salt, signature, ciphertext = (bytes.fromhex(line.decode()) for line in lines)
     except ValueError:
         raise VaultError("its text is damaged") from None
-    keys = hashlib.pbkdf2_hmac("sha256", password, salt, 10_000, 80)
-    if not hmac.compare_digest(hmac.digest(keys[32:64], data, "sha256"), digest):
+
+    keys = hashlib.pbkdf2_hmac("sha256", password, salt, _PBKDF2_ITERATIONS, dklen=80)
+    cipher_key = keys[:32]
+    signing_key = keys[32:64]
+    initial_counter = keys[64:]
+    if not hmac.compare_digest(hmac.digest(signing_key, ciphertext, "sha256"), signature):
         return None
-    reader = Cipher(algorithms.AES(keys[:32]), modes.CTR(keys[64:])).decryptor()
-    padded = reader.update(data) + reader.finalize()
-    return padded[: -padded[-1]] if padded else padded
+
+    decryptor = Cipher(algorithms.AES(cipher_key), modes.CTR(initial_counter)).decryptor()
+    padded = decryptor.update(ciphertext) + decryptor.finalize()
+    if not padded:
+        return b""
+    padding_length = padded[-1]  # PKCS #7
+    return padded[:-padding_length]
 
 
 def _read_password(label: str, path: Path) -> bytes:
     """Read a password file or run a password program. Raises VaultError."""
     if str(path) in ("prompt", "prompt_ask_vault_pass"):
         raise VaultError("Ansible is configured to prompt for the password, which gridtui never does", HINT)
+
     path = Path(os.path.abspath(path))
     try:
-        is_program = path.stat().st_mode & 0o111 and not path.is_dir()
-        if is_program:
-            password = _run([str(path), *(["--vault-id", label] if path.stem.endswith("-client") else [])])
-        else:
+        is_program = path.stat().st_mode & _EXECUTE_BITS and not path.is_dir()
+        if not is_program:
             password = inputs.read_file(path)
+        elif path.stem.endswith("-client"):  # Ansible's name for a program that knows several passwords
+            password = _run([str(path), "--vault-id", label])
+        else:
+            password = _run([str(path)])
     except OSError as error:
         raise VaultError(f"the vault password file {path} cannot be read: {error.strerror}", _CORRECT_HINT) from None
+
     if not password.strip():
         raise VaultError(f"the vault password file {path} is empty", _CORRECT_HINT)
     return password.strip(b"\r\n") if is_program else password.strip()
 
 
 def _run(argv: list[str]) -> bytes:
-    """Run a password program in its own session, where it has no terminal to prompt on."""
-    import subprocess  # 10 ms
+    """Run a password program and return its output. In its own session, it has no terminal to prompt on."""
+    import subprocess  # takes 10 ms to import
 
     try:
         done = subprocess.run(
@@ -261,16 +348,20 @@ def _read_names() -> dict[str, frozenset[str]]:
     from .._base import store
 
     try:
-        document = store.read_json(store.ensure_state_dir() / _NAMES)
-        files = document.get("files") if isinstance(document, dict) else None
-        return {str(digest): frozenset(map(str, hashes)) for digest, hashes in (files or {}).items()}
-    except (StateError, TypeError, AttributeError):
+        document = store.read_json(store.ensure_state_dir() / _NAMES_CACHE)
+        if not isinstance(document, dict):
+            return {}
+        files = document.get("files") or {}
+        return {str(digest): frozenset(map(str, hashes)) for digest, hashes in files.items()}
+    except (StateError, TypeError, AttributeError):  # a damaged cache counts as empty
         return {}
 
 
-def _store_names(known: Mapping[str, frozenset[str]]) -> None:
+def _store_names(hashes_by_digest: Mapping[str, frozenset[str]]) -> None:
+    """Write the cache for `_read_names`, with only the newest files."""
     from .._base import store
 
-    files = {digest: sorted(hashes) for digest, hashes in [*known.items()][-_MAX_CACHED:]}
+    newest = list(hashes_by_digest.items())[-_MAX_CACHED:]
+    files = {digest: sorted(hashes) for digest, hashes in newest}
     with contextlib.suppress(StateError):  # the next run decrypts the file again
-        store.write_json(store.ensure_state_dir() / _NAMES, {"schema": 1, "files": files})
+        store.write_json(store.ensure_state_dir() / _NAMES_CACHE, {"schema": 1, "files": files})
