@@ -1,4 +1,8 @@
-"""Generate an inventory from `~/.ssh/config` and known_hosts. OpenSSH resolves the aliases (see `ssh_config`)."""
+"""Generate an inventory from `~/.ssh/config` and known_hosts.
+
+An *alias* is a name on a `Host` line. OpenSSH resolves the aliases (see `ssh_config`). A *code host* is a service such
+as GitHub that offers SSH only for version control; it is not imported.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import json
 import re
 import shlex
 import threading
-from collections.abc import Iterable
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,9 +21,55 @@ from ..model import clean
 from ..ssh import config as ssh_config
 from .names import PatternError, check_name
 
-_COPIED_OPTIONS = ("proxyjump", "proxycommand", "hostkeyalias", "identitiesonly", "certificatefile", "identityagent", "addressfamily", "bindaddress", "userknownhostsfile", "stricthostkeychecking", "compression", "forwardagent", "ciphers", "kexalgorithms", "macs", "hostkeyalgorithms", "pubkeyacceptedalgorithms")  # fmt: skip
+_COPIED_OPTIONS = (
+    "proxyjump",
+    "proxycommand",
+    "hostkeyalias",
+    "identitiesonly",
+    "certificatefile",
+    "identityagent",
+    "addressfamily",
+    "bindaddress",
+    "userknownhostsfile",
+    "stricthostkeychecking",
+    "compression",
+    "forwardagent",
+    "ciphers",
+    "kexalgorithms",
+    "macs",
+    "hostkeyalgorithms",
+    "pubkeyacceptedalgorithms",
+)
 """Options to copy into the inventory, named as `ssh -G` prints them."""
-_CODE_HOSTS = (".github.com", ".ghe.com", ".gitlab.com", ".bitbucket.org", ".codeberg.org", ".git.sr.ht", ".hg.sr.ht", ".dev.azure.com", ".visualstudio.com", ".huggingface.co", ".hf.co", ".gitee.com", ".gitea.com", ".framagit.org", ".notabug.org", ".pagure.io", ".salsa.debian.org", ".aur.archlinux.org", ".gitlab.gnome.org", ".gitlab.freedesktop.org", ".invent.kde.org", ".git.launchpad.net", ".git.code.sf.net", ".git.savannah.gnu.org", ".source.developers.google.com", ".googlesource.com", ".heroku.com")  # fmt: skip
+_CODE_HOSTS = (
+    ".github.com",
+    ".ghe.com",
+    ".gitlab.com",
+    ".bitbucket.org",
+    ".codeberg.org",
+    ".git.sr.ht",
+    ".hg.sr.ht",
+    ".dev.azure.com",
+    ".visualstudio.com",
+    ".huggingface.co",
+    ".hf.co",
+    ".gitee.com",
+    ".gitea.com",
+    ".framagit.org",
+    ".notabug.org",
+    ".pagure.io",
+    ".salsa.debian.org",
+    ".aur.archlinux.org",
+    ".gitlab.gnome.org",
+    ".gitlab.freedesktop.org",
+    ".invent.kde.org",
+    ".git.launchpad.net",
+    ".git.code.sf.net",
+    ".git.savannah.gnu.org",
+    ".source.developers.google.com",
+    ".googlesource.com",
+    ".heroku.com",
+)
 """Public services that offer SSH only for version control."""
 _EMPTY = """\
 all:
@@ -31,14 +81,20 @@ all:
 
 @dataclass(slots=True)
 class _ImportedHosts:
+    """What was found in one file."""
+
     hosts: dict[str, dict[str, object]] = field(default_factory=dict)
+    """The variables of each host, by its name."""
     skipped: list[str] = field(default_factory=list)
+    """A description of each entry that is not imported."""
     code_hosts: set[str] = field(default_factory=set)
     """Names and addresses of the skipped code hosts."""
 
 
 @dataclass(frozen=True, slots=True)
 class ImportedInventory:
+    """The text of a generated YAML inventory. Without hosts, it is an example for the user to complete."""
+
     text: str
     has_hosts: bool
 
@@ -49,85 +105,98 @@ def import_hosts(config: Path | None = None, known_hosts: Path | None = None) ->
 
 
 def build_inventory(config: Path | None = None, known_hosts: Path | None = None) -> ImportedInventory:
-    """Return a YAML inventory with the groups `ssh_config` and `known_hosts`, or a template. Raises InventoryError.
+    """Return a YAML inventory with the groups `ssh_config` and `known_hosts`. Raises InventoryError.
 
-    None means the user's own file, which may be missing. Comments list the skipped entries: code hosts (including any login as `git`),
-    wildcards, hashed names, and `@revoked` and `@cert-authority` lines.
+    None means the user's own file, which may be missing. Comments list the skipped entries: code hosts (including any
+    login as `git`), wildcards, hashed names, and `@revoked` and `@cert-authority` lines.
     """
     folder = Path.home() / ".ssh"
     notes: list[str] = []
+
     from_config = _ImportedHosts()
-    file = config or folder / "config"
-    if config is not None or file.exists():
-        from_config = _from_config(file)
+    config_file = config or folder / "config"
+    if config is not None or config_file.exists():
+        from_config = _from_config(config_file)
+
     from_known = _ImportedHosts()
-    file = known_hosts or folder / "known_hosts"
-    if known_hosts is not None or file.exists():
-        from_known = _from_known_hosts(file, notes)
-    taken = {
-        *from_config.code_hosts,
-        *from_config.hosts,
-        *(str(values.get("ansible_host")) for values in from_config.hosts.values()),
-    }
-    for name in [name for name in from_known.hosts if name in taken]:
-        del from_known.hosts[name]
-    notes += dict.fromkeys(f"skipped: {text}" for text in from_config.skipped + from_known.skipped)
-    lines = ["# Generated by `gridtui inventory import`.", *(f"# {clean(note, 200)}" for note in notes)]
-    if not (from_config.hosts or from_known.hosts):
+    known_file = known_hosts or folder / "known_hosts"
+    if known_hosts is not None or known_file.exists():
+        from_known = _from_known_hosts(known_file, notes)
+
+    # A machine that is in both files is imported from the configuration only.
+    addresses = [str(variables.get("ansible_host")) for variables in from_config.hosts.values()]
+    for name in (*from_config.hosts, *addresses, *from_config.code_hosts):
+        from_known.hosts.pop(name, None)
+
+    skipped = dict.fromkeys(from_config.skipped + from_known.skipped)  # without duplicates
+    notes += [f"skipped: {text}" for text in skipped]
+    lines = ["# Generated by `gridtui inventory import`."]
+    lines += [f"# {clean(note, 200)}" for note in notes]
+    if not from_config.hosts and not from_known.hosts:
         return ImportedInventory("\n".join([*lines, _EMPTY]), has_hosts=False)
+
     lines += ["all:", "  children:"]
-    for group, imported in (("ssh_config", from_config), ("known_hosts", from_known)):
-        if not imported.hosts:
-            lines.append(f"    {group}: {{}}")
-            continue
-        lines += [f"    {group}:", "      hosts:"]
-        for name, values in imported.hosts.items():
-            lines.append(f"        {json.dumps(name)}:{'' if values else ' {}'}")
-            # A JSON string is always valid YAML.
-            lines += [f"          {key}: {json.dumps(value)}" for key, value in values.items()]
+    lines += _format_group("ssh_config", from_config.hosts)
+    lines += _format_group("known_hosts", from_known.hosts)
     return ImportedInventory("\n".join(lines) + "\n", has_hosts=True)
 
 
+def _format_group(group: str, hosts: Mapping[str, Mapping[str, object]]) -> list[str]:
+    """Return the YAML lines of a child of `all`. Names and values are written as JSON, which is always valid YAML."""
+    if not hosts:
+        return [f"    {group}: {{}}"]
+
+    lines = [f"    {group}:", "      hosts:"]
+    for name, variables in hosts.items():
+        heading = f"        {json.dumps(name)}:"
+        lines.append(heading if variables else heading + " {}")
+        lines += [f"          {key}: {json.dumps(value)}" for key, value in variables.items()]
+    return lines
+
+
 def list_aliases(config: str = "") -> dict[str, str]:
-    """Return `user@host` for each machine in the file that `ssh.config` names. Connects to none. Raises InventoryError."""
+    """Return `[USER@]HOST[:PORT]` for each alias in an ssh_config file. Connects to none. Raises InventoryError.
+
+    `config` is the setting `ssh.config`: a path, '' for the user's own file, or `none`.
+    """
     file = Path(config or "~/.ssh/config").expanduser()
-    hosts = _from_config(file).hosts if config != "none" and file.exists() else {}
+    if config == "none" or not file.exists():
+        return {}
+
     targets = {}
-    for alias, variables in hosts.items():
+    for alias, variables in _from_config(file).hosts.items():
         user = variables.get("ansible_user", "")
+        host = variables.get("ansible_host", alias)
         port = variables.get("ansible_port", "")
-        targets[alias] = f"{user}@{variables.get('ansible_host', alias)}:{port}".strip("@:")
+        targets[alias] = f"{user}@{host}:{port}".strip("@:")
     return targets
 
 
 def _from_config(file: Path) -> _ImportedHosts:
-    imported = _ImportedHosts()
+    """Import the aliases of an ssh_config file. Raises InventoryError."""
     try:
         file.open("rb").close()
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(file)) from None
-    aliases: dict[str, None] = {}
-    for patterns in ssh_config.ConfigFiles([file]).hosts():
-        _collect_aliases(patterns, aliases, imported)
-    valid = []
+
+    imported = _ImportedHosts()
+    aliases, wildcards = _read_host_lines(file)
+    imported.skipped += [f"pattern {wildcard}" for wildcard in wildcards]
+    valid_aliases = []
     for alias in aliases:
         try:
-            valid.append(check_name(alias))
+            valid_aliases.append(check_name(alias))
         except PatternError as error:
             imported.skipped.append(str(error))
-    stop = threading.Event()
-    with ThreadPoolExecutor(4) as pool:
-        try:
-            results = list(pool.map(partial(_resolve_alias, file=file, stop=stop), valid))
-        finally:
-            stop.set()  # so that Ctrl-C does not wait for `Match exec` commands
-    for alias, options in zip(valid, results, strict=True):
+
+    for alias, options in zip(valid_aliases, _resolve_aliases(valid_aliases, file), strict=True):
         variables = _build_variables(alias, options)
         address = str(variables.get("ansible_host", alias))
         is_public = _is_code_host(address)
         if is_public or variables.get("ansible_user") == "git":
+            reason = "code host" if is_public else "code host: its user is git"
+            imported.skipped.append(f"{alias} ({reason})")
             imported.code_hosts |= {alias, address}
-            imported.skipped.append(f"{alias} ({'code host' if is_public else 'code host: its user is git'})")
         else:
             imported.hosts[alias] = variables
     return imported
@@ -135,16 +204,33 @@ def _from_config(file: Path) -> _ImportedHosts:
 
 def _is_code_host(name: str) -> bool:
     name = name.lower()
-    return f".{name}".endswith(_CODE_HOSTS) or (name.startswith("git-codecommit") and ".amazonaws.com" in name)
+    is_aws_codecommit = name.startswith("git-codecommit") and ".amazonaws.com" in name
+    return is_aws_codecommit or f".{name}".endswith(_CODE_HOSTS)
 
 
-def _collect_aliases(words: Iterable[str], aliases: dict[str, None], hosts: _ImportedHosts) -> None:
-    for word in words:
-        if word.startswith("!") or any(char in word for char in "*?"):
-            if word != "*" and not word.startswith("!") and (note := f"pattern {word}") not in hosts.skipped:
-                hosts.skipped.append(note)
-        elif word:
-            aliases[word] = None
+def _read_host_lines(file: Path) -> tuple[list[str], list[str]]:
+    """Return the aliases on the `Host` lines, and the patterns with wildcards. `*` and negations are in neither."""
+    aliases: dict[str, None] = {}  # dictionaries keep the order, and drop duplicates
+    wildcards: dict[str, None] = {}
+    for words in ssh_config.ConfigFiles([file]).hosts():
+        for word in words:
+            if word in ("", "*") or word.startswith("!"):
+                continue
+            if "*" in word or "?" in word:
+                wildcards[word] = None
+            else:
+                aliases[word] = None
+    return list(aliases), list(wildcards)
+
+
+def _resolve_aliases(aliases: list[str], file: Path) -> list[ssh_config.Options]:
+    """Ask `ssh -G` for the options of each alias, four at a time."""
+    stop = threading.Event()
+    with ThreadPoolExecutor(4) as pool:
+        try:
+            return list(pool.map(partial(_resolve_alias, file=file, stop=stop), aliases))
+        finally:
+            stop.set()  # so that Ctrl-C does not wait for `Match exec` commands
 
 
 def _resolve_alias(alias: str, file: Path, stop: threading.Event) -> ssh_config.Options:
@@ -155,6 +241,8 @@ def _resolve_alias(alias: str, file: Path, stop: threading.Event) -> ssh_config.
 
 
 def _build_variables(alias: str, options: ssh_config.Options) -> dict[str, object]:
+    """Translate an alias's ssh options into Ansible's variables. Defaults, such as port 22, are left out."""
+
     def first(keyword: str) -> str:
         return options.get(keyword, ("",))[0]
 
@@ -171,62 +259,96 @@ def _build_variables(alias: str, options: ssh_config.Options) -> dict[str, objec
     identity = first("identityfile")
     if identity:
         variables["ansible_ssh_private_key_file"] = identity
-    words = [
-        f"-o {shlex.quote(f'{keyword}={value}')}"
-        for keyword in _COPIED_OPTIONS
-        if (value := first(keyword)).lower() not in ("none", "")
-    ]
-    if words:
-        variables["ansible_ssh_common_args"] = " ".join(words)
+
+    arguments = []
+    for keyword in _COPIED_OPTIONS:
+        value = first(keyword)
+        if value.lower() not in ("none", ""):
+            arguments.append("-o " + shlex.quote(f"{keyword}={value}"))
+    if arguments:
+        variables["ansible_ssh_common_args"] = " ".join(arguments)
     return variables
 
 
 def _from_known_hosts(file: Path, notes: list[str]) -> _ImportedHosts:
+    """Import the hosts of a known_hosts file. Lines that it cannot use get `notes`. Raises InventoryError."""
+    entries = _read_known_hosts(file)
+    # Older versions of OpenSSH add a line with the same key for each address of a host.
+    code_host_keys = set()
+    for names, key in entries:
+        name, _ = _choose_known_name(names)
+        if _is_code_host(name):
+            code_host_keys.add(key)
+
     imported = _ImportedHosts()
+    hashed_names: set[str] = set()
+    marked_lines = 0
+    for names, key in entries:
+        if names.startswith("#"):
+            continue
+        if names.startswith("@"):
+            marked_lines += 1
+        elif names.startswith("|1|"):
+            hashed_names.add(names)
+        else:
+            _add_known_host(imported, names, is_code_host=key in code_host_keys)
+
+    if hashed_names:
+        notes.append(f"{len(hashed_names)} hashed name(s) in known_hosts cannot be decoded and were skipped")
+    if marked_lines:
+        notes.append(f"{marked_lines} line(s) of known_hosts with @revoked or @cert-authority were skipped")
+    return imported
+
+
+def _read_known_hosts(file: Path) -> list[tuple[str, tuple[str, ...]]]:
+    """Split each line `NAMES KEY-TYPE KEY` into its names and its key with the type. Comments are not removed."""
     try:
         text = file.read_text("utf-8", "replace")
     except OSError as error:
         raise InventoryError(f"cannot be read: {error.strerror}", file=str(file)) from None
-    hashed: set[str] = set()
-    marked = 0
-    lines = [line.split() for line in text.splitlines()]
-    # Older versions of OpenSSH add a line with the same key for each address of a host.
-    code_keys = {tuple(words[1:3]) for words in lines if words and _is_code_host(_known_name(words[0].split(","))[0])}
-    for words in lines:
-        if not words or words[0].startswith("#"):
-            continue
-        if words[0].startswith("@"):
-            marked += 1
-            continue
-        if words[0].startswith("|1|"):
-            hashed.add(words[0])
-            continue
-        name, port = _known_name(words[0].split(","))
-        if tuple(words[1:3]) in code_keys:
-            imported.skipped.append(f"{name} (code host)")
-            continue
-        try:
-            check_name(name)
-        except PatternError:
-            imported.skipped.append(f"known_hosts name {clean(words[0], 60)}")
-            continue
-        imported.hosts.setdefault(name, {"ansible_port": port} if port is not None else {})
-    if hashed:
-        notes.append(f"{len(hashed)} hashed name(s) in known_hosts cannot be decoded and were skipped")
-    if marked:
-        notes.append(f"{marked} line(s) of known_hosts with @revoked or @cert-authority were skipped")
-    return imported
+
+    entries = []
+    for line in text.splitlines():
+        if line.strip():
+            names, *rest = line.split()
+            entries.append((names, tuple(rest[:2])))
+    return entries
 
 
-def _known_name(names: list[str]) -> tuple[str, int | None]:
-    """Return a machine's name and port, preferring a host name to an address."""
-    plain = [name for name in names if not any(char in name for char in "*?!")]
+def _add_known_host(imported: _ImportedHosts, names: str, is_code_host: bool) -> None:
+    """Add the machine with these comma-separated `names` to `imported`, as a host or as a skipped entry."""
+    name, port = _choose_known_name(names)
+    if is_code_host:
+        imported.skipped.append(f"{name} (code host)")
+        return
+    try:
+        check_name(name)
+    except PatternError:
+        imported.skipped.append(f"known_hosts name {clean(names, 60)}")
+        return
+
+    variables: dict[str, object] = {} if port is None else {"ansible_port": port}
+    imported.hosts.setdefault(name, variables)
+
+
+def _choose_known_name(names: str) -> tuple[str, int | None]:
+    """Return the name and the port from names such as `[web1]:2222,[192.0.2.1]:2222`. '' if all are patterns.
+
+    A host name is preferred to an address.
+    """
+    plain = [name for name in names.split(",") if not re.search(r"[*?!]", name)]
     if not plain:
         return "", None
-    name = next(
-        (name for name in plain if re.search(r"[A-Za-z]", name) and ":" not in name.strip("[]").rpartition("]")[0]),
-        plain[0],
-    )
-    if match := re.fullmatch(r"\[(.+)\]:([0-9]{1,5})", name):
-        return match[1], int(match[2])
-    return name, None
+
+    host_names = [name for name in plain if _looks_like_host_name(name)]
+    chosen = host_names[0] if host_names else plain[0]
+    if match := re.fullmatch(r"\[(?P<host>.+)\]:(?P<port>[0-9]{1,5})", chosen):
+        return match["host"], int(match["port"])
+    return chosen, None
+
+
+def _looks_like_host_name(name: str) -> bool:
+    """Whether a name in known_hosts has a letter, and is not an IPv6 address with a port: `[fd00::1]:2222`."""
+    in_brackets = name.strip("[]").rpartition("]")[0]  # '' if there is no port
+    has_letter = re.search(r"[A-Za-z]", name) is not None
+    return has_letter and ":" not in in_brackets

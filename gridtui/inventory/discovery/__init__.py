@@ -1,4 +1,7 @@
-"""Find nodes through Serf and mDNS. Discovery provides names and addresses, never trust: host keys are verified as always."""
+"""Find nodes through Serf and mDNS.
+
+Discovery provides names and addresses, never trust: host keys are verified as always.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,10 @@ from ..sources import serf_seeds
 
 
 def refresh_members(sources: Sequence[Path], settings: Callable[[], Settings]) -> list[str]:
-    """Update the Serf sources among `sources`, before they are loaded, and return warnings. Blocks. Raises InventoryError."""
+    """Update the files of the Serf sources among `sources`, and return warnings. Blocks. Raises InventoryError.
+
+    Call this before the sources are loaded.
+    """
     if not any(map(serf_seeds, sources)):
         return []
     from .serf import refresh_sources

@@ -20,6 +20,8 @@ RESOLVE_TIMEOUT = 1500
 
 @dataclass(frozen=True, slots=True, order=True)
 class AnnouncedHost:
+    """An SSH server that has announced itself."""
+
     name: str
     address: str
     port: int
@@ -27,24 +29,13 @@ class AnnouncedHost:
 
 async def browse_hosts(seconds: float, interfaces: Sequence[str] = ()) -> list[AnnouncedHost]:
     """Listen for `seconds` on the interfaces with these IPv4 addresses, or on all. Raises GridtuiError."""
-    services: dict[str, str] = {}
+    types_by_name: dict[str, str] = {}
 
     def on_change(service_type: str, name: str, state_change: ServiceStateChange, **_: object) -> None:
         if state_change is ServiceStateChange.Removed:
-            services.pop(name, None)
-        elif len(services) < MAX_SERVICES:
-            services[name] = service_type
-
-    async def resolve(name: str, service_type: str) -> AnnouncedHost | None:
-        try:
-            info = AsyncServiceInfo(service_type, name)
-        except Exception:
-            return None
-        await info.async_request(network.zeroconf, RESOLVE_TIMEOUT)
-        host = (info.server or "").removesuffix(".local.")
-        loopback = any(interface.startswith("127.") for interface in interfaces)
-        addresses = [address for address in info.parsed_addresses() if is_valid_address(address, loopback)]
-        return AnnouncedHost(host, addresses[0], info.port) if is_valid_name(host) and addresses and info.port else None
+            types_by_name.pop(name, None)
+        elif len(types_by_name) < MAX_SERVICES:
+            types_by_name[name] = service_type
 
     try:
         network = AsyncZeroconf(list(interfaces) or InterfaceChoice.All, ip_version=IPVersion.V4Only)
@@ -52,7 +43,30 @@ async def browse_hosts(seconds: float, interfaces: Sequence[str] = ()) -> list[A
         raise GridtuiError(
             f"cannot listen for mDNS: {error}", hint="use --interface with an address of this machine"
         ) from None
+
+    allows_loopback = any(interface.startswith("127.") for interface in interfaces)
     async with network, AsyncServiceBrowser(network.zeroconf, SERVICES, handlers=[on_change]):
         await asyncio.sleep(seconds)
-        hosts = await asyncio.gather(*(resolve(*service) for service in services.items()))
-    return sorted(set(filter(None, hosts)))
+        lookups = [
+            _resolve_service(network, name, service_type, allows_loopback)
+            for name, service_type in types_by_name.items()
+        ]
+        hosts = await asyncio.gather(*lookups)
+    return sorted({host for host in hosts if host is not None})
+
+
+async def _resolve_service(
+    network: AsyncZeroconf, name: str, service_type: str, allows_loopback: bool
+) -> AnnouncedHost | None:
+    """Ask for the host behind an announced service. Return None unless it has a valid name, address and port."""
+    try:
+        info = AsyncServiceInfo(service_type, name)
+    except Exception:  # anyone on the network can announce an invalid name
+        return None
+    await info.async_request(network.zeroconf, RESOLVE_TIMEOUT)
+
+    host = (info.server or "").removesuffix(".local.")
+    addresses = [address for address in info.parsed_addresses() if is_valid_address(address, allows_loopback)]
+    if is_valid_name(host) and addresses and info.port:
+        return AnnouncedHost(host, addresses[0], info.port)
+    return None

@@ -11,17 +11,29 @@ _HOST = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,252}", re.ASCII)
 
 
 def is_valid_name(name: object) -> bool:
-    """A node named `attested` would take over that word in selections."""
-    return isinstance(name, str) and _HOST.fullmatch(name) is not None and name not in (ATTESTED, "all", "localhost")
+    """Whether this is a plain host name that has no special meaning.
+
+    For example, a node named `attested` would take over that word in selections.
+    """
+    if not isinstance(name, str) or name in (ATTESTED, "all", "localhost"):
+        return False
+    return _HOST.fullmatch(name) is not None
 
 
 def is_valid_address(text: str, loopback: bool = False) -> bool:
-    """Whether this is a host name or the address of another machine. Link-local addresses include cloud metadata services."""
+    """Whether this is a host name or the address of another machine. `loopback` also allows this machine's address.
+
+    Link-local addresses are invalid, because they include the metadata services of clouds.
+    """
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        # The resolver also reads `0x7f.1` and `2130706433` as addresses.
-        return is_valid_name(text) and not re.fullmatch(r"(?i)(.*\.)?(0x[0-9a-f]*|[0-9]+|localhost)\.?", text)
-    address = getattr(address, "ipv4_mapped", None) or address
-    is_special = address.is_link_local or address.is_multicast or address.is_unspecified or "%" in text
-    return not is_special and (loopback or not address.is_loopback)
+        # The resolver also reads names such as `0x7f.1` and `2130706433` as addresses.
+        ends_in_number_or_localhost = re.fullmatch(r"(?i)(.*\.)?(0x[0-9a-f]*|[0-9]+|localhost)\.?", text)
+        return is_valid_name(text) and not ends_in_number_or_localhost
+
+    address = getattr(address, "ipv4_mapped", None) or address  # `::ffff:127.0.0.1` is `127.0.0.1`
+    has_zone = "%" in text
+    if address.is_link_local or address.is_multicast or address.is_unspecified or has_zone:
+        return False
+    return loopback or not address.is_loopback
