@@ -1,5 +1,18 @@
 """Load Ansible inventories and select nodes from them. PyYAML and ClusterShell are imported only when needed.
 
+Loading, in this order:
+    sources         finds the files, and passes each to `ini_file`, `yaml_file` or `ansible_cli`
+    tree            collects their groups, hosts and variables
+    loader          adds `group_vars` and `host_vars`, and computes each host's variables
+    evaluation      evaluates templates and encrypted values, with `templates`, `ansible_run` and `vault`
+    nodes           builds the nodes, with `gridtui_vars`
+    contents        the result
+
+Selecting: `selections`, `conditions` and `names`.
+Editing: `edit`, `editor`, `yaml_editor` and `patch`.
+Following changes: `reload` and `identity`.
+Other sources: `host_list`, `from_ssh`, `from_tailscale` and `discovery`.
+
 Private, except for the names that docs/reference/python.md documents.
 """
 

@@ -39,21 +39,27 @@ class Inventory:
 def localhost() -> Inventory:
     """The default inventory: only this machine, through the local transport."""
     node = Node("localhost", "localhost", local=True, groups=("ungrouped",), vars={"ansible_connection": "local"})
-    here = ("localhost",)
-    groups = {"all": here, "ungrouped": here}
     return Inventory(
-        {"localhost": node}, groups, {"all": ("ungrouped",), "ungrouped": ()}, {"all": (), "ungrouped": here}
+        nodes={"localhost": node},
+        groups={"all": ("localhost",), "ungrouped": ("localhost",)},
+        children={"all": ("ungrouped",), "ungrouped": ()},
+        members={"all": (), "ungrouped": ("localhost",)},
     )
 
 
 def from_nodes(nodes: Iterable[Node]) -> Inventory:
     """Build an inventory with flat groups from existing nodes, such as those of a recording."""
-    every = {node.name: node for node in nodes}
+    by_name = {node.name: node for node in nodes}
     groups: dict[str, list[str]] = {}
-    for name, node in every.items():
+    for name, node in by_name.items():
         for group in node.groups or ("ungrouped",):
             groups.setdefault(group, []).append(name)
     members = {group: tuple(names) for group, names in groups.items()}
     members.setdefault("ungrouped", ())
-    children = {"all": tuple(members), **dict.fromkeys(members, ())}
-    return Inventory(every, {"all": tuple(every), **members}, children, {"all": (), **members})
+
+    return Inventory(
+        nodes=by_name,
+        groups={"all": tuple(by_name), **members},
+        children={"all": tuple(members), **dict.fromkeys(members, ())},
+        members={"all": (), **members},
+    )

@@ -1,4 +1,8 @@
-"""Parse and validate the `gridtui_*` variables, which docs/reference/inventory.md describes."""
+"""Parse and validate the `gridtui_*` variables, which docs/reference/inventory.md describes.
+
+Each `_parse_*` and `_check_*` function takes a value as the inventory has it, and raises VariableError if it is
+invalid. None means that the variable is not set. The argument `name` is the variable's name, for messages.
+"""
 
 from __future__ import annotations
 
@@ -61,6 +65,9 @@ MAX_CHECKS = 100
 
 _LABEL_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*")
 _SLOTS = re.compile(r"[0-9]{1,6}(?:\.[0-9]{1,6})?", re.ASCII)
+"""`8` or `0.5`."""
+_MAX_SLOTS = 100_000
+_MAX_CHECK_SECONDS = 7 * 86400
 
 Value = TypeVar("Value")
 
@@ -86,6 +93,8 @@ class GridtuiVars:
 
 
 class VariableError(ValueError):
+    """A `gridtui_*` variable has an invalid value or name."""
+
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
         self.hint = hint
@@ -94,9 +103,12 @@ class VariableError(ValueError):
 def read(
     variables: Mapping[str, Any], fail: Callable[[str, str, str], None], warn: Callable[[str, str], None]
 ) -> GridtuiVars:
-    """Parse the `gridtui_*` variables. Reports problems to `fail(variable, message, hint)` and `warn(variable, message)`."""
-    own = GridtuiVars()
-    singles: dict[str, str] = {}
+    """Parse the `gridtui_*` variables among a host's variables.
+
+    Problems are reported to `fail(variable, message, hint)` and `warn(variable, message)`.
+    """
+    parsed = GridtuiVars()
+    single_labels: dict[str, str] = {}
     for name, value in variables.items():
         if not name.startswith("gridtui_"):
             continue
@@ -105,46 +117,66 @@ def read(
                 raise VariableError(
                     f"{name} is encrypted by ansible-vault", "gridtui cannot read it: write it in plain text"
                 )
-            if name == "gridtui_labels":
-                own.labels = _parse_labels(value)
-            elif name.startswith(LABEL):
-                singles.update(_parse_labels({name[len(LABEL) :]: value}))
-                if value is None:
-                    singles[name[len(LABEL) :]] = ""
-            elif name == "gridtui_thresholds":
-                own.thresholds = _parse_thresholds(value)
-            elif name in ("gridtui_interval", "gridtui_slow_interval", "gridtui_ping_interval"):
-                setattr(own, name.removeprefix("gridtui_"), _parse_seconds(name, value))
-            elif name == "gridtui_parent":
-                own.parent = _parse_parent(value)
-            elif name in ("gridtui_maintenance", "gridtui_ping_only"):
-                setattr(own, name.removeprefix("gridtui_"), _parse_bool(name, value))
-            elif name == "gridtui_checks":
-                own.checks = _parse_checks(value)
-            elif name == "gridtui_posture_accept":
-                _check_ids(name, value)
-            elif name == "gridtui_slots":
-                _check_slots(name, value)
-            elif name == "gridtui_job_user":
-                own.job_user = _parse_user(name, value)
-            elif name == "gridtui_engine":
-                _check_engine(name, value)
-            elif name == "gridtui_bwlimit":
-                own.bwlimit = None if value in (None, "", 0, "0") else _parse_with(name, _read_rate, str(value))
-            elif name == "gridtui_power":
-                own.auto_power = _parse_power(value)
-            elif name in ("gridtui_wake_command", "gridtui_sleep_command"):
-                setattr(own, name.removeprefix("gridtui_"), _parse_command(name, value))
+            if name.startswith(LABEL):
+                label = name.removeprefix(LABEL)
+                single_labels[label] = _parse_label(label, value)
+            elif name in NAMES:
+                _read_variable(parsed, name, value)
             elif name not in PLAYBOOK_VARS:
                 _report_unknown(name, warn)
         except VariableError as error:
             fail(name, str(error), error.hint)
-    own.labels = {name: value for name, value in {**own.labels, **singles}.items() if value}
-    return own
+
+    # A single label overrides the one in `gridtui_labels`. With an empty value, it removes that label.
+    labels = {**parsed.labels, **single_labels}
+    parsed.labels = {name: value for name, value in labels.items() if value}
+    return parsed
+
+
+def _read_variable(parsed: GridtuiVars, name: str, value: Any) -> None:
+    """Parse one of `NAMES` into its field of `parsed`. Those that have no field are only checked."""
+    match name:
+        case "gridtui_labels":
+            parsed.labels = _parse_labels(value)
+        case "gridtui_thresholds":
+            parsed.thresholds = _parse_thresholds(value)
+        case "gridtui_interval":
+            parsed.interval = _parse_interval(name, value)
+        case "gridtui_slow_interval":
+            parsed.slow_interval = _parse_interval(name, value)
+        case "gridtui_ping_interval":
+            parsed.ping_interval = _parse_interval(name, value)
+        case "gridtui_parent":
+            parsed.parent = _parse_parent(value)
+        case "gridtui_maintenance":
+            parsed.maintenance = _parse_bool(name, value)
+        case "gridtui_ping_only":
+            parsed.ping_only = _parse_bool(name, value)
+        case "gridtui_checks":
+            parsed.checks = _parse_checks(value)
+        case "gridtui_job_user":
+            parsed.job_user = _parse_user(name, value)
+        case "gridtui_bwlimit":
+            parsed.bwlimit = _parse_bwlimit(name, value)
+        case "gridtui_power":
+            parsed.auto_power = _parse_power(value)
+        case "gridtui_wake_command":
+            parsed.wake_command = _parse_command(name, value)
+        case "gridtui_sleep_command":
+            parsed.sleep_command = _parse_command(name, value)
+        case "gridtui_posture_accept":
+            _check_finding_ids(name, value)
+        case "gridtui_slots":
+            _check_slots(name, value)
+        case "gridtui_engine":
+            _check_engine(name, value)
 
 
 def is_reserved(label: str) -> bool:
-    return (label in METRICS and label not in YIELD_TO_LABELS) or label in FACTS
+    """Whether a label may not have this name, because selections use it for a metric or a fact."""
+    if label in FACTS:
+        return True
+    return label in METRICS and label not in YIELD_TO_LABELS
 
 
 def _parse_labels(value: Any) -> dict[str, str]:
@@ -152,22 +184,30 @@ def _parse_labels(value: Any) -> dict[str, str]:
         return {}
     if not isinstance(value, Mapping):
         raise VariableError("gridtui_labels must be a mapping", "write `gridtui_labels: {site: berlin}`")
+
     labels: dict[str, str] = {}
-    for name, item in value.items():
-        shown = clean(str(name), 40)
-        if not isinstance(name, str) or not _LABEL_NAME.fullmatch(name):
-            raise VariableError(
-                f"label name `{shown}` must begin with a letter and contain only letters, digits and . _ -"
-            )
-        if is_reserved(name):
-            raise VariableError(f"label name `{shown}` is reserved for selections", "choose another name")
-        if isinstance(item, bool):
-            labels[name] = "true" if item else "false"
-        elif isinstance(item, Mapping | list | VaultValue):
-            raise VariableError(f"label {shown} must be text or a number")
-        elif item is not None:
-            labels[name] = clean(str(item), 200)
+    for label, item in value.items():
+        text = _parse_label(label, item)
+        if item is not None:
+            labels[label] = text
     return labels
+
+
+def _parse_label(label: Any, value: Any) -> str:
+    """Check a label's name, and return its value as text. None becomes ''."""
+    shown = clean(str(label), 40)
+    if not isinstance(label, str) or not _LABEL_NAME.fullmatch(label):
+        raise VariableError(f"label name `{shown}` must begin with a letter and contain only letters, digits and . _ -")
+    if is_reserved(label):
+        raise VariableError(f"label name `{shown}` is reserved for selections", "choose another name")
+
+    if value is None:
+        return ""
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, Mapping | list | VaultValue):
+        raise VariableError(f"label {shown} must be text or a number")
+    return clean(str(value), 200)
 
 
 def _parse_thresholds(value: Any) -> Mapping[str, Any]:
@@ -181,6 +221,7 @@ def _parse_thresholds(value: Any) -> Mapping[str, Any]:
 
 
 def _parse_checks(value: Any) -> tuple[CustomCheck, ...]:
+    """Parse `gridtui_checks`. An entry whose value is None is left out."""
     if value is None:
         return ()
     if not isinstance(value, Mapping):
@@ -193,35 +234,43 @@ def _parse_checks(value: Any) -> tuple[CustomCheck, ...]:
 
 
 def _parse_check(name: str, item: Any) -> CustomCheck:
+    """Parse the entry `name` of `gridtui_checks`. It is a command, or a mapping with a command and settings."""
     where = f"gridtui_checks.{clean(name, 64)}"
     if not re.fullmatch(r"[A-Za-z0-9_-]{1,64}", name):
         raise VariableError(f"invalid name {where}", "use up to 64 letters, digits, _ and -")
+
     fields = item if isinstance(item, Mapping) else {"command": item}
     unknown = fields.keys() - {"command", "interval", "timeout", "sudo"}
     if unknown:
-        raise VariableError(
-            f"unknown setting {where}.{clean(str(unknown.pop()), 40)}", "use command, interval, timeout, sudo"
-        )
+        shown = clean(str(unknown.pop()), 40)
+        raise VariableError(f"unknown setting {where}.{shown}", "use command, interval, timeout, sudo")
+
     command = fields.get("command")
     if not isinstance(command, str) or not command.strip() or "\0" in command:
         raise VariableError(f"{where} needs a command", "write it as text, in quotes")
-    interval, timeout = (
-        None if fields.get(key) is None else _parse_with(f"{where}.{key}", _read_check_time, str(fields[key]))
-        for key in ("interval", "timeout")
-    )
-    check = CustomCheck(name, command, interval, sudo=_parse_bool(f"{where}.sudo", fields.get("sudo")))
-    return replace(check, timeout=timeout or check.timeout)
+    interval = _parse_check_seconds(f"{where}.interval", fields.get("interval"))
+    timeout = _parse_check_seconds(f"{where}.timeout", fields.get("timeout"))
+    sudo = _parse_bool(f"{where}.sudo", fields.get("sudo"))
+
+    check = CustomCheck(name, command, interval, sudo=sudo)
+    return replace(check, timeout=timeout) if timeout else check
 
 
-def _read_check_time(text: str) -> float:
-    return amounts.parse_duration(text, least=1, most=7 * 86400)
+def _parse_check_seconds(name: str, value: Any) -> float | None:
+    if value is None:
+        return None
+    return _parse_with(name, lambda text: amounts.parse_duration(text, least=1, most=_MAX_CHECK_SECONDS), str(value))
 
 
-def _read_rate(text: str) -> int:
-    return amounts.parse_rate(text, bare=1024, least=1024)
+def _parse_bwlimit(name: str, value: Any) -> int | None:
+    """Return bytes per second, or None for no limit. As in rsync, a number without a unit is in KiB."""
+    if value in (None, "", 0, "0"):
+        return None
+    return _parse_with(name, lambda text: amounts.parse_rate(text, bare=1024, least=1024), str(value))
 
 
 def _parse_power(value: Any) -> bool:
+    """Return True for `auto`, and False for `manual`, which is the default."""
     word = str(value or "manual").strip().lower()
     if word not in ("auto", "manual"):
         raise VariableError(f"gridtui_power is {quote_value(value)}; it must be auto or manual")
@@ -234,7 +283,7 @@ def _parse_command(name: str, value: Any) -> str:
     return (value or "").strip()
 
 
-def _parse_seconds(name: str, value: Any) -> float | None:
+def _parse_interval(name: str, value: Any) -> float | None:
     if value is None:
         return None
     # str() lets the error show a mapping or list as an invalid duration.
@@ -266,40 +315,50 @@ def _parse_bool(name: str, value: Any) -> bool:
 
 
 def _parse_with(name: str, read: Callable[[str], Value], text: str) -> Value:
+    """Parse `text` with a function from `amounts`, and turn its UsageError into a VariableError."""
     try:
         return read(text)
     except UsageError as error:
         raise VariableError(f"{name}: {error.message}", error.hint) from None
 
 
-def _check_ids(name: str, value: Any) -> None:
-    # Only the type is checked here; the posture report knows the valid ids.
-    words = value.replace(",", " ").split() if isinstance(value, str) else value
-    if value is not None and not (isinstance(words, list) and all(isinstance(word, str) for word in words)):
+def _check_finding_ids(name: str, value: Any) -> None:
+    """Check that the value is text or a list of texts. Only the posture report knows which ids are valid."""
+    if value is None or isinstance(value, str):
+        return
+    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
         raise VariableError(
             f"{name} must be a list of findings", "write `gridtui_posture_accept: [ssh-x11, ids-missing]`"
         )
 
 
 def _check_engine(name: str, value: Any) -> None:
-    if value not in (None, "") and not (isinstance(value, str) and _LABEL_NAME.fullmatch(value)):
+    if value in (None, ""):
+        return
+    if not isinstance(value, str) or not _LABEL_NAME.fullmatch(value):
         raise VariableError(f"{name} must be the name of a job engine", "write ssh, slurm, htcondor or kubernetes")
 
 
 def _check_slots(name: str, value: Any) -> None:
-    # Job placement reads the value. INI files provide it as text.
+    """Check the number of CPUs for jobs, which job placement reads. INI files provide it as text."""
+    if value is None:
+        return
     text = value if isinstance(value, str) else repr(value)
-    if value is not None and (isinstance(value, bool) or not _SLOTS.fullmatch(text.strip()) or float(text) > 100_000):
+    if not _SLOTS.fullmatch(text.strip()) or float(text) > _MAX_SLOTS:
         raise VariableError(f"{name} is {quote_value(value)}; it must be a number of CPUs, 0 or more", "try 8 or 0.5")
 
 
 def _report_unknown(name: str, warn: Callable[[str, str], None]) -> None:
-    # A near match is a typo. Any other name may belong to a newer gridtui or to a playbook.
-    near = difflib.get_close_matches(name.lower(), (*NAMES, *PLAYBOOK_VARS), 1, 0.8)
+    """Raise VariableError if an unknown name looks like a typo, and otherwise warn.
+
+    A name that is not like any of ours may belong to a newer gridtui or to a playbook.
+    """
+    near = difflib.get_close_matches(name.lower(), (*NAMES, *PLAYBOOK_VARS), n=1, cutoff=0.8)
     if near:
         raise VariableError(f"unknown variable {clean(name, 80)}", f"did you mean {near[0]}?")
     warn(name, f"unknown variable {clean(name, 80)} is ignored")
 
 
 def quote_value(value: Any) -> str:
+    """Format a value for a message: sanitised, shortened and in backticks."""
     return f"`{clean(str(value), 60)}`"

@@ -1,4 +1,10 @@
-"""Parse Ansible's INI inventory format. As in Ansible, a value is read as a Python literal if possible, otherwise as text."""
+"""Parse Ansible's INI inventory format.
+
+A section is of one of three *kinds*: `[web]` lists hosts, `[web:children]` lists groups, and `[web:vars]` sets
+variables. As in Ansible, a value is read as a Python literal if possible, and otherwise as text.
+
+Errors are reported to `tree.fail`. That may return instead of raising, so parsing goes on after it.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +14,7 @@ import re
 import shlex
 import warnings
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..model import clean
 from . import documents
@@ -17,161 +23,222 @@ from .names import mask_password, ssh_syntax_hint
 from .report import is_secret
 from .tree import InventoryTree
 
-SECTION = re.compile(r"\[([^:\]\s]+)(?::(\w+))?\]\s*(?:#.*)?")
-_GROUP = re.compile(r"([^:\]\s]+)\s*(?:#.*)?")
+SECTION = re.compile(r"\[(?P<group>[^:\]\s]+)(?::(?P<kind>\w+))?\]\s*(?:#.*)?")
+"""`[web]` or `[web:vars]`, with an optional comment."""
+_GROUP = re.compile(r"(?P<group>[^:\]\s]+)\s*(?:#.*)?")
+"""A line of a `:children` section, with an optional comment."""
 _KINDS = ("hosts", "children", "vars")
 _SIMPLE_LINE = re.compile(r"""(?:[\t !$-&(-\[\]-~]|'[^']*'|"[^"\\]*")*""", re.ASCII)
-"""A line without comments or backslashes can be split twenty times faster than with shlex."""
+"""A line without comments or backslashes. `_WORD` splits such a line twenty times faster than shlex."""
 _WORD = re.compile(r"""(?:[!$-&(-\[\]-~]|'[^']*'|"[^"]*")+""")
+"""Quoted text, and printable ASCII characters other than space, quotes, `#` and the backslash."""
 _QUOTED = re.compile(r"""'([^']*)'|"([^"]*)\"""")
 _TEXT = re.compile(r"[A-Za-z_/][\w./:@+ -]*|[0-9]+\.[0-9]+\.[0-9.]+", re.ASCII)
 """Words and addresses: the most common values. Except for the constants, they are never Python literals."""
 _CONSTANTS = ("True", "False", "None")
+_IP_ADDRESS = r"[0-9.]+|[0-9a-fA-F:]*:[0-9a-fA-F:]*"
+_INVALID = object()
+"""What `_parse_value` returns after it has reported an error."""
+
+
+class _GroupUse(NamedTuple):
+    """A line that uses a group, which some section must then define."""
+
+    group: str
+    place: SourceLocation
+    parent: str | None = None
+    """The group of the `:children` section that lists it. None if the line is the header `[group:vars]`."""
 
 
 def read(text: str, file: Path, tree: InventoryTree) -> None:
     """Add the INI inventory `text` to `tree`."""
     group = "ungrouped"
     kind = "hosts"
-    declared: set[str] = {*tree.groups}
-    used: list[tuple[str, str, int]] = []  # groups that must be declared somewhere: name, how it was used, line
-    links: list[tuple[str, str, int]] = []
-    for number, raw in enumerate(text.splitlines(), 1):
-        line = raw.strip()
-        place = SourceLocation(file, number)
+    defined = set(tree.groups)
+    uses: list[_GroupUse] = []
+    for number, raw_line in enumerate(text.splitlines(), 1):
+        line = raw_line.strip()
         if not line or line[0] in "#;":
             continue
+        place = SourceLocation(file, number)
+
         if section := SECTION.fullmatch(line):
-            group = section[1]
-            kind = section[2] or "hosts"
-            if kind not in _KINDS:
-                near = difflib.get_close_matches(kind, _KINDS, 1)
-                hint = f"did you mean [{group}:{near[0]}]?" if near else "use `children` or `vars`"
-                tree.fail(f"unknown section type [{clean(group, 80)}:{kind}]", place, hint)
-                kind = "vars"  # continue to find more errors, without reading the lines as hosts
-            if not group.isprintable():
-                tree.fail(f"group name `{clean(group, 80)}` contains control characters", place, "")
-            tree.group(group)
+            group, kind = _parse_header(section, place, tree)
             if kind == "vars":
-                used.append((group, "vars", number))
+                uses.append(_GroupUse(group, place))
             else:
-                declared.add(group)
+                defined.add(group)
         elif line.startswith("[") and line.endswith("]"):
-            tree.fail(
-                f"invalid section header `{clean(line, 80)}`",
-                place,
-                "write [group], [group:children] or [group:vars], without spaces",
-            )
+            hint = "write [group], [group:children] or [group:vars], without spaces"
+            tree.fail(f"invalid section header `{clean(line, 80)}`", place, hint)
         elif kind == "hosts":
-            _parse_host(line, raw, group, place, tree)
+            _parse_host(line, raw_line, group, place, tree)
         elif kind == "vars":
-            name, equals, value = line.partition("=")
-            if not equals:
-                first = re.split(r"[\s:]", line, maxsplit=1)[0]  # YAML syntax: the rest is the value
-                shown = f"{first} ..." if is_secret(first) else line
-                tree.fail(f"`{clean(shown, 80)}` is not `name=value`", place, "")
-            elif (read_value := _parse_value(value.strip(), place, tree)) is not _BAD:
-                tree.set_variable(group, name.strip(), read_value, place)
-                if read_value == value.strip() and re.search(r"\s[#;]", value) and "{" not in value:
-                    shown = clean(name.strip(), 80)
-                    tree.warn(
-                        f"the comment is part of the value of {shown}, as in Ansible; fix: move it to its own line",
-                        place,
-                    )
+            _parse_group_variable(line, group, place, tree)
         elif child := _GROUP.fullmatch(line):
-            used.append((child[1], "children", number))
-            links.append((group, child[1], number))
-            tree.group(child[1])
+            tree.group(child["group"])
+            uses.append(_GroupUse(child["group"], place, parent=group))
         else:
-            tree.fail(
-                f"invalid group name `{clean(line, 80)}`", place, "a [group:children] section lists one group per line"
-            )
-    missing = set()
-    for name, how, number in used:
-        if name not in declared:
-            missing.add(name)
-            near = difflib.get_close_matches(name, sorted(declared), 1)
-            tree.fail(
-                f"group {clean(name, 80)} is not defined"
-                + (f", so [{clean(name, 80)}:vars] has no effect" if how == "vars" else ""),
-                SourceLocation(file, number),
-                f"did you mean {near[0]}?" if near else f"add a section [{clean(name, 80)}]",
-            )
-    for parent, child_name, number in links:
-        if child_name not in missing:
-            tree.add_child(parent, child_name, SourceLocation(file, number))
+            hint = "a [group:children] section lists one group per line"
+            tree.fail(f"invalid group name `{clean(line, 80)}`", place, hint)
+
+    # A group may be defined after its use, so this has to wait for the end of the file.
+    _link_groups(uses, defined, tree)
 
 
-_BAD = object()
+def _parse_header(section: re.Match[str], place: SourceLocation, tree: InventoryTree) -> tuple[str, str]:
+    """Add the group of a `SECTION` header to the tree. Return its name, and the kind of the section."""
+    group = section["group"]
+    kind = section["kind"] or "hosts"
+    if kind not in _KINDS:
+        near = difflib.get_close_matches(kind, _KINDS, 1)
+        hint = f"did you mean [{group}:{near[0]}]?" if near else "use `children` or `vars`"
+        tree.fail(f"unknown section type [{clean(group, 80)}:{kind}]", place, hint)
+        kind = "vars"  # continue to find more errors, without reading the lines as hosts
+    if not group.isprintable():
+        tree.fail(f"group name `{clean(group, 80)}` contains control characters", place, "")
+    tree.group(group)
+    return group, kind
 
 
-def _parse_host(line: str, raw: str, group: str, place: SourceLocation, tree: InventoryTree) -> None:
-    if _SIMPLE_LINE.fullmatch(line):
-        words = [_QUOTED.sub(r"\1\2", word) if "'" in word or '"' in word else word for word in _WORD.findall(line)]
-    else:
-        try:
-            words = shlex.split(line, comments=True)
-        except ValueError as error:
-            tree.fail(f"cannot parse this line: {str(error).lower()}", place, "close the quote")
-            return
-    if not words:
+def _link_groups(uses: list[_GroupUse], defined: set[str], tree: InventoryTree) -> None:
+    """Report each use of a group that is not `defined`. Then put the other children under their parents."""
+    for use in uses:
+        if use.group in defined:
+            continue
+        shown = clean(use.group, 80)
+        message = f"group {shown} is not defined"
+        if use.parent is None:
+            message += f", so [{shown}:vars] has no effect"
+        near = difflib.get_close_matches(use.group, sorted(defined), 1)
+        hint = f"did you mean {near[0]}?" if near else f"add a section [{shown}]"
+        tree.fail(message, use.place, hint)
+
+    for use in uses:
+        if use.parent is not None and use.group in defined:
+            tree.add_child(use.parent, use.group, use.place)
+
+
+def _parse_group_variable(line: str, group: str, place: SourceLocation, tree: InventoryTree) -> None:
+    """Parse a line `name=value` of a `:vars` section."""
+    name, equals, text = line.partition("=")
+    if not equals:
+        # The line may be in YAML syntax, as in `password: secret`. Such a value must not be shown.
+        first_word = re.split(r"[\s:]", line, maxsplit=1)[0]
+        shown = f"{first_word} ..." if is_secret(first_word) else line
+        tree.fail(f"`{clean(shown, 80)}` is not `name=value`", place, "")
         return
-    pattern = words[0]
-    if pattern.endswith(":"):
-        is_host = any("=" in word for word in words)
-        hint = "put a port after `:`" if is_host else _rename_hint(place.file)
-        tree.fail(f"host `{clean(pattern, 80)}` ends in `:`", place, hint)
+
+    name = name.strip()
+    value = _parse_value(text.strip(), place, tree)
+    if value is _INVALID:
         return
-    if pattern == "---":
-        tree.fail("`---` begins a YAML file, but this file is read as INI", place, _rename_hint(place.file))
+    tree.set_variable(group, name, value, place)
+
+    is_taken_literally = value == text.strip() and "{" not in text
+    if is_taken_literally and re.search(r"\s[#;]", text):
+        shown = clean(name, 80)
+        tree.warn(f"the comment is part of the value of {shown}, as in Ansible; fix: move it to its own line", place)
+
+
+def _parse_host(line: str, raw_line: str, group: str, place: SourceLocation, tree: InventoryTree) -> None:
+    """Parse a line `pattern name=value ...` of a section of hosts. `raw_line` still has its indentation."""
+    try:
+        words = _split_words(line)
+    except ValueError as error:
+        reason = str(error).lower()
+        tree.fail(f"cannot parse this line: {reason}", place, "close the quote")
         return
-    if ("@" in pattern or "//" in pattern) and (hint := _ssh_syntax_hint(line)):
-        tree.fail(f"invalid host name `{mask_password(pattern)}`", place, hint)
+    if not words or not _check_pattern(words, line, place, tree):
         return
+
+    pattern, *assignments = words
     variables = {}
-    for word in words[1:]:
-        name, equals, value = word.partition("=")
+    for word in assignments:
+        name, equals, text = word.partition("=")
         if not equals:
-            tree.fail(
-                f"`{clean(word, 80)}` is not `name=value`",
-                SourceLocation(place.file, place.line, raw.find(word) + 1 or None),
-                _host_line_hint(line, words, word, place.file),
-            )
+            column = raw_line.index(word) + 1 if word in raw_line else None  # the word has lost its quotes
+            hint = _host_line_hint(line, words, word, place.file)
+            tree.fail(f"`{clean(word, 80)}` is not `name=value`", SourceLocation(place.file, place.line, column), hint)
             return
-        read_value = _parse_value(value, place, tree)
-        if read_value is _BAD:
+        value = _parse_value(text, place, tree)
+        if value is _INVALID:
             return
-        variables[name] = read_value
-    if documents.has_unicode_space(_QUOTED.sub("", line).partition(" #")[0]):
+        variables[name] = value
+
+    outside_quotes_and_comment = _QUOTED.sub("", line).partition(" #")[0]
+    if documents.has_unicode_space(outside_quotes_and_comment):
         tree.warn(documents.character_hint(line, place.file), place)
     tree.add(pattern, group, variables, place)
 
 
+def _split_words(line: str) -> list[str]:
+    """Split a line into words as a shell does, and remove their quotes. Raises ValueError."""
+    if not _SIMPLE_LINE.fullmatch(line):
+        return shlex.split(line, comments=True)
+
+    words = []
+    for word in _WORD.findall(line):
+        if "'" in word or '"' in word:
+            word = _QUOTED.sub(r"\1\2", word)  # one of the two groups has what was inside the quotes
+        words.append(word)
+    return words
+
+
+def _check_pattern(words: list[str], line: str, place: SourceLocation, tree: InventoryTree) -> bool:
+    """Report an error and return False if a host line begins with the syntax of YAML or of ssh."""
+    pattern = words[0]
+    if pattern.endswith(":"):
+        has_variables = any("=" in word for word in words)
+        hint = "put a port after `:`" if has_variables else _rename_hint(place.file)
+        tree.fail(f"host `{clean(pattern, 80)}` ends in `:`", place, hint)
+        return False
+    if pattern == "---":
+        tree.fail("`---` begins a YAML file, but this file is read as INI", place, _rename_hint(place.file))
+        return False
+    if "@" in pattern or "//" in pattern:
+        hint = _ssh_syntax_hint(line)
+        if hint:
+            tree.fail(f"invalid host name `{mask_password(pattern)}`", place, hint)
+            return False
+    return True
+
+
 def _ssh_syntax_hint(line: str) -> str:
-    return ssh_syntax_hint(" ".join(word for word in line.split(" #")[0].split() if "=" not in word), yaml=False)
+    """Return how to write a host line that is in the syntax of ssh, such as `root@web1 -p 2222`, or else ''."""
+    without_comment = line.partition(" #")[0]
+    words = [word for word in without_comment.split() if "=" not in word]
+    return ssh_syntax_hint(" ".join(words), yaml=False)
 
 
-def _host_line_hint(line: str, words: list[str], word: str, file: Path) -> str:
+def _host_line_hint(line: str, words: list[str], bad_word: str, file: Path) -> str:
+    """Guess what the user meant by a word on a host line that is not `name=value`, and return a hint."""
     hint = _ssh_syntax_hint(line)
     if hint:
         return hint
     if "=" in words:
         return "delete the spaces around `=`"
-    if word[0] == ";":
+    if bad_word[0] == ";":
         return "a comment begins with `#`"
-    if re.fullmatch(r"[0-9.]+|[0-9a-fA-F:]*:[0-9a-fA-F:]*", words[0]) and len(words) > 1:  # as in /etc/hosts
-        return f"write {words[1]} ansible_host={words[0]}"
-    if not line.isascii() and (hint := documents.character_hint(line, file)):
-        return hint
-    return "write one host per line, then its variables"
+    if re.fullmatch(_IP_ADDRESS, words[0]) and len(words) > 1:  # a line as in /etc/hosts
+        address, name = words[:2]
+        return f"write {name} ansible_host={address}"
+    if not line.isascii():
+        hint = documents.character_hint(line, file)
+    return hint or "write one host per line, then its variables"
 
 
 def _rename_hint(file: Path) -> str:
-    name = file.with_suffix("") if file.with_suffix("").suffix == ".yaml" else file.with_suffix(".yaml")
-    return f"this looks like YAML; fix: mv -i {shlex.quote(str(file))} {shlex.quote(str(name))}"
+    """Return a hint with the command that gives a file the suffix `.yaml`."""
+    without_suffix = file.with_suffix("")
+    is_double_suffix = without_suffix.suffix == ".yaml"  # such as `hosts.yaml.txt`
+    new_file = without_suffix if is_double_suffix else file.with_suffix(".yaml")
+    command = shlex.join(["mv", "-i", str(file), str(new_file)])
+    return f"this looks like YAML; fix: {command}"
 
 
 def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:
+    """Read a value as a Python literal if it is one, and otherwise as text. Returns `_INVALID` after an error."""
     if _TEXT.fullmatch(text) and text.rstrip() not in _CONSTANTS:
         return text
     try:
@@ -182,7 +249,7 @@ def _parse_value(text: str, place: SourceLocation, tree: InventoryTree) -> Any:
         return text
     except (TypeError, MemoryError, RecursionError):
         tree.fail(f"invalid value `{clean(text, 60)}`", place, "put it in quotes, twice: '\"...\"'")
-        return _BAD
+        return _INVALID
     return _convert_literal(value)
 
 
@@ -197,10 +264,11 @@ def _convert_literal(value: Any) -> Any:
     if isinstance(value, list | tuple | set):
         return [_convert_literal(item) for item in value]
     if isinstance(value, dict):
-        return {
-            _convert_literal(key) if not isinstance(key, tuple) else key: _convert_literal(item)
-            for key, item in value.items()
-        }
+        converted = {}
+        for key, item in value.items():
+            new_key = key if isinstance(key, tuple) else _convert_literal(key)  # a list cannot be a key
+            converted[new_key] = _convert_literal(item)
+        return converted
     if isinstance(value, bytes):
         return value.decode("utf-8", "replace")
     if value is ...:

@@ -1,6 +1,11 @@
-"""Build `model.Node` objects from effective variables, including the ssh options in `ansible_ssh_common_args` and related variables.
+"""Build `model.Node` objects from the effective variables of hosts.
 
-Synonyms have the precedence of Ansible's ssh plugin: `ansible_ssh_host` overrides `ansible_host`.
+This includes the ssh options in `ansible_ssh_common_args` and related variables. Synonyms have the precedence of
+Ansible's ssh plugin: `ansible_ssh_host` overrides `ansible_host`.
+
+The `_read_*` functions report an invalid value to `fail`. That may return instead of raising, and then they go on as if
+the variable were not set. A node is *unusable* if a template or an encrypted value that it needs has failed. The rest
+of the inventory still works then.
 """
 
 from __future__ import annotations
@@ -9,11 +14,12 @@ import difflib
 import os
 import re
 import shlex
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..errors import InventoryError, UsageError
 from ..model import NOTHING, Node, clean
@@ -45,47 +51,53 @@ _FLAGS = {
     "C": ("compression", "yes"),
     "x": ("forwardx11", "no"),
 }
+"""Options without a value, with the keyword and the value that they stand for."""
 _SILENT = "qvTntNfgGkKXYMsy"
+"""Options without a value that are ignored without a warning."""
 _IGNORED_WITH_VALUE = "DLRWwEeIOQ"
-_KEYWORD = re.compile(r"([A-Za-z][A-Za-z0-9]*)(?:\s*=\s*|\s+)(\S.*)", re.DOTALL)
+"""Options that take a value, and are not supported."""
+_OPTION = re.compile(r"(?P<keyword>[A-Za-z][A-Za-z0-9]*)(?:\s*=\s*|\s+)(?P<value>\S.*)", re.DOTALL)
+"""The value of `-o`: `Keyword=value` or `Keyword value`."""
 
 
 def parse_ssh_args(text: str) -> tuple[dict[str, str], list[str]]:
-    """Return the ssh options by lower-case keyword, and the unsupported arguments. The first value wins. Raises ValueError."""
+    """Return the ssh options in `text` by lower-case keyword, and the unsupported arguments. Raises ValueError.
+
+    As in ssh, the first value of an option wins.
+    """
     options: dict[str, str] = {}
-    unknown: list[str] = []
+    unsupported: list[str] = []
     words = iter(shlex.split(text))
     for word in words:
         if len(word) < 2 or word[0] != "-":
-            unknown.append(word)
+            unsupported.append(word)
             continue
-        letters = word[1:]
-        while letters:
-            letter = letters[0]
-            letters = letters[1:]
-            if letter in _FLAGS:
-                options.setdefault(*_FLAGS[letter])
-            elif letter in _SILENT:
-                continue
-            elif letter == "o" or letter in _KEYWORDS or letter in _IGNORED_WITH_VALUE:
-                value = letters or next(words, None)
-                letters = ""
-                if value is None:
-                    unknown.append(f"-{letter}")
-                    break
-                if letter == "o":
-                    if match := _KEYWORD.fullmatch(value.strip()):
-                        options.setdefault(match[1].lower(), match[2].strip())
-                    else:
-                        unknown.append(f"-o {value}")
-                elif letter in _KEYWORDS:
-                    options.setdefault(_KEYWORDS[letter], value)
-                else:
-                    unknown.append(f"-{letter} {value}")
-            else:
-                unknown.append(f"-{letter}")
-                break
-    return options, unknown
+
+        # A word may combine several flags and end in an option with its value, as in `-4Cp22`.
+        rest = word[1:]
+        while rest and (rest[0] in _FLAGS or rest[0] in _SILENT):
+            if rest[0] in _FLAGS:
+                keyword, flag_value = _FLAGS[rest[0]]
+                options.setdefault(keyword, flag_value)
+            rest = rest[1:]
+        if not rest:
+            continue
+
+        letter = rest[0]
+        takes_value = letter == "o" or letter in _KEYWORDS or letter in _IGNORED_WITH_VALUE
+        value = None
+        if takes_value:
+            value = rest[1:] or next(words, None)
+
+        if value is None:
+            unsupported.append(f"-{letter}")
+        elif letter in _KEYWORDS:
+            options.setdefault(_KEYWORDS[letter], value)
+        elif letter == "o" and (match := _OPTION.fullmatch(value.strip())):
+            options.setdefault(match["keyword"].lower(), match["value"].strip())
+        else:
+            unsupported.append(f"-{letter} {value}")
+    return options, unsupported
 
 
 OnError = Callable[[str, str, str], None]
@@ -109,66 +121,121 @@ _FIELDS = {
     "parent": ("parent",),
     "job_user": ("job_user",),
 }
-"""Variable name, without its prefix, to the node fields that it sets."""
+"""The fields of `Node` that a variable may set, by the variable's name without its prefix."""
+_MAX_SHOWN_LOOP = 10
+"""The nodes that the message about a loop of parents names."""
 
 
 def build_all(
     hosts: Mapping[str, EffectiveHost], tree: InventoryTree, vault: Vault, place: Callable[[str, str], SourceLocation]
 ) -> tuple[dict[str, Node], list[InventoryError]]:
-    """Return the nodes, and the evaluation errors that make some of them unusable.
+    """Return the nodes, and the errors that make some of them unusable.
 
     Other errors are reported to `tree`. `place` returns where a host's variable is set.
     """
-    configured = ansible_cfg.read_connection_defaults()
-    defaults = {variable: value for variable, (value, _) in configured.items()}
-    evaluated = evaluation.evaluate(hosts, tree, defaults, vault)
+    builder = _NodeBuilder(hosts, tree, vault, place)
+    nodes = {name: builder.build_node(host) for name, host in hosts.items()}
+    return nodes, builder.errors
 
-    def where(name: str, variable: str) -> SourceLocation:
-        if variable in configured and variable not in hosts[name].variables:
-            return SourceLocation(Path(configured[variable][1]))
-        return place(name, variable)
 
-    errors: list[InventoryError] = []
+class _NodeBuilder:
+    """Evaluates the variables of all hosts, builds their nodes, and decides where each error goes."""
 
-    tagged = [host.variables for host in hosts.values() if f"{gridtui_vars.LABEL}serf" in host.variables]
-    verdicts: dict[str, bool] = {}
+    def __init__(
+        self,
+        hosts: Mapping[str, EffectiveHost],
+        tree: InventoryTree,
+        vault: Vault,
+        place: Callable[[str, str], SourceLocation],
+    ) -> None:
+        self._hosts = hosts
+        self._tree = tree
+        self._place = place
+        self.errors: list[InventoryError] = []
+        """The errors that make nodes unusable."""
 
-    def uses_tags(value: Any) -> bool:
-        if tagged and repr(value) not in verdicts:
-            names = templates.find_mentioned_names([value], [host.variables for host in hosts.values()])
-            verdicts[repr(value)] = any(name.startswith(gridtui_vars.LABEL) for name in names)
-        return verdicts.get(repr(value), False)
+        self._configured = ansible_cfg.read_connection_defaults()
+        """The connection variables from Ansible's configuration, each with its value and where that is set."""
+        self._defaults = {variable: value for variable, (value, _) in self._configured.items()}
+        self._evaluated = evaluation.evaluate(hosts, tree, self._defaults, vault)
 
-    def build_one(name: str, host: EffectiveHost) -> Node:
-        result = evaluated.get(name)
-        before = len(errors)
+        serf_label = gridtui_vars.LABEL + "serf"
+        self._has_serf_members = any(serf_label in host.variables for host in hosts.values())
+        self._mentions_label: dict[str, bool] = {}
+        """The answers of `_may_use_serf_tags`, by the `repr` of the value."""
 
-        def mark_unusable(variable: str, message: str, hint: str) -> None:
-            errors.append(tree.locator.build_error(message, where(name, variable), hint))
+    def build_node(self, host: EffectiveHost) -> Node:
+        """Build a host's node. If it is unusable, its `problem` is the first of its `errors`."""
+        result = self._evaluated.get(host.name)
+        first_error_index = len(self.errors)
+        if result:
+            for problem in result.problems:
+                self._mark_unusable(host, problem.variable, problem.message, problem.hint)
 
-        def on_error(variable: str, message: str, hint: str) -> None:
-            if result is None or variable not in result.values:
-                tree.fail(message, where(name, variable), hint)
-            elif variable in result.encrypted:  # the message would reveal the value
-                mark_unusable(variable, f"{variable} of {name} is encrypted, and its value is invalid", "")
-            else:
-                mark_unusable(variable, f"{name}: {message}", hint)
+        on_error = partial(self._report_error, host)
+        on_warning = partial(self._report_warning, host)
+        node = build(host.name, host.groups, host.variables, on_error, on_warning, result, self._defaults)
 
-        def on_warning(variable: str, message: str) -> None:
-            if result and variable in result.encrypted:
-                message = f"{variable} is encrypted, and a part of it is ignored"
-            tree.warn(message, where(name, variable))
-
-        for problem in result.problems if result else ():
-            mark_unusable(problem.variable, problem.message, problem.hint)
-        node = build(name, host.groups, host.variables, on_error, on_warning, result, defaults)
-        if node.checks and result and "gridtui_checks" in result.values and uses_tags(host.variables["gridtui_checks"]):
-            message = f"gridtui_checks of {name} uses a label, which any Serf member can set"
-            mark_unusable("gridtui_checks", message, "use a variable of your own")
+        # A Serf member must not be able to put its own text into a command.
+        has_templated_checks = node.checks and result and "gridtui_checks" in result.values
+        if has_templated_checks and self._may_use_serf_tags(host.variables["gridtui_checks"]):
+            message = f"gridtui_checks of {host.name} uses a label, which any Serf member can set"
+            self._mark_unusable(host, "gridtui_checks", message, "use a variable of your own")
             node = replace(node, checks=())
-        return replace(node, problem=str(errors[before])) if len(errors) > before else node
 
-    return {name: build_one(name, host) for name, host in hosts.items()}, errors
+        if len(self.errors) > first_error_index:
+            node = replace(node, problem=str(self.errors[first_error_index]))
+        return node
+
+    def _report_error(self, host: EffectiveHost, variable: str, message: str, hint: str) -> None:
+        """Report an invalid value. A plain one fails the inventory; an evaluated one only makes its node unusable."""
+        result = self._evaluated.get(host.name)
+        if result is None or variable not in result.values:
+            self._tree.fail(message, self._locate(host, variable), hint)
+        elif variable in result.encrypted:  # the message would reveal the value
+            self._mark_unusable(host, variable, f"{variable} of {host.name} is encrypted, and its value is invalid", "")
+        else:
+            self._mark_unusable(host, variable, f"{host.name}: {message}", hint)
+
+    def _report_warning(self, host: EffectiveHost, variable: str, message: str) -> None:
+        result = self._evaluated.get(host.name)
+        if result and variable in result.encrypted:  # the message would reveal the value
+            message = f"{variable} is encrypted, and a part of it is ignored"
+        self._tree.warn(message, self._locate(host, variable))
+
+    def _mark_unusable(self, host: EffectiveHost, variable: str, message: str, hint: str) -> None:
+        error = self._tree.locator.build_error(message, self._locate(host, variable), hint)
+        self.errors.append(error)
+
+    def _locate(self, host: EffectiveHost, variable: str) -> SourceLocation:
+        """Return where a host's variable is set: in the inventory, or else in Ansible's configuration."""
+        if variable in self._configured and variable not in host.variables:
+            _, origin = self._configured[variable]
+            return SourceLocation(Path(origin))
+        return self._place(host.name, variable)
+
+    def _may_use_serf_tags(self, value: Any) -> bool:
+        """Whether the templates in `value` mention a label, in an inventory where Serf members can set labels."""
+        if not self._has_serf_members:
+            return False
+        key = repr(value)
+        if key not in self._mentions_label:
+            all_variables = [host.variables for host in self._hosts.values()]
+            names = templates.find_mentioned_names([value], all_variables)
+            self._mentions_label[key] = any(name.startswith(gridtui_vars.LABEL) for name in names)
+        return self._mentions_label[key]
+
+
+class _Login(NamedTuple):
+    """How to connect to a node. The fields are those of `Node`."""
+
+    address: str
+    """'' if no variable sets it."""
+    port: int | None
+    user: str | None
+    local: bool
+    identity: str | None
+    ssh_options: Mapping[str, str]
 
 
 def build(
@@ -182,35 +249,32 @@ def build(
 ) -> Node:
     """Build one node. Invalid values are reported to `fail` or `warn` and ignored.
 
-    `evaluated` has the results for templates and encrypted values. `defaults` apply where the inventory does not set a variable.
+    `evaluated` has the results for templates and encrypted values. `defaults` apply where the inventory does not set
+    a variable.
     """
     effective = {**defaults, **variables} if defaults else variables
-    encrypted: frozenset[str] = frozenset()
+    node_vars = dict(variables)
+    encrypted_fields: frozenset[str] = frozenset()
     if evaluated:
-        unusable = {problem.variable for problem in evaluated.problems}
-        effective = {key: value for key, value in {**effective, **evaluated.values}.items() if key not in unusable}
-        encrypted = frozenset(field for key in evaluated.encrypted for field in _fields(key))
-        read = {key: evaluated.values[key] for key in _READ_FROM_VARS if key in evaluated.values}
-        variables = {**variables, **{key: read[key] for key in read.keys() - evaluated.encrypted}}
+        effective = _apply_evaluated(effective, evaluated)
+        encrypted_fields = _find_fields(evaluated.encrypted)
+        # `Node.vars` keeps its templates, except for those that are read from there. It never has a decrypted value.
+        for variable in _READ_FROM_VARS:
+            if variable in evaluated.values and variable not in evaluated.encrypted:
+                node_vars[variable] = evaluated.values[variable]
+
     own = gridtui_vars.read(effective, fail, warn)
-    options, first = _read_options(effective, fail, warn)
-    identity = _read_text(effective, ("ansible_ssh_private_key_file", "ansible_private_key_file"), fail)
-    if identity is None:
-        identity = options.get("identityfile")
-    login, _, address = (_read_address(effective, fail) or "").rpartition("@")  # ssh accepts `root@192.0.2.1`
-    local = _read_connection(effective, fail, warn) == "local"
-    port = _read_port(effective, options, first, fail)
-    user = first.get("user") or _read_text(effective, ("ansible_ssh_user", "ansible_user"), fail)
+    login = _read_login(effective, fail, warn)
     return Node(
         name=name,
-        address=address or name,
-        port=port,
-        user=user or options.get("user") or login or None,
-        local=local,
-        identity=os.path.expanduser(identity) if identity else None,
-        ssh_options=MappingProxyType(options) if options else NOTHING,
+        address=login.address or name,
+        port=login.port,
+        user=login.user,
+        local=login.local,
+        identity=login.identity,
+        ssh_options=login.ssh_options,
         groups=groups,
-        vars=MappingProxyType(dict(variables)),
+        vars=MappingProxyType(node_vars),
         labels=MappingProxyType(own.labels) if own.labels else NOTHING,
         thresholds=MappingProxyType(dict(own.thresholds)) if own.thresholds else NOTHING,
         parent=own.parent,
@@ -218,40 +282,84 @@ def build(
         interval=own.interval,
         slow_interval=own.slow_interval,
         ping_interval=own.ping_interval,
-        encrypted=encrypted,
-        job_user=None if local else own.job_user,
+        encrypted=encrypted_fields,
+        job_user=None if login.local else own.job_user,
         checks=own.checks,
-        ping_only=own.ping_only and not local,
+        ping_only=own.ping_only and not login.local,
         bwlimit=own.bwlimit,
-        auto_power=own.auto_power and not (local or own.ping_only),
+        auto_power=own.auto_power and not login.local and not own.ping_only,
         wake_command=own.wake_command,
         sleep_command=own.sleep_command,
     )
 
 
-def override_login(node: Node, extra: Mapping[str, Any]) -> Node:
-    """Apply the connection variables among Ansible's extra variables to a node. Templates are ignored. Raises UsageError."""
+def _apply_evaluated(variables: Mapping[str, Any], evaluated: EvaluatedVars) -> dict[str, Any]:
+    """Return the variables with their evaluated values, and without those that could not be evaluated."""
+    result = {**variables, **evaluated.values}
+    for problem in evaluated.problems:
+        result.pop(problem.variable, None)
+    return result
 
-    def fail(_: str, message: str, hint: str) -> None:
+
+def _read_login(variables: Mapping[str, Any], fail: OnError, warn: OnWarning) -> _Login:
+    """Read the connection variables. Where several of them set the same thing, they win in Ansible's order."""
+    options, early_options = _read_options(variables, fail, warn)
+
+    identity = _read_text(variables, ("ansible_ssh_private_key_file", "ansible_private_key_file"), fail)
+    if identity is None:
+        identity = options.get("identityfile")
+
+    destination = _read_address(variables, fail) or ""
+    user_in_address, _, address = destination.rpartition("@")  # ssh accepts `root@192.0.2.1`
+    is_local = _read_connection(variables, fail, warn) == "local"
+    port = _read_port(variables, options, early_options, fail)
+
+    user = early_options.get("user") or _read_text(variables, ("ansible_ssh_user", "ansible_user"), fail)
+    user = user or options.get("user") or user_in_address
+    return _Login(
+        address=address,
+        port=port,
+        user=user or None,
+        local=is_local,
+        identity=os.path.expanduser(identity) if identity else None,
+        ssh_options=MappingProxyType(options) if options else NOTHING,
+    )
+
+
+def override_login(node: Node, extra: Mapping[str, Any]) -> Node:
+    """Return the node with the connection variables among Ansible's extra variables (`-e`) applied.
+
+    Templates are ignored. Raises UsageError for an invalid value.
+    """
+
+    def fail(_variable: str, message: str, hint: str) -> None:
         raise UsageError(message, hint=hint)
 
-    given = {
-        name: value
-        for name, value in extra.items()
-        if name in templates.CONNECTION
-        and not templates.has_template(value)
-        and name.replace("ansible_", "ansible_ssh_") not in node.vars  # the longer name wins, wherever it is set
-    }
+    given = {}
+    for name, value in extra.items():
+        if name not in templates.CONNECTION or templates.has_template(value):
+            continue
+        longer_name = name.replace("ansible_", "ansible_ssh_")
+        if longer_name not in node.vars:  # the longer name wins, wherever it is set
+            given[name] = value
     if not given:
         return node
-    new = build("", (), given, fail, lambda *_: None)
-    fields = {name: value for name in ("address", "port", "user", "identity") if (value := getattr(new, name))}
-    options = MappingProxyType({**node.ssh_options, **new.ssh_options})
+
+    overrides = build("", (), given, fail, warn=lambda *_: None)
+    fields = {}
+    for field in ("address", "port", "user", "identity"):
+        value = getattr(overrides, field)
+        if value:
+            fields[field] = value
+    options = MappingProxyType({**node.ssh_options, **overrides.ssh_options})
     return replace(node, **fields, ssh_options=options, encrypted=node.encrypted.difference(fields))
 
 
 def check_parents(nodes: Mapping[str, Node], fail: Callable[[str, str, str], None]) -> None:
-    """Parents must be nodes of the inventory, without loops. `fail` gets the node's name, a message and a hint."""
+    """Check that each `gridtui_parent` is a node of the inventory, and that the parents form no loop.
+
+    `fail` gets the node's name, a message and a hint.
+    """
     for node in nodes.values():
         if node.parent is None or node.parent in nodes or "parent" in node.encrypted:
             continue
@@ -259,27 +367,42 @@ def check_parents(nodes: Mapping[str, Node], fail: Callable[[str, str, str], Non
         hint = f"did you mean {near[0]}?" if near else ""
         message = f"gridtui_parent of {node.name} is `{clean(node.parent, 80)}`, which is not a node in this inventory"
         fail(node.name, message, hint)
-    done: set[str] = set()
+
+    for loop in _find_parent_loops(nodes):
+        shown = " → ".join(loop[:_MAX_SHOWN_LOOP])
+        fail(loop[0], f"gridtui_parent forms a loop: {shown}", "")
+
+
+def _find_parent_loops(nodes: Mapping[str, Node]) -> Iterator[list[str]]:
+    """Yield each loop of parents once, with its first node repeated at the end: [a, b, a]."""
+    checked: set[str] = set()
     for start in nodes:
-        path: dict[str, None] = {}
+        chain: dict[str, None] = {}  # a dictionary keeps the order, and finds a name quickly
         name: str | None = start
-        while name is not None and name in nodes and name not in done:
-            if name in path:
-                loop = [*list(path)[list(path).index(name) :], name]
-                fail(name, f"gridtui_parent forms a loop: {' → '.join(loop[:10])}", "")
+        while name is not None and name in nodes and name not in checked:
+            if name in chain:
+                names = list(chain)
+                yield [*names[names.index(name) :], name]
                 break
-            path[name] = None
+            chain[name] = None
             name = nodes[name].parent
-        done.update(path)
+        checked.update(chain)
 
 
-def _fields(variable: str) -> tuple[str, ...]:
-    if variable.startswith("gridtui_label"):
-        return ("labels",)
-    return _FIELDS.get(re.sub("^(ansible_ssh_|ansible_|gridtui_)", "", variable), ())
+def _find_fields(variables: Iterable[str]) -> frozenset[str]:
+    """Return the names of the fields of `Node` that these variables may set."""
+    fields: set[str] = set()
+    for variable in variables:
+        if variable.startswith("gridtui_label"):
+            fields.add("labels")
+        else:
+            short_name = re.sub("^(ansible_ssh_|ansible_|gridtui_)", "", variable)
+            fields.update(_FIELDS.get(short_name, ()))
+    return frozenset(fields)
 
 
-def _first(variables: Mapping[str, Any], names: Iterable[str]) -> tuple[str, Any]:
+def _find_first_set(variables: Mapping[str, Any], names: Iterable[str]) -> tuple[str, Any]:
+    """Return the name and the value of the first of `names` that is set and not empty, or else ('', None)."""
     for name in names:
         value = variables.get(name)
         if value is not None and value != "":
@@ -288,7 +411,11 @@ def _first(variables: Mapping[str, Any], names: Iterable[str]) -> tuple[str, Any
 
 
 def _read_text(variables: Mapping[str, Any], names: tuple[str, ...], fail: OnError) -> str | None:
-    name, value = _first(variables, names)
+    """Return the value of the first of `names` that is set, as text. None if none is set, or if the value is invalid.
+
+    The text must be safe as an argument of ssh.
+    """
+    name, value = _find_first_set(variables, names)
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, str | int | float):
@@ -302,46 +429,62 @@ def _read_text(variables: Mapping[str, Any], names: tuple[str, ...], fail: OnErr
 
 
 def _read_address(variables: Mapping[str, Any], fail: OnError) -> str | None:
+    """Return `ansible_host`, which may begin with `USER@`. None if it is not set or invalid."""
     names = ("ansible_ssh_host", "ansible_host")
     address = _read_text(variables, names, fail)
     if address is None:
         return None
-    name, _ = _first(variables, names)
+    name, _ = _find_first_set(variables, names)
     if any(char.isspace() for char in address):
         fail(name, f"{name} is {quote_value(address)}; an address must not contain spaces", "")
         return None
     if match := re.fullmatch(r"([^:]+):([0-9]+)", address):
-        hint = f"write {match[1]} there, and {match[2]} as ansible_port"
+        host, port = match.groups()
+        hint = f"write {host} there, and {port} as ansible_port"
         fail(name, f"{name} is {quote_value(address)}; the port needs its own variable", hint)
         return None
     return address
 
 
 def _read_port(
-    variables: Mapping[str, Any], options: Mapping[str, str], first: Mapping[str, str], fail: OnError
+    variables: Mapping[str, Any], options: Mapping[str, str], early_options: Mapping[str, str], fail: OnError
 ) -> int | None:
+    """Return the port from `early_options`, or else from `ansible_port`, or else from the other ssh options.
+
+    Returns None if it is not set or invalid. `_read_options` explains the two kinds of options.
+    """
     name = "ansible_ssh_args"
-    value: Any = first.get("port")
+    value: Any = early_options.get("port")
     if value is None:
-        name, value = _first(variables, ("ansible_ssh_port", "ansible_port"))
+        name, value = _find_first_set(variables, ("ansible_ssh_port", "ansible_port"))
     if value is None:
         name = "ansible_ssh_common_args"
         value = options.get("port")
     if value is None:
         return None
-    digits = str(value).strip() if isinstance(value, str | int) and not isinstance(value, bool) else ""
-    if not (digits.isascii() and digits.isdigit() and len(digits) < 6 and 0 < int(digits) < 65536):
+
+    if not _is_port(value):
         hint = "YAML reads 1:30 as 90 and 010 as 8: put it in quotes" if isinstance(value, int | float) else ""
         fail(name, f"{name} is {quote_value(value)}; a port is a number from 1 to 65535", hint)
         return None
-    return int(digits)
+    return int(str(value).strip())
+
+
+def _is_port(value: Any) -> bool:
+    """Whether this is a number from 1 to 65535, or such a number as text."""
+    if not isinstance(value, str | int):
+        return False
+    text = str(value).strip()
+    is_short_number = text.isascii() and text.isdigit() and len(text) <= 5
+    return is_short_number and 0 < int(text) < 65536
 
 
 def _read_connection(variables: Mapping[str, Any], fail: OnError, warn: OnWarning) -> str | None:
+    """Return the short name of `ansible_connection`, or None. Warns about a plugin that is neither SSH nor `local`."""
     connection = _read_text(variables, ("ansible_connection",), fail)
     if connection is None:
         return None
-    connection = connection.rpartition(".")[2]  # ansible.builtin.ssh
+    connection = connection.rpartition(".")[2]  # `ansible.builtin.ssh` is `ssh`
     if connection not in _CONNECTIONS:
         shown = clean(connection, 40)
         warn("ansible_connection", f"ansible_connection is `{shown}`; gridtui still uses SSH for this node")
@@ -351,9 +494,13 @@ def _read_connection(variables: Mapping[str, Any], fail: OnError, warn: OnWarnin
 def _read_options(
     variables: Mapping[str, Any], fail: OnError, warn: OnWarning
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Return all ssh options, and those that Ansible passes before port and user: ssh uses the first value of an option."""
+    """Return all ssh options, and the early ones among them.
+
+    The early options are those in `ansible_ssh_args`. Ansible passes them before `ansible_port` and `ansible_user`, so
+    they win over these: ssh uses the first value of an option.
+    """
     options: dict[str, str] = {}
-    first: dict[str, str] = {}
+    early_options: dict[str, str] = {}
     for name in ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args"):
         text = variables.get(name)
         if not text:
@@ -362,14 +509,16 @@ def _read_options(
             fail(name, f"{name} is {quote_value(text)}; it must be text with ssh options", "")
             continue
         try:
-            parsed, unknown = parse_ssh_args(text)
+            parsed, unsupported = parse_ssh_args(text)
         except ValueError as error:
-            fail(name, f"cannot parse {name}: {str(error).lower()}", "close the quote")
+            reason = str(error).lower()
+            fail(name, f"cannot parse {name}: {reason}", "close the quote")
             continue
-        if unknown:
-            warn(name, f"{name}: `{clean(unknown[0], 60)}` is ignored")
-        for key, value in parsed.items():
-            options.setdefault(key, value)
+        if unsupported:
+            warn(name, f"{name}: `{clean(unsupported[0], 60)}` is ignored")
+
+        for keyword, value in parsed.items():
+            options.setdefault(keyword, value)
         if name == "ansible_ssh_args":
-            first = parsed
-    return options, first
+            early_options = parsed
+    return options, early_options

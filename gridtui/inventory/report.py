@@ -18,6 +18,7 @@ _SECRET = re.compile(
     r"|(^|_)(pw|pin|psk|privkey)$|(encryption|shared|auth|pre_?shared)_key($|_(?!file|path))|^vault_",
     re.IGNORECASE,
 )
+"""Matches names such as `ansible_become_pass`, `api_token` and `wifi_psk`, but not `private_key_file`."""
 
 
 def public_vars(node: Node) -> dict[str, Any]:
@@ -29,16 +30,18 @@ def public_vars(node: Node) -> dict[str, Any]:
 
 
 def is_secret(name: str) -> bool:
+    """Whether the name of a variable suggests that its value is a secret."""
     return bool(_SECRET.search(name))
 
 
 def _mask_value(name: str, value: Any) -> Any:
+    """Return the value of the variable or key `name`, with secrets masked at every depth."""
     if isinstance(value, VaultValue):
         return str(value)
     if isinstance(value, Mapping):
-        # Any entry of a mapping with a secret name may be secret.
-        secret = is_secret(name)
-        return {str(key): MASK if secret else _mask_value(str(key), item) for key, item in value.items()}
+        if is_secret(name):  # any of its entries may be secret
+            return {str(key): MASK for key in value}
+        return {str(key): _mask_value(str(key), item) for key, item in value.items()}
     if isinstance(value, str) and "PRIVATE KEY-----" in value:
         return MASK
     if is_secret(name) and value not in (None, "", True, False):
@@ -54,12 +57,14 @@ SCHEMA = 1
 def as_json(inventory: Inventory, names: Iterable[str]) -> dict[str, Any]:
     """Build the document for `inventory list --json`.
 
-    Dates become text. `port` and `user` are null if ssh_config decides, and `<vault>` if encrypted. `problem` is null for usable nodes.
+    Dates become text. `port` and `user` are null if ssh_config decides, and `<vault>` if encrypted. `problem` is null
+    for usable nodes.
     """
     return {"schema": SCHEMA, "nodes": [node_as_json(inventory.nodes[name]) for name in names]}
 
 
 def node_as_json(node: Node) -> dict[str, Any]:
+    """Return one node's entry in `as_json`, with secrets masked."""
     document = {
         "name": node.name,
         "address": node.public("address"),
@@ -74,7 +79,7 @@ def node_as_json(node: Node) -> dict[str, Any]:
         "vars": public_vars(node),
         "problem": node.problem or None,
     }
-    plain: dict[str, Any] = json.loads(json.dumps(document, default=_to_json))
+    plain: dict[str, Any] = _to_json_types(document)
     return plain
 
 
@@ -85,9 +90,9 @@ def as_yaml(node: Node) -> str:
     document = node_as_json(node)
     document["ssh_options"] = _mask_field(node, "ssh_options")
     document["identity"] = node.public("identity")
-    document["thresholds"] = json.loads(json.dumps(_mask_field(node, "thresholds"), default=_to_json))
+    document["thresholds"] = _to_json_types(_mask_field(node, "thresholds"))
     document["intervals"] = {"fast": node.interval, "slow": node.slow_interval, "ping": node.ping_interval}
-    document["vars"] = document.pop("vars")
+    document["vars"] = document.pop("vars")  # moves them to the end
     text: str = yaml.safe_dump(document, sort_keys=False, allow_unicode=False, default_flow_style=False)
     return text
 
@@ -96,27 +101,46 @@ def graph(inventory: Inventory, group: str = "all") -> list[str]:
     """Draw the tree below `group` like `ansible-inventory --graph`. Raises KeyError."""
     if group not in inventory.groups:
         raise KeyError(group)
+
+    # A stack instead of recursion, because a chain of 1,000 groups is valid.
     lines: list[str] = []
-    waiting = [(f"@{group}:", group, 0)]  # no recursion: a chain of 1,000 groups is valid
-    while waiting:
-        text, name, depth = waiting.pop()
-        lines.append(_branch(text, depth))
-        if name:
-            hosts = inventory.members[name] if name != "all" else ()
-            waiting += [(host, "", depth + 1) for host in reversed(hosts)]
-            waiting += [(f"@{child}:", child, depth + 1) for child in reversed(inventory.children[name])]
+    stack = [("group", group, 0)]
+    while stack:
+        kind, name, depth = stack.pop()
+        if kind == "host":
+            lines.append(_draw_branch(name, depth))
+            continue
+
+        lines.append(_draw_branch(f"@{name}:", depth))
+        if not name:  # a script may report a group without a name
+            continue
+        # What is pushed last is drawn first: the subgroups, and then the hosts.
+        if name != "all":
+            stack += [("host", host, depth + 1) for host in reversed(inventory.members[name])]
+        stack += [("group", child, depth + 1) for child in reversed(inventory.children[name])]
     return lines
 
 
 def _mask_field(node: Node, name: str) -> Any:
+    """Return a node's field that is a mapping, or `<vault>` if it is encrypted."""
     return "<vault>" if name in node.encrypted else dict(getattr(node, name))
 
 
-def _branch(text: str, depth: int) -> str:
-    return "  |" * depth + "--" + text if depth else text
+def _draw_branch(text: str, depth: int) -> str:
+    if not depth:
+        return text
+    return "  |" * depth + "--" + text
 
 
-def _to_json(value: Any) -> Any:
+def _to_json_types(value: Any) -> Any:
+    """Return a copy of `value` that consists only of the types that JSON has."""
+    return json.loads(json.dumps(value, default=_convert_for_json))
+
+
+def _convert_for_json(value: Any) -> Any:
+    """Convert a value of a type that YAML has and JSON lacks."""
     if isinstance(value, date):
         return value.isoformat()
-    return sorted(value, key=str) if isinstance(value, set | frozenset) else str(value)
+    if isinstance(value, set | frozenset):
+        return sorted(value, key=str)
+    return str(value)

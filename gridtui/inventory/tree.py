@@ -1,4 +1,8 @@
-"""The mutable tree of groups, hosts and variables that the parsers fill, and the hosts that result from it."""
+"""The mutable tree of groups, hosts and variables that the parsers fill, and the hosts that result from it.
+
+A `dict[str, None]` is used as a set that keeps its order. As in Ansible, every group is below `all`, and hosts without
+another group are in `ungrouped`. A `place` is where something is written, for messages.
+"""
 
 from __future__ import annotations
 
@@ -30,17 +34,23 @@ _NESTED = (dict, list, tuple, set)
 
 @dataclass(slots=True)
 class ParsedGroup:
+    """A group as the sources define it, with its direct hosts, children and parents."""
+
     name: str
     hosts: dict[str, None] = field(default_factory=dict)
     children: dict[str, None] = field(default_factory=dict)
     parents: dict[str, None] = field(default_factory=dict)
     vars: dict[str, Any] = field(default_factory=dict)
     priority: int = 1
+    """`ansible_group_priority`."""
     depth: int = 0
+    """The length of the longest path from `all`. `InventoryTree.finalize` sets it."""
 
 
 @dataclass(slots=True)
 class ParsedHost:
+    """A host as the sources define it, with only its own variables."""
+
     name: str
     vars: dict[str, Any] = field(default_factory=dict)
     groups: dict[str, None] = field(default_factory=dict)
@@ -66,7 +76,8 @@ class EffectiveHost:
     def magic_variables(self) -> dict[str, Any]:
         """The variables that Ansible itself sets for a host."""
         source = os.path.abspath(self.source)
-        short = self.name if ":" in self.name or self.name.replace(".", "").isdigit() else self.name.split(".")[0]
+        is_ip_address = ":" in self.name or self.name.replace(".", "").isdigit()
+        short = self.name if is_ip_address else self.name.split(".")[0]
         return {
             "inventory_hostname": self.name,
             "inventory_hostname_short": short,
@@ -82,6 +93,7 @@ class InventoryTree:
 
     def __init__(self, fail: ErrorCallback, locator: Locator) -> None:
         self.fail = fail
+        """Reports an error. It may return instead of raising, so that `validate` can find more errors."""
         self.locator = locator
         self.groups: dict[str, ParsedGroup] = {}
         self.hosts: dict[str, ParsedHost] = {}
@@ -92,58 +104,64 @@ class InventoryTree:
         """The files that were read, each `yaml` or `ini`."""
         self.entries = 0
         self.places: dict[tuple[str, str, str], SourceLocation] = {}
-        """Kind (`host`, `group`), name and variable to where it was set last."""
+        """Where each `TRACKED` variable was set last, by `host` or `group`, the name of that, and the variable."""
+
         self.group("all")
         self.group("ungrouped")
         self.groups["all"].children["ungrouped"] = None
         self.groups["ungrouped"].parents["all"] = None
 
     def group(self, name: str) -> ParsedGroup:
-        parsed_group = self.groups.get(name)
-        if parsed_group is None:
-            parsed_group = self.groups[name] = ParsedGroup(name)
-        return parsed_group
+        """Return a group, and create it if it is new."""
+        if name not in self.groups:
+            self.groups[name] = ParsedGroup(name)
+        return self.groups[name]
 
     def count(self, entries: int, place: SourceLocation) -> None:
-        """Count entries against the limits. Raises InventoryError even when errors are collected: continuing could take hours."""
+        """Count new entries, and check the limits on entries and hosts.
+
+        Raises InventoryError even when errors are collected, because continuing could take hours.
+        """
         self.entries += entries
-        if self.entries > MAX_ENTRIES or len(self.hosts) > MAX_HOSTS:
-            what = f"{MAX_HOSTS:,} hosts" if len(self.hosts) > MAX_HOSTS else f"{MAX_ENTRIES:,} entries"
-            hint = "check ranges such as [1:99999], and references such as *name"
-            self.locator.raise_error(f"too large: this inventory expands to more than {what}", place, hint)
+        if len(self.hosts) > MAX_HOSTS:
+            limit = f"{MAX_HOSTS:,} hosts"
+        elif self.entries > MAX_ENTRIES:
+            limit = f"{MAX_ENTRIES:,} entries"
+        else:
+            return
+        hint = "check ranges such as [1:99999], and references such as *name"
+        self.locator.raise_error(f"too large: this inventory expands to more than {limit}", place, hint)
 
     def check_values(self, variables: Mapping[str, Any], place: SourceLocation) -> bool:
-        """Check the size, depth and quoting of `variables`, and report errors to `fail`."""
+        """Check the size, depth and quoting of `variables`. Report the first error to `fail`, and then return False."""
         for name, value in variables.items():
+            # A name such as `Ansible_host`. The test of the first letter is only a shortcut.
             if name[:1] in "AG" and name.lower().startswith(TRACKED):
-                self.warn(
-                    f"{clean(name, 80)} is not {clean(name.lower(), 80)}: write it in lower case", place.inside(name)
-                )
+                warning = f"{clean(name, 80)} is not {clean(name.lower(), 80)}: write it in lower case"
+                self.warn(warning, place.inside(name))
+
             if type(value) is str:
-                if (
-                    value
-                    and value[0] in documents.QUOTES
-                    and value[-1] in documents.QUOTES
-                    and name.startswith(TRACKED)
-                ):
+                is_in_typographic_quotes = value and value[0] in documents.QUOTES and value[-1] in documents.QUOTES
+                if is_in_typographic_quotes and name.startswith(TRACKED):
                     self.fail(f"the value of {name} is in typographic quotes", place.inside(name), 'write "..."')
                     return False
-                continue
-            level: list[Any] = [value] if type(value) in _NESTED else []
-            depth = 0
-            while level:
-                depth += 1
-                if depth > MAX_DEPTH:
-                    self.fail(
-                        f"{clean(name, 80)} is nested too deeply: more than {MAX_DEPTH} levels", place.inside(name), ""
-                    )
-                    return False
-                self.count(sum(map(len, level)), place)
-                level = [item for part in level for item in _items(part) if type(item) in _NESTED]
+            elif type(value) in _NESTED and not self._check_nesting(name, value, place):
+                return False
         return True
 
+    def _check_nesting(self, name: str, value: Any, place: SourceLocation) -> bool:
+        """Count the entries of a list or mapping, level by level. If it is too deep, report that and return False."""
+        containers = [value]
+        for _ in range(MAX_DEPTH):
+            self.count(sum(len(container) for container in containers), place)
+            containers = _list_inner_containers(containers)
+            if not containers:
+                return True
+        self.fail(f"{clean(name, 80)} is nested too deeply: more than {MAX_DEPTH} levels", place.inside(name), "")
+        return False
+
     def add_child(self, parent: str, child: str, place: SourceLocation) -> None:
-        """Put group `add_child` under `parent`. A loop is an error."""
+        """Put the group `child` under `parent`. A loop is an error."""
         if parent == child or child == "all" or child in self._ancestors(parent):
             self.fail(f"group {clean(child, 80)} cannot be under {clean(parent, 80)}: that is a loop", place, "")
             return
@@ -163,24 +181,26 @@ class InventoryTree:
             return
         if not names:
             self.warn(f"`{clean(pattern, 80)}` expands to no host: its range counts down", place)
-        tracked = [(name, place.inside(name)) for name in variables if name.startswith(TRACKED)]
+
+        variable_places = {variable: place.inside(variable) for variable in variables if variable.startswith(TRACKED)}
         members = self.groups[group].hosts
         for name in names:
             host = self.hosts.get(name)
             if host is None:
-                host = self.hosts[name] = ParsedHost(name, file=place.file)
+                host = ParsedHost(name, file=place.file)
+                self.hosts[name] = host
                 if port is not None:  # Ansible ignores the port in later mentions of a host
                     host.vars["ansible_port"] = port
                     self.places["host", name, "ansible_port"] = place
             members[name] = None
             host.groups[group] = None
             host.vars.update(variables)
-            for variable, inside in tracked:
-                self.places["host", name, variable] = inside
+            for variable, variable_place in variable_places.items():
+                self.places["host", name, variable] = variable_place
         self.count(len(names), place)
 
     def set_variable(self, group: str, variable: str, value: Any, place: SourceLocation) -> None:
-        """Set a group's variable."""
+        """Set a group's variable. `ansible_group_priority` sets the group's priority instead."""
         if variable == "ansible_group_priority":
             try:
                 self.groups[group].priority = int(value)
@@ -194,28 +214,41 @@ class InventoryTree:
             self.places["group", group, variable] = place.inside(variable)
 
     def warn(self, text: str, place: SourceLocation | None = None) -> None:
-        self.warnings[f"{self.locator.text(place)}: {text}" if place else text] = None
+        """Add a warning, unless the same one is there already."""
+        if place:
+            text = f"{self.locator.text(place)}: {text}"
+        self.warnings[text] = None
 
     def finalize(self) -> None:
         """Finish as Ansible does: attach top-level groups to `all`, fill `ungrouped` and compute depths."""
-        everything = self.groups["all"]
-        ungrouped = self.groups["ungrouped"]
+        root = self.groups["all"]
         for group in self.groups.values():
-            if group is not everything and not group.parents:
-                everything.children[group.name] = None
+            if group is not root and not group.parents:
+                root.children[group.name] = None
                 group.parents["all"] = None
-        above = {name: self._ancestors(name) for name in self.groups}
-        for host in self.hosts.values():
-            around = {name for group in host.groups for name in (group, *above[group])} - {"all", "ungrouped"}
-            if around and "ungrouped" in host.groups:
-                del host.groups["ungrouped"]
-                ungrouped.hosts.pop(host.name, None)
-            elif not around and "ungrouped" not in host.groups:
-                host.groups["ungrouped"] = None
-                ungrouped.hosts[host.name] = None
+
+        self._fill_ungrouped()
         self._compute_depths()
         for name in self.groups.keys() & self.hosts.keys():
             self.warn(f"{clean(name, 80)} is the name of a host and of a group")
+
+    def _fill_ungrouped(self) -> None:
+        """Make `ungrouped` list exactly those hosts that are in no other group than `all`."""
+        # These groups are, or are below, a group other than the two that always exist.
+        real_groups = set()
+        for name in self.groups:
+            if {name, *self._ancestors(name)} - {"all", "ungrouped"}:
+                real_groups.add(name)
+
+        ungrouped = self.groups["ungrouped"]
+        for host in self.hosts.values():
+            is_grouped = not real_groups.isdisjoint(host.groups)
+            if is_grouped and "ungrouped" in host.groups:
+                del host.groups["ungrouped"]
+                ungrouped.hosts.pop(host.name, None)
+            elif not is_grouped and "ungrouped" not in host.groups:
+                host.groups["ungrouped"] = None
+                ungrouped.hosts[host.name] = None
 
     def ordered_hosts(self) -> list[str]:
         """Host names as Ansible lists them: group by group, breadth first from `all`."""
@@ -226,23 +259,28 @@ class InventoryTree:
 
     def descendants(self, name: str) -> list[str]:
         """A group and its descendants, breadth first."""
-        seen = {name: None}
+        seen = {name}
         queue = [name]
-        for group in queue:
+        for group in queue:  # the loop also reaches the groups that it appends
             for child in self.groups[group].children:
                 if child not in seen:
-                    seen[child] = None
+                    seen.add(child)
                     queue.append(child)
         return queue
 
     def lineage(self, groups: Iterable[str]) -> list[ParsedGroup]:
         """`groups` and their ancestors except `all`, in ascending order of precedence."""
-        names = {name for group in groups for name in (group, *self._ancestors(group))} - {"all"}
-        return sorted(
-            (self.groups[name] for name in names), key=lambda group: (group.depth, group.priority, group.name)
-        )
+        names: set[str] = set()
+        for name in groups:
+            names.add(name)
+            names |= self._ancestors(name)
+        names.discard("all")
+
+        lineage = [self.groups[name] for name in names]
+        return sorted(lineage, key=lambda group: (group.depth, group.priority, group.name))
 
     def _ancestors(self, name: str) -> set[str]:
+        """Return the names of all groups above a group."""
         seen: set[str] = set()
         queue = [name]
         while queue:
@@ -253,18 +291,26 @@ class InventoryTree:
         return seen
 
     def _compute_depths(self) -> None:
-        # Depth is the longest path from `all`. This terminates because `add_child` rejects loops.
-        waiting = {name: len(group.parents) for name, group in self.groups.items()}
-        ready = [name for name, count in waiting.items() if not count]
+        """Set each group's depth: the length of the longest path from `all`.
+
+        A group is visited after all its parents. That reaches every group, because `add_child` rejects loops.
+        """
+        unvisited_parents = {name: len(group.parents) for name, group in self.groups.items()}
+        ready = [name for name, count in unvisited_parents.items() if not count]
         while ready:
             group = self.groups[ready.pop()]
             for name in group.children:
                 child = self.groups[name]
                 child.depth = max(child.depth, group.depth + 1)
-                waiting[name] -= 1
-                if not waiting[name]:
+                unvisited_parents[name] -= 1
+                if not unvisited_parents[name]:
                     ready.append(name)
 
 
-def _items(part: Any) -> Iterable[Any]:
-    return part.values() if isinstance(part, dict) else part
+def _list_inner_containers(containers: Iterable[Any]) -> list[Any]:
+    """Return the lists, mappings and the like that are directly inside these containers."""
+    inner = []
+    for container in containers:
+        items = container.values() if isinstance(container, dict) else container
+        inner += [item for item in items if type(item) in _NESTED]
+    return inner

@@ -1,10 +1,14 @@
-"""Parse Ansible's YAML inventory format: groups with `hosts`, `children` and `vars`."""
+"""Parse Ansible's YAML inventory format: groups with the *sections* `hosts`, `children` and `vars`.
+
+`keys` is the way from the document's root to a value, such as ("all", "hosts", "web1"). Errors are reported to
+`tree.fail`. That may return instead of raising, so parsing goes on after it.
+"""
 
 from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Generator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +20,12 @@ from .tree import InventoryTree
 
 _SECTIONS = ("hosts", "children", "vars")
 _ADDRESS = re.compile(r"[\w-]+(?:\.[\w-]+)+|[0-9a-fA-F:]*:[0-9a-fA-F:.]+")
+"""A host name with dots, or an IP address."""
 _MAX_DEPTH = 1000
-"""Maximum length of a group's key path, two keys per level. The YAML parser has the same limit, but aliases can form loops."""
+"""The most keys that may lead to a group; each level has two.
+
+The YAML parser has the same limit, but aliases can form loops.
+"""
 EXAMPLE = "all: {hosts: {web1: {ansible_host: 192.0.2.10}}}"
 
 
@@ -27,30 +35,54 @@ def read(data: Any, file: Path, tree: InventoryTree) -> None:
         tree.fail("this inventory is empty", SourceLocation(file), f"write at least `{EXAMPLE}`")
         return
     if not isinstance(data, dict):
-        tree.fail(
-            f"an inventory is a mapping of groups, not {_describe_type(data)}",
-            SourceLocation(file, 1),
-            "begin with `all:`",
-        )
+        message = f"an inventory is a mapping of groups, not {_describe_type(data)}"
+        tree.fail(message, SourceLocation(file, 1), "begin with `all:`")
         return
-    # Groups can be nested deeper than Python's recursion limit.
+
     for name, content in data.items():
-        open_groups = [_parse_group(name, content, (name,), file, tree)]
-        valid: bool | None = None
-        while open_groups:
-            try:
-                open_groups.append(open_groups[-1].send(valid))
-                valid = None
-            except StopIteration as end:
-                open_groups.pop()
-                valid = end.value
+        _parse_top_group(name, content, file, tree)
 
 
-_Reading = Generator["_Reading", bool | None, bool]
-"""Yields a parser for each subgroup, receives whether that group is valid, and returns whether this one is."""
+def _parse_top_group(name: Any, content: Any, file: Path, tree: InventoryTree) -> None:
+    """Add a top-level group with all groups below it, depth first.
+
+    This uses a stack instead of recursion, because groups can be nested deeper than Python's recursion limit.
+    """
+    if not _check_group(name, content, (name,), file, tree):
+        return
+
+    # The stack has the unfinished parser of each group, from the top down to the current one.
+    stack = [_parse_group(name, content, (name,), file, tree)]
+    while stack:
+        subgroup_parser = next(stack[-1], None)
+        if subgroup_parser is None:
+            stack.pop()
+        else:
+            stack.append(subgroup_parser)
 
 
-def _parse_group(name: Any, content: Any, keys: tuple[Any, ...], file: Path, tree: InventoryTree) -> _Reading:
+_GroupParser = Iterator["_GroupParser"]
+"""Parses one group. It yields a parser for each subgroup, which the caller must run to its end before going on."""
+
+
+def _parse_group(name: str, content: Any, keys: tuple[Any, ...], file: Path, tree: InventoryTree) -> _GroupParser:
+    """Add a group that has passed `_check_group`. Instead of calling itself for a subgroup, it yields that parser."""
+    tree.count(1, SourceLocation(file, keys=keys))
+    tree.group(name)
+
+    sections = _read_sections(name, content or {}, keys, file, tree)
+    for key, section in sections.items():
+        section_keys = (*keys, key)
+        if key == "vars":
+            _parse_vars(name, section, SourceLocation(file, keys=section_keys), tree)
+        elif key == "hosts":
+            _parse_hosts(name, section, section_keys, file, tree)
+        else:
+            yield from _parse_children(name, section, section_keys, file, tree)
+
+
+def _check_group(name: Any, content: Any, keys: tuple[Any, ...], file: Path, tree: InventoryTree) -> bool:
+    """Report a group with an invalid name, content or depth, and then return False."""
     place = SourceLocation(file, keys=keys)
     if not isinstance(name, str) or not name:
         tree.fail(f"group name {name!r} is not text", place, "put it in quotes")
@@ -59,73 +91,85 @@ def _parse_group(name: Any, content: Any, keys: tuple[Any, ...], file: Path, tre
         hint = "" if name.isascii() else documents.character_hint(name, file)
         tree.fail(f"invalid group name `{clean(name, 80)}`", place, hint)
         return False
+
     if content is not None and not isinstance(content, dict):
-        if len(keys) > 1:
-            tree.fail(
-                f"group {name} is {_describe_type(content)}", place, "a group contains `hosts`, `children` or `vars`"
-            )
+        description = _describe_type(content)
+        is_top_level = len(keys) == 1
+        if is_top_level:
+            tree.warn(f"group {name} is ignored: it is {description}", place)
         else:
-            tree.warn(f"group {name} is ignored: it is {_describe_type(content)}", place)
+            tree.fail(f"group {name} is {description}", place, "a group contains `hosts`, `children` or `vars`")
         return False
+
     if len(keys) > _MAX_DEPTH:
-        tree.fail("groups are nested too deeply", SourceLocation(file, keys=keys[:8]), "")
+        near_the_top = SourceLocation(file, keys=keys[:8])
+        tree.fail("groups are nested too deeply", near_the_top, "")
         return False
-    tree.count(1, place)
-    tree.group(name)
-    sections = {}
-    for key, section in (content or {}).items():
-        if key in _SECTIONS and isinstance(section, str):
-            section = {section: None}
-        if key not in _SECTIONS:
-            near = difflib.get_close_matches(str(key), _SECTIONS, 1)
-            hint = f"; did you mean {near[0]}?" if near else "; a group contains `hosts`, `children` or `vars`"
-            tree.warn(f"`{clean(str(key), 80)}` in group {name} is ignored{hint}", place)
-        elif section is not None and not isinstance(section, dict):
-            hint = f"put a `:` after each name, without `-`: {key}: {{name: }}" if isinstance(section, list) else ""
-            tree.fail(
-                f"`{key}` of group {name} must be a mapping, not {_describe_type(section)}",
-                SourceLocation(file, keys=(*keys, key)),
-                hint,
-            )
-        elif section:
-            sections[key] = section
-    for key, section in sections.items():
-        if key == "children":
-            for child, inside in section.items():
-                below = (*keys, key, child)
-                if (yield _parse_group(child, inside, below, file, tree)):
-                    tree.add_child(name, child, SourceLocation(file, keys=below))
-        else:
-            _parse_section(name, key, section, (*keys, key), file, tree)
     return True
 
 
-def _parse_section(
-    group: str, key: str, section: dict[Any, Any], keys: tuple[Any, ...], file: Path, tree: InventoryTree
-) -> None:
-    if key == "vars":
-        place = SourceLocation(file, keys=keys)
-        for name, value in filter_variables(section, place, tree).items():
-            tree.set_variable(group, name, value, place)
-    else:
-        for pattern, content in section.items():
-            place = SourceLocation(file, keys=(*keys, pattern))
-            if not isinstance(pattern, str):
-                tree.fail(f"host name {pattern!r} is not text", place, "put it in quotes")
-            elif hint := ssh_syntax_hint(pattern, yaml=True):
-                tree.fail(f"invalid host name `{mask_password(pattern)}`", place, hint)
-            elif content and not isinstance(content, dict):
-                tree.fail(
-                    f"host {clean(pattern, 80)} is {_describe_type(content)}", place, _variable_hint(pattern, content)
-                )
-            else:
-                tree.add(pattern, group, filter_variables(content or {}, place, tree), place)
+def _read_sections(
+    group: str, content: dict[Any, Any], keys: tuple[Any, ...], file: Path, tree: InventoryTree
+) -> dict[str, dict[Any, Any]]:
+    """Return the sections of a group that are valid and not empty. Report those that are unknown or invalid."""
+    sections = {}
+    for key, section in content.items():
+        if key not in _SECTIONS:
+            near = difflib.get_close_matches(str(key), _SECTIONS, 1)
+            hint = f"did you mean {near[0]}?" if near else "a group contains `hosts`, `children` or `vars`"
+            tree.warn(f"`{clean(str(key), 80)}` in group {group} is ignored; {hint}", SourceLocation(file, keys=keys))
+        elif isinstance(section, str):  # as in Ansible, `hosts: web1` lists one name
+            sections[key] = {section: None}
+        elif section is not None and not isinstance(section, dict):
+            message = f"`{key}` of group {group} must be a mapping, not {_describe_type(section)}"
+            hint = f"put a `:` after each name, without `-`: {key}: {{name: }}" if isinstance(section, list) else ""
+            tree.fail(message, SourceLocation(file, keys=(*keys, key)), hint)
+        elif section:
+            sections[key] = section
+    return sections
+
+
+def _parse_children(
+    group: str, section: dict[Any, Any], keys: tuple[Any, ...], file: Path, tree: InventoryTree
+) -> _GroupParser:
+    """Yield a parser for each valid group in a `children` section. Once it has run, put that group under `group`."""
+    for child, content in section.items():
+        child_keys = (*keys, child)
+        if _check_group(child, content, child_keys, file, tree):
+            yield _parse_group(child, content, child_keys, file, tree)
+            tree.add_child(group, child, SourceLocation(file, keys=child_keys))
+
+
+def _parse_vars(group: str, section: dict[Any, Any], place: SourceLocation, tree: InventoryTree) -> None:
+    """Set the variables in a group's `vars` section."""
+    for name, value in filter_variables(section, place, tree).items():
+        tree.set_variable(group, name, value, place)
+
+
+def _parse_hosts(group: str, section: dict[Any, Any], keys: tuple[Any, ...], file: Path, tree: InventoryTree) -> None:
+    """Add the hosts in a group's `hosts` section, with their variables."""
+    for pattern, content in section.items():
+        place = SourceLocation(file, keys=(*keys, pattern))
+        if not isinstance(pattern, str):
+            tree.fail(f"host name {pattern!r} is not text", place, "put it in quotes")
+            continue
+
+        ssh_hint = ssh_syntax_hint(pattern, yaml=True)
+        if ssh_hint:
+            tree.fail(f"invalid host name `{mask_password(pattern)}`", place, ssh_hint)
+        elif content and not isinstance(content, dict):
+            message = f"host {clean(pattern, 80)} is {_describe_type(content)}"
+            tree.fail(message, place, _variable_hint(pattern, content))
+        else:
+            variables = filter_variables(content or {}, place, tree)
+            tree.add(pattern, group, variables, place)
 
 
 def _variable_hint(host: str, content: Any) -> str:
     """Suggest a variable for a scalar after a host name, which is usually an address or port."""
     host = clean(host, 80)
-    if type(content) is int and 20 < content < 65536:
+    looks_like_port = type(content) is int and 20 < content < 65536
+    if looks_like_port:
         return f"write {host}: {{ansible_port: {content}}}"
     if isinstance(content, str) and _ADDRESS.fullmatch(content):
         return f"write {host}: {{ansible_host: {clean(content, 80)}}}"
@@ -133,7 +177,7 @@ def _variable_hint(host: str, content: Any) -> str:
 
 
 def filter_variables(section: dict[Any, Any], place: SourceLocation, tree: InventoryTree) -> Mapping[str, Any]:
-    """Drop non-string variable names with a warning: YAML reads `no:` as False."""
+    """Return the variables whose names are text, and warn about the others: YAML reads the name `no` as False."""
     if all(type(name) is str for name in section):
         return section
     for name in section:
@@ -152,4 +196,6 @@ def _describe_type(value: Any) -> str:
         return "a list"
     if isinstance(value, dict):
         return "a mapping"
-    return "text" if isinstance(value, str) else f"the value {clean(repr(value), 40)}"
+    if isinstance(value, str):
+        return "text"
+    return f"the value {clean(repr(value), 40)}"
