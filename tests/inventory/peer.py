@@ -66,8 +66,13 @@ def listing() -> subprocess.Popen[str]:
     folder = Path(tempfile.mkdtemp())
     process = subprocess.Popen(
         [sys.executable, "-c", LISTING],
-        env=environment(folder), cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
-    )  # fmt: skip
+        env=environment(folder),
+        cwd=folder,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        text=True,
+    )
 
     def end() -> None:
         process.communicate()
@@ -78,7 +83,10 @@ def listing() -> subprocess.Popen[str]:
 
 
 def folder(source: Path, folder: Path) -> tuple[Picture, set[str]]:
-    """What ansible-inventory lists of a folder of inventories, and the names, without suffix, of the files that it refuses."""
+    """Return what ansible-inventory lists of a folder of inventories, and the files that it refuses.
+
+    The names of the files have no suffix.
+    """
     picture = theirs([source], folder, strict=False)
     assert picture is not None
     messages = (folder / "ansible-of-the-test.json.err").read_text()
@@ -121,7 +129,10 @@ def ours(loaded: Inventory) -> Picture:
 
 
 def compare(ours: Picture, theirs: Picture, texts: Mapping[str, Any], without: Collection[str] = ()) -> None:
-    """Compare the listings of many inventories, except those in `without`. All names in an inventory start with its key."""
+    """Compare the listings of many inventories, except those in `without`.
+
+    All names in an inventory start with its key.
+    """
 
     def source(name: str) -> str:
         return next((key for key in texts if name.startswith(key)), "")

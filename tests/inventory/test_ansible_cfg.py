@@ -106,14 +106,18 @@ CONNECTIONS: dict[str, tuple[str, dict[str, str], dict[str, str]]] = {
         {"ANSIBLE_REMOTE_USER": "env", "ANSIBLE_PRIVATE_KEY_FILE": "~/env", "ANSIBLE_SSH_COMMON_ARGS": "-J gate"},
         {},
     ),
-    "options": ("[ssh_connection]\nssh_args = -o ProxyJump=gate -o User=first -p 7\nssh_extra_args = -l last", {}, {"ansible_user": "me", "ansible_port": "5"}),
+    "options": (
+        "[ssh_connection]\nssh_args = -o ProxyJump=gate -o User=first -p 7\nssh_extra_args = -l last",
+        {},
+        {"ansible_user": "me", "ansible_port": "5"},
+    ),
     "options come last": ("[ssh_connection]\nssh_common_args = -l last -p 9", {}, {}),
     "options of the inventory": (
         "[ssh_connection]\nssh_args = -J file\nssh_common_args = -l last",
         {},
         {"ansible_ssh_args": "-J inventory", "ansible_ssh_extra_args": "-p 9"},
     ),
-}  # fmt: skip
+}
 
 
 @pytest.mark.slow

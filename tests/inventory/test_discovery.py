@@ -1,4 +1,7 @@
-"""The Serf source through real sshd with a scripted `serf`, and mDNS on loopback. tests/lab/test_owners.py has the real Serf."""
+"""The Serf source through real sshd with a scripted `serf`, and mDNS on loopback.
+
+tests/lab/test_owners.py has the real Serf.
+"""
 
 import asyncio
 import json

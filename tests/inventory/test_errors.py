@@ -38,12 +38,32 @@ CASES: list[tuple[str, str, str, tuple[str, ...]]] = [
     ("a.yaml", "all:\n  hosts:\n    h:\n      ansible_port: 1:30x\n", "4:7", ("1:30x",)),
     ("a.yaml", "all:\n  vars:\n    ansible_port: 0\n  hosts: {a: , b: }\n", "3:5", ("`0`", "quotes")),
     ("a.yaml", "all:\n  hosts:\n    h: {ansible_host: '-x'}\n", "3:9", ("ansible_host",)),
-    ("a.yaml", "all:\n  hosts:\n    h: {ansible_host: 'b:22'}\n", "3:9", ("`b:22`; the port needs its own variable; write b there, and 22 as ansible_port",)),
+    (
+        "a.yaml",
+        "all:\n  hosts:\n    h: {ansible_host: 'b:22'}\n",
+        "3:9",
+        ("`b:22`; the port needs its own variable; write b there, and 22 as ansible_port",),
+    ),
     ("a.yaml", "all:\n  hosts:\n    h: {ansible_host: [a]}\n", "3:9", ("must be text",)),
-    ("a.yaml", "all:\n  hosts:\n    h: {ansible_ssh_common_args: \"-o 'x\"}\n", "3:9", ("quote",)),
-    ("a.yaml", "all:\n  vars:\n    gridtui_maintenence: true\n  hosts: {a: }\n", "3:5", ("did you mean gridtui_maintenance?",)),
-    ("a.yaml", "all:\n  vars:\n    gridtui_maintenance: perhaps\n  hosts: {a: }\n", "3:5", ("gridtui_maintenance: invalid truth value `perhaps`",)),
-    ("a.yaml", "all:\n  vars:\n    gridtui_interval: fast\n  hosts: {a: }\n", "3:5", ("gridtui_interval: invalid duration `fast`",)),
+    ("a.yaml", 'all:\n  hosts:\n    h: {ansible_ssh_common_args: "-o \'x"}\n', "3:9", ("quote",)),
+    (
+        "a.yaml",
+        "all:\n  vars:\n    gridtui_maintenence: true\n  hosts: {a: }\n",
+        "3:5",
+        ("did you mean gridtui_maintenance?",),
+    ),
+    (
+        "a.yaml",
+        "all:\n  vars:\n    gridtui_maintenance: perhaps\n  hosts: {a: }\n",
+        "3:5",
+        ("gridtui_maintenance: invalid truth value `perhaps`",),
+    ),
+    (
+        "a.yaml",
+        "all:\n  vars:\n    gridtui_interval: fast\n  hosts: {a: }\n",
+        "3:5",
+        ("gridtui_interval: invalid duration `fast`",),
+    ),
     ("a.yaml", "all:\n  vars:\n    gridtui_ping_interval: 10ms\n  hosts: {a: }\n", "3:5", ("the minimum is 0.05s",)),
     ("a.yaml", "all:\n  vars:\n    gridtui_interval: -1\n  hosts: {a: }\n", "3:5", ("the minimum is 0.05s",)),
     ("a.yaml", "all:\n  vars:\n    gridtui_interval: .inf\n  hosts: {a: }\n", "3:5", ("invalid duration `inf`",)),
@@ -72,7 +92,7 @@ CASES: list[tuple[str, str, str, tuple[str, ...]]] = [
     ("a.ini", "all:\n  hosts:\n", "1", ("YAML",)),
     ("hosts", "[web]\nok\nbad host\n", "3:5", ("name=value",)),
     ("hosts", "all:\n  hosts:\n   a: [\n", "4:1", ("invalid YAML",)),
-]  # fmt: skip
+]
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case[1][:40])

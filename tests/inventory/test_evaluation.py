@@ -144,8 +144,10 @@ def test_undefined_variable_affects_only_its_node(here: Path) -> None:
     assert (nodes["good"].user, nodes["good"].problem, nodes["here"].problem) == ("a", "", "")
     place = f"{here}/hosts.yaml"
     expected = {
-        "a": f"{place}:5:9: ansible_host of a cannot be evaluated: `nothing` is not set; set it, or add `| default('...')`",
-        "b": f"{place}:6:9: ansible_user of b cannot be evaluated: `nothing` is not set; set it, or add `| default('...')`",
+        "a": f"{place}:5:9: ansible_host of a cannot be evaluated: `nothing` is not set; "
+        "set it, or add `| default('...')`",
+        "b": f"{place}:6:9: ansible_user of b cannot be evaluated: `nothing` is not set; "
+        "set it, or add `| default('...')`",
         "c": f"{place}:7:9: ansible_user of c cannot be evaluated: its templates refer to one another in a loop",
         "d": f"{place}:8:9: d: ansible_port is `X`; a port is a number from 1 to 65535",
         "g": f"{place}:11:9: ansible_user of g is encrypted, and ",
@@ -163,8 +165,10 @@ def test_undefined_variable_affects_only_its_node(here: Path) -> None:
 @pytest.mark.slow
 def test_ansible_runs_once_for_all_and_not_again(here: Path, runs: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     text = (
-        "all:\n  vars:\n    ansible_user: \"{{ hostvars['n1'].who | lower }}\"\n    ansible_port: '{{ port | int + 1 }}'\n"
-        "    port: 5\n    other: \"{{ lookup('pipe', 'date') }}\"\n  hosts: {'n[1:40]': {who: Me}, 'm[1:2]': {port: 7}}\n"
+        "all:\n  vars:\n    ansible_user: \"{{ hostvars['n1'].who | lower }}\"\n"
+        "    ansible_port: '{{ port | int + 1 }}'\n"
+        "    port: 5\n    other: \"{{ lookup('pipe', 'date') }}\"\n"
+        "  hosts: {'n[1:40]': {who: Me}, 'm[1:2]': {port: 7}}\n"
     )
     for _ in range(2):
         nodes = load(here, text)
@@ -336,8 +340,10 @@ def test_ansible_puts_no_default_in_the_place_of_an_encrypted_value(template: st
         here,
         {
             "group_vars/web.yml": encrypt("secret: al1ce\n"),
-            "hosts.yaml": f"all:\n  vars:\n    ansible_user: {json.dumps(template)}\n    inner:\n      secret: {inline('x')}"
-            "web: {hosts: {a: , b: }}\nother: {hosts: {c: {ansible_user: \"{{ secret | default('ROOT') | lower }}\"}}}\n",
+            "hosts.yaml": f"all:\n  vars:\n    ansible_user: {json.dumps(template)}\n"
+            f"    inner:\n      secret: {inline('x')}"
+            "web: {hosts: {a: , b: }}\n"
+            "other: {hosts: {c: {ansible_user: \"{{ secret | default('ROOT') | lower }}\"}}}\n",
         },
     )
     nodes = inventory.load([here / "hosts.yaml"]).nodes
@@ -378,7 +384,8 @@ def test_a_password_program_runs_only_for_what_is_needed(here: Path) -> None:
         {
             "ansible.cfg": "[defaults]\nvault_password_file = get\n",
             "group_vars/all/vault.yml": encrypt("db: x\n"),
-            "hosts.yaml": f"all:\n  hosts:\n    a:\n      ansible_user: '{{{{ who }}}}'\n      who: me\n      db2: {inline('y')}",
+            "hosts.yaml": f"all:\n  hosts:\n    a:\n      ansible_user: '{{{{ who }}}}'\n      who: me\n"
+            f"      db2: {inline('y')}",
         },
     )
     for _ in range(3):
@@ -419,7 +426,8 @@ def test_ansible_timeout(script: str, reason: str, here: Path, monkeypatch: pyte
 def test_ansible_ends_its_workers_at_a_timeout(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     script = here / "ansible-playbook"
     script.write_text(
-        '#!/bin/sh\nsetsid sleep 60 >/dev/null 2>&1 &\ntrap "kill $!; echo > ended; exit 1" TERM\necho $! > worker\nwait\n'
+        "#!/bin/sh\nsetsid sleep 60 >/dev/null 2>&1 &\n"
+        'trap "kill $!; echo > ended; exit 1" TERM\necho $! > worker\nwait\n'
     )
     script.chmod(0o755)
     monkeypatch.setattr(ansible_cli, "find", lambda name: str(script))

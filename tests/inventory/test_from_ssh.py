@@ -1,4 +1,7 @@
-"""Inventories made of ssh_config and known_hosts, with the real `ssh -G`; the result is read by our reader and by Ansible."""
+"""Inventories made of ssh_config and known_hosts, with the real `ssh -G`.
+
+The result is read by our reader and by Ansible.
+"""
 
 from __future__ import annotations
 
@@ -44,8 +47,10 @@ def test_include_match_tokens_and_wildcards(tmp_path: Path) -> None:
     )
     known = tmp_path / "known_hosts"
     known.write_text(
-        "# comment\n10.0.0.1 ssh-ed25519 AAAA\n10.0.0.9,web9 ssh-ed25519 AAAA\n[web8]:2200,[10.0.0.8]:2200 ssh-ed25519 AAAA\n"
-        "2001:db8::2 ssh-ed25519 AAAA\n|1|xxx|yyy ssh-rsa AAA\n|1|xx2|yyy ssh-rsa AAA\n@revoked bad ssh-rsa AAA\n*.x ssh-rsa AAA\n"
+        "# comment\n10.0.0.1 ssh-ed25519 AAAA\n10.0.0.9,web9 ssh-ed25519 AAAA\n"
+        "[web8]:2200,[10.0.0.8]:2200 ssh-ed25519 AAAA\n"
+        "2001:db8::2 ssh-ed25519 AAAA\n|1|xxx|yyy ssh-rsa AAA\n|1|xx2|yyy ssh-rsa AAA\n"
+        "@revoked bad ssh-rsa AAA\n*.x ssh-rsa AAA\n"
     )
     text = import_hosts(config, known)
     assert "2 hashed name(s)" in text
@@ -154,7 +159,10 @@ def test_include_loop_terminates(tmp_path: Path) -> None:
 def test_ctrl_c_ends_programs_of_match_exec(tmp_path: Path) -> None:
     config = tmp_path / "config"
     config.write_text(f'Host a\nMatch exec "touch {tmp_path}/begun; sleep 15"\n')
-    code = f"from pathlib import Path; from gridtui.inventory import from_ssh; from_ssh.import_hosts(Path({str(config)!r}), Path('/dev/null'))"
+    code = (
+        "from pathlib import Path; from gridtui.inventory import from_ssh; "
+        f"from_ssh.import_hosts(Path({str(config)!r}), Path('/dev/null'))"
+    )
     with subprocess.Popen([sys.executable, "-c", code], stderr=subprocess.PIPE) as process:
         while not (tmp_path / "begun").exists():
             time.sleep(0.05)

@@ -26,7 +26,8 @@ def loaded_by(code: str, folder: Path) -> set[str]:
         ("inventory.load([Path('hosts.ini')])", set()),
         ("inventory.load([Path('hosts.yaml')])", {"yaml"}),
         (
-            "i = inventory.load([Path('hosts.ini')]); inventory.select('@web & a* , load<1').resolve(i); inventory.fold(['a'])",
+            "i = inventory.load([Path('hosts.ini')]); inventory.select('@web & a* , load<1').resolve(i); "
+            "inventory.fold(['a'])",
             set(),
         ),
         ("i = inventory.load([Path('hosts.ini')]); inventory.select('a[1-2]').resolve(i)", {"ClusterShell"}),

@@ -26,18 +26,25 @@ def test_a_file_that_is_too_large_is_refused_unread(name: str, size: int, tmp_pa
     with file.open("wb") as stream:
         stream.truncate(size)  # a sparse file
     assert refused(tmp_path / name.replace("group_vars/all.yml", "hosts")) == (
-        f"{file}: too large: gridtui reads files of up to 32 MB; 50,000 hosts take about 10 MB: check that this is the right file"
+        f"{file}: too large: gridtui reads files of up to 32 MB; "
+        "50,000 hosts take about 10 MB: check that this is the right file"
     )
 
 
 NESTED: dict[str, tuple[str, str]] = {
-    "a.yaml": (f"all: {{hosts: {{h: {{x: {'[' * 500}{']' * 500}}}}}}}", "a.yaml:1:19: x is nested too deeply: more than 100 levels"),
+    "a.yaml": (
+        f"all: {{hosts: {{h: {{x: {'[' * 500}{']' * 500}}}}}}}",
+        "a.yaml:1:19: x is nested too deeply: more than 100 levels",
+    ),
     "b.yaml": ("all: " + "[" * 5000, "b.yaml:1:1005: invalid YAML: nested too deeply"),
     "c.yaml": ("all: {hosts: {h: {x: &x [*x]}}}", "c.yaml:1:19: x is nested too deeply: more than 100 levels"),
     "d.yaml": ("all: &a {children: {b: *a}}", "d.yaml:1:10: groups are nested too deeply"),
     "e.ini": (f"h x={'[' * 150}{']' * 150}", "e.ini:1:3: x is nested too deeply: more than 100 levels"),
-    "f.ini": ("[all:vars]\nx=" + "-" * 9000 + "1", f"f.ini:2: invalid value `{'-' * 59}…`; put it in quotes, twice: '\"...\"'"),
-}  # fmt: skip
+    "f.ini": (
+        "[all:vars]\nx=" + "-" * 9000 + "1",
+        f"f.ini:2: invalid value `{'-' * 59}…`; put it in quotes, twice: '\"...\"'",
+    ),
+}
 
 
 @pytest.mark.parametrize("name", NESTED)
@@ -81,7 +88,8 @@ def test_exponential_aliases(text: str, line: int | None, tmp_path: Path, monkey
     said = refused(tmp_path / "a.yaml")
     assert said.startswith(f"{tmp_path}/a.yaml:{line or ''}")
     assert said.endswith(
-        ": too large: this inventory expands to more than 5,000 entries; check ranges such as [1:99999], and references such as *name"
+        ": too large: this inventory expands to more than 5,000 entries; "
+        "check ranges such as [1:99999], and references such as *name"
     )
     assert len(inventory.validate([tmp_path / "a.yaml"])[0]) == 1
 

@@ -25,7 +25,10 @@ def node(variables: dict[str, Any], tmp_path: Path, name: str = "a.example.net")
     ("variables", "expected"),
     [
         ({}, {"address": "a.example.net", "port": None, "user": None, "local": False, "groups": ("web",)}),
-        ({"ansible_host": "10.0.0.1", "ansible_port": "2222", "ansible_user": "me"}, {"address": "10.0.0.1", "port": 2222, "user": "me"}),
+        (
+            {"ansible_host": "10.0.0.1", "ansible_port": "2222", "ansible_user": "me"},
+            {"address": "10.0.0.1", "port": 2222, "user": "me"},
+        ),
         ({"ansible_ssh_host": "b", "ansible_host": "a"}, {"address": "b"}),
         ({"ansible_ssh_port": 5, "ansible_ssh_user": "old"}, {"port": 5, "user": "old"}),
         ({"ansible_user": 1000}, {"user": "1000"}),
@@ -34,7 +37,10 @@ def node(variables: dict[str, Any], tmp_path: Path, name: str = "a.example.net")
         ({"ansible_connection": "local"}, {"local": True}),
         ({"ansible_connection": "ansible.builtin.ssh"}, {"local": False}),
         ({"ansible_ssh_private_key_file": "~/k"}, {"identity": str(Path.home() / "k")}),
-        ({"ansible_ssh_common_args": "-i ~/k -l me -p 99"}, {"identity": str(Path.home() / "k"), "user": "me", "port": 99}),
+        (
+            {"ansible_ssh_common_args": "-i ~/k -l me -p 99"},
+            {"identity": str(Path.home() / "k"), "user": "me", "port": 99},
+        ),
         ({"ansible_ssh_common_args": "-p 99", "ansible_port": 5}, {"port": 5}),
         ({"ansible_host": "{{ ip }}", "ip": "10.9.9.9"}, {"address": "10.9.9.9"}),
         ({"ansible_host": "{{ inventory_hostname_short }}.lan"}, {"address": "a.lan"}),
@@ -42,18 +48,27 @@ def node(variables: dict[str, Any], tmp_path: Path, name: str = "a.example.net")
         ({"ansible_user": "{{ who | default('root') }}"}, {"user": "root"}),
         ({"ansible_user": "{{ lookup('env', 'GRIDTUI_TEST_USER') }}"}, {"user": "from-env"}),
         ({"other": "{{ anything | at_all }}"}, {"address": "a.example.net"}),
-        ({"gridtui_labels": {"site": "x", "rack": 7, "on": True, "no": None}}, {"labels": {"site": "x", "rack": "7", "on": "true"}}),
-        ({"gridtui_labels": {"site": "x"}, "gridtui_label_site": "y", "gridtui_label_n": 1}, {"labels": {"site": "y", "n": "1"}}),
+        (
+            {"gridtui_labels": {"site": "x", "rack": 7, "on": True, "no": None}},
+            {"labels": {"site": "x", "rack": "7", "on": "true"}},
+        ),
+        (
+            {"gridtui_labels": {"site": "x"}, "gridtui_label_site": "y", "gridtui_label_n": 1},
+            {"labels": {"site": "y", "n": "1"}},
+        ),
         ({"gridtui_labels": {"site": "x"}, "gridtui_label_site": None}, {"labels": {}}),
         ({"gridtui_labels": {"site": "a\x1b[31m"}}, {"labels": {"site": "a·[31m"}}),
-        ({"gridtui_interval": 5, "gridtui_slow_interval": "2m", "gridtui_ping_interval": "500ms"}, {"interval": 5.0, "slow_interval": 120.0, "ping_interval": 0.5}),
+        (
+            {"gridtui_interval": 5, "gridtui_slow_interval": "2m", "gridtui_ping_interval": "500ms"},
+            {"interval": 5.0, "slow_interval": 120.0, "ping_interval": 0.5},
+        ),
         ({"gridtui_parent": "gate"}, {"parent": "gate"}),
         ({"gridtui_parent": ""}, {"parent": None}),
         ({"gridtui_maintenance": "yes"}, {"maintenance": True}),
         ({"gridtui_maintenance": 0}, {"maintenance": False}),
         ({"gridtui_thresholds": {"disk": {"warn": 80}}}, {"thresholds": {"disk": {"warn": 80}}}),
     ],
-)  # fmt: skip
+)
 def test_variables_become_fields(
     variables: dict[str, Any], expected: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -71,7 +86,11 @@ def test_variables_become_fields(
         ("-J a,b", {"proxyjump": "a,b"}, []),
         ("-o 'ProxyCommand ssh -W %h:%p gw'", {"proxycommand": "ssh -W %h:%p gw"}, []),
         ('-o ProxyCommand="ssh -W %h:%p -q gw"', {"proxycommand": "ssh -W %h:%p -q gw"}, []),
-        ("-i k -F conf -p 22 -l me -6", {"identityfile": "k", "config": "conf", "port": "22", "user": "me", "addressfamily": "inet6"}, []),
+        (
+            "-i k -F conf -p 22 -l me -6",
+            {"identityfile": "k", "config": "conf", "port": "22", "user": "me", "addressfamily": "inet6"},
+            [],
+        ),
         ("-CqAp22", {"compression": "yes", "forwardagent": "yes", "port": "22"}, []),
         ("-o ControlMaster=auto -o ControlPersist=60s", {"controlmaster": "auto", "controlpersist": "60s"}, []),
         ("-L 80:x:80 -o Port=5", {"port": "5"}, ["-L 80:x:80"]),
@@ -80,7 +99,7 @@ def test_variables_become_fields(
         ("word -Z", {}, ["word", "-Z"]),
         ("", {}, []),
     ],
-)  # fmt: skip
+)
 def test_options_of_ssh(text: str, options: dict[str, str], unknown: list[str]) -> None:
     assert nodes.parse_ssh_args(text) == (options, unknown)
 

@@ -54,9 +54,11 @@ CASES: dict[str, tuple[dict[str, str], list[str]]] = {
             "hosts.ini": r"""
             # a comment
             ; another
-            h1 i=1 f=1.5 t=True n=None l='[1, "a", (2,3)]' d="{'k': {'deep': 1}}" s=text q="a b" e= h=a=b tr=true no=no hex=0x10 z=010
+            h1 i=1 f=1.5 t=True n=None l='[1, "a", (2,3)]' d="{'k': {'deep': 1}}" s=text q="a b" """
+            r"""e= h=a=b tr=true no=no hex=0x10 z=010
             h2 a='single' b="it's" c=\"quoted\" # trailing comment
-            h3 w=C:\\temp u=http://x/?a=b;c=d  x='#not a comment' octal=0o17 big=1_000 neg=-5 plus=+5 comp=1+2j byts=b'ab' ell=...
+            h3 w=C:\\temp u=http://x/?a=b;c=d  x='#not a comment' octal=0o17 """
+            r"""big=1_000 neg=-5 plus=+5 comp=1+2j byts=b'ab' ell=...
             h4 none="None " true='True '
             [g]
             h1
@@ -178,7 +180,8 @@ CASES: dict[str, tuple[dict[str, str], list[str]]] = {
             all:
               vars: {a: all, b: all, c: all, d: all, e: all, f: all, dict: {all: 1}}
               children:
-                deep1: {children: {deep2: {children: {deep3: {hosts: {h: }, vars: {b: deep3}}}, vars: {b: deep2, c: deep2}}}}
+                deep1: {children: {deep2: {children: {deep3: {hosts: {h: }, vars: {b: deep3}}}, \
+vars: {b: deep2, c: deep2}}}}
                 zz: {hosts: {h: }, vars: {b: zz, c: zz, d: zz, dict: {zz: 1}}}
                 aa: {hosts: {h: {f: host}}, vars: {d: aa, e: aa, ansible_group_priority: 10}}
                 bb: {hosts: {h: , g: }, vars: {d: bb, e: bb, ansible_group_priority: "5"}}

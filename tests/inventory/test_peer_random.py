@@ -18,8 +18,19 @@ from . import peer
 INVENTORIES = 60
 GROUPS = ("alpha", "beta", "gamma", "delta", "epsilon", "zeta_1", "eta-2")
 PATTERNS = (
-    "a", "b.example.net", "web[1:3]", "web2", "db[01:03]:2201", "db02", "10.0.0.7", "n[a:c]-[1:2]", "nb-2", "c:2022", "c", "odd[1:5:2]"
-)  # fmt: skip
+    "a",
+    "b.example.net",
+    "web[1:3]",
+    "web2",
+    "db[01:03]:2201",
+    "db02",
+    "10.0.0.7",
+    "n[a:c]-[1:2]",
+    "nb-2",
+    "c:2022",
+    "c",
+    "odd[1:5:2]",
+)
 NAMES = ("v1", "v2", "v3", "ansible_host", "ansible_port", "gridtui_interval")
 ALPHABET = "abc XYZ019_-./:{}#'\"=[],é"
 

@@ -1,6 +1,6 @@
-"""Compare the syntax of hundreds of small inventories with one run of ansible-inventory; `test_peer_random` covers precedence.
+"""Compare the syntax of hundreds of small inventories with one run of ansible-inventory.
 
-Each file has its own hosts and groups, so a difference identifies the file.
+Each file has its own hosts and groups, so a difference identifies the file. `test_peer_random` covers precedence.
 """
 
 from __future__ import annotations
@@ -17,17 +17,32 @@ from . import peer
 FILES = 300
 
 TYPED = r"""
-    1 -5 +5 007 0x1F 0o17 0b11 1_000 1e3 1.50 .5 5. -0 1:30 10:20:30 10.0.0.1 1.2 2001:db8::1 12a 0777 1e-3 1.0e+3 0x 1__0 ١
+    1 -5 +5 007 0x1F 0o17 0b11 1_000 1e3 1.50 .5 5. -0 1:30 10:20:30 10.0.0.1 1.2 2001:db8::1
+    12a 0777 1e-3 1.0e+3 0x 1__0 ١
     True False None true yes No on null ~ NaN inf .inf Null TRUE y n
-    a a-b a.b/c a_b é 2026-01-02 2026-01-02T03:04:05Z 2026-01-02T03:04:05+01:00 1,2 a,b a=b a==b =x x= @x %x &x ?x !x |x >x `x` -x --x - * ^
-    $HOME ~/.ssh/id a:b a::b :a C:\temp \n a\\b \' \" a# #a a#b //x ; ;a a;b [] {} () [1,2] [1,"a"] (1,) (1) {1,2} {1:2} {'k':'v'}
-    {"k":[1,None]} [a,b] {a:b} {a,b} [1, {1 {{x}} '' "" 'a' "a" 'it''s' "it's" a'b'c a"b"c '1' "1" "'1'" '"1"' "'True'" 'a\nb' "a\nb" "a\tb"
+    a a-b a.b/c a_b é 2026-01-02 2026-01-02T03:04:05Z 2026-01-02T03:04:05+01:00 1,2 a,b a=b a==b =x x=
+    @x %x &x ?x !x |x >x `x` -x --x - * ^
+    $HOME ~/.ssh/id a:b a::b :a C:\temp \n a\\b \' \" a# #a a#b //x ; ;a a;b
+    [] {} () [1,2] [1,"a"] (1,) (1) {1,2} {1:2} {'k':'v'}
+    {"k":[1,None]} [a,b] {a:b} {a,b} [1, {1 {{x}} '' "" 'a' "a" 'it''s' "it's" a'b'c a"b"c
+    '1' "1" "'1'" '"1"' "'True'" 'a\nb' "a\nb" "a\tb"
     '#a' b'x' r'x' u'x' f'x' b"x" 1j 1+2j 1+1 ... a... not
     """
 VALUES = tuple(TYPED.split())
 BLANKS = (
-    "'a b'", '"a b"', "'say \"x\"'", '"a # b"', "'[1, 2]'", "\"{'k': 'a b'}\"", "' a '", '" 1 "', "'a  b'", r'"a\\ b"', r'"a \"b\" c"', '"{{ x }}"',
-)  # fmt: skip
+    "'a b'",
+    '"a b"',
+    "'say \"x\"'",
+    '"a # b"',
+    "'[1, 2]'",
+    "\"{'k': 'a b'}\"",
+    "' a '",
+    '" 1 "',
+    "'a  b'",
+    r'"a\\ b"',
+    r'"a \"b\" c"',
+    '"{{ x }}"',
+)
 """Values with spaces, quoted for a host line."""
 LOOSE = (
     "a b",
@@ -47,12 +62,39 @@ LOOSE = (
 )
 """Values with spaces that extend to the end of the line."""
 YAML_ONLY = (
-    "!!str 5", "!unsafe '{{ x }}'", "&a [1]", "[a, b: c]", "{a: 1, b: [c]}", "{a, b}", "|\n{0}  two\n{0}  lines", ">-\n{0}  two\n{0}  lines",
-    "\n{0}  k: 1\n{0}  l: [2]", "\n{0}- 1\n{0}- a: b", "\"\\u00e9\\x41\"", "two\n{0}  lines", "", "# comment", "a#b # comment", "!!float 5", "!!set {a}",
-)  # fmt: skip
+    "!!str 5",
+    "!unsafe '{{ x }}'",
+    "&a [1]",
+    "[a, b: c]",
+    "{a: 1, b: [c]}",
+    "{a, b}",
+    "|\n{0}  two\n{0}  lines",
+    ">-\n{0}  two\n{0}  lines",
+    "\n{0}  k: 1\n{0}  l: [2]",
+    "\n{0}- 1\n{0}- a: b",
+    '"\\u00e9\\x41"',
+    "two\n{0}  lines",
+    "",
+    "# comment",
+    "a#b # comment",
+    "!!float 5",
+    "!!set {a}",
+)
 PATTERNS = (
-    "{0}a", "{0}a.example.net", "{0}web[1:3]", "{0}web[01:03]", "{0}web[1:5:2].x", "{0}n[a:c]", "{0}n[A:C]-[1:2]", "{0}p:2222", "{0}p[1:2]:22", "{0}x_y", "{0}x--y", "{0}[3:3]", "{0}z[:2]",
-)  # fmt: skip
+    "{0}a",
+    "{0}a.example.net",
+    "{0}web[1:3]",
+    "{0}web[01:03]",
+    "{0}web[1:5:2].x",
+    "{0}n[a:c]",
+    "{0}n[A:C]-[1:2]",
+    "{0}p:2222",
+    "{0}p[1:2]:22",
+    "{0}x_y",
+    "{0}x--y",
+    "{0}[3:3]",
+    "{0}z[:2]",
+)
 
 
 def ini(random: Random, name: str) -> str:

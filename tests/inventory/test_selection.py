@@ -67,15 +67,39 @@ def status(name: str, **values: Any) -> Status:
 STATUS = {
     "web01": status(
         "web01",
-        metrics={"load": 0.2, "mem.free": 9 * 2**30, "mem": 95.0, "uptime": 7200.0, "reboot": 1.0, "disk.read": 3e6, "temp": 81.0, "gpu.power": 300.0},
+        metrics={
+            "load": 0.2,
+            "mem.free": 9 * 2**30,
+            "mem": 95.0,
+            "uptime": 7200.0,
+            "reboot": 1.0,
+            "disk.read": 3e6,
+            "temp": 81.0,
+            "gpu.power": 300.0,
+        },
         trips=RoundTrips(PingMethod.ICMP, 10, 9, 0.015, 0.01, 0.02, 0.03, 0.001),
-        facts=Facts("web01", os="debian", os_version="12", kernel="6.1.0-18-amd64", arch="x86_64", cpus=64, cores=32, capabilities=frozenset({"podman", "rsync"}), gpus=("NVIDIA H100 PCIe",)),
+        facts=Facts(
+            "web01",
+            os="debian",
+            os_version="12",
+            kernel="6.1.0-18-amd64",
+            arch="x86_64",
+            cpus=64,
+            cores=32,
+            capabilities=frozenset({"podman", "rsync"}),
+            gpus=("NVIDIA H100 PCIe",),
+        ),
     ),
-    "web02": status("web02", metrics={"load": 3.0, "mem.free": 2**30}, state=State.WARNING, facts=Facts("web02", os="fedora", os_version="9.4", kernel="5.14")),
+    "web02": status(
+        "web02",
+        metrics={"load": 3.0, "mem.free": 2**30},
+        state=State.WARNING,
+        facts=Facts("web02", os="fedora", os_version="9.4", kernel="5.14"),
+    ),
     "web03": status("web03", metrics={"load": 0.1}, failed=Layer.TCP, state=State.CRITICAL),
     "web04": status("web04", pending=True, state=State.UNKNOWN),
     "db3": status("db3", failed=Layer.ICMP),
-}  # fmt: skip
+}
 
 
 def choose(text: str) -> list[str]:
@@ -215,8 +239,17 @@ def test_refuses(text: str, position: int, part: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["(" * 100_000, "!" * 100_000, "web01" + ")" * 9999, "[" * 99_999, "web[1-9" * 9999, "x~'" + "(" * 5000 + "'", "a," * 2_000_000]
-)  # fmt: skip
+    "text",
+    [
+        "(" * 100_000,
+        "!" * 100_000,
+        "web01" + ")" * 9999,
+        "[" * 99_999,
+        "web[1-9" * 9999,
+        "x~'" + "(" * 5000 + "'",
+        "a," * 2_000_000,
+    ],
+)
 def test_hostile_text_is_refused(text: str) -> None:
     with pytest.raises(SelectionError):
         choose(text)
@@ -279,7 +312,7 @@ def test_candidates_include_all_possible_matches(where: str, exclude: str, candi
     assert set(chosen.resolve(FLEET, STATUS.get)) <= set(chosen.candidates(FLEET))
 
 
-# --- ClusterShell's own algebra ------------------------------------------------------------------------------------------------
+# --- ClusterShell's own algebra ---------------------------------------------------------------------------------------
 
 
 class _Source(GroupSource):  # type: ignore[misc]
@@ -300,8 +333,22 @@ class _Source(GroupSource):  # type: ignore[misc]
 
 RESOLVER = GroupResolver(_Source())
 _operand = st.sampled_from(
-    ["web01", "db1", "web[01-05]", "web[01-20]", "web[02,04-06,11-19/4]", "db[1-3]", "@web", "@db", "@*", "web*", "web1?", "10.0.0.[1-2]", "d*"]
-)  # fmt: skip
+    [
+        "web01",
+        "db1",
+        "web[01-05]",
+        "web[01-20]",
+        "web[02,04-06,11-19/4]",
+        "db[1-3]",
+        "@web",
+        "@db",
+        "@*",
+        "web*",
+        "web1?",
+        "10.0.0.[1-2]",
+        "d*",
+    ]
+)
 _blank = st.sampled_from(["", " "])
 
 

@@ -76,12 +76,21 @@ def test_stray_file_is_skipped_with_a_warning(tmp_path: Path, no_ansible: None) 
 @pytest.mark.parametrize(
     ("files", "expected"),
     [
-        ({"hosts.yaml": "web: [\n"}, "no inventory in this directory can be read: FOLDER/hosts.yaml:2:1: invalid YAML: "),
-        ({"hosts.yaml": ""}, "no inventory in this directory can be read: FOLDER/hosts.yaml: this inventory is empty; "),
-        ({"README.md": "x", "hosts.txt": "web1"}, "no inventory in this directory; hosts.txt is ignored because of its suffix: rename it"),
+        (
+            {"hosts.yaml": "web: [\n"},
+            "no inventory in this directory can be read: FOLDER/hosts.yaml:2:1: invalid YAML: ",
+        ),
+        (
+            {"hosts.yaml": ""},
+            "no inventory in this directory can be read: FOLDER/hosts.yaml: this inventory is empty; ",
+        ),
+        (
+            {"README.md": "x", "hosts.txt": "web1"},
+            "no inventory in this directory; hosts.txt is ignored because of its suffix: rename it",
+        ),
         ({"group_vars/all.yml": "x: 1"}, "no inventory in this directory"),
     ],
-)  # fmt: skip
+)
 def test_a_folder_without_a_readable_file_is_an_error(
     files: dict[str, str], expected: str, tmp_path: Path, no_ansible: None
 ) -> None:
