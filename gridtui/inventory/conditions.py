@@ -142,6 +142,8 @@ def _compile_numeric_label_test(condition: Condition) -> Callable[[str], bool]:
 def compile_live(condition: Condition) -> NodePredicate:
     """Compile a condition on a metric, state or fact. Raises SelectionError."""
     field = condition.field
+    if field in MEASURED_BY_MONITOR:
+        return _compile_round_trips(condition)
     if field in METRICS:
         return _compile_metric(condition)
     if field == "state":
@@ -160,25 +162,34 @@ def compile_live(condition: Condition) -> NodePredicate:
 
 
 def _compile_metric(condition: Condition) -> NodePredicate:
-    """Compile a condition such as `load<0.5` or `rtt>20ms`."""
+    """Compile a condition on a metric of the sample, such as `load<0.5`."""
     name = condition.field
     wanted = _parse_quantity(condition, METRICS[name].unit)
     compare = _COMPARISONS[condition.op]
 
-    def matches_round_trips(_: str, status: Status | None) -> bool:
-        if status is None or not status.trips.sent:
-            return False
-        value = _ROUND_TRIP_READERS[name](status)
-        return value is not None and compare(value, wanted)
-
-    def matches_sample(_: str, status: Status | None) -> bool:
+    def test(_: str, status: Status | None) -> bool:
         # The last sample of an unreachable node is stale.
         if status is None or status.sample is None or status.reach.failed is not None:
             return False
         value = status.sample.metrics.get(name)
         return value is not None and compare(value, wanted)
 
-    return matches_round_trips if name in MEASURED_BY_MONITOR else matches_sample
+    return test
+
+
+def _compile_round_trips(condition: Condition) -> NodePredicate:
+    """Compile a condition on a metric that comes from pings, such as `rtt>20ms`."""
+    wanted = _parse_quantity(condition, METRICS[condition.field].unit)
+    compare = _COMPARISONS[condition.op]
+    read = _ROUND_TRIP_READERS[condition.field]
+
+    def test(_: str, status: Status | None) -> bool:
+        if status is None or not status.trips.sent:
+            return False
+        value = read(status)
+        return value is not None and compare(value, wanted)
+
+    return test
 
 
 def _compile_state(condition: Condition) -> NodePredicate:
@@ -186,24 +197,25 @@ def _compile_state(condition: Condition) -> NodePredicate:
     word, wants_equal = _parse_choice(condition, _STATE_NAMES)
     if word in ("up", "down", "asleep"):
         return _compile_reach(word, wants_equal)
+    if word == "maintenance":
+        return _compile_maintenance(wants_equal)
 
-    def matches_maintenance(_: str, status: Status | None) -> bool:
+    wanted = _STATES[word]
+    if wants_equal:
+        return lambda _, status: status is not None and status.verdict.state is wanted
+    return lambda _, status: status is not None and status.verdict.state is not wanted
+
+
+def _compile_maintenance(wants_maintenance: bool) -> NodePredicate:
+    """Compile the state `maintenance`, which the inventory or a mute can set."""
+
+    def test(_: str, status: Status | None) -> bool:
         if status is None:
             return False
         in_maintenance = status.node.maintenance or status.verdict.maintenance
-        return in_maintenance == wants_equal
+        return in_maintenance == wants_maintenance
 
-    if word == "maintenance":
-        return matches_maintenance
-    wanted = _STATES[word]
-
-    def matches_health(_: str, status: Status | None) -> bool:
-        if status is None:
-            return False
-        is_equal = status.verdict.state is wanted
-        return is_equal == wants_equal
-
-    return matches_health
+    return test
 
 
 def _compile_reach(word: str, wants_equal: bool) -> NodePredicate:
