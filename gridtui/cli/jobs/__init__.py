@@ -1,4 +1,11 @@
-"""Subcommands of `gridtui job`. Each module loads on demand, so `job list` does not wait for the imports of `job dispatch`."""
+"""Subcommands of `gridtui job`.
+
+Each module loads on demand, so `job list` does not wait for the imports of `job dispatch`.
+
+The queue is a database on this machine. It holds submissions, each with a number and with one job or an array of jobs.
+Each submission belongs to the inventory that it was submitted with, which is called its owner. A job of an earlier
+release may have no certain owner; an inventory can then claim it.
+"""
 
 from __future__ import annotations
 
@@ -17,18 +24,26 @@ if TYPE_CHECKING:
 def open_queue(context: CliContext, *, inventory: str = "") -> Queue:
     """Open the user's queue without reading the inventory. Raises StateError.
 
-    `inventory` is as for `Queue.open`.
+    `inventory` is the id of the inventory whose jobs are meant, as for `Queue.open`.
     """
     return Queue.open(inventory=inventory)
 
 
 def choose_fleet(context: CliContext, ids: Sequence[JobId]) -> FleetCore:
-    """Open the inventory of `-i`. Without that option, open that of these jobs (default: all unfinished), if they have the same."""
-    if not context.sources:
-        with open_queue(context) as queue:
-            records = queue.inventories
+    """Open the fleet for a command about these jobs, or about all unfinished ones if `ids` is empty.
+
+    That is the inventory of `-i`. Without that option, it is the inventory of the jobs, if they all have the same.
+    """
+    if context.sources:
+        return context.prompting_fleet()
+
+    with open_queue(context) as queue:
+        records = queue.inventories
+        if ids:
             owners = {records.earlier.find_claim(id.number) or records.find_owner(id.number) for id in ids}
-            owners = owners or set(records.list_active())
-            if len(owners) == 1:
-                context = replace(context, sources=records.get(owners.pop()).find_sources())
+        else:
+            owners = set(records.list_active())
+        if len(owners) == 1:
+            owner = records.get(owners.pop())
+            context = replace(context, sources=owner.find_sources())
     return context.prompting_fleet()

@@ -1,17 +1,24 @@
-"""`gridtui job cancel|retry|hold|release|priority`. A change is stored first, and then brought to the nodes."""
+"""`gridtui job cancel|retry|hold|release|priority`. A change is stored first, and then brought to the nodes.
+
+A dispatcher is the process that starts and watches the jobs of one inventory. Only it talks to schedulers such as
+Slurm. Jobs that are handed over wait on the nodes, which start them without a dispatcher. An attempt is one run of a
+job, and it is placed once it has been given to a node or a scheduler.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import time
 from collections.abc import Callable, Sequence, Set
+from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from typing import Any
 
 import click
 
 from ...errors import UsageError
-from ...jobs.model import JobId, JobState, is_among
+from ...jobs.model import Attempt, JobId, JobState, is_among
 from ...jobs.queue import PlacedAttempt, Queue
 from ...jobs.spec.arrays import format_ids, parse_ids
 from ...jobs.summaries import notable_engine
@@ -52,6 +59,22 @@ class _Request(Enum):
     PRIORITY = auto()
 
 
+@dataclass(frozen=True, slots=True)
+class _StoredChange:
+    """A change that is in the queue, and what the queue knew about its jobs at that moment."""
+
+    selected: Sequence[JobId]
+    changed: Sequence[JobId]
+    placed: Set[JobId]
+    """Those of the changed jobs that a node or a scheduler has."""
+    is_handed_over: bool
+    """Whether any of the changed jobs is handed over."""
+    has_dispatchers: bool
+    """Whether a dispatcher runs for each of the changed jobs."""
+    schedulers: str
+    """The schedulers that have changed jobs, such as `htcondor and slurm`. It may be empty."""
+
+
 def _apply_change(
     context: CliContext,
     request: _Request,
@@ -61,62 +84,118 @@ def _apply_change(
     as_json: bool,
     everything: bool = False,
 ) -> int:
-    """Change the selected jobs, print them after `label`, and tell their nodes. Returns the exit status."""
-    if bool(words) is everything:
+    """Change the selected jobs, print them after `label`, and tell their nodes. Return the exit status.
+
+    `words` are the job ids on the command line, and `everything` is --all.
+    """
+    has_ids = bool(words)
+    if has_ids == everything:  # both or neither
         raise UsageError("specify either job ids or --all", hint="`gridtui job list` lists them")
     ids = parse_ids(words)
     with open_queue(context) as queue:
         if everything:
             ids = _select_all(context, queue)
-        changed = change(queue, ids) if ids else []
-        is_handed_over = not queue.handovers.read().keys().isdisjoint(id.number for id in changed)
-        owners = {queue.inventories.find_owner(number) for number in {id.number for id in changed}}
-        no_dispatcher = not all(map(queue.dispatcher_info, owners))
-        placements = queue.placed()
-        on_nodes = {placed.attempt.key.id for placed in placements}
-        active = {placed.attempt.key.id: notable_engine(placed.attempt.engine) for placed in placements}
-        active |= {JobId(id.number): engine for id, engine in active.items() if engine}
-        engines = clean(" and ".join(sorted({active.get(id, "") for id in changed} - {""})))
+        stored = _store_change(queue, change, ids)
+
     if as_json:
-        output.document({"schema": 1, "changed": [str(id) for id in sorted(changed)]})
+        output.document({"schema": 1, "changed": [str(id) for id in sorted(stored.changed)]})
+    elif stored.changed:
+        output.note(f"{label}: {_format_ids(stored.changed)}")
     else:
-        output.note(f"{label}: {_format_ids(changed)}" if changed else "no jobs changed")
-    if changed and request is _Request.PRIORITY and any(id.index is not None for id in ids):
-        output.note("an array has one priority, so this applies to all its elements")
-    if is_handed_over and request is _Request.PRIORITY:
-        output.note("for jobs that are handed over, it applies only while `gridtui job wait` or the dashboard is open")
-    elif engines and request is _Request.PRIORITY:
-        output.note(f"jobs that {engines} already has keep their place in its queue")
-    elif engines and no_dispatcher:
-        output.note(f"no dispatcher is running to tell {engines}; run `gridtui job dispatch` or the dashboard")
-    elif engines and request is not _Request.CANCEL:
-        output.note(f"the dispatcher is asking {engines}; `gridtui job list` shows the answer")
-    is_stop = request in (_Request.CANCEL, _Request.HOLD)
-    requested = ids if is_stop or request is _Request.RELEASE else ()
-    status = visits.deliver_change(
-        context,
-        overdue=_await_dispatchers(context, set(requested)) if requested else (),
-        changed=requested,
-        resumed={id.number for id in ids} if request in (_Request.RETRY, _Request.RELEASE) else (),
-    )
-    if is_stop and (sent := set(changed) & on_nodes):
-        with open_queue(context) as queue:
-            late = [id for id in sent if queue.job(id).state in (JobState.SUCCEEDED, JobState.FAILED)]
-        if late:
-            output.note(f"of these, {_format_ids(late)} had already finished; the results are kept")
-    if is_stop:
+        output.note("no jobs changed")
+    _explain_effect(request, stored)
+
+    status = _tell_nodes(context, request, ids)
+    if request in (_Request.CANCEL, _Request.HOLD):
+        _report_finished(context, stored.placed)
         status = max(status, _report_stops(context, set(ids)))
     return status
 
 
+def _store_change(queue: Queue, change: _Change, ids: Sequence[JobId]) -> _StoredChange:
+    """Change the jobs in the queue, and look up who has to learn of it."""
+    changed = change(queue, ids) if ids else []
+    numbers = {id.number for id in changed}
+    is_handed_over = not numbers.isdisjoint(queue.handovers.read())
+    owners = {queue.inventories.find_owner(number) for number in numbers}
+    has_dispatchers = all(queue.dispatcher_info(owner) for owner in owners)
+
+    attempts = [placed.attempt for placed in queue.placed()]
+    return _StoredChange(
+        selected=ids,
+        changed=changed,
+        placed=set(changed) & {attempt.key.id for attempt in attempts},
+        is_handed_over=is_handed_over,
+        has_dispatchers=has_dispatchers,
+        schedulers=_name_schedulers(attempts, changed),
+    )
+
+
+def _name_schedulers(attempts: Sequence[Attempt], ids: Sequence[JobId]) -> str:
+    """Return the schedulers that have attempts of these jobs, such as `htcondor and slurm`, or ""."""
+    scheduler_by_id = {attempt.key.id: notable_engine(attempt.engine) for attempt in attempts}  # "" for `ssh`
+    for id, scheduler in list(scheduler_by_id.items()):
+        if scheduler:
+            scheduler_by_id[JobId(id.number)] = scheduler  # an id without an index stands for a whole array
+
+    schedulers = {scheduler_by_id[id] for id in ids if scheduler_by_id.get(id)}
+    return clean(" and ".join(sorted(schedulers)))
+
+
+def _explain_effect(request: _Request, stored: _StoredChange) -> None:
+    """Tell the user if the change affects more than they asked for, or does not take effect at once."""
+    schedulers = stored.schedulers
+    if request is _Request.PRIORITY:
+        names_elements = any(id.index is not None for id in stored.selected)
+        if stored.changed and names_elements:
+            output.note("an array has one priority, so this applies to all its elements")
+        if stored.is_handed_over:
+            output.note(
+                "for jobs that are handed over, it applies only while `gridtui job wait` or the dashboard is open"
+            )
+        elif schedulers:
+            output.note(f"jobs that {schedulers} already has keep their place in its queue")
+    elif schedulers and not stored.has_dispatchers:
+        output.note(f"no dispatcher is running to tell {schedulers}; run `gridtui job dispatch` or the dashboard")
+    elif schedulers and request is not _Request.CANCEL:
+        output.note(f"the dispatcher is asking {schedulers}; `gridtui job list` shows the answer")
+
+
+def _tell_nodes(context: CliContext, request: _Request, ids: Sequence[JobId]) -> int:
+    """Bring the stored change to the nodes, unless a running dispatcher does that in time. Return the exit status."""
+    affects_processes = request in (_Request.CANCEL, _Request.HOLD, _Request.RELEASE)
+    changed = ids if affects_processes else ()
+    overdue = _await_dispatchers(context, set(changed)) if changed else ()
+
+    lets_jobs_start = request in (_Request.RETRY, _Request.RELEASE)
+    resumed = {id.number for id in ids} if lets_jobs_start else ()
+    return visits.deliver_change(context, overdue=overdue, changed=changed, resumed=resumed)
+
+
+def _report_finished(context: CliContext, ids: Set[JobId]) -> None:
+    """Name those of the jobs that had finished on their nodes before they could be stopped."""
+    if not ids:
+        return
+    with open_queue(context) as queue:
+        finished = [id for id in ids if queue.job(id).state in (JobState.SUCCEEDED, JobState.FAILED)]
+    if finished:
+        output.note(f"of these, {_format_ids(finished)} had already finished; the results are kept")
+
+
 def _select_all(context: CliContext, queue: Queue) -> tuple[JobId, ...]:
-    """Return the submissions that have not ended. With `-i`, leave out those of inventories that have other machines."""
+    """Return the submissions that have not ended.
+
+    With `-i`, leave out those whose inventory has machines that the named one lacks.
+    """
     ids = sorted(JobId(submission.number) for submission in queue.active_submissions())
-    if not (ids and context.sources):
+    if not ids or not context.sources:
         return tuple(ids)
+
     owners = {id: queue.inventories.find_owner(id.number) for id in ids}
-    with contextlib.closing(context.fleet(warn=False, explain=False).job_system.queues) as queues:
+    fleet = context.fleet(warn=False, explain=False)
+    with contextlib.closing(fleet.job_system.queues) as queues:
         covered = {owner for owner in set(owners.values()) if queues.covers(queues.get(owner))}
+
     foreign = [id for id in ids if owners[id] not in covered]
     if foreign:
         output.warning(f"leaving out {_format_ids(foreign)} of another inventory; fix: give the job ids, or omit -i")
@@ -124,11 +203,15 @@ def _select_all(context: CliContext, queue: Queue) -> tuple[JobId, ...]:
 
 
 def _await_dispatchers(context: CliContext, ids: Set[JobId]) -> set[JobId]:
-    """Give the dispatchers of other processes a moment to cancel, freeze or resume jobs, and return the remaining ones."""
+    """Give the dispatchers of other processes a moment to cancel, freeze or resume jobs.
+
+    Return the jobs that have a dispatcher, but whose nodes have still not obeyed.
+    """
     with open_queue(context) as queue:
         numbers = {id.number for id in _list_pending(queue, ids)}
-        attended = {number for number in numbers if queue.dispatcher_info(queue.inventories.find_owner(number))}
-        awaited = {id for id in ids if id.number in attended}
+        with_dispatcher = {number for number in numbers if queue.dispatcher_info(queue.inventories.find_owner(number))}
+        awaited = {id for id in ids if id.number in with_dispatcher}
+
         deadline = time.monotonic() + _DISPATCHER_TIMEOUT
         while _list_pending(queue, awaited) and time.monotonic() < deadline:
             time.sleep(_POLL_INTERVAL)
@@ -146,13 +229,17 @@ def _report_stops(context: CliContext, ids: Set[JobId]) -> int:
 
 
 def _list_pending(queue: Queue, ids: Set[JobId]) -> set[JobId]:
-    """Return those of the jobs whose nodes have not yet obeyed a cancel, hold or release. Schedulers are asked only by a dispatcher."""
+    """Return those of the jobs whose nodes have not yet obeyed a cancel, hold or release.
+
+    The jobs of schedulers are left out, because only a dispatcher asks those.
+    """
 
     def is_pending(placed: PlacedAttempt) -> bool:
         if is_scheduler(placed.attempt.engine) or placed.attempt.ended is not None:
             return False
         if placed.state is JobState.FROZEN:
-            return placed.cancelled or not placed.held
+            is_released = not placed.held
+            return placed.cancelled or is_released
         is_running = placed.state in (JobState.STARTING, JobState.RUNNING)
         return is_running and (placed.cancelled or placed.held)
 
@@ -167,51 +254,61 @@ def _warn_of_survivors(queue: Queue, ids: Set[JobId]) -> set[JobId]:
         for attempt in queue.results.list_with_survivors(number):
             if is_among(attempt.key.id, ids):
                 warned.add(attempt.key.id)
-                output.warning(clean(f"job {attempt.key.id}: {attempt.why.removeprefix('cancelled; ')}", 1000))
+                reason = attempt.why.removeprefix("cancelled; ")
+                output.warning(clean(f"job {attempt.key.id}: {reason}", 1000))
     return warned
 
 
 def _format_ids(ids: Sequence[JobId]) -> str:
     """Format ids as `41 jobs (12 13.1-40)`."""
-    return f"{len(ids)} job{'' if len(ids) == 1 else 's'} ({format_ids(ids, _MAX_IDS_LENGTH)})"
+    noun = "job" if len(ids) == 1 else "jobs"
+    return f"{len(ids)} {noun} ({format_ids(ids, _MAX_IDS_LENGTH)})"
 
 
 @subcommand("cancel", changes=True)
 @_job_options
 def cancel_command(context: CliContext, **options: Any) -> int:
-    """Cancel jobs. Running jobs get SIGTERM, then SIGKILL after `jobs.grace` (default: 10 seconds). Their outputs are still fetched.
+    """Cancel jobs. Running jobs get SIGTERM, then SIGKILL after `jobs.grace` (default: 10 seconds). Their outputs are
+    still fetched.
 
     ID is 12 for a whole submission, 12.7 for an array element, or a range such as 12.1-10 or 12-15.
     """
-    return _apply_change(
-        context, _Request.CANCEL, "cancelled", lambda queue, ids: queue.requests.cancel(ids), **options
-    )
+
+    def cancel(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+        return queue.requests.cancel(ids)
+
+    return _apply_change(context, _Request.CANCEL, "cancelled", cancel, **options)
 
 
 @subcommand("retry", changes=True)
 @as_json
 @click.argument("words", nargs=-1, required=True, metavar="ID...")
 def retry_command(context: CliContext, words: Sequence[str], as_json: bool) -> int:
-    """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run again."""
+    """Retry failed, lost or cancelled jobs and reset their retry count. Array elements that succeeded do not run
+    again.
+    """
+    return _apply_change(context, _Request.RETRY, "queued", partial(_retry, context), words, as_json)
 
-    def retry(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
-        pending = [key.id for key in queue.requests.list_cancels() if is_among(key.id, ids)]
-        if pending:
-            output.warning(
-                f"still being cancelled: {_format_ids(pending)}; fix: gridtui job wait {pending[0].number}, then retry"
-            )
-        retried = queue.requests.retry(ids)
-        _warn_of_survivors(queue, set(retried))
-        if any(queue.spec(number).snapshot for number in {id.number for id in retried}):
-            output.note("a retry uses the same files as before; to send your edits, submit the job again")
-        foreign = formats.ForeignJobs(context, queue)
-        for number in sorted({id.number for id in retried}):
-            text = foreign.describe(number)
-            if text:
-                output.note(f"job {number}: {text}")
-        return retried
 
-    return _apply_change(context, _Request.RETRY, "queued", retry, words, as_json)
+def _retry(context: CliContext, queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+    """Queue the jobs again, say what may surprise about that, and return those that were queued."""
+    being_cancelled = [key.id for key in queue.requests.list_cancels() if is_among(key.id, ids)]
+    if being_cancelled:
+        fix = f"gridtui job wait {being_cancelled[0].number}, then retry"
+        output.warning(f"still being cancelled: {_format_ids(being_cancelled)}; fix: {fix}")
+
+    retried = queue.requests.retry(ids)
+    numbers = sorted({id.number for id in retried})
+    _warn_of_survivors(queue, set(retried))
+    if any(queue.spec(number).snapshot for number in numbers):
+        output.note("a retry uses the same files as before; to send your edits, submit the job again")
+
+    foreign = formats.ForeignJobs(context, queue)
+    for number in numbers:
+        advice = foreign.describe(number)
+        if advice:
+            output.note(f"job {number}: {advice}")
+    return retried
 
 
 @subcommand("hold", changes=True)
@@ -232,9 +329,11 @@ def hold_command(context: CliContext, **options: Any) -> int:
 @_job_options
 def release_command(context: CliContext, **options: Any) -> int:
     """Release held jobs, so that they start or resume."""
-    return _apply_change(
-        context, _Request.RELEASE, "released", lambda queue, ids: queue.requests.release(ids), **options
-    )
+
+    def release(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
+        return queue.requests.release(ids)
+
+    return _apply_change(context, _Request.RELEASE, "released", release, **options)
 
 
 @subcommand("priority", changes=True)
@@ -248,7 +347,9 @@ def release_command(context: CliContext, **options: Any) -> int:
 )
 @_job_options
 def priority_command(context: CliContext, priority: int, **options: Any) -> int:
-    """Change the priority of submissions. Among your own jobs, higher priorities start first. An array has one priority."""
+    """Change the priority of submissions. Among your own jobs, higher priorities start first. An array has one
+    priority.
+    """
 
     def prioritise(queue: Queue, ids: Sequence[JobId]) -> Sequence[JobId]:
         return queue.requests.prioritise(ids, priority)

@@ -1,10 +1,14 @@
-"""`gridtui job show` and `gridtui job explain`: the details of one job."""
+"""`gridtui job show` and `gridtui job explain`: the details of one job.
+
+A submission holds one job, or an array whose elements are jobs. Its spec says what they run and what they need. An
+attempt is one run of a job. A field is one line of `job show`: a name and a text. Fields without text are not printed.
+"""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import fields, is_dataclass, replace
+from dataclasses import dataclass, fields, is_dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -29,10 +33,29 @@ from .fetch import describe_remaining_files, format_fetch_hint
 
 if TYPE_CHECKING:
     from ...jobs.placement import NodeExplanation
-    from ...jobs.queue import JobDependency, SubmissionProgress
+    from ...jobs.queue import JobDependency, Queue, SubmissionProgress
 
 _MAX_ROWS = 20
 """Array elements that are listed individually."""
+_NAME_WIDTH = 11
+"""The width of the fields' names."""
+
+
+@dataclass(frozen=True, slots=True)
+class _JobDetails:
+    """What `job show` prints, either about one job or about a whole array."""
+
+    submission: SubmissionProgress
+    spec: Spec
+    dependencies: Sequence[JobDependency]
+    jobs: Sequence[Job]
+    """The one job, or all elements of the array."""
+    job: Job | None
+    """The one job, or None for a whole array."""
+    attempts: Sequence[Attempt]
+    """The attempts of `job`."""
+    attempts_with_files: Sequence[Attempt]
+    """The attempts that have left files on their nodes."""
 
 
 @subcommand("show")
@@ -42,61 +65,78 @@ _MAX_ROWS = 20
 def show_command(context: CliContext, word: str, as_yaml: bool, as_json: bool) -> int:
     """Show the details of a job: its command, requirements, attempts and outputs."""
     id = JobId.parse(word)
-    is_current = not as_yaml and visits.refresh_states(context, [id])
-    with open_queue(context) as queue:
-        spec = queue.spec(id.number)
-        after = queue.dependencies(id.number)
-        (submission,) = queue.progress(numbers=[id.number])
-        if as_yaml:
-            _print_yaml(spec, after, queue.jobs(numbers=[id.number]) if submission.array else [])
-            return exits.OK
-        whole = submission.array and id.index is None
-        jobs = queue.jobs(numbers=[id.number]) if whole else [queue.job(id)]
-        attempts = [] if whole else queue.attempts(jobs[0].id)
-        kept = [attempt for attempt in find_leftovers(queue, [id]) if attempt.kept]
-        if not is_current and any(job.state not in ENDED for job in jobs):
-            formats.note_if_outdated(queue)
-        foreign = formats.ForeignJobs(context, queue).describe(id.number)
-        if foreign and any(job.state not in ENDED for job in jobs):
-            output.note(f"job {id.number}: {foreign}")
-    if as_json:
-        output.document(
-            {
-                "schema": 1,
-                "submission": formats.submission_document(submission),
-                "job": None if whole else formats.job_document(jobs[0]),
-                "spec": _to_json(spec),
-                "repository": {
-                    "root": get_checkout(spec).root or spec.project,
-                    "commit": get_checkout(spec).commit,
-                    "dirty": get_checkout(spec).is_dirty,
-                }
-                if get_checkout(spec).commit
-                else None,
-                "inputs": _list_inputs(spec),
-                "after": [{"id": str(need.after.id), "how": need.after.how, "met": need.met} for need in after],
-                "attempts": [formats.attempt_document(attempt) for attempt in attempts],
-                "kept": [describe_remaining_files(attempt) for attempt in kept],
-            },
-            ascii_only=True,
-        )
+    if as_yaml:
+        with open_queue(context) as queue:
+            _print_yaml(queue, id.number)
         return exits.OK
-    engine = next((job.engine for job in jobs if job.engine), spec.engine)
-    _print_summary(
-        submission, replace(spec, engine=notable_engine(engine)), after, None if whole else jobs[0], attempts
-    )
-    if whole:
-        _print_elements(submission, jobs)
-    elif attempts:
-        _print_attempts(spec, attempts)
-    _print_remaining_files(kept)
+
+    is_current = visits.refresh_states(context, [id])
+    with open_queue(context) as queue:
+        details = _read_details(queue, id)
+        is_unfinished = any(job.state not in ENDED for job in details.jobs)
+        if is_unfinished and not is_current:
+            formats.note_if_outdated(queue)
+        advice = formats.ForeignJobs(context, queue).describe(id.number)
+        if is_unfinished and advice:
+            output.note(f"job {id.number}: {advice}")
+
+    if as_json:
+        _print_json(details)
+        return exits.OK
+
+    _print_summary(details)
+    if details.job is None:
+        _print_elements(details.submission, details.jobs)
+    elif details.attempts:
+        _print_attempts(details.spec, details.attempts)
+    _print_remaining_files(details.attempts_with_files)
     return exits.OK
 
 
+def _read_details(queue: Queue, id: JobId) -> _JobDetails:
+    """Read everything about a job, or about a whole array if `id` has no index. Raises UsageError if it is unknown."""
+    spec = queue.spec(id.number)
+    dependencies = queue.dependencies(id.number)
+    (submission,) = queue.progress(numbers=[id.number])
+
+    is_whole_array = submission.array and id.index is None
+    job = None if is_whole_array else queue.job(id)
+    jobs = [job] if job else queue.jobs(numbers=[id.number])
+    attempts = queue.attempts(job.id) if job else []
+    attempts_with_files = [attempt for attempt in find_leftovers(queue, [id]) if attempt.kept]
+    return _JobDetails(submission, spec, dependencies, jobs, job, attempts, attempts_with_files)
+
+
+def _print_json(details: _JobDetails) -> None:
+    """Print the document of `job show --json`."""
+    spec = details.spec
+    checkout = get_checkout(spec)
+    repository = None
+    if checkout.commit:
+        repository = {"root": checkout.root or spec.project, "commit": checkout.commit, "dirty": checkout.is_dirty}
+    dependencies = [
+        {"id": str(dependency.after.id), "how": dependency.after.how, "met": dependency.met}
+        for dependency in details.dependencies
+    ]
+    body = {
+        "schema": 1,
+        "submission": formats.submission_document(details.submission),
+        "job": formats.job_document(details.job) if details.job else None,
+        "spec": _to_json(spec),
+        "repository": repository,
+        "inputs": _list_inputs(spec),
+        "after": dependencies,
+        "attempts": [formats.attempt_document(attempt) for attempt in details.attempts],
+        "kept": [describe_remaining_files(attempt) for attempt in details.attempts_with_files],
+    }
+    output.document(body, ascii_only=True)
+
+
 def _to_json(value: Any) -> Any:
-    """Convert a specification to JSON values. Sandbox levels become their names."""
+    """Convert a spec, or any part of it, to JSON values. Sandbox levels become their names."""
     if is_dataclass(value):
-        return {item.name: _to_json(getattr(value, item.name)) for item in fields(value) if item.name[0] != "_"}
+        public_names = [field.name for field in fields(value) if not field.name.startswith("_")]
+        return {name: _to_json(getattr(value, name)) for name in public_names}
     if isinstance(value, Mapping):
         return {key: _to_json(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
@@ -105,111 +145,136 @@ def _to_json(value: Any) -> Any:
 
 
 def _list_inputs(spec: Spec) -> list[dict[str, object]] | None:
-    """List the input files; None if they have no snapshot."""
+    """Return the JSON of a job's input files, from the snapshot that was taken at submission.
+
+    Return None if the job has inputs but no snapshot lists them.
+    """
     from ...jobs.staging import snapshots
 
     if not spec.snapshot:
         return None if spec.inputs else []
     files = snapshots.list_files(spec.snapshot)
-    return None if files is None else [{"name": file.name, "size": file.size, "sha256": file.digest} for file in files]
+    if files is None:
+        return None
+    return [{"name": file.name, "size": file.size, "sha256": file.digest} for file in files]
 
 
-def _print_yaml(spec: Spec, after: Sequence[JobDependency], jobs: Sequence[Job]) -> None:
+def _print_yaml(queue: Queue, number: int) -> None:
+    """Print a job file from which `submit -f` would make the same submission."""
     from ...jobs.spec import format_yaml
 
-    each = [job.item for job in jobs] if any(job.item for job in jobs) else []
-    array = [job.id.index for job in jobs if job.id.index is not None]
-    output.data(format_yaml(spec, array=array, each=each, after=[dependency.after for dependency in after]))
+    spec = queue.spec(number)
+    after = [dependency.after for dependency in queue.dependencies(number)]
+    (submission,) = queue.progress(numbers=[number])
+    elements = queue.jobs(numbers=[number]) if submission.array else []
+
+    indexes = [job.id.index for job in elements if job.id.index is not None]
+    items = [job.item for job in elements]  # the lines of --each
+    output.data(format_yaml(spec, array=indexes, each=items if any(items) else [], after=after))
 
 
-def _print_summary(
-    submission: SubmissionProgress,
-    spec: Spec,
-    after: Sequence[JobDependency],
-    job: Job | None,
-    attempts: Sequence[Attempt],
-) -> None:
-    title = f"{job.id if job else submission.number}{f': {submission.name}' if submission.name else ''}"
+def _print_summary(details: _JobDetails) -> None:
+    """Print the title, the fields, and the command."""
+    submission = details.submission
+    title = str(details.job.id if details.job else submission.number)
+    if submission.name:
+        title += f": {submission.name}"
     output.data(output.styled(clean(title), "bold"))
-    now = time.time()
-    state = job.state if job else overall_state(submission.counts)
-    reason = formats.format_reason(job) if job else format_counts(submission.counts)
-    lines = [
-        ("state", output.styled(state, style) if (style := formats.STYLES.get(state)) else state),
-        ("why" if job else "jobs", clean(reason)),
-        ("why", clean(submission.why) if spec.engine and not job else ""),
-        ("engine", clean((format_engine(job) if job else "") or spec.engine)),
-        ("options", clean(format_options(spec.engine_options))),
-        ("node", clean(format_place(job)) if job else ""),
-        ("item", clean(job.item) if job else ""),
-        ("submitted", f"{format_timestamp(submission.submitted)} by {clean(submission.user)}"),
-        ("waited", formats.format_wait_time(job, attempts[0] if attempts else None) if job else ""),
-        (
-            "took",
-            formats.format_run_time(job.started, job.ended, now, over=job.state in ENDED)
-            if job
-            else formats.format_submission_time(submission, now),
-        ),
-        ("after", ", ".join(map(_format_dependency, after))),
-        *_spec_fields(spec, submission.priority),
-        ("limits", clean(str(attempts[-1].limits), 300) if attempts and attempts[-1].limits else ""),
-    ]
-    first, *rest = spec.command.rstrip("\n").split("\n")
-    for name, text in lines:
+
+    for name, text in _list_fields(details):
         if text:
-            output.data(f"{name + ':':<11} {text}")
-    output.data(f"{'command:':<11} {clean(first, 1000)}")
-    for line in rest:
-        output.data(f"{'':<11} {clean(line, 1000)}")
+            _print_field(f"{name}:", text)
+
+    first_line, *other_lines = details.spec.command.rstrip("\n").split("\n")
+    _print_field("command:", clean(first_line, 1000))
+    for line in other_lines:
+        _print_field("", clean(line, 1000))
 
 
-def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
-    from ...jobs.placement.rules import format_gpus
-    from ...jobs.spec.parsers import format_hours, format_mount, format_sandbox
+def _print_field(label: str, text: str) -> None:
+    output.data(f"{label:<{_NAME_WIDTH}} {text}")
 
-    needs = spec.needs
-    sandbox = spec.sandbox
-    idle = spec.idle
-    requested = [f"{needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}"]
-    requested += [f"{size(needs.memory)} of memory"] if needs.memory else []
-    requested += [format_gpus(needs)] if needs.gpus else []
-    requested += [f"{size(needs.gpu_memory)} free on each"] if needs.gpu_memory else []
-    requested += [f"{size(needs.disk)} of disk"] if needs.disk else []
-    requested[-1] += f" on each of {spec.nodes} nodes" * (spec.nodes > 1) + ", under MPI" * spec.mpi
-    requested += [f"{duration(needs.wall)} at most"] if needs.wall else []
-    isolation = [format_sandbox(sandbox.least, sandbox.most), "network" if sandbox.network else "no network"]
-    if sandbox.weakest:
-        isolation[0] = f"the weakest of {isolation[0]}"
-    if spec.engine:
-        isolation = [f"decided by {spec.engine}"]
-    isolation += [sandbox.image] if sandbox.image else []
-    isolation += [f"mount {format_mount(mount)}" for mount in sandbox.mounts]
-    idle_text = ""
-    if idle:
-        parts = [f"after {duration(idle.after)} of inactivity", f"load below {idle.load:g} per CPU"]
-        parts += [format_hours(idle.hours)] if idle.hours else []
-        parts += ["on battery too"] if idle.battery else []
-        idle_text = ", ".join(parts)
+
+def _list_fields(details: _JobDetails) -> list[tuple[str, str]]:
+    """Return all fields except the command: first how the job is doing, and then what was submitted."""
+    used_engines = [job.engine for job in details.jobs if job.engine]
+    engine = used_engines[0] if used_engines else details.spec.engine
+    # From here on, the spec names an engine only if that is a scheduler such as Slurm.
+    spec = replace(details.spec, engine=notable_engine(engine))
+
+    if details.job:
+        progress = _list_job_fields(details.job, details.submission, spec, details.attempts)
+    else:
+        progress = _list_array_fields(details.submission, spec)
+    dependencies = ", ".join(_format_dependency(dependency) for dependency in details.dependencies)
+    limits = details.attempts[-1].limits if details.attempts else None
     return [
-        ("needs", ", ".join(requested)),
+        *progress,
+        ("after", dependencies),
+        *_list_spec_fields(spec, details.submission.priority),
+        ("limits", clean(str(limits), 300) if limits else ""),
+    ]
+
+
+def _list_job_fields(
+    job: Job, submission: SubmissionProgress, spec: Spec, attempts: Sequence[Attempt]
+) -> list[tuple[str, str]]:
+    """Return the fields that say how one job is doing."""
+    first_attempt = attempts[0] if attempts else None
+    return [
+        ("state", _format_state(job.state)),
+        ("why", clean(formats.format_reason(job))),
+        ("engine", clean(format_engine(job) or spec.engine)),
+        ("options", clean(format_options(spec.engine_options))),
+        ("node", clean(format_place(job))),
+        ("item", clean(job.item)),
+        ("submitted", _format_origin(submission)),
+        ("waited", formats.format_wait_time(job, first_attempt)),
+        ("took", formats.format_run_time(job.started, job.ended, time.time(), over=job.state in ENDED)),
+    ]
+
+
+def _list_array_fields(submission: SubmissionProgress, spec: Spec) -> list[tuple[str, str]]:
+    """Return the fields that say how a whole array is doing."""
+    return [
+        ("state", _format_state(overall_state(submission.counts))),
+        ("jobs", clean(format_counts(submission.counts))),
+        ("why", clean(submission.why) if spec.engine else ""),
+        ("engine", clean(spec.engine)),
+        ("options", clean(format_options(spec.engine_options))),
+        ("submitted", _format_origin(submission)),
+        ("took", formats.format_submission_time(submission, time.time())),
+    ]
+
+
+def _format_state(state: JobState) -> str:
+    style = formats.STYLES.get(state)
+    return output.styled(state, style) if style else state
+
+
+def _format_origin(submission: SubmissionProgress) -> str:
+    return f"{format_timestamp(submission.submitted)} by {clean(submission.user)}"
+
+
+def _list_spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
+    """Return the fields that say what was submitted."""
+    labels = [f"{key}={value}" for key, value in spec.labels.items()]
+    return [
+        ("needs", _format_needs(spec)),
         ("where", clean(spec.where)),
-        ("sandbox", clean(", ".join(isolation))),
-        ("idle", idle_text),
+        ("sandbox", clean(_format_isolation(spec))),
+        ("idle", _format_idle_rule(spec)),
         ("verify", clean(describe_verification(spec.verify))),
         ("retries", str(spec.retries) if spec.retries else ""),
         ("priority", str(priority) if priority else ""),
-        ("labels", clean(", ".join(f"{key}={value}" for key, value in spec.labels.items()))),
+        ("labels", clean(", ".join(labels))),
         # Values may be secrets, so only --yaml and --json print them.
         ("env", clean(", ".join(spec.env))),
         ("arguments", clean(spec.arguments)),
         ("secrets", clean(", ".join((*spec.secrets, *spec.secret_files)))),
         ("login", spec.user),
         ("project", clean(spec.project)),
-        (
-            "commit",
-            get_checkout(spec).commit
-            and f"{get_checkout(spec).commit}, {'with' if get_checkout(spec).is_dirty else 'no'} uncommitted changes",
-        ),
+        ("commit", _format_commit(spec)),
         ("data", clean(", ".join(spec.data))),
         ("checkpoints", clean(", ".join(spec.checkpoints))),
         ("inputs", clean(", ".join(file.name for file in spec.inputs))),
@@ -219,39 +284,124 @@ def _spec_fields(spec: Spec, priority: int) -> list[tuple[str, str]]:
     ]
 
 
+def _format_needs(spec: Spec) -> str:
+    """Describe the requested resources: `4 CPUs, 8 GB of memory on each of 2 nodes, under MPI, 1 h at most`."""
+    from ...jobs.placement.rules import format_gpus
+
+    needs = spec.needs
+    resources = [formats.format_cpus(needs.cpus)]
+    if needs.memory:
+        resources.append(f"{size(needs.memory)} of memory")
+    if needs.gpus:
+        resources.append(format_gpus(needs))
+    if needs.gpu_memory:
+        resources.append(f"{size(needs.gpu_memory)} free on each")
+    if needs.disk:
+        resources.append(f"{size(needs.disk)} of disk")
+
+    text = ", ".join(resources)
+    if spec.nodes > 1:
+        text += f" on each of {spec.nodes} nodes"
+    if spec.mpi:
+        text += ", under MPI"
+    if needs.wall:
+        text += f", {duration(needs.wall)} at most"
+    return text
+
+
+def _format_isolation(spec: Spec) -> str:
+    """Describe the job's sandbox: its levels, network, image and mounts. `spec.engine` must be a scheduler or empty."""
+    from ...jobs.spec.parsers import format_mount, format_sandbox
+
+    sandbox = spec.sandbox
+    if spec.engine:
+        parts = [f"decided by {spec.engine}"]
+    else:
+        levels = format_sandbox(sandbox.least, sandbox.most)
+        if sandbox.weakest:
+            levels = f"the weakest of {levels}"
+        parts = [levels, "network" if sandbox.network else "no network"]
+
+    if sandbox.image:
+        parts.append(sandbox.image)
+    parts += [f"mount {format_mount(mount)}" for mount in sandbox.mounts]
+    return ", ".join(parts)
+
+
+def _format_idle_rule(spec: Spec) -> str:
+    """Describe when a node counts as idle for this job, or return "" if the job does not wait for idle nodes."""
+    from ...jobs.spec.parsers import format_hours
+
+    idle = spec.idle
+    if not idle:
+        return ""
+    parts = [f"after {duration(idle.after)} of inactivity", f"load below {idle.load:g} per CPU"]
+    if idle.hours:
+        parts.append(format_hours(idle.hours))
+    if idle.battery:
+        parts.append("on battery too")
+    return ", ".join(parts)
+
+
+def _format_commit(spec: Spec) -> str:
+    checkout = get_checkout(spec)
+    if not checkout.commit:
+        return ""
+    changes = "with uncommitted changes" if checkout.is_dirty else "no uncommitted changes"
+    return f"{checkout.commit}, {changes}"
+
+
 def _format_dependency(dependency: JobDependency) -> str:
-    met = {None: "pending", True: "met", False: "cannot be met"}[dependency.met]
-    return f"{dependency.after.id}:{dependency.after.how} ({met})"
+    """Return the job that is waited for, what is expected of it, and whether that has happened."""
+    if dependency.met is None:
+        state = "pending"
+    elif dependency.met:
+        state = "met"
+    else:
+        state = "cannot be met"
+    return f"{dependency.after.id}:{dependency.after.how} ({state})"
 
 
 def _print_attempts(spec: Spec, attempts: Sequence[Attempt]) -> None:
+    """Print the table of a job's attempts, and then the remarks on each."""
     output.data("")
-    rows = []
-    for attempt in attempts:
-        how = attempt.why or ("" if attempt.exit is None else f"exit {attempt.exit}")
-        how = "; ".join(filter(None, (f"result {attempt.verdict}", attempt.why))) if attempt.verdict else how
-        rows.append(
-            (
-                str(attempt.key.attempt),
-                ",".join((attempt.node, *attempt.peers)),
-                format_engine(attempt) or attempt.engine,
-                format_timestamp(attempt.placed),
-                formats.format_run_time(attempt.started, attempt.ended, time.time(), over=attempt.ended is not None),
-                "" if attempt.cpu is None else duration(attempt.cpu),
-                "" if attempt.memory is None else size(attempt.memory),
-                "" if attempt.level is None else attempt.level.word,
-                how,
-                attempt.fetched,
-            )
-        )
     head = ("ATTEMPT", "NODE", "ENGINE", "PLACED", "TIME", "CPU", "MEMORY", "SANDBOX", "RESULT", "OUTPUTS")
-    formats.print_table(head, rows, (0,))
+    formats.print_table(head, [_format_attempt(attempt) for attempt in attempts], right=(0,))
+
     for attempt in attempts:
-        for hint in filter(None, (format_requeues(attempt), *formats.usage_hints(spec, attempt))):
-            output.note(f"attempt {attempt.key.attempt}: {hint}")
+        remarks = [format_requeues(attempt), *formats.usage_hints(spec, attempt)]
+        for remark in remarks:
+            if remark:
+                output.note(f"attempt {attempt.key.attempt}: {remark}")
+
+
+def _format_attempt(attempt: Attempt) -> tuple[str, ...]:
+    """Return an attempt's row in the table. What is not known yet is empty."""
+    return (
+        str(attempt.key.attempt),
+        ",".join((attempt.node, *attempt.peers)),
+        format_engine(attempt) or attempt.engine,
+        format_timestamp(attempt.placed),
+        formats.format_run_time(attempt.started, attempt.ended, time.time(), over=attempt.ended is not None),
+        "" if attempt.cpu is None else duration(attempt.cpu),
+        "" if attempt.memory is None else size(attempt.memory),
+        "" if attempt.level is None else attempt.level.word,
+        _format_result(attempt),
+        attempt.fetched,
+    )
+
+
+def _format_result(attempt: Attempt) -> str:
+    """Say how an attempt has ended. It has a verdict if its result was compared with those of other nodes."""
+    if attempt.verdict:
+        return formats.join_nonempty(f"result {attempt.verdict}", attempt.why)
+    if attempt.why:
+        return attempt.why
+    return "" if attempt.exit is None else f"exit {attempt.exit}"
 
 
 def _print_remaining_files(attempts: Sequence[Attempt]) -> None:
+    """Print which files the attempts have left on their nodes, and the command that fetches them."""
     if not attempts:
         return
     output.data("")
@@ -266,24 +416,22 @@ def _print_remaining_files(attempts: Sequence[Attempt]) -> None:
         for attempt in attempts[:_MAX_ROWS]
         if attempt.kept
     ]
-    output.table(("JOB", "ATTEMPT", "NODE", "FILES LEFT", "SIZE"), rows, (1, 4))
+    output.table(("JOB", "ATTEMPT", "NODE", "FILES LEFT", "SIZE"), rows, right=(1, 4))
     output.note(format_fetch_hint((attempt.key.id, attempt.kept) for attempt in attempts))
 
 
 def _print_elements(submission: SubmissionProgress, jobs: Sequence[Job]) -> None:
     """List the notable elements of an array, failed ones first."""
     notable = [job for job in jobs if job.state not in (JobState.SUCCEEDED, JobState.QUEUED, JobState.HELD)]
-    notable.sort(key=lambda job: job.state not in (JobState.FAILED, JobState.LOST))
     if not notable:
         return
+    failed = [job for job in notable if job.state in (JobState.FAILED, JobState.LOST)]
+    others = [job for job in notable if job.state not in (JobState.FAILED, JobState.LOST)]
+    shown = (failed + others)[:_MAX_ROWS]
+
+    rows = [(str(job.id), job.state, job.node, format_engine(job), formats.format_reason(job)) for job in shown]
     output.data("")
-    formats.print_table(
-        ("JOB", "STATE", "NODE", "ENGINE", "WHY"),
-        [
-            (str(job.id), job.state, job.node, format_engine(job), formats.format_reason(job))
-            for job in notable[:_MAX_ROWS]
-        ],
-    )
+    formats.print_table(("JOB", "STATE", "NODE", "ENGINE", "WHY"), rows)
     if len(notable) > _MAX_ROWS:
         output.note(f"and {len(notable) - _MAX_ROWS:,} more: gridtui job list {submission.number} --elements")
 
@@ -299,17 +447,10 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
     id = JobId.parse(word)
     fleet = choose_fleet(context, [id])
     with open_queue(context) as queue:
-        submissions = queue.progress(numbers=[id.number])
-        if submissions and submissions[0].array and id.index is None:
-            # All elements have the same requirements.
-            (job,) = queue.jobs(numbers=[id.number], limit=1)
-            if notable_engine(job.engine):  # only a waiting element has the scheduler's reason
-                (job,) = queue.jobs(numbers=[id.number], states=[JobState.QUEUED], limit=1) or [job]
-            id = job.id
-        else:
-            job = queue.job(id)
-    explanations = run(fleet.jobs.explain(id))
+        job = _choose_job_to_explain(queue, id)
+    explanations = run(fleet.jobs.explain(job.id))
     fleet.jobs.close()
+
     if as_json:
         nodes = [
             {"node": result.node, "answer": result.answer, "score": result.score, "why": result.reason}
@@ -321,24 +462,39 @@ def explain_command(context: CliContext, word: str, as_json: bool) -> int:
     return exits.OK if any(result.answer != "no" for result in explanations) else exits.FAILED
 
 
+def _choose_job_to_explain(queue: Queue, id: JobId) -> Job:
+    """Return the job with this id. For a whole array, return one element, because all have the same requirements."""
+    submissions = queue.progress(numbers=[id.number])
+    is_whole_array = submissions and submissions[0].array and id.index is None
+    if not is_whole_array:
+        return queue.job(id)
+
+    (job,) = queue.jobs(numbers=[id.number], limit=1)
+    if notable_engine(job.engine):  # a scheduler, which gives its reason only for a waiting element
+        waiting = queue.jobs(numbers=[id.number], states=[JobState.QUEUED], limit=1)
+        if waiting:
+            return waiting[0]
+    return job
+
+
 def _print_explanations(job: Job, explanations: Sequence[NodeExplanation]) -> None:
-    engine = format_engine(job)
-    if engine:
-        output.note(clean(f"{job.id} ({engine}) is {job.state}{f': {job.why}' if job.why else ''}"))
+    """Print the job's state, and a table that says for each node whether it can run the job, and why."""
+    scheduler = format_engine(job)
+    if scheduler:
+        reason = f": {job.why}" if job.why else ""
+        output.note(clean(f"{job.id} ({scheduler}) is {job.state}{reason}"))
     elif job.state is not JobState.QUEUED:
         output.note(f"{job.id} ({job.state}), if it started now:")
     elif job.why:
         output.note(clean(f"{job.id} is waiting: {job.why}"))
-    if engine and not any(result.score for result in explanations):
-        output.table(
-            ("NODE", "ANSWER", "WHY"), [(result.node, result.answer, result.reason) for result in explanations]
-        )
+
+    if scheduler and not any(result.score for result in explanations):
+        rows_without_score = [(result.node, result.answer, result.reason) for result in explanations]
+        output.table(("NODE", "ANSWER", "WHY"), rows_without_score)
         return
-    output.table(
-        ("NODE", "ANSWER", "SCORE", "WHY"),
-        [
-            (result.node, result.answer, "" if result.answer == "no" else f"{result.score:.2f}", result.reason)
-            for result in explanations
-        ],
-        (2,),
-    )
+
+    rows = []
+    for result in explanations:
+        score = "" if result.answer == "no" else f"{result.score:.2f}"
+        rows.append((result.node, result.answer, score, result.reason))
+    output.table(("NODE", "ANSWER", "SCORE", "WHY"), rows, right=(2,))

@@ -1,4 +1,8 @@
-"""`gridtui job dispatch`: run the dispatcher in the foreground, or install it as a systemd user unit."""
+"""`gridtui job dispatch`: run the dispatcher in the foreground, or install it as a systemd user unit.
+
+The dispatcher starts jobs, watches them and fetches their outputs. Only the process that holds the queue's lease may
+do that. A `Stop` counts how often the user has asked to stop, as with Ctrl-C.
+"""
 
 from __future__ import annotations
 
@@ -32,16 +36,21 @@ _INTERVAL = 1.0
 def dispatch_command(
     context: CliContext, until_done: bool, standby: bool, install_unit: bool, remove_unit: bool, print_unit: bool
 ) -> int:
-    """Start jobs, monitor them and fetch their outputs until stopped. One dispatcher runs at a time, and nothing is lost if it dies.
+    """Start jobs, monitor them and fetch their outputs until stopped. One dispatcher runs at a time, and nothing is
+    lost if it dies.
 
     The dashboard and `gridtui job wait` also dispatch while they run. Ctrl-C stops the dispatcher, not the jobs.
     """
-    if install_unit + remove_unit + print_unit + (until_done or standby) > 1:
+    modes = [install_unit, remove_unit, print_unit, until_done or standby]
+    if modes.count(True) > 1:
         raise UsageError("cannot combine --install, --remove or --print-unit with other options")
     if print_unit or install_unit or remove_unit:
         from ..units import manage_jobs_unit
 
-        return manage_jobs_unit(context, "print" if print_unit else "install" if install_unit else "remove")
+        if print_unit:
+            return manage_jobs_unit(context, "print")
+        return manage_jobs_unit(context, "install" if install_unit else "remove")
+
     fleet = context.prompting_fleet()
     context.warn_of_network_state()
     fleet.job_view.judges_health = not until_done  # a service records history; a single run needs only the job login
@@ -49,6 +58,7 @@ def dispatch_command(
 
 
 async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
+    """Dispatch until the work is done or a signal arrives, and report meanwhile. Return the exit status."""
     interrupts = InterruptHandler("running jobs continue", hangup=True)
     stop = interrupts.stop
     pause_dispatcher_on_suspend(fleet.job_system.dispatching)
@@ -60,38 +70,44 @@ async def _dispatch(fleet: FleetCore, until_done: bool, standby: bool) -> int:
 
     interrupts.cancel_on_repeat(task)
     fleet.jobs.on_warning = on_warning
-    reporters = [asyncio.create_task(part(fleet)) for part in (_show_counts, _warn_session_bound, _follow_inventory)]
+    side_tasks = [
+        asyncio.create_task(_show_counts(fleet)),
+        asyncio.create_task(_warn_session_bound(fleet)),
+        asyncio.create_task(_follow_inventory(fleet)),
+    ]
     try:
         await task
     except asyncio.CancelledError:
         if not stop.count:
             raise
     finally:
-        for part in reporters:
-            part.cancel()
+        for side_task in side_tasks:
+            side_task.cancel()
         output.progress("")
     return interrupts.status if stop.count else exits.OK
 
 
 async def _run_dispatcher(fleet: FleetCore, stop: Stop, until_done: bool, standby: bool) -> None:
     """Run the dispatcher. With `standby`, wait for the lease first."""
-    reported = False
+    has_announced = False
     while not stop.count:
         try:
             await fleet.jobs.dispatch(stop, until_done=until_done)
             return
         except LockedError as error:
             if not standby:
-                raise LockedError(
-                    _describe_dispatcher(fleet) or str(error.message), hint="--standby waits until it ends"
-                ) from None
-        if not reported:
-            reported = True
-            output.note(f"standing by: {_describe_dispatcher(fleet) or 'another dispatcher is running'}")
+                message = _describe_dispatcher(fleet) or str(error.message)
+                raise LockedError(message, hint="--standby waits until it ends") from None
+
+        if not has_announced:
+            has_announced = True
+            holder = _describe_dispatcher(fleet) or "another dispatcher is running"
+            output.note(f"standing by: {holder}")
         await asyncio.sleep(_INTERVAL)
 
 
 async def _follow_inventory(fleet: FleetCore) -> None:
+    """Reload the inventory whenever it changes, until cancelled."""
     from ...inventory.reload import InventoryWatch
 
     async def reload() -> None:
@@ -105,6 +121,7 @@ async def _follow_inventory(fleet: FleetCore) -> None:
 
 
 def _describe_dispatcher(fleet: FleetCore) -> str:
+    """Name the process that holds the lease, or return "" if none does."""
     holder = fleet.jobs.dispatcher_info()
     return "" if holder is None else clean(f"process {holder.pid} on {holder.host} is already dispatching")
 
@@ -123,7 +140,10 @@ async def _show_counts(fleet: FleetCore) -> None:
     """Show job counts on a terminal."""
     while output.live():
         counts = fleet.jobs.counts()
-        live = {state: count for state, count in counts.items() if state in formats.ACTIVE}
+        active = {state: count for state, count in counts.items() if state in formats.ACTIVE}
+        text = format_counts(active) or "nothing to do"
         ended = formats.count_ended(counts)
-        output.progress(f"dispatching: {format_counts(live) or 'nothing to do'}{f'; {ended:,} ended' if ended else ''}")
+        if ended:
+            text += f"; {ended:,} ended"
+        output.progress(f"dispatching: {text}")
         await asyncio.sleep(_INTERVAL)

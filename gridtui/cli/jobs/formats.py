@@ -1,4 +1,9 @@
-"""Format jobs, submissions and attempts as text and as JSON."""
+"""Format jobs, submissions and attempts as text and as JSON.
+
+A submission holds one job or an array of jobs, and belongs to the inventory that it was submitted with. An attempt is
+one run of a job. The engine runs it: `ssh` is gridtui's own, and the others are schedulers such as Slurm. A dispatcher
+is the process that starts the jobs of one inventory and records their states.
+"""
 
 from __future__ import annotations
 
@@ -28,41 +33,67 @@ STYLES: Mapping[JobState, str] = {
     JobState.LOST: "red",
     JobState.CANCELLED: "yellow",
 }
-
+"""The colour of each state that has one."""
+ACTIVE = frozenset(JobState) - ENDED
 
 _MIN_HINT_SECONDS = 60.0
 """Shorter attempts (in seconds) say little about a job's requirements."""
-ACTIVE = frozenset(JobState) - ENDED
+_GIGABYTE = 1024**3
+
+
+def join_nonempty(*parts: str) -> str:
+    """Join the parts of a message with semicolons, leaving out the empty ones."""
+    return "; ".join(part for part in parts if part)
+
+
+def format_job_count(count: int) -> str:
+    """Return `1 job` or `1,200 jobs`."""
+    return "1 job" if count == 1 else f"{count:,} jobs"
+
+
+def format_cpus(cpus: float) -> str:
+    """Return `1 CPU` or `0.5 CPUs`."""
+    return "1 CPU" if cpus == 1 else f"{cpus:g} CPUs"
 
 
 def print_table(head: Sequence[str], rows: Sequence[Sequence[str]], right: Iterable[int] = ()) -> None:
     """Print a table, without its column ENGINE if that names only `ssh`. Right-aligned columns must come before it."""
-    at = head.index("ENGINE")
-    if not any(notable_engine(row[at]) for row in rows):
-        head, *rows = ([*row[:at], *row[at + 1 :]] for row in (head, *rows))
-    output.table(head, rows, right)
+    engine_column = head.index("ENGINE")
+
+    def drop_engine(row: Sequence[str]) -> list[str]:
+        return [*row[:engine_column], *row[engine_column + 1 :]]
+
+    if any(notable_engine(row[engine_column]) for row in rows):
+        output.table(head, rows, right)
+    else:
+        output.table(drop_engine(head), [drop_engine(row) for row in rows], right)
 
 
 def list_busy_engines(queue: Queue) -> list[str]:
     """Return the engines other than `ssh` that have jobs of the queue."""
-    return sorted(filter(notable_engine, queue.engines.active()))
+    return sorted(engine for engine in queue.engines.active() if notable_engine(engine))
 
 
 class ForeignJobs:
-    """Says how to continue the jobs that belong to other files than those of the current inventory. Loads no inventory."""
+    """Says how to continue jobs that belong to another inventory than the current one.
+
+    It compares only the paths of the inventories' files, and does not load them.
+    """
 
     def __init__(self, context: CliContext, queue: Queue) -> None:
         self._context = context
         self._queue = queue
         self._commands: dict[str, str] = {}
-        """By inventory: how a command for it begins, or "" if it needs no other."""
+        """The results of `_find_command`, by the inventory's id."""
 
     def describe(self, number: int) -> str:
-        """Return "" for a job of the current inventory, and for one that has a dispatcher."""
+        """Return advice on continuing a submission, or "" if it has the current inventory or a dispatcher."""
         records = self._queue.inventories
+        # The inventory of a job from an earlier release may be unknown. `claim` is then "" until one has claimed it.
         claim = records.earlier.find_claim(number)
         if claim == "":
             return f"{records.earlier.explain(number)}; to continue it: gridtui -i FILE job wait {number}"
+
         inventory = claim or records.find_owner(number)
         if inventory not in self._commands:
             self._commands[inventory] = self._find_command(inventory)
@@ -74,6 +105,7 @@ class ForeignJobs:
         return f"belongs to another inventory; to continue it: {command} {number}"
 
     def _find_command(self, inventory: str) -> str:
+        """Return `gridtui -i FILE job wait` for the inventory with this id, or "" if the user needs no such advice."""
         records = self._queue.inventories
         stored = records.get(inventory)
         may_have_moved = stored.is_gone and len(records.list_ids()) == 1
@@ -83,6 +115,7 @@ class ForeignJobs:
 
     @cached_property
     def _current_files(self) -> tuple[str, ...]:
+        """The real paths of the current inventory's files. There are none if it cannot be found."""
         from ...inventory import find
 
         with contextlib.suppress(GridtuiError):
@@ -90,29 +123,44 @@ class ForeignJobs:
         return ()
 
 
-def note_if_outdated(whole: Queue) -> None:
-    """Jobs start and end by themselves, but only a dispatcher records that."""
-    inventories = whole.inventories.list_ids()
-    for inventory in whole.inventories.list_active() if len(inventories) > 1 else inventories:
+def note_if_outdated(whole_queue: Queue) -> None:
+    """Tell the user if the stored states of jobs may be outdated, once for each inventory that has active jobs.
+
+    Jobs start and end by themselves, but only a dispatcher records that.
+    """
+    inventories = whole_queue.inventories.list_ids()
+    has_several = len(inventories) > 1
+    if has_several:
+        inventories = whole_queue.inventories.list_active()
+    for inventory in inventories:
         with Queue.open(inventory=inventory) as queue:
-            command = queue.inventories.get(inventory).format_command("job wait")
-            _note_if_outdated(queue, command if len(inventories) > 1 else "gridtui job wait")
+            command_with_inventory = queue.inventories.get(inventory).format_command("job wait")
+            _note_outdated_inventory(queue, command_with_inventory if has_several else "gridtui job wait")
 
 
-def _note_if_outdated(queue: Queue, command: str) -> None:
-    adoption = queue.controllers.describe_adoption()
+def _note_outdated_inventory(queue: Queue, command: str) -> None:
+    """Say why the states of one inventory's jobs may be outdated, if they may. `command` would update them."""
+    adoption = queue.controllers.describe_adoption()  # another machine has taken over the queue
     if adoption:
         output.warning(f"{adoption}, so these states are outdated")
-    elif holder := queue.dispatcher_info():
-        stall = holder.describe_stall()
+        return
+
+    dispatcher = queue.dispatcher_info()
+    if dispatcher:
+        stall = dispatcher.describe_stall()
         if stall:
             output.warning(f"{stall}, so these states are outdated; fix: resume or end it")
-        elif holder.silent:
-            output.warning(clean(f"no answer from {', '.join(sorted(holder.silent))}; {WAITS_FOR_NODE}", 1000))
+        elif dispatcher.silent:
+            silent_nodes = ", ".join(sorted(dispatcher.silent))
+            output.warning(clean(f"no answer from {silent_nodes}; {WAITS_FOR_NODE}", 1000))
     elif queue.engines.active():
-        last = queue.lease.read_last_heartbeat()
-        age = "may be outdated" if last is None else f"are {duration(max(0.0, time.time() - last))} old"
-        output.note(f"no dispatcher is running, so these states {age}; run {command}")
+        last_heartbeat = queue.lease.read_last_heartbeat()
+        if last_heartbeat is None:
+            verdict = "may be outdated"
+        else:
+            age = duration(max(0.0, time.time() - last_heartbeat))
+            verdict = f"are {age} old"
+        output.note(f"no dispatcher is running, so these states {verdict}; run {command}")
 
 
 def count_ended(counts: Mapping[JobState, int]) -> int:
@@ -126,58 +174,77 @@ def wait_reason(submission: SubmissionProgress) -> str:
 
 def format_reason(job: Job) -> str:
     """Return the reason for the job's state, in one line."""
-    if job.state in PLACED and not job.why:
+    if job.why:
+        return job.why
+    if job.state in PLACED:
         return f"attempt {job.attempt}" if job.attempt > 1 else ""
-    if job.exit and not job.why:
-        return f"exit {job.exit}"
-    return job.why
+    return f"exit {job.exit}" if job.exit else ""
 
 
 def format_run_time(started: float | None, ended: float | None, now: float, *, over: bool) -> str:
-    """Format the run time; empty before the start."""
-    if started is None:
-        return ""
+    """Format the time from the start until `ended` if the run is `over`, else until `now`. Empty if one is unknown."""
     until = ended if over else now
-    return duration(max(0.0, until - started)) if until is not None else ""
+    if started is None or until is None:
+        return ""
+    return duration(max(0.0, until - started))
 
 
 def format_submission_time(submission: SubmissionProgress, now: float) -> str:
+    """Format the run time of a whole submission."""
     return format_run_time(submission.started, submission.ended, now, over=submission.group is SubmissionStage.ENDED)
 
 
-def format_wait_time(job: Job, attempt: Attempt | None) -> str:
-    """Format the time from submission to the first start, or to now. Like Slurm's PendingTime, it includes holds and dependencies."""
-    return duration(_seconds_waited(job, attempt.started if attempt else None))
+def format_wait_time(job: Job, first_attempt: Attempt | None) -> str:
+    """Format the time from submission to the first start, or to now.
+
+    Like Slurm's PendingTime, it includes holds and dependencies.
+    """
+    first_start = first_attempt.started if first_attempt else None
+    return duration(_seconds_waited(job, first_start))
 
 
-def _seconds_waited(job: Job, began: float | None) -> float:
-    until = began or job.started or (job.ended if job.state in ENDED else None) or time.time()
+def _seconds_waited(job: Job, first_start: float | None) -> float:
+    """Return the seconds from submission to the start. A job that never started waited until its end, or until now."""
+    until = first_start or job.started
+    if not until and job.state in ENDED:
+        until = job.ended
+    if not until:
+        until = time.time()
     return max(0.0, until - job.submitted)
 
 
 def usage_hints(spec: Spec, attempt: Attempt) -> list[str]:
     """Report large differences between requested and used resources: `requested 8 CPUs, used 1.1`."""
-    hints: list[str] = []
-    needs = spec.needs
-    seconds = (attempt.ended or 0.0) - (attempt.started or attempt.placed)
+    seconds = (attempt.ended or 0.0) - (attempt.started or attempt.placed)  # negative while it runs
     if seconds < _MIN_HINT_SECONDS:
-        return hints
-    if attempt.memory is not None and needs.memory and _differ(needs.memory, attempt.memory, 1 << 30):
+        return []
+
+    hints = []
+    needs = spec.needs
+    if attempt.memory is not None and needs.memory and _differ_much(needs.memory, attempt.memory, least=_GIGABYTE):
         hints.append(f"requested {size(needs.memory)}, used {size(attempt.memory)}")
     # An idle job may have been frozen, which distorts its CPU use.
-    if attempt.cpu is not None and not spec.idle and _differ(needs.cpus, used := attempt.cpu / seconds, 1.0):
-        hints.append(f"requested {needs.cpus:g} CPU{'' if needs.cpus == 1 else 's'}, used {used:.1f}")
+    if attempt.cpu is not None and not spec.idle:
+        used_cpus = attempt.cpu / seconds
+        if _differ_much(needs.cpus, used_cpus, least=1.0):
+            hints.append(f"requested {format_cpus(needs.cpus)}, used {used_cpus:.1f}")
     return hints
 
 
-def _differ(requested: float, used: float, least: float) -> bool:
+def _differ_much(requested: float, used: float, least: float) -> bool:
     """Whether the values differ by more than a factor of two, and by at least `least`."""
-    return abs(requested - used) >= least and not requested / 2 <= used <= 2 * requested
+    is_within_factor = requested / 2 <= used <= 2 * requested
+    return abs(requested - used) >= least and not is_within_factor
 
 
 def job_document(job: Job, usage: JobUsage | None = None) -> dict[str, Any]:
-    """Build a job's JSON. `usage` adds CPU seconds, peak bytes and seconds waited. Fields may be added, never renamed."""
-    used = {"cpu": usage.cpu, "memory": usage.memory, "waited": _seconds_waited(job, usage.began)} if usage else {}
+    """Build a job's JSON. Fields may be added, but never renamed.
+
+    `usage` adds the CPU seconds, the peak memory in bytes, and the seconds that the job has waited.
+    """
+    used = {}
+    if usage:
+        used = {"cpu": usage.cpu, "memory": usage.memory, "waited": _seconds_waited(job, usage.began)}
     return {
         "id": str(job.id),
         "name": job.name,
@@ -203,12 +270,13 @@ def job_document(job: Job, usage: JobUsage | None = None) -> dict[str, Any]:
 
 
 def submission_document(submission: SubmissionProgress) -> dict[str, Any]:
+    """Build a submission's JSON. `counts` has the number of its jobs in each state that occurs."""
     return {
         "number": submission.number,
         "name": submission.name,
         "state": overall_state(submission.counts),
         "jobs": submission.jobs,
-        "counts": {name: submission.counts[name] for name in JobState if submission.counts.get(name)},
+        "counts": {state: submission.counts[state] for state in JobState if submission.counts.get(state)},
         "array": submission.array,
         "user": submission.user,
         "priority": submission.priority,
@@ -245,4 +313,7 @@ def attempt_document(attempt: Attempt) -> dict[str, Any]:
 
 
 def limit_fields(limits: JobLimits | None) -> dict[str, Any]:
-    return {"limits": list(limits.enforced) if limits else None, "limits_why": (limits and limits.why) or None}
+    """Return the JSON fields that say which limits a node enforces, and why it does not enforce the others."""
+    if not limits:
+        return {"limits": None, "limits_why": None}
+    return {"limits": list(limits.enforced), "limits_why": limits.why or None}

@@ -1,4 +1,8 @@
-"""`gridtui job handover` and `gridtui job adopt`: let the jobs go on without this machine, or without another."""
+"""`gridtui job handover` and `gridtui job adopt`: let the jobs go on without this machine, or without another.
+
+`handover` gives waiting jobs to the nodes, which start them without a dispatcher. `adopt` makes this machine the
+controller of a queue that another machine had, from the copies (replicas) that some nodes keep.
+"""
 
 from __future__ import annotations
 
@@ -13,21 +17,26 @@ from ...jobs.summaries import format_counts
 from ...model import clean, duration
 from .. import exits, output
 from ..base import CliContext, as_json, run, run_and_close, subcommand
+from .formats import format_job_count
 from .visits import open_visit, warn_of_ranks
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
     from ...jobs.replicas import Adoption
+    from ...jobs.visits import Handover
 
 _MAX_LINES = 10
+"""The most submissions that are named as still waiting."""
 
 
 @subcommand("handover")
 @as_json
 def handover_command(context: CliContext, as_json: bool) -> int:
-    """Give the waiting jobs and their inputs to the nodes, which start them by themselves. This machine may then be switched off.
+    """Give the waiting jobs and their inputs to the nodes, which start them by themselves. This machine may then be
+    switched off.
 
-    They stay handed over, and the jobs of an unreachable node never run elsewhere. `gridtui job wait` fetches the results.
+    They stay handed over, and the jobs of an unreachable node never run elsewhere. `gridtui job wait` fetches the
+    results.
 
     Exits with 0 if no job remains that needs a dispatcher to start, and with 1 otherwise.
     """
@@ -35,29 +44,41 @@ def handover_command(context: CliContext, as_json: bool) -> int:
 
 
 async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
+    """Give the waiting jobs to the nodes, close the fleet, print the result, and return the exit status."""
     try:
         async with open_visit(fleet, "handing the jobs over"):
             result = await fleet.jobs.hand_over()
-        warn_of_ranks(fleet, {placed.attempt.key.id.number for placed in fleet.job_system.queues.own.placed()})
+        placements = fleet.job_system.queues.own.placed()
+        warn_of_ranks(fleet, {placed.attempt.key.id.number for placed in placements})
     finally:
         await fleet.close()
+
     if as_json:
         remaining = [{"number": number, "why": why} for number, why in result.remaining.items()]
         output.document({"schema": 1, "nodes": result.nodes, "remaining": remaining})
     elif result.nodes:
-        output.table(("NODE", "JOBS"), [(name, f"{count:,}") for name, count in sorted(result.nodes.items())], (1,))
-    for number, why in list(result.remaining.items())[:_MAX_LINES]:
+        rows = [(name, f"{count:,}") for name, count in sorted(result.nodes.items())]
+        output.table(("NODE", "JOBS"), rows, right=(1,))
+    _print_remarks(fleet, result)
+    return exits.FAILED if result.remaining else exits.OK
+
+
+def _print_remarks(fleet: FleetCore, result: Handover) -> None:
+    """Say which jobs still need this machine, which nodes do not resume after a reboot, and what was handed over."""
+    remaining = list(result.remaining.items())
+    for number, why in remaining[:_MAX_LINES]:
         output.warning(clean(f"job {number} still waits here: {why}"))
-    if len(result.remaining) > _MAX_LINES:
-        output.warning(f"and {len(result.remaining) - _MAX_LINES:,} more")
+    if len(remaining) > _MAX_LINES:
+        output.warning(f"and {len(remaining) - _MAX_LINES:,} more")
+
     if result.volatile:
         output.note(clean(f"a reboot pauses the jobs on {fleet.fold(result.volatile)}"))
+
     total = sum(result.nodes.values())
     if total:
-        output.note(f"handed over {total:,} job{'s' * (total != 1)}; `gridtui job wait` fetches the results later")
-    elif not result.remaining:
+        output.note(f"handed over {format_job_count(total)}; `gridtui job wait` fetches the results later")
+    elif not remaining:
         output.note("no job is waiting")
-    return exits.FAILED if result.remaining else exits.OK
 
 
 @subcommand("adopt")
@@ -67,7 +88,8 @@ async def hand_over(fleet: FleetCore, as_json: bool = False) -> int:
 def adopt_command(context: CliContext, queue: str, force: bool, as_json: bool) -> int:
     """Take over a queue and its running jobs from the copies on the nodes of the setting jobs.replicas.
 
-    The nodes then refuse the previous controller. QUEUE is the queue's id, which is needed if there are copies of several.
+    The nodes then refuse the previous controller. QUEUE is the queue's id, which is needed if there are copies of
+    several.
 
     If the copy may be outdated, the command says why and changes nothing.
     """
@@ -75,16 +97,24 @@ def adopt_command(context: CliContext, queue: str, force: bool, as_json: bool) -
     fleet.jobs.on_warning = output.warning
 
     async def adopt() -> tuple[Adoption, Mapping[JobState, int]]:
-        return await fleet.jobs.adopt(queue, force=force), fleet.jobs.counts()
+        adoption = await fleet.jobs.adopt(queue, force=force)
+        return adoption, fleet.jobs.counts()
 
     result, counts = run_and_close(fleet, adopt())
     for text in result.warnings:
         output.warning(clean(text, 2000))
     if result.previous:
         output.note(clean(f"this machine's previous queue is now {result.previous}"))
+
     if as_json:
-        origin = {"queue": result.queue, "replica": result.replica, "copied": result.copied}
-        output.document({"schema": 1, **origin, "counts": {state.value: counts.get(state, 0) for state in JobState}})
+        body = {
+            "schema": 1,
+            "queue": result.queue,
+            "replica": result.replica,
+            "copied": result.copied,
+            "counts": {state.value: counts.get(state, 0) for state in JobState},
+        }
+        output.document(body)
     else:
         age = duration(time.time() - result.copied)
         output.data(

@@ -1,4 +1,8 @@
-"""Print a job's output as it arrives, with its progress bars, and report the attempts that fail."""
+"""Print a job's output as it arrives, with its progress bars, and report the attempts that fail.
+
+An attempt is one run of a job. After a failed attempt, the job may be queued again. Functions that take `note` call it
+with each message for the user.
+"""
 
 from __future__ import annotations
 
@@ -25,24 +29,37 @@ if TYPE_CHECKING:
 _STYLING = re.compile(r"\x1b\[[0-9;]{0,30}[mAK]")
 """Colours, and the cursor movements of progress bars (ECMA-48). They are dropped."""
 _UNFINISHED = re.compile(r"\x1b(?:\[[0-9;]{0,30})?\Z")
+"""Matches the beginning of such a sequence at the end of a text, such as `ESC [3`."""
+_MAX_SEQUENCE_LENGTH = 40
+"""More characters than `_UNFINISHED` can match."""
 _LINE = re.compile(r"[^\t\n\r]+")
+"""Matches the text between the control characters that may pass."""
 _MAX_NOTES = 10
+"""The most retries that `report_retries` reports."""
+_MAX_WATCHED_SUBMISSIONS = 100
 
 
 class LivePrinter:
-    """Writes one stream of a job. Unless `is_raw`, the only control characters that pass are tab, newline and carriage return."""
+    """Writes one stream of a job's output, chunk by chunk.
+
+    Unless `is_raw`, the only control characters that pass are tab, newline and carriage return.
+    """
 
     def __init__(self, stream: TextIO, is_raw: bool = False) -> None:
         self._stream = stream
         self._is_raw = is_raw
         self._pending = ""
+        """The start of an escape sequence, whose rest should come with the next chunk."""
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-        self.is_mid_line = self.has_replaced = self._is_pipe = False
+        self.is_mid_line = False
+        self.has_replaced = False
+        """Whether any control character has been replaced."""
+        self._is_pipe = False
         with contextlib.suppress(OSError):
             self._is_pipe = stat.S_ISFIFO(os.fstat(stream.fileno()).st_mode)
 
     def write(self, chunk: bytes) -> None:
-        """An empty chunk ends the stream."""
+        """Write a chunk at once. An empty chunk ends the stream."""
         output.raw(self._convert(chunk), self._stream)
 
     async def feed(self, chunk: bytes) -> None:
@@ -51,32 +68,55 @@ class LivePrinter:
             self.write(chunk)
             return
         content = self._convert(chunk)
-        loop = asyncio.get_running_loop()
-        has_room = asyncio.Event()
+        # A pipe that has room takes PIPE_BUF bytes without blocking.
         for start in range(0, len(content), select.PIPE_BUF):
-            if not select.select([], [self._stream], [], 0)[1]:
-                has_room.clear()
-                loop.add_writer(self._stream, has_room.set)
-                try:
-                    await has_room.wait()
-                finally:
-                    loop.remove_writer(self._stream)
+            _, writable, _ = select.select([], [self._stream], [], 0)
+            if not writable:
+                await self._wait_for_room()
             output.raw(content[start : start + select.PIPE_BUF], self._stream)
 
+    async def _wait_for_room(self) -> None:
+        """Wait until the pipe can be written to."""
+        loop = asyncio.get_running_loop()
+        has_room = asyncio.Event()
+        loop.add_writer(self._stream, has_room.set)
+        try:
+            await has_room.wait()
+        finally:
+            loop.remove_writer(self._stream)
+
     def _convert(self, chunk: bytes) -> bytes:
-        self.is_mid_line = not chunk.endswith(b"\n") if chunk else self.is_mid_line
-        if not self._is_raw:
-            text = self._pending + self._decoder.decode(chunk, final=not chunk)
-            end = match.start() if chunk and (match := _UNFINISHED.search(text, max(0, len(text) - 40))) else len(text)
-            text, self._pending = _STYLING.sub("", text[:end]), text[end:]
-            safe = _LINE.sub(lambda line: clean(line[0], len(line[0])), text)
-            self.has_replaced |= safe != text
-            chunk = safe.encode(self._stream.encoding, "replace")
-        return chunk
+        """Return the bytes to write for a chunk: without colours, and with other control characters replaced."""
+        is_last = not chunk
+        if not is_last:
+            self.is_mid_line = not chunk.endswith(b"\n")
+        if self._is_raw:
+            return chunk
+
+        text = self._pending + self._decoder.decode(chunk, final=is_last)
+        self._pending = ""
+        if not is_last:
+            tail_start = max(0, len(text) - _MAX_SEQUENCE_LENGTH)
+            if match := _UNFINISHED.search(text, tail_start):
+                self._pending = match[0]
+                text = text[: match.start()]
+
+        text = _STYLING.sub("", text)
+        safe = _LINE.sub(_clean_match, text)
+        if safe != text:
+            self.has_replaced = True
+        return safe.encode(self._stream.encoding, "replace")
 
     def end_line(self) -> None:
+        """Finish the job's current line, so that a message can follow on a line of its own."""
         if self.is_mid_line:
             self.write(b"\n")
+
+
+def _clean_match(match: re.Match[str]) -> str:
+    """Replace the control characters in the matched text, without shortening it."""
+    text = match[0]
+    return clean(text, len(text))
 
 
 async def follow_job(
@@ -86,53 +126,81 @@ async def follow_job(
     note: Callable[[str], None],
     on_start: Callable[[Job, Attempt], Awaitable[None]] | None = None,
 ) -> None:
-    """Print the current and all later attempts to `streams` (output, errors). A board is shown only while the job waits."""
-    number = max(1, jobs.show(id).job.attempt)
+    """Print the output of a job's current attempt and of all later ones, until the job has ended.
+
+    `streams` are the printers for standard output and standard error. `on_start` is called before the output of each
+    attempt. A progress board is shown only while the job waits.
+    """
+    attempt_number = max(1, jobs.show(id).job.attempt)
     while True:
         details = jobs.show(id)
         job = details.job
-        attempt = next((attempt for attempt in details.attempts if attempt.key.attempt == number), None)
-        if attempt is None or (attempt.started is None and attempt.ended is None):
+        attempt = _find_attempt(details.attempts, attempt_number)
+        if attempt is None or (attempt.started is None and attempt.ended is None):  # it is still to come
             if job.state in ENDED:
                 return
             await asyncio.sleep(0.03 if job.state is JobState.STARTING else 0.1)
             continue
+
         if attempt.started is not None:
             with ProgressBoard.paused():
                 if on_start:
                     await on_start(job, attempt)
-                async with contextlib.aclosing(jobs.read_streams(id, number, True, note)) as chunks:
-                    async for is_stderr, chunk in chunks:
-                        await streams[is_stderr].feed(chunk)
+                await _copy_output(jobs, id, attempt_number, streams, note)
             for stream in streams:
                 stream.write(b"")
-        details = jobs.show(id)
-        if details.job.state not in ENDED or details.job.attempt > number:
-            attempt = next(attempt for attempt in details.attempts if attempt.key.attempt == number)
-            why = attempt.why
-            if (
-                attempt.cause is None
-                and features_of(attempt.engine).fetches_unfinished
-                and (details.spec.project or details.spec.checkpoints)
-            ):
-                why += f"; what it wrote there is not delivered: gridtui job fetch {id}"
-            note(_describe_retry(id, number, ", ".join((attempt.node, *attempt.peers)) or attempt.engine, why))
-        number += 1
+
+        _report_if_retried(jobs, id, attempt_number, note)
+        attempt_number += 1
+
+
+def _find_attempt(attempts: Sequence[Attempt], number: int) -> Attempt | None:
+    for attempt in attempts:
+        if attempt.key.attempt == number:
+            return attempt
+    return None
+
+
+async def _copy_output(
+    jobs: Jobs, id: JobId, attempt_number: int, streams: Sequence[LivePrinter], note: Callable[[str], None]
+) -> None:
+    """Print what one attempt writes, until it ends."""
+    stdout, stderr = streams
+    follow = True
+    async with contextlib.aclosing(jobs.read_streams(id, attempt_number, follow, note)) as chunks:
+        async for is_stderr, chunk in chunks:
+            printer = stderr if is_stderr else stdout
+            await printer.feed(chunk)
+
+
+def _report_if_retried(jobs: Jobs, id: JobId, attempt_number: int, note: Callable[[str], None]) -> None:
+    """Say why an attempt has ended, if it was not the job's last."""
+    details = jobs.show(id)
+    was_last = details.job.state in ENDED and details.job.attempt <= attempt_number
+    if was_last:
+        return
+    attempt = _find_attempt(details.attempts, attempt_number)
+    assert attempt is not None
+
+    why = attempt.why
+    has_files_of_interest = details.spec.project or details.spec.checkpoints
+    if attempt.cause is None and features_of(attempt.engine).fetches_unfinished and has_files_of_interest:
+        why += f"; what it wrote there is not delivered: gridtui job fetch {id}"
+    place = ", ".join((attempt.node, *attempt.peers)) or attempt.engine
+    note(_describe_retry(id, attempt_number, place, why))
 
 
 async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str], None]) -> None:
-    """Report the first few reasons for which jobs are queued again."""
-    numbers = sorted({id.number for id in ids})[:100]
-    reported = set[tuple[str, str]]()
+    """Watch these jobs, and report the first few reasons for which they are queued again, once for each node."""
+    numbers = sorted({id.number for id in ids})[:_MAX_WATCHED_SUBMISSIONS]
+    reported: set[tuple[str, str]] = set()
     while len(reported) < _MAX_NOTES:
         for job in jobs.list(numbers=numbers, states=[JobState.QUEUED], limit=_MAX_NOTES):
-            if (
-                not job.attempt
-                or job.why.partition("; ")[0] in ("", SENDING, HANDED_OVER)
-                or (job.node, job.why) in reported
-            ):
+            first_reason, _, _ = job.why.partition("; ")
+            waits_normally = first_reason in ("", SENDING, HANDED_OVER)
+            if not job.attempt or waits_normally or (job.node, job.why) in reported:
                 continue
-            # In a backlog or a scheduler, the job already has its next attempt.
+            # In a node's backlog or in a scheduler, the job already has its next attempt. So find the last ended one.
             ended = [attempt for attempt in jobs.show(job.id).attempts if attempt.ended is not None]
             if ended:
                 reported.add((job.node, job.why))
@@ -140,5 +208,5 @@ async def report_retries(jobs: Jobs, ids: Sequence[JobId], note: Callable[[str],
         await asyncio.sleep(0.4)  # the shortest delay of a retry is a second
 
 
-def _describe_retry(id: JobId, attempt: int, node: str, why: str) -> str:
-    return clean(f"job {id} is queued again after attempt {attempt} on {node}: {why}")
+def _describe_retry(id: JobId, attempt: int, place: str, why: str) -> str:
+    return clean(f"job {id} is queued again after attempt {attempt} on {place}: {why}")

@@ -35,59 +35,74 @@ def logs_command(context: CliContext, follow: bool, attempt: int | None, raw: bo
     """
     if raw and sys.stdout.isatty():
         raise UsageError("cannot use --raw on a terminal: output could control it", hint="redirect to a file or pipe")
-    visits.refresh_states(context, parse_ids(words))
-    ids = _expand_arrays(context, parse_ids(words), follow=follow)
+    named_ids = parse_ids(words)
+    visits.refresh_states(context, named_ids)
+    ids = _expand_arrays(context, named_ids, follow=follow)
     if len(ids) > 1 and follow:
         raise UsageError("--follow needs a single job", hint=f"specify one, such as {ids[0]}")
     if not ids:
         output.note("no output yet: the job has not started")
         return exits.OK
+
     fleet = choose_fleet(context, ids)
     return run_and_close(fleet, _print_interruptibly(fleet, ids, attempt, follow, raw))
 
 
 def _expand_arrays(context: CliContext, ids: Sequence[JobId], *, follow: bool) -> list[JobId]:
-    """Expand arrays to their started elements. Raises UsageError for an unknown job."""
+    """Return the jobs that have started, with the elements in place of a whole array.
+
+    With `follow`, a single job counts even before its start. Raises UsageError for an unknown job.
+    """
     job_ids = []
     with open_queue(context) as queue:
         for id in ids:
-            queue.spec(id.number)
+            queue.spec(id.number)  # raises for an unknown number
             jobs = [queue.job(id)] if id.index is not None else queue.jobs(numbers=[id.number])
-            job_ids += [job.id for job in jobs if job.attempt or (follow and len(jobs) == 1)]
+            can_wait = follow and len(jobs) == 1
+            job_ids += [job.id for job in jobs if job.attempt or can_wait]
     return job_ids
 
 
 async def _print_interruptibly(
     fleet: FleetCore, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool
 ) -> int:
-    task = asyncio.create_task(_print_logs(fleet, ids, attempt, follow, raw))
+    """Print the logs until they end or a signal arrives, and return the exit status."""
+    printing = asyncio.create_task(_print_logs(fleet, ids, attempt, follow, raw))
+    tasks: list[asyncio.Task[object]] = [printing]
+
     jobs = fleet.jobs
-    # Only a dispatcher learns that a node has started or ended the job.
-    queue = fleet.job_system.queues.get_owner(ids[0].number)
-    must_dispatch = follow and ids[0].number in queue.handovers.read() and not fleet.settings.guard.read_only
-    tasks: list[asyncio.Task[object]] = [task]
+    number = ids[0].number
+    queue = fleet.job_system.queues.get_owner(number)
+    # A job that is handed over is started by its node. Only a dispatcher learns of that, and `jobs.wait` is one.
+    must_dispatch = follow and number in queue.handovers.read() and not fleet.settings.guard.read_only
     if must_dispatch:
         tasks.append(asyncio.create_task(jobs.wait(ids)))
-    elif follow and not queue.dispatcher_info() and queue.count_waiting(ids[0].number):
+    elif follow and not queue.dispatcher_info() and queue.count_waiting(number):
         output.note(f"no dispatcher is running, so waiting jobs do not start; run gridtui job wait {ids[0]}")
+
     pause_dispatcher_on_suspend(fleet.job_system.dispatching)
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, task.cancel)
+    loop.add_signal_handler(signal.SIGINT, printing.cancel)
+    loop.add_signal_handler(signal.SIGTERM, printing.cancel)
     try:
-        for done in (await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED))[0]:
-            done.result()
-        await task
+        finished, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in finished:
+            task.result()  # raises the task's error, if it had one
+        await printing
     except asyncio.CancelledError:
         return exits.INTERRUPTED
     finally:
-        for other in tasks:
-            other.cancel()
+        for task in tasks:
+            task.cancel()
         await asyncio.wait(tasks)
     return exits.OK
 
 
 async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | None, follow: bool, raw: bool) -> None:
+    """Print the output of each job in turn, under a title if there are several.
+
+    With `raw` or `follow`, each chunk is printed as it arrives. Otherwise only whole lines are printed.
+    """
     from ...exec.lines import LineSplitter, sanitise_lines
 
     printer = LivePrinter(sys.stdout, raw)
@@ -97,23 +112,30 @@ async def _print_logs(fleet: FleetCore, ids: Sequence[JobId], attempt: int | Non
             printer.end_line()
         output.note(text)
 
+    async def print_job(id: JobId) -> None:
+        """Print the output of one job."""
+        splitter = LineSplitter()
+        needs_title = len(ids) > 1
+        async for chunk in fleet.jobs.logs(id, attempt, follow, note):
+            if needs_title:  # a job without output gets none
+                output.data(output.styled(f"--- {id}", "bold"))
+                needs_title = False
+            if raw or follow:
+                await printer.feed(chunk)
+                continue
+            lines = splitter.feed(chunk)
+            if lines:
+                output.data(sanitise_lines(lines) + "\n")
+                output.flush()
+
+        unfinished_line = splitter.end()
+        if unfinished_line:
+            output.data(sanitise_lines(unfinished_line) + "\n")
+        output.flush()
+
     async with fleet.access.hold_connections():
         for id in ids:
-            splitter = LineSplitter()
-            title = f"--- {id}" if len(ids) > 1 else ""
-            async for chunk in fleet.jobs.logs(id, attempt, follow, note):
-                if title:
-                    output.data(output.styled(title, "bold"))
-                    title = ""
-                if raw or follow:
-                    await printer.feed(chunk)
-                elif lines := splitter.feed(chunk):
-                    output.data(sanitise_lines(lines) + "\n")
-                    output.flush()
-            rest = splitter.end()
-            if rest:
-                output.data(sanitise_lines(rest) + "\n")
-            output.flush()
+            await print_job(id)
     if follow and not raw:
-        printer.write(b"")
+        printer.write(b"")  # ends the stream
         printer.end_line()

@@ -1,14 +1,21 @@
-"""`gridtui job nodes|drain|undrain|usage`: resources and availability of nodes."""
+"""`gridtui job nodes|drain|undrain|usage`: resources and availability of nodes.
+
+An engine runs jobs: `ssh` is gridtui's own, and the others are schedulers such as Slurm. An offer describes the free
+resources of a node of the engine `ssh`. An `EngineNode` is a shorter description that exists for every engine.
+
+A drained node gets no new jobs. Neither does one in quarantine, where a node is put after failures or wrong results.
+The queue stores both as restrictions. A node is session-bound if its jobs end with the dispatcher's connection.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Container, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -26,10 +33,12 @@ from .visits import deliver_change
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
     from ...jobs.placement import NodeOffer
-    from ...jobs.queue.model import PlacedAttempt
+    from ...jobs.queue.lease import DispatcherInfo
+    from ...jobs.queue.model import NodeRestriction, PlacedAttempt
 
 _BAR_WIDTH = 40
 _MAX_STEPS = 10_000
+_DAY = 86400
 
 
 @subcommand("drain", changes=True)
@@ -39,7 +48,8 @@ _MAX_STEPS = 10_000
 def drain_command(context: CliContext, selection: Sequence[str], why: str, as_json: bool) -> int:
     """Stop placing jobs on nodes. Running jobs continue. SEL is a selection, as for -w: `web[01-04]`, `@render`.
 
-    A node of Slurm, HTCondor or Kubernetes is also closed there, for all users, if you are permitted to. It need not be in the inventory.
+    A node of Slurm, HTCondor or Kubernetes is also closed there, for all users, if you are permitted to. It need not be
+    in the inventory.
     """
     return _set_drained(context, selection, as_json, drained=True, reason=why)
 
@@ -53,52 +63,70 @@ def undrain_command(context: CliContext, selection: Sequence[str], as_json: bool
 
 
 def _set_drained(context: CliContext, selection: Sequence[str], as_json: bool, *, drained: bool, reason: str) -> int:
+    """Drain or undrain the selected nodes, report it, tell the nodes, and return the exit status."""
     where = ",".join(selection)
     if not where.strip():
         raise UsageError("the selection is empty", hint="`@*` selects all nodes")
     fleet = context.prompting_fleet()
-    names, engines, refusals = run(_apply_drain(fleet, where, drained, clean(reason, 200)))
+    names, nodes_by_engine, refusals = run(_apply_drain(fleet, where, drained, clean(reason, 200)))
     if not names:
         output.warning("no nodes selected")
         return exits.NOTHING
+
     if as_json:
-        answers = {"engines": engines, "refused": dict(refusals)} if engines or refusals else {}
-        output.document({"schema": 1, "nodes": names, "drained": drained, **answers})
+        body = {"schema": 1, "nodes": names, "drained": drained}
+        if nodes_by_engine or refusals:
+            body |= {"engines": nodes_by_engine, "refused": dict(refusals)}
+        output.document(body)
     else:
-        output.note(clean(f"{'drained' if drained else 'undrained'}: {fleet.fold(names)}", 100_000))
-        for engine, nodes in engines.items():
-            output.note(clean(f"{'closed' if drained else 'open'} in {engine} for all users: {fleet.fold(nodes)}"))
+        state = "drained" if drained else "undrained"
+        output.note(clean(f"{state}: {fleet.fold(names)}", 100_000))
+        state_in_engine = "closed" if drained else "open"
+        for engine, nodes in nodes_by_engine.items():
+            output.note(clean(f"{state_in_engine} in {engine} for all users: {fleet.fold(nodes)}"))
     for line in describe_refusals(refusals, drained, fleet.fold):
         output.warning(clean(line))
-    return deliver_change(context, closed=names) if drained else deliver_change(context, opened=names)
+
+    if drained:
+        return deliver_change(context, closed=names)
+    return deliver_change(context, opened=names)
 
 
 async def _apply_drain(
     fleet: FleetCore, where: str, drained: bool, reason: str
 ) -> tuple[list[str], dict[str, list[str]], Mapping[str, str]]:
-    """Return the selected nodes, those that each engine now shows in the wanted state, and the refusals by node."""
+    """Store the drain or its end in the queue, and ask the schedulers to do the same.
+
+    Return the selected nodes; by scheduler, the nodes that it now shows in the wanted state; and by node, the reason
+    why its scheduler has refused.
+    """
     with contextlib.closing(fleet.jobs) as jobs:
         names = await _select_nodes(fleet, where)
         for name in names:
-            await jobs.when_unlocked(partial(jobs.drain, name, reason) if drained else partial(jobs.undrain, name))
+            change = partial(jobs.drain, name, reason) if drained else partial(jobs.undrain, name)
+            await jobs.when_unlocked(change)
         refusals = await jobs.forward_drain(names, drained, reason)
+
         accepted = set(names) - refusals.keys()
-        engines = dict[str, list[str]]()
-        for node in await _list_engine_nodes(fleet) if accepted else ():
-            if node.name in accepted and bool(node.closed) == drained:
-                engines.setdefault(node.engine, []).append(node.name)
-        return names, engines, refusals
+        scheduler_nodes = await _list_scheduler_nodes(fleet) if accepted else ()
+        nodes_by_engine: dict[str, list[str]] = {}
+        for node in scheduler_nodes:
+            is_closed = bool(node.closed)
+            if node.name in accepted and is_closed == drained:
+                nodes_by_engine.setdefault(node.engine, []).append(node.name)
+        return names, nodes_by_engine, refusals
 
 
-async def _list_engine_nodes(fleet: FleetCore) -> Sequence[EngineNode]:
+async def _list_scheduler_nodes(fleet: FleetCore) -> Sequence[EngineNode]:
+    """Ask the configured schedulers for their nodes. Their errors are printed as warnings."""
     fleet.jobs.on_warning = output.warning
-    return await fleet.jobs.engine_nodes() if any(map(is_scheduler, fleet.jobs.engine_names())) else ()
+    if not any(is_scheduler(engine) for engine in fleet.jobs.engine_names()):
+        return ()
+    return await fleet.jobs.engine_nodes()
 
 
 async def _select_nodes(fleet: FleetCore, where: str) -> list[str]:
-    """Select from the inventory. If that fails or finds nothing, add the nodes that only an engine or the queue knows."""
-    from ...inventory import select
-
+    """Select nodes from the inventory. If that fails or finds nothing, also consider the nodes outside it."""
     failure = None
     try:
         names = await fleet.selector.choose(where)
@@ -106,14 +134,63 @@ async def _select_nodes(fleet: FleetCore, where: str) -> list[str]:
             return names
     except SelectionError as error:
         failure = error
-    known = [*(node.name for node in await _list_engine_nodes(fleet)), *fleet.jobs.node_restrictions()]
-    outside = {name: Node(name, name) for name in known if name not in fleet.nodes}
-    wider = replace(fleet.inventory, nodes={**fleet.nodes, **outside})
-    if outside and (static := select(where, wider).bind(wider).static) is not None:
-        return [name for name in wider.nodes if name in static]
+
+    wider_names = await _select_beyond_inventory(fleet, where)
+    if wider_names is not None:
+        return wider_names
     if failure:
         raise failure
     return []
+
+
+async def _select_beyond_inventory(fleet: FleetCore, where: str) -> list[str] | None:
+    """Select from the inventory together with the nodes that only a scheduler or the queue knows.
+
+    Return None if there are no such nodes, or if the selection needs live data.
+    """
+    from ...inventory import select
+
+    known = [node.name for node in await _list_scheduler_nodes(fleet)]
+    known += fleet.jobs.node_restrictions()
+    outside = {name: Node(name, name) for name in known if name not in fleet.nodes}
+    if not outside:
+        return None
+
+    wider = replace(fleet.inventory, nodes={**fleet.nodes, **outside})
+    selected = select(where, wider).bind(wider).static
+    if selected is None:
+        return None
+    return [name for name in wider.nodes if name in selected]
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeSurvey:
+    """What the nodes and the schedulers have answered. It is empty if the inventory cannot be read."""
+
+    offers: Mapping[str, NodeOffer] = field(default_factory=dict)
+    scheduler_nodes: Sequence[EngineNode] = ()
+    workspace_bytes: Mapping[str, int] = field(default_factory=dict)
+    """The size of the projects' workspaces, by node."""
+    inventory: str = ""
+    """The inventory's id in the queue."""
+
+
+class _RunningJob(NamedTuple):
+    """A job that holds resources on a node."""
+
+    placed: PlacedAttempt
+    needs: Needs
+
+
+@dataclass(frozen=True, slots=True)
+class _QueueState:
+    """What the queue knows about the nodes. The mappings are by node."""
+
+    restrictions: Mapping[str, NodeRestriction]
+    jobs: Mapping[str, Sequence[_RunningJob]]
+    session_bound: Mapping[str, str]
+    """Why the node's jobs end with the dispatcher's connection."""
+    dispatcher: DispatcherInfo | None
 
 
 @subcommand("nodes")
@@ -122,120 +199,146 @@ async def _select_nodes(fleet: FleetCore, where: str) -> list[str]:
 def nodes_command(context: CliContext, engine: str, as_json: bool) -> int:
     """List the free and total CPUs, memory and GPUs of each node, and the users who hold the rest.
 
-    Also shows the limits that it enforces, and why it gets no jobs: down, drained, in quarantine or failing. Connects to the nodes.
+    Also shows the limits that it enforces, and why it gets no jobs: down, drained, in quarantine or failing. Connects
+    to the nodes.
     """
-    from ...inventory.names import fold
-
-    offers, listed, workspaces, inventory = _fetch_nodes(context, engine)
-    down = {name for name, offer in offers.items() if offer.closure is Closure.DOWN}
+    survey = _survey_nodes(context, engine)
     now = time.time()
-    with open_queue(context, inventory=inventory) as queue:
-        restrictions = queue.node_restrictions()
-        running = [
-            placed
-            for placed in queue.placed()
-            if placed.attempt.ended is None and placed.attempt.node and not placed.is_in_backlog
-        ]
-        specs = {number: queue.spec(number) for number in {placed.attempt.key.id.number for placed in running}}
-        holder = queue.dispatcher_info()
-    ours: dict[str, list[tuple[PlacedAttempt, Needs]]] = {}
-    for placed in running:
-        ours.setdefault(placed.attempt.node, []).append((placed, specs[placed.attempt.key.id.number].needs))
-    session_bound = holder.fleeting if holder is not None else {}
-    rows = []
-    nodes = [*map(summarise_offer, offers.values()), *listed]
+    state = _read_queue(context, survey.inventory)
+
+    nodes = [summarise_offer(offer) for offer in survey.offers.values()]
+    nodes += survey.scheduler_nodes
     if not engine:
-        unlisted = {*restrictions, *ours, *session_bound} - {node.name for node in nodes}
+        known_to_queue = {*state.restrictions, *state.jobs, *state.session_bound}
+        unlisted = known_to_queue - {node.name for node in nodes}
         nodes += [EngineNode("", name, "") for name in unlisted]
-    for node in sorted(nodes, key=lambda node: node.name):
-        name = node.name
-        restriction = restrictions.get(node.name)
-        offer = offers[name] if name in offers and offers[name].engine == node.engine else None
-        jobs = [job for job in ours.get(name, ()) if not node.engine or job[0].attempt.engine in ("", node.engine)]
-        rows.append(
-            {
-                "node": name,
-                "jobs": len(jobs),
-                "frozen": sum(placed.state is JobState.FROZEN for placed, _ in jobs),
-                "cpus": sum((needs.cpus for _, needs in jobs), 0.0),
-                "drained": restriction.drained if restriction else False,
-                "quarantined_until": restriction.quarantined if restriction and restriction.quarantined > now else None,
-                "failures": restriction.failures if restriction else 0,
-                "wrong_results": restriction.wrong_results if restriction else 0,
-                "why": (restriction.why if restriction else "") or None,
-                "fleeting": session_bound.get(name),
-                "session_bound": session_bound.get(name),
-                "degraded": (offer.degraded if offer else "") or None,
-                **formats.limit_fields(offer.limits if offer else None),
-                **_node_fields(node),
-                "workspace_bytes": workspaces.get(name),
-                "cards": _list_cards(jobs, offer),
-                "held": _usage_by_user(jobs, offer),
-            }
-        )
-    dispatcher = None if holder is None else {"pid": holder.pid, "host": holder.host, "since": holder.since}
+    nodes.sort(key=lambda node: node.name)
+    rows = [_describe_node(node, survey, state, now) for node in nodes]
+
     if as_json:
+        dispatcher = None
+        if state.dispatcher:
+            dispatcher = {"pid": state.dispatcher.pid, "host": state.dispatcher.host, "since": state.dispatcher.since}
         output.document({"schema": 1, "time": now, "nodes": rows, "dispatcher": dispatcher}, ascii_only=True)
         return exits.OK
+
     if rows:
-        _print_table(rows, down, now, with_resources=bool(offers or listed))
+        _print_table(rows, survey, now)
+        _print_cards(rows)
     else:
         output.note("no node has jobs, and none is drained or in quarantine")
-    for row in rows:
-        if row["cards"]:
-            output.data(clean(f"GPUs of {row['node']}: " + ", ".join(map(" ".join, row["cards"].items())), 2000))
-    unlimited: dict[str, list[str]] = {}
-    for offer in offers.values():
-        if offer.limits and not offer.limits.is_complete:
-            unlimited.setdefault(str(offer.limits), []).append(offer.node)
-    for text, names in unlimited.items():
-        output.note(clean(f"{fold(names)}: {text}", 1000))
-    for line in session_bound_warnings(session_bound, fold):
-        output.warning(line)
-    output.note(
-        "no dispatcher is running"
-        if holder is None
-        else clean(f"process {holder.pid} on {holder.host} has been dispatching for {duration(now - holder.since)}")
-    )
+    _print_remarks(survey, state, now)
     return exits.OK
 
 
-def _fetch_nodes(
-    context: CliContext, engine: str
-) -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int], str]:
-    """Return the current offers, the nodes of schedulers, the bytes of workspaces and the inventory's id; none if it is unreadable."""
-    import asyncio
-
-    from ...jobs.placement.explanations import UNSEEN_IF_READ_ONLY
-    from ...jobs.workspaces.sender import measure_workspaces
-
+def _survey_nodes(context: CliContext, engine: str) -> _NodeSurvey:
+    """Open the fleet, and ask the nodes of one engine, or of all engines if `engine` is empty."""
     try:
         fleet = context.prompting_fleet()
     except InventoryError as problem:
         output.warning(output.format_error(problem))  # the queue's data is still shown
-        return {}, (), {}, ""
-
-    async def ask() -> tuple[Sequence[NodeOffer], Sequence[EngineNode]]:
-        if not engine:
-            return await asyncio.gather(jobs.offers(), _list_engine_nodes(fleet))
-        if is_scheduler(engine):
-            return (), await jobs.engine_nodes(engine)
-        return await jobs.offers(), ()
-
-    async def ask_and_measure() -> tuple[dict[str, NodeOffer], Sequence[EngineNode], dict[str, int]]:
-        async with fleet.access.hold_connections() as pool:
-            offers, listed = await ask()
-            by_node = {offer.node: offer for offer in offers}
-            reachable = [offer.node for offer in offers if offer.levels]
-            if offers and fleet.settings.guard.read_only:
-                output.note(UNSEEN_IF_READ_ONLY)
-                reachable = [offer.node for offer in offers if offer.closure is Closure.NOT_CONTACTED]
-                by_node |= {name: replace(by_node[name], closed="", closure=None) for name in reachable}
-            logins = [fleet.nodes[name].for_jobs() for name in reachable]
-            return by_node, listed, await measure_workspaces(pool, logins)
+        return _NodeSurvey()
 
     with contextlib.closing(fleet.jobs) as jobs:
-        return *run(ask_and_measure()), jobs.queue_id
+        survey = run(_ask_nodes(fleet, engine))
+        return replace(survey, inventory=jobs.queue_id)
+
+
+async def _ask_nodes(fleet: FleetCore, engine: str) -> _NodeSurvey:
+    """Get the offers and the schedulers' nodes, and measure the workspaces on the nodes that can be reached."""
+    from ...jobs.placement.explanations import UNSEEN_IF_READ_ONLY
+    from ...jobs.workspaces.sender import measure_workspaces
+
+    async with fleet.access.hold_connections() as pool:
+        offers, scheduler_nodes = await _ask_engines(fleet, engine)
+        offers_by_node = {offer.node: offer for offer in offers}
+
+        if offers and fleet.settings.guard.read_only:
+            # In this mode, the engine contacts no node. That must not make the nodes look closed.
+            output.note(UNSEEN_IF_READ_ONLY)
+            reachable = [offer.node for offer in offers if offer.closure is Closure.NOT_CONTACTED]
+            for name in reachable:
+                offers_by_node[name] = replace(offers_by_node[name], closed="", closure=None)
+        else:
+            reachable = [offer.node for offer in offers if offer.levels]  # it has named its sandbox levels
+
+        logins = [fleet.nodes[name].for_jobs() for name in reachable]
+        workspace_bytes = await measure_workspaces(pool, logins)
+        return _NodeSurvey(offers_by_node, scheduler_nodes, workspace_bytes)
+
+
+async def _ask_engines(fleet: FleetCore, engine: str) -> tuple[Sequence[NodeOffer], Sequence[EngineNode]]:
+    """Return the offers of the engine `ssh` and the nodes of the schedulers. If `engine` is given, ask only that."""
+    import asyncio
+
+    if not engine:
+        return await asyncio.gather(fleet.jobs.offers(), _list_scheduler_nodes(fleet))
+    if is_scheduler(engine):
+        return (), await fleet.jobs.engine_nodes(engine)
+    return await fleet.jobs.offers(), ()
+
+
+def _read_queue(context: CliContext, inventory: str) -> _QueueState:
+    """Read the restrictions, the running jobs and the dispatcher of the inventory with this id."""
+    with open_queue(context, inventory=inventory) as queue:
+        restrictions = queue.node_restrictions()
+        running = [placed for placed in queue.placed() if _holds_resources(placed)]
+        numbers = {placed.attempt.key.id.number for placed in running}
+        needs_by_number = {number: queue.spec(number).needs for number in numbers}
+        dispatcher = queue.dispatcher_info()
+
+    jobs_by_node: dict[str, list[_RunningJob]] = {}
+    for placed in running:
+        needs = needs_by_number[placed.attempt.key.id.number]
+        jobs_by_node.setdefault(placed.attempt.node, []).append(_RunningJob(placed, needs))
+    session_bound = dispatcher.fleeting if dispatcher else {}
+    return _QueueState(restrictions, jobs_by_node, session_bound, dispatcher)
+
+
+def _holds_resources(placed: PlacedAttempt) -> bool:
+    """Whether an attempt is on a node, has not ended, and does not merely wait in the node's backlog."""
+    return placed.attempt.ended is None and bool(placed.attempt.node) and not placed.is_in_backlog
+
+
+def _describe_node(node: EngineNode, survey: _NodeSurvey, state: _QueueState, now: float) -> dict[str, Any]:
+    """Return a node's row: its JSON, from which the table is also made. A node of two engines has two rows."""
+    name = node.name
+    offer = survey.offers.get(name)
+    if offer and offer.engine != node.engine:
+        offer = None
+    jobs = state.jobs.get(name, ())
+    if node.engine:
+        jobs = [job for job in jobs if job.placed.attempt.engine in ("", node.engine)]
+    degraded = offer.degraded if offer else ""
+
+    return {
+        "node": name,
+        "jobs": len(jobs),
+        "frozen": sum(job.placed.state is JobState.FROZEN for job in jobs),
+        "cpus": sum((job.needs.cpus for job in jobs), 0.0),
+        **_restriction_fields(state.restrictions.get(name), now),
+        "fleeting": state.session_bound.get(name),  # the released name of `session_bound`
+        "session_bound": state.session_bound.get(name),
+        "degraded": degraded or None,
+        **formats.limit_fields(offer.limits if offer else None),
+        **_node_fields(node),
+        "workspace_bytes": survey.workspace_bytes.get(name),
+        "cards": _list_cards(jobs, offer) if offer else {},
+        "held": _usage_by_user(jobs, offer),
+    }
+
+
+def _restriction_fields(restriction: NodeRestriction | None, now: float) -> dict[str, Any]:
+    """Return the JSON fields that say whether a node is drained, in quarantine or failing."""
+    if restriction is None:
+        return {"drained": False, "quarantined_until": None, "failures": 0, "wrong_results": 0, "why": None}
+    return {
+        "drained": restriction.drained,
+        "quarantined_until": restriction.quarantined if restriction.quarantined > now else None,
+        "failures": restriction.failures,
+        "wrong_results": restriction.wrong_results,
+        "why": restriction.why or None,
+    }
 
 
 def _node_fields(node: EngineNode) -> dict[str, Any]:
@@ -254,61 +357,98 @@ def _node_fields(node: EngineNode) -> dict[str, Any]:
     }
 
 
-def _list_cards(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | None) -> dict[str, str]:
-    """Return what holds each GPU: jobs of this queue, or users."""
+def _list_cards(jobs: Sequence[_RunningJob], offer: NodeOffer) -> dict[str, str]:
+    """Return for each GPU of a node what holds it, such as `job 12+ann`. If nothing does, return its state."""
     from ...jobs.placement.rules import gpu_fits
 
     cards = {}
-    for gpu in offer.gpus if offer else ():
+    for gpu in offer.gpus:
         name = name_gpu(gpu.index) if gpu.index >= 0 else "?"
-        holders = [f"job {placed.attempt.key.id}" for placed, _ in jobs if name in placed.attempt.gpus]
-        holders += (
-            [reservation.user for reservation in offer.reserved if gpu.index in reservation.gpus] if offer else ()
-        )
-        state = "integrated" if gpu.integrated else "free" if gpu_fits(Needs(), gpu) else "busy"
-        cards[name] = "broken" if gpu.problem else "+".join(dict.fromkeys([*holders, *gpu.users])) or state
+        # The jobs of this queue, the users of other queues, and the users of any process on it.
+        holders = [f"job {job.placed.attempt.key.id}" for job in jobs if name in job.placed.attempt.gpus]
+        holders += [reservation.user for reservation in offer.reserved if gpu.index in reservation.gpus]
+        holders += gpu.users
+        distinct_holders = "+".join(dict.fromkeys(holders))
+
+        if gpu.problem:
+            cards[name] = "broken"
+        elif distinct_holders:
+            cards[name] = distinct_holders
+        elif gpu.integrated:
+            cards[name] = "integrated"
+        else:
+            cards[name] = "free" if gpu_fits(Needs(), gpu) else "busy"
     return cards
 
 
-def _usage_by_user(jobs: Sequence[tuple[PlacedAttempt, Needs]], offer: NodeOffer | None) -> list[dict[str, Any]]:
-    """Sum the reserved resources per user, over all queues."""
-    held: dict[str, list[float]] = {}
-    parts = [(placed.user, needs.cpus, needs.memory, needs.gpus) for placed, needs in jobs]
-    parts += [
-        (reservation.user, reservation.cpus, reservation.memory, len(reservation.gpus))
-        for reservation in (offer.reserved if offer else ())
-    ]
-    for user, *amounts in parts:
-        held[user] = [sum(pair) for pair in zip(held.get(user, (0, 0, 0)), amounts, strict=True)]
-    return [{"user": user, "cpus": cpus, "memory": memory, "gpus": gpus} for user, (cpus, memory, gpus) in held.items()]
+def _usage_by_user(jobs: Sequence[_RunningJob], offer: NodeOffer | None) -> list[dict[str, Any]]:
+    """Sum the resources that each user has reserved on a node, in this queue and in others."""
+    totals: dict[str, dict[str, Any]] = {}
+
+    def add(user: str, cpus: float, memory: int, gpus: float) -> None:
+        total = totals.setdefault(user, {"user": user, "cpus": 0, "memory": 0, "gpus": 0})
+        total["cpus"] += cpus
+        total["memory"] += memory
+        total["gpus"] += gpus
+
+    for job in jobs:
+        add(job.placed.user, job.needs.cpus, job.needs.memory, job.needs.gpus)
+    if offer:
+        for reservation in offer.reserved:
+            add(reservation.user, reservation.cpus, reservation.memory, len(reservation.gpus))
+    return list(totals.values())
 
 
-def _print_table(rows: Sequence[dict[str, Any]], down: Container[str], now: float, *, with_resources: bool) -> None:
+def _print_table(rows: Sequence[dict[str, Any]], survey: _NodeSurvey, now: float) -> None:
+    """Print the rows of `_describe_node`. The free resources are left out if no node could be asked for them."""
+    has_resources = bool(survey.offers or survey.scheduler_nodes)
+    down = {name for name, offer in survey.offers.items() if offer.closure is Closure.DOWN}
+
     head = ["NODE", "JOBS", "CPUS"]
-    lines = [[row["node"], str(row["jobs"]), f"{row['cpus']:g}"] for row in rows]
-    if with_resources:
+    if has_resources:
         head += ["FREE CPUS", "FREE MEMORY", "FREE GPUS", "HELD BY"]
-        for row, line in zip(rows, lines, strict=True):
-            line += [
-                format_free(row["cpus_free"], row["cpus_total"], lambda cpus: f"{cpus:.{3 if cpus < 999 else 6}g}"),
-                format_free(row["memory_free"], row["memory_total"], size),
-                format_free(row["gpus_free"], row["gpus_total"], str),
-                clean(", ".join(f"{holder['user']} {holder['cpus']:g}" for holder in row["held"])),
-            ]
-    for row, line in zip(rows, lines, strict=True):
-        line += [
+    head += ["WORKSPACES", "LIMITS", "ENGINE", "STATE", "WHY"]
+
+    lines = []
+    for row in rows:
+        cells = [row["node"], str(row["jobs"]), f"{row['cpus']:g}"]
+        if has_resources:
+            cells += _format_resources(row)
+        cells += [
             size(row["workspace_bytes"]) if row["workspace_bytes"] else "",
-            "" if row["limits"] is None else ",".join(row["limits"]) or "none",
+            _format_limits(row["limits"]),
             row["engine"] or "",
             _format_state(row, row["node"] in down, now),
-            clean(row["why"] or (row["closed"] or row["degraded"] or "").removeprefix("down: ")),
+            clean(_format_reason(row)),
         ]
-    formats.print_table(
-        [*head, "WORKSPACES", "LIMITS", "ENGINE", "STATE", "WHY"], lines, range(1, 6) if with_resources else (1, 2)
-    )
+        lines.append(cells)
+    formats.print_table(head, lines, right=range(1, 6) if has_resources else (1, 2))
+
+
+def _format_resources(row: dict[str, Any]) -> list[str]:
+    """Return the cells for the free CPUs, memory and GPUs, and for the users who hold the other CPUs."""
+
+    def format_cpus(cpus: float) -> str:
+        return f"{cpus:.3g}" if cpus < 999 else f"{cpus:.6g}"  # three digits would give `1e+03`
+
+    holders = [f"{holder['user']} {holder['cpus']:g}" for holder in row["held"]]
+    return [
+        format_free(row["cpus_free"], row["cpus_total"], format_cpus),
+        format_free(row["memory_free"], row["memory_total"], size),
+        format_free(row["gpus_free"], row["gpus_total"], str),
+        clean(", ".join(holders)),
+    ]
+
+
+def _format_limits(enforced: Sequence[str] | None) -> str:
+    """List the limits that a node enforces on jobs. `enforced` is None if they are unknown."""
+    if enforced is None:
+        return ""
+    return ",".join(enforced) or "none"
 
 
 def _format_state(row: dict[str, Any], is_down: bool, now: float) -> str:
+    """Return the most important thing to know about a node's availability, or "" if there is nothing special."""
     if row["drained"]:
         return "drained"
     if row["wrong_results"]:
@@ -322,7 +462,47 @@ def _format_state(row: dict[str, Any], is_down: bool, now: float) -> str:
         return str(row["engine_state"])
     if row["closed"]:
         return "down" if is_down else "closed"
-    return "failing" if row["failures"] else "session-bound" if row["session_bound"] else ""
+    if row["failures"]:
+        return "failing"
+    return "session-bound" if row["session_bound"] else ""
+
+
+def _format_reason(row: dict[str, Any]) -> str:
+    """Return the reason for a node's state: that of its restriction, or else that of its engine."""
+    if row["why"]:
+        return str(row["why"])
+    reason: str = row["closed"] or row["degraded"] or ""
+    return reason.removeprefix("down: ")  # the state already says so
+
+
+def _print_cards(rows: Sequence[dict[str, Any]]) -> None:
+    """Print a line for each node with GPUs, which says what holds each of them."""
+    for row in rows:
+        if row["cards"]:
+            cards = ", ".join(f"{name} {holder}" for name, holder in row["cards"].items())
+            output.data(clean(f"GPUs of {row['node']}: {cards}", 2000))
+
+
+def _print_remarks(survey: _NodeSurvey, state: _QueueState, now: float) -> None:
+    """Name the nodes that cannot enforce all limits, the session-bound nodes, and the dispatcher."""
+    from ...inventory.names import fold
+
+    nodes_by_limits: dict[str, list[str]] = {}
+    for offer in survey.offers.values():
+        if offer.limits and not offer.limits.is_complete:
+            nodes_by_limits.setdefault(str(offer.limits), []).append(offer.node)
+    for text, names in nodes_by_limits.items():
+        output.note(clean(f"{fold(names)}: {text}", 1000))
+
+    for line in session_bound_warnings(state.session_bound, fold):
+        output.warning(line)
+
+    dispatcher = state.dispatcher
+    if dispatcher is None:
+        output.note("no dispatcher is running")
+    else:
+        age = duration(now - dispatcher.since)
+        output.note(clean(f"process {dispatcher.pid} on {dispatcher.host} has been dispatching for {age}"))
 
 
 @subcommand("usage")
@@ -331,57 +511,83 @@ def _format_state(row: dict[str, Any], is_down: bool, now: float) -> str:
 @as_json
 def usage_command(context: CliContext, since: float, step: float | None, as_json: bool) -> int:
     """Show the average number of CPUs reserved by jobs over time, and the GPU hours of each user and owner of nodes."""
-    back = since
-    width = step or since / 24
-    if back / width > _MAX_STEPS:
-        raise UsageError(f"cannot show {duration(back)} in steps of {width:g} s: more than {_MAX_STEPS:,} steps")
-    until = time.time()
+    period = since  # seconds
+    step = step or period / 24
+    if period / step > _MAX_STEPS:
+        raise UsageError(f"cannot show {duration(period)} in steps of {step:g} s: more than {_MAX_STEPS:,} steps")
+
+    end = time.time()
+    start = end - period
     with open_queue(context) as queue:
-        averages = queue.usage.reserved_cpus(until - back, until, width)
-        hours = queue.usage.gpu_hours(until - back, until)
-    by_user, by_owner = _sum_gpu_hours(context, hours)
+        averages = queue.usage.reserved_cpus(start, end, step)
+        gpu_hours = queue.usage.gpu_hours(start, end)
+    by_user, by_owner = _sum_gpu_hours(context, gpu_hours)
+
     if as_json:
-        output.document(
-            {
-                "schema": 1,
-                "since": until - back,
-                "until": until,
-                "step": width,
-                "cpus": averages,
-                "gpu_hours_by_user": by_user,
-                "gpu_hours_by_owner": by_owner,
-            }
-        )
-        return exits.OK
-    peak = max(averages, default=0.0)
-    clock = "%H:%M:%S" if width < 60 else "%H:%M" if back <= 86400 else "%m-%d %H:%M"
-    rows = []
-    for at, cpus in enumerate(averages):
-        begin = time.strftime(clock, time.localtime(until - back + at * width))
-        rows.append((begin, f"{cpus:.2f}", "█" * round(_BAR_WIDTH * cpus / peak) if peak else ""))
-    output.table(("FROM", "CPUS", ""), rows, (1,))
-    for title, totals in (("USER", by_user), ("OWNER", by_owner)):
-        if any(totals):
-            output.data("")
-            output.table(
-                (title, "GPU HOURS"), [(name or "(none)", f"{total:.2f}") for name, total in totals.items()], (1,)
-            )
+        body = {
+            "schema": 1,
+            "since": start,
+            "until": end,
+            "step": step,
+            "cpus": averages,
+            "gpu_hours_by_user": by_user,
+            "gpu_hours_by_owner": by_owner,
+        }
+        output.document(body)
+    else:
+        _print_cpu_chart(averages, start, step, period)
+        _print_gpu_hours("USER", by_user)
+        _print_gpu_hours("OWNER", by_owner)
     return exits.OK
 
 
+def _print_cpu_chart(averages: Sequence[float], start: float, step: float, period: float) -> None:
+    """Print a row with a bar for each step's average of reserved CPUs. `step` and `period` are in seconds."""
+    if step < 60:
+        time_format = "%H:%M:%S"
+    elif period <= _DAY:
+        time_format = "%H:%M"
+    else:
+        time_format = "%m-%d %H:%M"
+
+    peak = max(averages, default=0.0)
+    rows = []
+    for index, cpus in enumerate(averages):
+        when = time.strftime(time_format, time.localtime(start + index * step))
+        bar_length = round(_BAR_WIDTH * cpus / peak) if peak else 0
+        rows.append((when, f"{cpus:.2f}", "█" * bar_length))
+    output.table(("FROM", "CPUS", ""), rows, right=(1,))
+
+
+def _print_gpu_hours(title: str, hours_by_name: Mapping[str, float]) -> None:
+    """Print a table of GPU hours, unless there is no name to show. The name "" stands for nodes without an owner."""
+    if not any(name != "" for name in hours_by_name):
+        return
+    rows = [(name or "(none)", f"{hours:.2f}") for name, hours in hours_by_name.items()]
+    output.data("")
+    output.table((title, "GPU HOURS"), rows, right=(1,))
+
+
 def _sum_gpu_hours(
-    context: CliContext, hours: Sequence[tuple[str, str, float]]
+    context: CliContext, gpu_hours: Sequence[tuple[str, str, float]]
 ) -> tuple[dict[str, float], dict[str, float]]:
-    """Sum by user and by the owner of the node, the largest first."""
-    users = defaultdict[str, float](float)
-    owners = defaultdict[str, float](float)
+    """Sum triples of user, node and hours: by user, and by the owner of the node. The largest sums come first."""
     nodes: Mapping[str, Node] = {}
-    try:
-        nodes = context.fleet().nodes if hours else {}
-    except InventoryError as problem:
-        output.warning(output.format_error(problem))
-    for user, node, amount in hours:
-        users[user] += amount
-        owners[nodes[node].owner if node in nodes else ""] += amount
-    by_user, by_owner = (dict(sorted(totals.items(), key=lambda item: -item[1])) for totals in (users, owners))
-    return by_user, by_owner
+    if gpu_hours:
+        try:
+            nodes = context.fleet().nodes
+        except InventoryError as problem:
+            output.warning(output.format_error(problem))
+
+    by_user: dict[str, float] = defaultdict(float)
+    by_owner: dict[str, float] = defaultdict(float)
+    for user, node, hours in gpu_hours:
+        owner = nodes[node].owner if node in nodes else ""
+        by_user[user] += hours
+        by_owner[owner] += hours
+    return _sort_largest_first(by_user), _sort_largest_first(by_owner)
+
+
+def _sort_largest_first(totals: Mapping[str, float]) -> dict[str, float]:
+    names = sorted(totals, key=lambda name: totals[name], reverse=True)
+    return {name: totals[name] for name in names}

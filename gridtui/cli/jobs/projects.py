@@ -1,4 +1,8 @@
-"""What `gridtui run` says about a project's files, and the standard input that it adds to them."""
+"""What `gridtui run` says about a project's files, and the standard input that it adds to them.
+
+A project is the folder that is sent to a node with a job. Its copy there is a workspace. A spec describes a job, and
+its checkout is the git repository around the project. The home directory and its parents are never sent (`is_sent`).
+"""
 
 from __future__ import annotations
 
@@ -28,64 +32,95 @@ from .. import output
 if TYPE_CHECKING:
     from ...jobs.queue import Queue
 
-_LARGE_BYTES, _LARGE_FILES = 100 << 20, 10_000
-"""Above either, the size of a new project is stated."""
-_MAX_STDIN_BYTES = 256 << 20
+_MEGABYTE = 1024 * 1024
+_LARGE_BYTES = 100 * _MEGABYTE
+_LARGE_FILES = 10_000
+"""Above this number of files, or above `_LARGE_BYTES`, the user is told the size of a new project."""
+_MAX_STDIN_MB = 256
 _MAX_NAMES = 8
+"""The most file names in one message."""
+_DAY = 86400
 
 
 def find_root(folder: str) -> str:
-    """Return the repository that contains a folder, unless that is the home."""
+    """Return the git repository that contains a folder. Return "" if there is none, or if it is the home directory."""
     from ...jobs.staging.ignore import find_repository, is_sent
 
-    top = find_repository(Path(folder).resolve())
-    return str(top) if top and is_sent(str(top)) else ""
+    repository = find_repository(Path(folder).resolve())
+    if repository and is_sent(str(repository)):
+        return str(repository)
+    return ""
 
 
 def store_stdin(days: float, queue: Queue) -> Input:
-    """Read all of it. The file stays until its job has ended, and at least `days`, for a retry. Raises GridtuiError."""
+    """Save all of standard input in a file, and return that as a job's input. Raises GridtuiError.
+
+    The file stays until its job has ended, and for at least `days`, so that the job can be retried.
+    """
     if sys.stdin.isatty():
         output.note("reading from the terminal; press Ctrl-D to finish")
-    content = sys.stdin.buffer.read(_MAX_STDIN_BYTES + 1)
-    if len(content) > _MAX_STDIN_BYTES:
-        raise UsageError(f"standard input exceeds {_MAX_STDIN_BYTES >> 20} MB", hint="save it, and use --data FILE")
+    max_bytes = _MAX_STDIN_MB * _MEGABYTE
+    content = sys.stdin.buffer.read(max_bytes + 1)
+    if len(content) > max_bytes:
+        raise UsageError(f"standard input exceeds {_MAX_STDIN_MB} MB", hint="save it, and use --data FILE")
+
     directory = files.ensure_state_dir() / "jobs" / "stdin"
     with files.translate_errors(directory, "be written"), contextlib.suppress(FileNotFoundError):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        oldest = time.time() - max(1, days) * 86400
-        expired = [path for path in directory.iterdir() if path.stat().st_mtime < oldest]
-        if expired:
-            specs = [queue.spec(submission.number) for submission in queue.active_submissions()]
-            needed = {item.path for spec in specs for item in spec.inputs}
-            for path in expired:
-                if str(path) not in needed:
-                    path.unlink()
-    files.write(path := directory / secrets.token_hex(8), content)
+        _delete_old_inputs(directory, days, queue)
+
+    path = directory / secrets.token_hex(8)
+    files.write(path, content)
     return Input(str(path), STDIN_INPUT)
 
 
+def _delete_old_inputs(directory: Path, days: float, queue: Queue) -> None:
+    """Delete the saved inputs that are older than `days` and than one day, unless an active job needs them."""
+    oldest = time.time() - max(1, days) * _DAY
+    expired = [path for path in directory.iterdir() if path.stat().st_mtime < oldest]
+    if not expired:
+        return
+
+    needed: set[str] = set()
+    for submission in queue.active_submissions():
+        needed.update(file.path for file in queue.spec(submission.number).inputs)
+    for path in expired:
+        if str(path) not in needed:
+            path.unlink()
+
+
 def warn_of_stdin() -> None:
+    """Warn if this command has standard input, which the job will not get."""
     with contextlib.suppress(OSError, ValueError):
         if _may_have_input():
             output.warning("the job gets no standard input; fix: --stdin, or </dev/null if it needs none")
 
 
 def _may_have_input() -> bool:
-    """Whether standard input has data, or may still get some. It reads nothing: the input may belong to a loop around this command."""
-    given = os.fstat(0)
-    if stat.S_ISREG(given.st_mode):
-        return given.st_size > 0
-    if not (stat.S_ISFIFO(given.st_mode) or stat.S_ISSOCK(given.st_mode)):
+    """Whether standard input has data, or may still get some.
+
+    This reads nothing, because the input may belong to a loop around this command.
+    """
+    stdin = 0
+    status = os.fstat(stdin)
+    if stat.S_ISREG(status.st_mode):
+        return status.st_size > 0
+    is_pipe_or_socket = stat.S_ISFIFO(status.st_mode) or stat.S_ISSOCK(status.st_mode)
+    if not is_pipe_or_socket:
         return False
-    is_readable = bool(select.select([0], [], [], 0)[0])  # with data, or at its end
-    return not is_readable or any(fcntl.ioctl(0, termios.FIONREAD, bytes(4)))
+
+    readable, _, _ = select.select([stdin], [], [], 0)
+    if not readable:  # the writer has not written yet
+        return True
+    # It has data, or is at its end. FIONREAD returns the number of waiting bytes, as a C int.
+    waiting = fcntl.ioctl(stdin, termios.FIONREAD, bytes(4))
+    return int.from_bytes(waiting, sys.byteorder) != 0
 
 
 def describe_folder(spec: Spec) -> None:
-    """Say what goes along, if that may surprise."""
+    """Tell the user what is sent with a project, if that may surprise. Raises UsageError for too many files."""
     from ..._base.store.filesystem import network_type
-    from ...jobs.staging.ignore import find_repository, is_sent, walk_project
-    from ...jobs.staging.scanner import MAX_ENTRIES
+    from ...jobs.staging.ignore import find_repository, is_sent
     from ...jobs.workspaces.record import ProjectRecord
 
     if not is_sent(spec.project):
@@ -93,26 +128,41 @@ def describe_folder(spec: Spec) -> None:
         return
     if not shutil.which("git") and find_repository(Path(spec.project)):
         output.warning("git is not installed, so its tracked files and its global ignore file are not considered")
+
+    # Only a new project on a local disk is measured.
     root = get_checkout(spec).root or os.path.realpath(spec.project)
-    sizes = Counter[str]()
-    count = 0
     if network_type(Path(root)) or ProjectRecord(root).read().get("scanned"):
         return
+    file_count, sizes = _measure_project(spec, root)
+    if sizes.total() > _LARGE_BYTES or file_count > _LARGE_FILES:
+        largest_name, largest_size = sizes.most_common(1)[0]
+        output.note(
+            f"sending up to {size(sizes.total())} in {file_count:,} files,"
+            f" of which {size(largest_size)} in {clean(largest_name, 60)}; .gridtuiignore excludes files"
+        )
+
+
+def _measure_project(spec: Spec, root: str) -> tuple[int, Counter[str]]:
+    """Return the number of files that would be sent, and their bytes by top-level name. Raises UsageError."""
+    from ...jobs.staging.ignore import walk_project
+    from ...jobs.staging.scanner import MAX_ENTRIES
+
+    file_count = 0
+    sizes: Counter[str] = Counter()
     with contextlib.suppress(OSError):  # the submission reports it
         for name, entry in walk_project(root, withheld=spec.data):
-            count = count + 1
-            if count > MAX_ENTRIES:
-                hint = "list some in .gridtuiignore" + ", or send only this folder with --project ." * uses_workspace(
-                    spec
-                )
-                raise UsageError(f"{clean(root, 200)} has more than {MAX_ENTRIES:,} files", hint=hint)
-            sizes[name.partition("/")[0]] += entry.stat().st_size if entry.is_file() else 0
-    if sizes.total() > _LARGE_BYTES or count > _LARGE_FILES:
-        ((name, largest),) = sizes.most_common(1)
-        output.note(
-            f"sending up to {size(sizes.total())} in {count:,} files, of which {size(largest)} in {clean(name, 60)};"
-            " .gridtuiignore excludes files"
-        )
+            file_count += 1
+            if file_count > MAX_ENTRIES:
+                break
+            top_name, _, _ = name.partition("/")
+            sizes[top_name] += entry.stat().st_size if entry.is_file() else 0
+
+    if file_count > MAX_ENTRIES:
+        hint = "list some in .gridtuiignore"
+        if uses_workspace(spec):
+            hint += ", or send only this folder with --project ."
+        raise UsageError(f"{clean(root, 200)} has more than {MAX_ENTRIES:,} files", hint=hint)
+    return file_count, sizes
 
 
 def warn_of_git(spec: Spec) -> None:
@@ -123,13 +173,16 @@ def warn_of_git(spec: Spec) -> None:
     if get_checkout(spec).commit or not spec.project or not is_sent(spec.project):
         return
     try:
-        describe_commit(spec.project)
+        describe_commit(spec.project)  # called only for its error
     except InputError as error:
         output.warning(f"the job's commit is not recorded: {error.message}")
 
 
 def warn_of_paths(spec: Spec, items: Sequence[str]) -> None:
-    """Warn at submission of absolute paths into the project. A workspace's job does that in its log, where the node is known."""
+    """Warn if a job names files of its project by absolute paths. `items` are the lines of --each.
+
+    This is for the time of submission. A job in a workspace also warns in its log, where the node is known.
+    """
     warning = _describe_paths(spec, items)
     if warning:
         output.warning(warning)
@@ -147,6 +200,7 @@ def warn_of_current_folder(spec: Spec, items: Sequence[str]) -> None:
 
 
 def _describe_paths(spec: Spec, items: Sequence[str]) -> str:
+    """Return the warning about absolute paths into the project, or "" if there is nothing to warn of."""
     from ..._base.store.filesystem import network_type
     from ...jobs.staging.ignore import is_sent
     from ...jobs.workspaces.paths import MAX_PATHS, describe_project_paths
@@ -157,17 +211,25 @@ def _describe_paths(spec: Spec, items: Sequence[str]) -> str:
 
 
 def report_withheld(spec: Spec, *, is_repeated: bool = False) -> None:
-    """Say which files of a submitted job stay here."""
+    """Say which files of a submitted job stay here: ignored ones, and secret ones.
+
+    Each file is normally named only once. With `is_repeated`, all are named again.
+    """
     from ...jobs.workspaces.ignored import describe_ignored
 
-    for describe in (describe_ignored, describe_secret_files):
-        text = describe(spec, is_repeated=is_repeated)
-        if text:
-            output.note(text)
+    ignored = describe_ignored(spec, is_repeated=is_repeated)
+    if ignored:
+        output.note(ignored)
+    secret = describe_secret_files(spec, is_repeated=is_repeated)
+    if secret:
+        output.note(secret)
 
 
 def describe_secret_files(spec: Spec, *, is_repeated: bool = False) -> str:
-    """Name the files that a job lacks because an earlier one got them as `--secret-file`: each once, or all again."""
+    """Name the files that a job does not get because an earlier job got them as `--secret-file`, or return "".
+
+    Each file is normally named only once. With `is_repeated`, all are named again.
+    """
     from ...jobs.staging import secret_files
 
     try:
@@ -178,17 +240,21 @@ def describe_secret_files(spec: Spec, *, is_repeated: bool = False) -> str:
         secret_files.mark_announced(paths)
     except GridtuiError as error:
         return output.format_error(error)
-    names = [os.path.relpath(path) for path in paths]
-    listed = ", ".join(names[:_MAX_NAMES])
-    return clean(f"files of an earlier --secret-file stay here: {listed}; {_suggest_input(spec, paths[0])}", 1000)
+
+    names = ", ".join(os.path.relpath(path) for path in paths[:_MAX_NAMES])
+    advice = _suggest_input(spec, paths[0])
+    return clean(f"files of an earlier --secret-file stay here: {names}; {advice}", 1000)
 
 
 def _suggest_input(spec: Spec, path: str) -> str:
     """Say how to give a file to a job, at its place in the project if an input can have that name."""
-    name = os.path.relpath(path, os.path.realpath(spec.project)) if spec.project else os.path.basename(path)
-    word = os.path.relpath(path)
-    if name.startswith("../"):
-        return f"to send one on purpose: --input {shlex.quote(word)}, which puts it in the job's folder"
-    if "/" in name:
-        word += f":{name}"
-    return f"to send one on purpose: --input {shlex.quote(word)}"
+    name_in_job = os.path.basename(path)
+    if spec.project:
+        name_in_job = os.path.relpath(path, os.path.realpath(spec.project))
+
+    argument = os.path.relpath(path)
+    if name_in_job.startswith("../"):  # outside the project
+        return f"to send one on purpose: --input {shlex.quote(argument)}, which puts it in the job's folder"
+    if "/" in name_in_job:
+        argument += f":{name_in_job}"
+    return f"to send one on purpose: --input {shlex.quote(argument)}"

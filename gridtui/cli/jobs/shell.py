@@ -1,6 +1,7 @@
 """`gridtui job shell`: an interactive shell with reserved resources, or in a running job.
 
 A placeholder job holds the reservation. The system's ssh provides the terminal, and its remote end joins that job.
+A session is one such run of ssh. It owns the job if the job exists only for it, and is otherwise a visitor.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import secrets
 import signal
 import sys
 import termios
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -21,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import SshError, UsageError
-from ...jobs.model import ENDED, AttemptKey, JobId, JobState, SandboxLevel, StartRequest, uses_terminal
+from ...jobs.model import ENDED, AttemptKey, Job, JobId, JobState, SandboxLevel, StartRequest, uses_terminal
 from ...jobs.spec.fields import FIELDS
 from ...jobs.spec.submission import Submission, build_submission
 from ...model import Node, clean
@@ -38,11 +39,15 @@ if TYPE_CHECKING:
     from ...ssh import Pool
 
 _OPTIONS = ("name", "where", "cpus", "memory", "gpus", "gpu-id", "gpu-memory", "disk", "wall", "priority", "engine")
+"""The options of `job submit` that this command also has."""
 _OWN_SHELLS = {
     "slurm": "`srun --pty bash` on a login node",
     "htcondor": "`condor_submit -interactive` on a submit node",
     "kubernetes": "`kubectl run shell -it --rm --image=IMAGE`",
 }
+"""How to get a shell from each scheduler without gridtui."""
+_JOB_ID = r"[0-9]+(\.[0-9]+)?"
+"""Matches `12` and `12.7`."""
 _HEARTBEAT_INTERVAL = 5.0
 """Seconds. The job ends after 30 to 60 seconds without a heartbeat."""
 _EXIT_TIMEOUT = 3.0
@@ -50,10 +55,11 @@ _EXIT_TIMEOUT = 3.0
 
 
 class JobShellCommand(SubmitCommand):
-    """Accept Slurm and PBS options like `submit`, but no script."""
+    """A command that accepts Slurm and PBS options like `submit`, but no script."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        return click.Command.parse_args(self, ctx, self.translate_options(ctx, args))
+        translated = self.translate_options(ctx, args)
+        return click.Command.parse_args(self, ctx, translated)  # skips `SubmitCommand`, which would look for a script
 
 
 @subcommand(
@@ -64,163 +70,234 @@ class JobShellCommand(SubmitCommand):
 def shell_command(context: CliContext, words: Sequence[str], **values: Any) -> int:
     """Open a shell on a node, or run COMMAND there in this terminal. Waits until a node has the requested resources.
 
-    This is your login shell, in your home directory. CPUs, memory and GPUs stay reserved until it exits, and all its processes are
-    terminated then.
+    This is your login shell, in your home directory. CPUs, memory and GPUs stay reserved until it exits, and all its
+    processes are terminated then.
 
     With ID, enter that running job instead: its folder, variables and GPUs. The job goes on when the shell exits.
 
     Exit status: that of the shell, or 130 if interrupted while waiting.
     """
-    from ...jobs.runner.installer import SHELL_JOB
     from ..targets import reject_misplaced
 
-    has_id = bool(words and re.fullmatch(r"[0-9]+(\.[0-9]+)?", words[0]))
+    has_id = bool(words and re.fullmatch(_JOB_ID, words[0]))
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
-        raise UsageError("a shell needs a terminal", hint="" if has_id else "use gridtui job submit --wait -- COMMAND")
+        hint = "" if has_id else "use gridtui job submit --wait -- COMMAND"
+        raise UsageError("a shell needs a terminal", hint=hint)
     fleet = context.prompting_fleet()
+
     if has_id:
         if any(values.values()):
             raise UsageError("cannot combine options with a job's ID: the shell shares that job's resources")
-        command = " ".join(words[2:] if words[1:2] == ("--",) else words[1:])
-        return run_and_close(fleet, _visit_job(fleet, JobId.parse(words[0]), command))
+        id_text, *command_words = words
+        if command_words and command_words[0] == "--":
+            del command_words[0]
+        return run_and_close(fleet, _visit_job(fleet, JobId.parse(id_text), " ".join(command_words)))
+
     reject_misplaced(context, fleet, words)
-    values |= {"name": values["name"] or "shell", "sandbox": (SandboxLevel.PLAIN, SandboxLevel.PLAIN)}
-    (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
-    engine = fleet.jobs.engine_for(submission.spec)
-    if not features_of(engine).has_terminals:
-        own = f"run {_OWN_SHELLS[engine]}, or " if engine in _OWN_SHELLS else ""
-        raise UsageError(
-            f"shells need the engine `ssh`, not {engine}", hint=f"{own}use --engine ssh on nodes outside {engine}"
-        )
-    spec = replace(submission.spec, engine=engine)  # whatever the dispatcher's default is
-    return run(_run_session(fleet, replace(submission, spec=spec), " ".join(words)))
+    placeholder = _build_placeholder(fleet, values)
+    return run(_run_session(fleet, placeholder, " ".join(words)))
 
 
 shell_command.allow_interspersed_args = False
+"""Options after the first word of COMMAND belong to COMMAND."""
+
+
+def _build_placeholder(fleet: FleetCore, values: dict[str, Any]) -> Submission:
+    """Build the job that reserves the resources in `values`. Raises UsageError if its engine has no terminals."""
+    from ...jobs.runner.installer import SHELL_JOB
+
+    no_sandbox = (SandboxLevel.PLAIN, SandboxLevel.PLAIN)  # the weakest and the strongest level
+    values = values | {"name": values["name"] or "shell", "sandbox": no_sandbox}
+    (submission,) = resolve_sbatch_options(fleet, [build_submission(SHELL_JOB, values, Path.cwd())])
+
+    engine = fleet.jobs.engine_for(submission.spec)
+    if not features_of(engine).has_terminals:
+        hint = f"use --engine ssh on nodes outside {engine}"
+        if engine in _OWN_SHELLS:
+            hint = f"run {_OWN_SHELLS[engine]}, or {hint}"
+        raise UsageError(f"shells need the engine `ssh`, not {engine}", hint=hint)
+
+    spec = replace(submission.spec, engine=engine)  # name it, because the dispatcher may have another default
+    return replace(submission, spec=spec)
 
 
 async def _run_session(fleet: FleetCore, submission: Submission, command: str) -> int:
+    """Submit the placeholder job, run the command or a shell in it, and end it. Return the command's exit status."""
     jobs = fleet.jobs
     board = JobWaitBoard()
-    running = asyncio.Event()
+    is_running = asyncio.Event()
 
     def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
         board.on_progress(submissions)
         if submissions[0].counts.get(JobState.RUNNING):
-            running.set()
+            is_running.set()
 
-    # The terminal may be closed while the job is queued.
+    # The terminal may be closed while the job is queued. Treat that like SIGTERM, so that the job is cancelled.
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, signal.raise_signal, signal.SIGTERM)
-    id = JobId((await jobs.submit_all([submission]))[0])
-    waiting = asyncio.create_task(jobs.wait([id], on_progress))
+    numbers = await jobs.submit_all([submission])
+    id = JobId(numbers[0])
+    job_end = asyncio.create_task(jobs.wait([id], on_progress))
     drawing = asyncio.create_task(board.tick())
-    began = asyncio.create_task(running.wait())
+    job_start = asyncio.create_task(is_running.wait())
+
     status = exits.FAILED
     try:
-        await asyncio.wait({waiting, began}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({job_end, job_start}, return_when=asyncio.FIRST_COMPLETED)
         drawing.cancel()
         board.clear()
-        if began.done():
-            status = await enter_job(fleet, id, command, waiting)
-            await asyncio.wait({waiting}, timeout=_EXIT_TIMEOUT)
+        if job_start.done():
+            status = await enter_job(fleet, id, command, job_end)
+            await asyncio.wait({job_end}, timeout=_EXIT_TIMEOUT)
         else:
-            await waiting
+            await job_end  # raises the error of the wait, if it had one
     finally:
         drawing.cancel()
         board.clear()
-        if jobs.show(id).job.state not in ENDED:
-            await jobs.when_unlocked(lambda: jobs.cancel([id]))
-            await asyncio.wait({waiting}, timeout=_EXIT_TIMEOUT)
-        job = jobs.show(id).job
-        waiting.cancel()
+        job = await _end_placeholder(fleet, id, job_end)
         await fleet.close()
+
     if job.state not in ENDED:
         output.note(clean(f"job {id} will end within a minute, when {job.node} detects that the shell has exited"))
     elif job.state is not JobState.SUCCEEDED:
-        output.note(clean(f"job {id}: {formats.format_reason(job) or job.state}"))
+        reason = formats.format_reason(job) or job.state
+        output.note(clean(f"job {id}: {reason}"))
     return status
 
 
+async def _end_placeholder(fleet: FleetCore, id: JobId, job_end: asyncio.Task[Any]) -> Job:
+    """Cancel the job unless it has ended, wait a moment for that, and return it. `job_end` waits for its end."""
+    jobs = fleet.jobs
+    if jobs.show(id).job.state not in ENDED:
+        await jobs.when_unlocked(lambda: jobs.cancel([id]))
+        await asyncio.wait({job_end}, timeout=_EXIT_TIMEOUT)
+    job = jobs.show(id).job
+    job_end.cancel()
+    return job
+
+
 async def _visit_job(fleet: FleetCore, id: JobId, command: str) -> int:
+    """Run a command or a shell in a job that goes on afterwards. Return its exit status. Raises UsageError."""
     job = fleet.jobs.show(id).job
-    if job.state is not JobState.RUNNING or not features_of(job.engine).has_terminals:
-        reason = f"it is {job.state}" if job.state is not JobState.RUNNING else f"its engine is {job.engine}"
-        raise UsageError(f"cannot enter job {id}: {reason}", hint="gridtui run --tty -- bash")
+    hint = "gridtui run --tty -- bash"
+    if job.state is not JobState.RUNNING:
+        raise UsageError(f"cannot enter job {id}: it is {job.state}", hint=hint)
+    if not features_of(job.engine).has_terminals:
+        raise UsageError(f"cannot enter job {id}: its engine is {job.engine}", hint=hint)
     return await enter_job(fleet, id, command, None)
 
 
-async def enter_job(fleet: FleetCore, id: JobId, command: str, waiting: asyncio.Task[Any] | None) -> int:
-    """Run a command or a shell in a running job, and return its exit status.
+async def enter_job(fleet: FleetCore, id: JobId, command: str, job_end: asyncio.Task[Any] | None) -> int:
+    """Run a command in a running job, or a shell if `command` is empty, and return its exit status.
 
-    With `waiting`, the job exists for this session, and each ends with the other.
+    `job_end` is a task that waits for the job. If it is given, the session owns the job, and each ends with the other.
     """
     from ...jobs.runner import installer
     from ...ssh import system
 
-    jobs = fleet.jobs
-    messages = list[str]()
-    job = jobs.show(id).job
+    job = fleet.jobs.show(id).job
     queue = fleet.job_system.ownership.require_reach(id.number, "shell", [job.node])
     (request,) = queue.dispatch.start_requests([AttemptKey(queue.id, id, job.attempt)])
+
     async with fleet.access.hold_connections() as pool:
-        login, remote = await _prepare_session(fleet, pool, request, command, waiting is not None)
-        argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote)
+        login, remote_command = await _prepare_session(fleet, pool, request, command, is_owner=job_end is not None)
+        argv = await asyncio.to_thread(system.session_argv, login, fleet.settings.ssh, remote_command)
         await asyncio.to_thread(fleet.audit.add_shell, login.name, "inside a job")
-        before = jobs.on_warning, fleet.access.note
-        jobs.on_warning, fleet.access.note = messages.append, None  # postpone messages while the shell uses the screen
-        shell = asyncio.create_task(_run_in_foreground(argv))
-        beat = installer.build_heartbeat_command(request.key)
-        heartbeats = asyncio.create_task(_send_heartbeats(pool, login, beat)) if waiting else shell
-        try:
-            await asyncio.wait({shell, waiting or shell}, return_when=asyncio.FIRST_COMPLETED)
-            await asyncio.wait({shell}, timeout=_EXIT_TIMEOUT)
-        finally:
-            heartbeats.cancel()
-            shell.cancel()
-            await asyncio.wait({shell})
-            jobs.on_warning, fleet.access.note = before
+
+        with _postpone_messages(fleet) as messages:
+            shell = asyncio.create_task(_run_in_foreground(argv))
+            heartbeats = None
+            if job_end:
+                heartbeat_command = installer.build_heartbeat_command(request.key)
+                heartbeats = asyncio.create_task(_send_heartbeats(pool, login, heartbeat_command))
+            await _await_session(shell, job_end, heartbeats)
+
     for text in messages:
         output.note(clean(text))
     return exits.FAILED if shell.cancelled() else shell.result()
 
 
+async def _await_session(
+    shell: asyncio.Task[int], job_end: asyncio.Task[Any] | None, heartbeats: asyncio.Task[None] | None
+) -> None:
+    """Wait until the shell exits, and stop the heartbeats. If the job ends first, end the shell after a moment."""
+    endings = {shell, job_end} if job_end else {shell}
+    try:
+        await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({shell}, timeout=_EXIT_TIMEOUT)
+    finally:
+        if heartbeats:
+            heartbeats.cancel()
+        shell.cancel()
+        await asyncio.wait({shell})
+
+
+@contextlib.contextmanager
+def _postpone_messages(fleet: FleetCore) -> Iterator[list[str]]:
+    """Keep the screen free for the shell: collect the jobs' warnings in the yielded list, and drop other notes."""
+    messages: list[str] = []
+    on_warning = fleet.jobs.on_warning
+    note = fleet.access.note
+    fleet.jobs.on_warning = messages.append
+    fleet.access.note = None
+    try:
+        yield messages
+    finally:
+        fleet.jobs.on_warning = on_warning
+        fleet.access.note = note
+
+
 async def _prepare_session(
     fleet: FleetCore, pool: Pool, request: StartRequest, command: str, is_owner: bool
 ) -> tuple[Node, str]:
-    """Return the job's login, and the command that enters it. Connects, so that a passphrase is asked for before the shell starts."""
-    from ...jobs.engines.channels import JobLogins
+    """Return the login that runs a job, and the command with which ssh enters the job there. Raises UsageError.
+
+    `request` describes the job's running attempt. This connects to the node, so that a passphrase is asked for before
+    the shell starts.
+    """
     from ...jobs.runner import installer
     from ...jobs.runner.command import build_scripts
+
+    key = request.key
+    login = await _find_login(fleet, pool, request)
+    connection = await pool.connect(login)
+    is_placeholder = is_owner and not uses_terminal(request.spec)
+    if is_placeholder:
+        output.note(clean(f"job {key.id} on {request.node}: resources are reserved until the shell exits"))
+        return login, installer.build_enter_command(key, command)
+
+    # In any other job, the session needs the job's folder and variables. A script on the node sets them up.
+    scripts = build_scripts(request, session=command or 'exec "${SHELL:-/bin/sh}"', has_secrets=is_owner)
+    store_command, enter_command = installer.build_session_commands(key, secrets.token_hex(4), is_owner)
+    storing = await connection.run(store_command, input=scripts.extra + b"\n" + scripts.command)
+    if storing.exit_status:  # the job has ended
+        if is_owner:
+            return login, "exit 1"  # the job's state says why
+        raise UsageError(f"cannot enter job {key.id}: it has ended")
+
+    if not is_owner:
+        sandbox = f", outside its sandbox {request.level.word}" if request.level else ""
+        output.note(clean(f"in job {key.id} on {request.node}{sandbox}; it goes on when the shell exits"))
+    return login, enter_command
+
+
+async def _find_login(fleet: FleetCore, pool: Pool, request: StartRequest) -> Node:
+    """Return the job's node, with the user that runs the job there. Raises UsageError."""
+    from ...jobs.engines.channels import JobLogins
 
     async def get_pool() -> Pool:
         return pool
 
-    key = request.key
-    node = request.node
-    if node not in fleet.nodes:
-        raise UsageError(f"cannot enter job {key.id}: {clean(node)} is not in the inventory")
-    login = await JobLogins(get_pool, fleet.settings.ssh).find(fleet.nodes[node], key)
-    connection = await pool.connect(login)
-    if is_owner and not uses_terminal(request.spec):
-        output.note(clean(f"job {key.id} on {node}: resources are reserved until the shell exits"))
-        return login, installer.build_enter_command(key, command)
-    scripts = build_scripts(request, session=command or 'exec "${SHELL:-/bin/sh}"', has_secrets=is_owner)
-    store, enter = installer.build_session_commands(key, secrets.token_hex(4), is_owner)
-    content = scripts.extra + b"\n" + scripts.command
-    if (await connection.run(store, input=content)).exit_status:
-        if is_owner:
-            return login, "exit 1"  # the job's state says why
-        raise UsageError(f"cannot enter job {key.id}: it has ended")
-    if not is_owner:
-        sandbox = f", outside its sandbox {request.level.word}" * bool(request.level)
-        output.note(clean(f"in job {key.id} on {node}{sandbox}; it goes on when the shell exits"))
-    return login, enter
+    if request.node not in fleet.nodes:
+        raise UsageError(f"cannot enter job {request.key.id}: {clean(request.node)} is not in the inventory")
+    return await JobLogins(get_pool, fleet.settings.ssh).find(fleet.nodes[request.node], request.key)
 
 
 async def _send_heartbeats(pool: Pool, login: Node, command: str) -> None:
+    """Tell the job again and again that its session is alive, until cancelled."""
     while True:
         with contextlib.suppress(SshError):
-            await (await pool.connect(login)).run(command, timeout=_HEARTBEAT_INTERVAL)
+            connection = await pool.connect(login)
+            await connection.run(command, timeout=_HEARTBEAT_INTERVAL)
         await asyncio.sleep(_HEARTBEAT_INTERVAL)
 
 
@@ -231,6 +308,7 @@ async def _run_in_foreground(argv: Sequence[str]) -> int:
     group = os.tcgetpgrp(terminal)
     for number in (signal.SIGINT, signal.SIGQUIT):
         asyncio.get_running_loop().add_signal_handler(number, lambda: None)  # these signals are meant for the child
+
     process = await asyncio.create_subprocess_exec(*argv)
     try:
         status = await process.wait()
@@ -238,10 +316,18 @@ async def _run_in_foreground(argv: Sequence[str]) -> int:
         if process.returncode is None:
             process.terminate()
             await process.wait()
-        # A killed shell restores neither the modes nor the foreground group. Doing so from the background raises SIGTTOU (tcsetpgrp(3)).
-        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
-        with contextlib.suppress(OSError, termios.error):  # the terminal may be closed
-            os.tcsetpgrp(terminal, group)
-            termios.tcsetattr(terminal, termios.TCSADRAIN, modes)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTTOU})
-    return status if status >= 0 else 128 - status
+        _restore_terminal(terminal, modes, group)
+
+    if status < 0:  # asyncio reports a signal as its negative number
+        return 128 + abs(status)
+    return status
+
+
+def _restore_terminal(terminal: int, modes: list[Any], group: int) -> None:
+    """Restore a terminal's modes and its foreground process group. A shell that was killed has restored neither."""
+    # This process may be in the background now, where these calls would raise SIGTTOU (tcsetpgrp(3)).
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
+    with contextlib.suppress(OSError, termios.error):  # the terminal may be closed
+        os.tcsetpgrp(terminal, group)
+        termios.tcsetattr(terminal, termios.TCSADRAIN, modes)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTTOU})

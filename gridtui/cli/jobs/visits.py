@@ -1,4 +1,14 @@
-"""What commands do on the nodes besides their own work, and what they say about it. See `jobs/visits.py`."""
+"""Short visits to the nodes by commands that do not stay to dispatch, and what these commands say about them.
+
+A dispatcher is the process that starts the jobs of one inventory and records their states. Without one, a command
+visits the nodes itself: to ask for states, to deliver a change such as a cancel, or to hand jobs over. `jobs/visits.py`
+does that work.
+
+The jobs of a submission that is handed over wait in the backlogs of nodes, which start them by themselves. An attempt
+is one run of a job, and it is placed once a node or a scheduler has it. Replicas are copies of the queue on nodes.
+The queue knows each inventory by an id. The first one is mixed if it holds the jobs that an earlier release of gridtui
+has taken for several fleets.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +17,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from ...errors import GridtuiError
@@ -17,46 +27,64 @@ from ...model.engines import features_of, is_scheduler
 from .. import exits, output
 from ..base import CliContext, run_and_close
 from . import open_queue
+from .formats import format_job_count, join_nonempty
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
     from ...jobs.jobs import Jobs
-    from ...jobs.queue import Queue
+    from ...jobs.queue import PlacedAttempt, Queue
     from ...jobs.queue.inventories import StoredInventory
     from ...jobs.visits import Handover, NodeVisit
 
+_MAX_UNATTENDED = 1000
+"""The most jobs that `UnattendedJobs` keeps track of."""
+_MAX_REASONS = 3
+"""The most reasons that are given for jobs that were not handed over."""
+
 
 def is_interactive() -> bool:
-    """Not in `$(...)`, a pipe or cron."""
+    """Whether a person sees the output. That is not so in `$(...)`, in a pipe or in cron."""
     return sys.stdout.isatty()
 
 
 class UnattendedJobs:
-    """The jobs, other than `own`, whose files this command may deliver on its way, because no other process dispatches."""
+    """The active jobs that no dispatcher looks after, except those in `own`, which the command itself is about.
+
+    While a command talks to the nodes, it may notice that they have ended, and fetch their files.
+    """
 
     def __init__(self, jobs: Jobs, own: Collection[JobId] = ()) -> None:
-        active = () if jobs.dispatcher_info() else jobs.list(states=set(JobState) - ENDED, limit=1000)
+        active = () if jobs.dispatcher_info() else jobs.list(states=set(JobState) - ENDED, limit=_MAX_UNATTENDED)
         self._jobs = jobs
         self._ids = {job.id for job in active if not is_among(job.id, own)}
-        self._earlier = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
+        self._earlier_leftovers = {attempt.key for attempt in jobs.leftovers(list(self._ids))}
 
     def print_deliveries(self) -> None:
-        """Say which have failed, and which files they have set aside. A later `job wait` no longer mentions them."""
+        """Say which of the jobs have failed meanwhile, and which files they have left.
+
+        A later `job wait` would no longer mention them.
+        """
         from .wait import print_failures, print_leftovers
 
         numbers = sorted({id.number for id in self._ids})
         if numbers:
             failed = self._jobs.list(numbers=numbers, states=(JobState.FAILED, JobState.LOST))
             print_failures([job for job in failed if job.id in self._ids], "meanwhile ")
-        attempts = [attempt for attempt in self._jobs.leftovers(list(self._ids)) if attempt.key not in self._earlier]
-        print_leftovers([self._jobs.show(attempt.key.id).job for attempt in attempts], attempts)
+
+        leftovers = self._jobs.leftovers(list(self._ids))
+        new_leftovers = [attempt for attempt in leftovers if attempt.key not in self._earlier_leftovers]
+        their_jobs = [self._jobs.show(attempt.key.id).job for attempt in new_leftovers]
+        print_leftovers(their_jobs, new_leftovers)
 
 
 @contextlib.asynccontextmanager
 async def open_visit(fleet: FleetCore, activity: str, inventory: str = "") -> AsyncIterator[NodeVisit]:
-    """`inventory` is the id of the one whose jobs are meant; by default the fleet's."""
+    """Prepare a visit to the nodes, and show `activity` as its progress. Afterwards, report on other jobs it has met.
+
+    `inventory` is the id of the inventory whose jobs are meant, by default the fleet's. Each warning is printed once.
+    """
     unattended = UnattendedJobs(fleet.jobs)
-    warnings = set[str]()
+    warnings: set[str] = set()
 
     def on_warning(text: str) -> None:
         if text not in warnings:
@@ -76,85 +104,127 @@ async def open_visit(fleet: FleetCore, activity: str, inventory: str = "") -> As
 
 def open_fleet(context: CliContext, inventory: StoredInventory) -> FleetCore:
     """Open the inventory of some jobs, or else the current one, which may be a copy of it."""
-    return replace(context, sources=inventory.find_sources() or context.sources).prompting_fleet(warn=False)
+    sources = inventory.find_sources() or context.sources
+    return replace(context, sources=sources).prompting_fleet(warn=False)
+
+
+def _is_mixed(queue: Queue, inventory: str) -> bool:
+    """Whether the inventory with this id holds the jobs that an earlier release has taken for several fleets."""
+    return inventory == queue.inventories.first_id and queue.inventories.earlier.is_mixed
+
+
+def _list_placed_by_runner(queue: Queue) -> list[PlacedAttempt]:
+    """Return the attempts that gridtui's own runner has on the nodes, and not a scheduler."""
+    return [placed for placed in queue.placed() if features_of(placed.attempt.engine).uses_runner]
 
 
 def refresh_states(context: CliContext, ids: Sequence[JobId]) -> bool:
-    """On a terminal, ask the nodes about these jobs (default: all) unless a dispatcher does. Returns whether it has asked."""
+    """On a terminal, ask the nodes about these jobs, or about all if `ids` is empty, unless a dispatcher does.
+
+    Return True if that has brought all their states up to date, and False if any were not asked for.
+    """
     if not is_interactive():
         return False
     with open_queue(context) as queue:
         active = {placed.attempt.key.id.number for placed in queue.placed()}
         active.update(number for number, handover in queue.handovers.read().items() if handover.unsent)
-        wanted = active & ({id.number for id in ids} or active)
-        inventories = sorted(set(map(queue.inventories.find_owner, wanted)))
-    answers = [_refresh_inventory(context, inventory) for inventory in inventories]
-    return bool(answers) and all(answers)
+        if ids:
+            active &= {id.number for id in ids}
+        inventories = sorted({queue.inventories.find_owner(number) for number in active})
+    if not inventories:
+        return False
+
+    are_refreshed = [_refresh_inventory(context, inventory) for inventory in inventories]  # each one is asked
+    return all(are_refreshed)
 
 
 def _refresh_inventory(context: CliContext, inventory: str) -> bool:
+    """Ask the nodes of the inventory with this id about its jobs. Return whether that has covered all of them."""
     with open_queue(context, inventory=inventory) as queue:
-        if queue.dispatcher_info() or queue.controllers.describe_adoption():
+        if queue.dispatcher_info() or queue.controllers.describe_adoption():  # or another machine has the queue now
             return False
         stored = queue.inventories.get(inventory)
-        is_mixed = inventory == queue.inventories.first_id and queue.inventories.earlier.is_mixed
-
-    async def ask(fleet: FleetCore) -> None:
-        async with open_visit(fleet, "asking the nodes", inventory) as visit:
-            silent = await visit.collect()
-        if silent:
-            output.warning(clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state"))
-        count = sum(placed.attempt.ended is not None for placed in fleet.job_system.queues.get(inventory).placed())
-        if count:
-            output.note(f"{_count_jobs(count)} shown as running ended already; gridtui job wait fetches the results")
+        is_mixed = _is_mixed(queue, inventory)
 
     try:
         fleet = open_fleet(context, stored)
-        run_and_close(fleet, ask(fleet))
+        run_and_close(fleet, _ask_for_states(fleet, inventory))
     except GridtuiError as error:
         output.warning(f"cannot ask the nodes: {output.format_error(error)}")
         return False
     return not is_mixed  # one inventory reaches only some of those jobs
 
 
+async def _ask_for_states(fleet: FleetCore, inventory: str) -> None:
+    """Update the states of an inventory's jobs, and say where they are still misleading."""
+    async with open_visit(fleet, "asking the nodes", inventory) as visit:
+        silent = await visit.collect()
+    if silent:
+        output.warning(clean(f"no answer from {fleet.fold(silent)}: the jobs there show their last known state"))
+
+    placements = fleet.job_system.queues.get(inventory).placed()
+    ended = sum(placed.attempt.ended is not None for placed in placements)
+    if ended:
+        output.note(f"{format_job_count(ended)} shown as running ended already; gridtui job wait fetches the results")
+
+
 async def collect_project(fleet: FleetCore, project: str) -> None:
-    """Fetch the finished jobs of a project, so that the next snapshot has their files."""
+    """Fetch the results of a project's finished jobs, so that its next job gets their files."""
     queues = fleet.job_system.queues
-    for queue in map(queues.get, queues.whole.inventories.list_active()):
-        await _collect_project(fleet, queue, project)
+    for inventory in queues.whole.inventories.list_active():
+        await _collect_from_inventory(fleet, queues.get(inventory), project)
 
 
-async def _collect_project(fleet: FleetCore, queue: Queue, project: str) -> None:
+async def _collect_from_inventory(fleet: FleetCore, queue: Queue, project: str) -> None:
+    """Do the work of `collect_project` for the queue of one inventory. Warn of results that cannot be fetched."""
     attempts = [placed.attempt for placed in queue.placed()]
-    specs = {number: queue.spec(number) for number in {attempt.key.id.number for attempt in attempts}}
-    numbers = {number for number, spec in specs.items() if project in (spec.project, get_checkout(spec).root)}
-    if numbers:
-        if not fleet.job_system.queues.can_dispatch(queue):
-            if not queue.dispatcher_info():
-                command = queue.inventories.get(queue.id).format_command(f"job wait {min(numbers)}")
-                output.warning(f"this run lacks the results of a job of another inventory; they arrive with {command}")
-            return
-        async with open_visit(fleet, "collecting finished jobs", queue.id) as visit:
-            silent = await visit.collect(numbers)
-        silent = silent & {attempt.node for attempt in attempts if attempt.key.id.number in numbers}
-        if silent:
-            output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
+    placed_numbers = {attempt.key.id.number for attempt in attempts}
+    numbers = set()
+    for number in placed_numbers:
+        spec = queue.spec(number)
+        if project in (spec.project, get_checkout(spec).root):
+            numbers.add(number)
+    if not numbers:
+        return
+
+    if not fleet.job_system.queues.can_dispatch(queue):
+        if not queue.dispatcher_info():
+            command = queue.inventories.get(queue.id).format_command(f"job wait {min(numbers)}")
+            output.warning(f"this run lacks the results of a job of another inventory; they arrive with {command}")
+        return
+
+    async with open_visit(fleet, "collecting finished jobs", queue.id) as visit:
+        all_silent = await visit.collect(numbers)
+    project_nodes = {attempt.node for attempt in attempts if attempt.key.id.number in numbers}
+    silent = all_silent & project_nodes
+    if silent:
+        output.warning(clean(f"no answer from {fleet.fold(silent)}: this run lacks the results of the jobs there"))
 
 
 def warn_of_ranks(fleet: FleetCore, numbers: Iterable[int]) -> None:
-    if any(
-        spec.nodes > 1 and not is_scheduler(fleet.jobs.engine_for(spec))
-        for spec in map(fleet.job_system.queues.own.spec, numbers)
-    ):
-        output.warning(
-            "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs; --wall limits that"
-        )
+    """Warn once if any of these submissions runs on several nodes without a scheduler.
+
+    A rank is the part of such a job on one node. Only a dispatcher stops the other ranks when one fails.
+    """
+    queue = fleet.job_system.queues.own
+    for number in numbers:
+        spec = queue.spec(number)
+        if spec.nodes > 1 and not is_scheduler(fleet.jobs.engine_for(spec)):
+            output.warning(
+                "if one rank fails, the others keep their CPUs and GPUs until `gridtui job wait` or the dashboard runs;"
+                " --wall limits that"
+            )
+            return
 
 
 async def detach(
     fleet: FleetCore, numbers: Sequence[int], *, starts: bool = True, omitted: Collection[str] = ()
 ) -> None:
-    """Hand submissions over, and say what runs without this machine. The caller has spoken of the `omitted` nodes."""
+    """Hand submissions over, and say what runs without this machine, even after an error or Ctrl-C.
+
+    With `starts`, also start the jobs that fit now. The `omitted` nodes are left out of the message, because the
+    caller has already reported on them.
+    """
     result = None
     obstacle = "the handover was interrupted"
     inventory = fleet.job_system.queues.own.inventories.find_owner(numbers[0])
@@ -163,79 +233,141 @@ async def detach(
         async with open_visit(fleet, "handing the jobs over", inventory) as visit:
             result = await visit.hand_over(numbers, starts=starts)
         for node in omitted:
-            del result.independent[node]
+            del result.independent[node]  # a Counter ignores a missing key
     except GridtuiError as error:
         obstacle = output.format_error(error)
     finally:
-        output.note(
-            _describe_handover(
-                fleet,
-                numbers,
-                result or fleet.job_system.dispatching.prepare_visit(inventory).describe(numbers, obstacle),
-            )
-        )
+        if result is None:
+            result = fleet.job_system.dispatching.prepare_visit(inventory).describe(numbers, obstacle)
+        output.note(_describe_handover(fleet, numbers, result))
 
 
 def _describe_handover(fleet: FleetCore, numbers: Sequence[int], result: Handover) -> str:
+    """Say in one line which jobs will not run, which run without this machine, and which still need it."""
+    inactive = _describe_inactive_jobs(fleet, numbers)
+    independent = _describe_independent_jobs(fleet, result)
+
+    command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
+    advice = ""
+    if result.dependent:
+        distinct_reasons = list(dict.fromkeys(result.remaining.values()))
+        reasons = ", ".join(distinct_reasons[:_MAX_REASONS])
+        verb = "is" if result.dependent == 1 else "are"
+        advice = (
+            f"{format_job_count(result.dependent)} {verb} not handed over ({reasons}),"
+            f" and can start only while `{command}` or the dashboard is open"
+        )
+    elif independent:
+        advice = f"`{command}` fetches the results"
+
+    text = join_nonempty(inactive, independent, advice) or "no job was handed over"
+    return clean(text, 2000)
+
+
+def _describe_inactive_jobs(fleet: FleetCore, numbers: Sequence[int]) -> str:
+    """Count the submissions' jobs that have ended or are held, or return "". If all are cancelled, add the reason."""
     from ...jobs.summaries import format_counts
 
-    counts = Counter[JobState]()
+    counts: Counter[JobState] = Counter()
     for submission in fleet.jobs.progress(numbers=numbers):
-        counts.update(
-            {state: count for state, count in submission.counts.items() if state in ENDED or state is JobState.HELD}
-        )
-    parts = [format_counts(counts)]
+        for state, count in submission.counts.items():
+            if state in ENDED or state is JobState.HELD:
+                counts[state] += count
+    text = format_counts(counts)
+
     cancelled = fleet.jobs.list(numbers=numbers, states=[JobState.CANCELLED], limit=1)
-    # Leave out a reason that only repeats the state.
-    if cancelled and counts.keys() == {JobState.CANCELLED} and cancelled[0].why != cancelled[0].state:
-        parts[0] += f" ({cancelled[0].why})"
-    command = f"gridtui job wait {numbers[0]}" if len(numbers) == 1 else "gridtui job wait"
+    if cancelled and set(counts) == {JobState.CANCELLED}:
+        example = cancelled[0]
+        if example.why != example.state:  # leave out a reason that only repeats the state
+            text += f" ({example.why})"
+    return text
+
+
+def _describe_independent_jobs(fleet: FleetCore, result: Handover) -> str:
+    """Say how many jobs run without this machine and where, and whether a reboot would stop them. "" if none does."""
     count = result.independent.total()
-    if count:
-        parts.append(f"{_count_jobs(count)} will run on {fleet.fold(result.independent)} without this machine")
-        volatile = result.independent.keys() & result.volatile
-        if len(volatile) == len(result.independent) > 1:
-            parts[-1] += ", unless a node reboots"
-        elif volatile:
-            parts[-1] += f", unless {'one of ' * (len(volatile) > 1)}{fleet.fold(volatile)} reboots"
-    if result.dependent:
-        reasons = ", ".join(list(dict.fromkeys(result.remaining.values()))[:3])
-        parts.append(
-            f"{_count_jobs(result.dependent)} {'is' if result.dependent == 1 else 'are'} not handed over ({reasons}), and can start only while `{command}` or the dashboard is open"
-        )
-    elif count:
-        parts.append(f"`{command}` fetches the results")
-    return clean("; ".join(filter(None, parts)) or "no job was handed over", 2000)
+    if not count:
+        return ""
+    nodes = set(result.independent)
+    text = f"{format_job_count(count)} will run on {fleet.fold(result.independent)} without this machine"
 
-
-def _count_jobs(count: int) -> str:
-    return f"{count:,} job{'s' * (count != 1)}"
+    volatile = nodes.intersection(result.volatile)  # they do not resume their jobs after a reboot
+    if not volatile:
+        return text
+    if len(volatile) == 1:
+        return f"{text}, unless {fleet.fold(volatile)} reboots"
+    if volatile == nodes:
+        return f"{text}, unless a node reboots"
+    return f"{text}, unless one of {fleet.fold(volatile)} reboots"
 
 
 def deliver_pending(context: CliContext, fleet: FleetCore) -> int:
-    """Deliver the orders that a closed dashboard has not got to the nodes, and return the exit status."""
+    """Deliver the changes that a closed dashboard has not brought to the nodes, and return the exit status."""
     with open_queue(context) as queue:
-        handed = queue.handovers.read()
-        if not handed and not queue.engines.active():
+        handovers = queue.handovers.read()
+        if not handovers and not queue.engines.active():
             return exits.OK
-        jobs = [placed for placed in queue.placed() if features_of(placed.attempt.engine).uses_runner]
+        placements = _list_placed_by_runner(queue)
         ready = {submission.number for submission in queue.dispatch.ready_jobs(time.time())}
+
+    closed = _find_closed_with_backlog(fleet, placements)
+    changed = [placed.attempt.key.id for placed in placements if _has_open_request(placed)]
+    # These are handed over and could start, but nobody has tried yet to send them to the nodes.
+    resumed = {number for number in ready if number in handovers and not handovers[number].unsent}
+    if not (changed or closed or resumed):
+        return exits.OK
+
+    output.note("sending the last changes of jobs to the nodes")
+    advice = "its jobs go on as before; fix: run gridtui job list"
+    return deliver_change(context, changed=changed, closed=closed, resumed=resumed, advice=advice)
+
+
+def _find_closed_with_backlog(fleet: FleetCore, placements: Sequence[PlacedAttempt]) -> set[str]:
+    """Return the nodes that accept no more jobs, but still have some in their backlogs."""
     from ...jobs.dispatch.backlog import find_closed
 
     with contextlib.closing(fleet.jobs):
-        own = fleet.job_system.queues.own
-        backlogs = [placed.attempt for placed in jobs if placed.is_in_backlog]
-        names = {name for attempt in backlogs for name in own.nodes.translate(attempt.key.queue, attempt.node)}
-        closed = find_closed(fleet.job_view, own, names)
-    ids = [
-        placed.attempt.key.id for placed in jobs if placed.cancelled or placed.held != (placed.state is JobState.FROZEN)
-    ]
-    resumed = {number for number in ready & handed.keys() if not handed[number].unsent}
-    if not (ids or closed or resumed):
-        return exits.OK
-    output.note("sending the last changes of jobs to the nodes")
-    advice = "its jobs go on as before; fix: run gridtui job list"
-    return deliver_change(context, changed=ids, closed=closed, resumed=resumed, advice=advice)
+        own_queue = fleet.job_system.queues.own
+        names: set[str] = set()
+        for placed in placements:
+            if placed.is_in_backlog:  # the attempt's inventory may have another name for its node
+                names.update(own_queue.nodes.translate(placed.attempt.key.queue, placed.attempt.node))
+        return find_closed(fleet.job_view, own_queue, names)
+
+
+def _has_open_request(placed: PlacedAttempt) -> bool:
+    """Whether the attempt's node has yet to cancel, freeze or resume it."""
+    is_frozen = placed.state is JobState.FROZEN
+    return placed.cancelled or placed.held != is_frozen
+
+
+@dataclass(frozen=True, slots=True)
+class _QueueChange:
+    """A change that the nodes must learn of. `deliver_change` explains the fields."""
+
+    changed: set[JobId]
+    closed: set[str]
+    opened: set[str]
+    resumed: Collection[int]
+    advice: str
+    overdue: Collection[JobId]
+
+
+@dataclass(frozen=True, slots=True)
+class _DeliveryPlan:
+    """What a change requires of the nodes of one inventory."""
+
+    changed_numbers: set[int]
+    """The submissions of the changed jobs that this command must reach on their nodes."""
+    has_requests: bool
+    """Whether nodes must cancel, hold or release something."""
+    displaced: set[int]
+    """The handed-over submissions that have jobs on closed nodes."""
+    to_hand_over: set[int]
+    """The submissions that must be handed over again."""
+    may_share: bool
+    """Whether jobs may be taken back from other backlogs, for the opened nodes."""
+    is_mixed: bool
 
 
 def deliver_change(
@@ -250,101 +382,139 @@ def deliver_change(
 ) -> int:
     """Bring a change of the queue to the nodes and the replicas, and return the exit status.
 
-    `changed` are cancelled, held or released jobs, and `resumed` submissions that may go on. `closed` nodes accept no more jobs, and
-    `opened` ones do again. `advice` is printed for an unreachable node; by default, it says to repeat the command.
-    A running dispatcher is left to tell the nodes of jobs that are not handed over, except the `overdue` ones.
-    The nodes are those of the current inventory, and the change also reaches the jobs that other inventories have on their machines.
+    `changed` are jobs that were cancelled, held or released. `resumed` are submissions that may go on. `closed` nodes
+    accept no more jobs, and `opened` ones do again. These are names in the current inventory, but the change also
+    reaches the jobs that other inventories have on the same machines.
+
+    If a dispatcher is running, it tells the nodes about the jobs that are not handed over, except the `overdue` ones.
+    `advice` is printed for an unreachable node; by default, it says to repeat the command.
     """
-    current = None
+    current = None  # the current inventory, which is needed only for the names of nodes
     with open_queue(context) as queue:
         records = queue.inventories
-        owners = {records.find_owner(number) for number in {*(id.number for id in changed), *resumed}}
+        numbers = {id.number for id in changed}.union(resumed)
+        affected = {records.find_owner(number) for number in numbers}
         if closed or opened:
-            with contextlib.closing(context.fleet(warn=False, explain=False).job_system.queues) as queues:
+            fleet = context.fleet(warn=False, explain=False)
+            with contextlib.closing(fleet.job_system.queues) as queues:
                 current = replace(queues.loaded, id=queues.own.id)
-            owners.update([current.id, *records.list_active()])
-        inventories = [records.get(id) for id in sorted(owners or records.list_active())]
+            affected.update([current.id, *records.list_active()])
+        inventories = [records.get(id) for id in sorted(affected or records.list_active())]
 
-    def translate(names: Collection[str], stored: StoredInventory) -> set[str]:
-        if current is None or stored.id == current.id:
-            return set(names)
-        return {alias for name in names for alias in current.translate(name, stored)}
-
-    statuses = [
-        _deliver_to_inventory(
-            context,
-            stored,
-            set(changed),
-            translate(closed, stored),
-            translate(opened, stored),
-            resumed,
-            advice,
-            overdue,
-        )
-        for stored in inventories
-    ]
-    return max(statuses, default=exits.OK)
+    status = exits.OK
+    for inventory in inventories:
+        closed_there = _translate_names(closed, current, inventory)
+        opened_there = _translate_names(opened, current, inventory)
+        change = _QueueChange(set(changed), closed_there, opened_there, resumed, advice, overdue)
+        status = max(status, _deliver_to_inventory(context, inventory, change))
+    return status
 
 
-def _deliver_to_inventory(
-    context: CliContext,
-    inventory: StoredInventory,
-    ids: set[JobId],
-    closed: Collection[str],
-    opened: Collection[str],
-    resumed: Collection[int],
-    advice: str,
-    overdue: Collection[JobId],
-) -> int:
+def _translate_names(names: Collection[str], current: StoredInventory | None, other: StoredInventory) -> set[str]:
+    """Return the names that nodes of the current inventory have in another one."""
+    if current is None or other.id == current.id:
+        return set(names)
+    translated: set[str] = set()
+    for name in names:
+        translated.update(current.translate(name, other))
+    return translated
+
+
+def _deliver_to_inventory(context: CliContext, inventory: StoredInventory, change: _QueueChange) -> int:
+    """Bring a change to the nodes and replicas of one inventory, if it concerns them. Return the exit status."""
     with open_queue(context, inventory=inventory.id) as queue:
-        handed = queue.handovers.read()
-        is_mixed = inventory.id == queue.inventories.first_id and queue.inventories.earlier.is_mixed
-        is_attended = queue.dispatcher_info() is not None and not is_mixed  # it may serve another fleet
-
-        def is_left_to_dispatcher(attempt: Attempt) -> bool:
-            if attempt.key.id in overdue:
-                return False
-            has_lost_node = inventory.nodes is not None and attempt.node not in inventory.nodes
-            return is_attended and attempt.key.id.number not in handed and not has_lost_node
-
-        placed_attempts = (
-            placed.attempt for placed in queue.placed() if features_of(placed.attempt.engine).uses_runner
-        )
-        attempts = [attempt for attempt in placed_attempts if not is_left_to_dispatcher(attempt)]
-        is_on_nodes = any(is_among(attempt.key.id, ids) for attempt in attempts)
-        displaced = handed.keys() & {attempt.key.id.number for attempt in attempts if attempt.node in closed}
-        numbers = displaced.union(filter(queue.count_waiting, handed if opened else handed.keys() & resumed))
-        abandoned = queue.handovers.list_abandoned({id.number for id in ids} or handed)
-        is_on_nodes |= bool(ids and abandoned) or any(node in closed for node in abandoned.values())
-    may_share = bool(opened and handed and not is_attended)
-    if not (is_on_nodes or numbers or may_share or context.settings().jobs.replicas):
+        plan = _plan_delivery(queue, inventory, change)
+    concerns_nodes = plan.has_requests or plan.to_hand_over or plan.may_share
+    if not concerns_nodes and not context.settings().jobs.replicas:
         return exits.OK  # works without a readable inventory
-
-    async def deliver(fleet: FleetCore) -> int:
-        if is_mixed:
-            await fleet.job_system.ownership.require_claims(
-                {attempt.key.id.number for attempt in attempts if is_among(attempt.key.id, ids)}, "wait"
-            )
-        async with open_visit(fleet, "telling the nodes", inventory.id) as visit:
-            await visit.copy_queue()
-            errors = await visit.deliver(ids, closed) if is_on_nodes or displaced else {}
-            numbers.update(await visit.recall_share(opened) if may_share else ())
-        reached = set(closed) - errors.keys()
-        if ids and is_on_nodes and not errors:
-            output.note("the nodes have received it")
-        elif busy := reached & {placed.attempt.node for placed in fleet.job_system.queues.get(inventory.id).placed()}:
-            output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
-        if numbers:
-            await detach(fleet, sorted(numbers), starts=not closed, omitted={*errors, *closed})
-        effect = "frozen jobs there stay frozen" if resumed else "its jobs may still start and run"
-        text = advice or f"{effect}; fix: repeat this command{' with the job numbers' * ('--all' in context.arguments)}"
-        for node, error in sorted(errors.items()):
-            output.warning(clean(f"cannot reach {node}: {error}; {text} when it is back", 1000))
-        return exits.UNREACHABLE if errors else exits.OK
 
     try:
         fleet = open_fleet(context, inventory)
-        return run_and_close(fleet, deliver(fleet))
+        return run_and_close(fleet, _deliver(context, fleet, inventory.id, change, plan))
     except GridtuiError as error:
         output.warning(f"the change is stored, but has not reached the nodes: {output.format_error(error)}")
         return exits.UNREACHABLE
+
+
+def _plan_delivery(queue: Queue, inventory: StoredInventory, change: _QueueChange) -> _DeliveryPlan:
+    """Work out from the queue what the nodes of one inventory must be told."""
+    handed_over = set(queue.handovers.read())
+    is_mixed = _is_mixed(queue, inventory.id)
+    has_dispatcher = queue.dispatcher_info() is not None and not is_mixed  # there, it may serve another fleet
+
+    def is_left_to_dispatcher(attempt: Attempt) -> bool:
+        if not has_dispatcher or attempt.key.id in change.overdue:
+            return False
+        has_lost_node = inventory.nodes is not None and attempt.node not in inventory.nodes
+        return attempt.key.id.number not in handed_over and not has_lost_node
+
+    all_attempts = [placed.attempt for placed in _list_placed_by_runner(queue)]
+    attempts = [attempt for attempt in all_attempts if not is_left_to_dispatcher(attempt)]
+    changed_numbers = {attempt.key.id.number for attempt in attempts if is_among(attempt.key.id, change.changed)}
+
+    on_closed_nodes = {attempt.key.id.number for attempt in attempts if attempt.node in change.closed}
+    displaced = handed_over & on_closed_nodes
+    may_go_on = handed_over if change.opened else handed_over.intersection(change.resumed)
+    waiting = {number for number in may_go_on if queue.count_waiting(number)}
+
+    # An abandoned attempt was given up because its node did not answer. That node may still start or run it.
+    numbers = {id.number for id in change.changed}
+    nodes_of_abandoned = set(queue.handovers.list_abandoned(numbers or handed_over).values())
+    if not change.changed:
+        nodes_of_abandoned &= change.closed
+
+    return _DeliveryPlan(
+        changed_numbers=changed_numbers,
+        has_requests=bool(changed_numbers or nodes_of_abandoned),
+        displaced=displaced,
+        to_hand_over=displaced | waiting,
+        may_share=bool(change.opened and handed_over and not has_dispatcher),
+        is_mixed=is_mixed,
+    )
+
+
+async def _deliver(
+    context: CliContext, fleet: FleetCore, inventory: str, change: _QueueChange, plan: _DeliveryPlan
+) -> int:
+    """Visit the nodes to carry out a plan, say what has happened, and return the exit status."""
+    if plan.is_mixed:
+        await fleet.job_system.ownership.require_claims(plan.changed_numbers, "wait")
+
+    errors: dict[str, str] = {}  # by node
+    to_hand_over = set(plan.to_hand_over)
+    async with open_visit(fleet, "telling the nodes", inventory) as visit:
+        await visit.copy_queue()
+        if plan.has_requests or plan.displaced:
+            errors = await visit.deliver(change.changed, change.closed)
+        if plan.may_share:
+            to_hand_over |= await visit.recall_share(change.opened)
+
+    if change.changed and plan.has_requests and not errors:
+        output.note("the nodes have received it")
+    else:
+        _note_busy_nodes(fleet, inventory, change.closed - errors.keys())
+
+    if to_hand_over:
+        await detach(fleet, sorted(to_hand_over), starts=not change.closed, omitted={*errors, *change.closed})
+
+    advice = change.advice or _advise_repeating(context, change)
+    for node, error in sorted(errors.items()):
+        output.warning(clean(f"cannot reach {node}: {error}; {advice} when it is back", 1000))
+    return exits.UNREACHABLE if errors else exits.OK
+
+
+def _note_busy_nodes(fleet: FleetCore, inventory: str, closed: set[str]) -> None:
+    """Name those of the closed nodes on which jobs are still running."""
+    placements = fleet.job_system.queues.get(inventory).placed()
+    busy = closed & {placed.attempt.node for placed in placements}
+    if busy:
+        output.note(clean(f"the jobs that already run on {fleet.fold(busy)} go on"))
+
+
+def _advise_repeating(context: CliContext, change: _QueueChange) -> str:
+    """Say what it means that a change has not reached a node, and how to repeat it."""
+    effect = "frozen jobs there stay frozen" if change.resumed else "its jobs may still start and run"
+    advice = f"{effect}; fix: repeat this command"
+    if "--all" in context.arguments:
+        advice += " with the job numbers"
+    return advice

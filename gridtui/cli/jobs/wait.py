@@ -1,4 +1,8 @@
-"""`gridtui job wait`, also used by `job submit --wait`: progress and the summary."""
+"""`gridtui job wait`, also used by `job submit --wait`: progress and the summary.
+
+A submission holds one job or an array of jobs. Leftovers are ended attempts that still have files on their nodes, or a
+note about their outputs.
+"""
 
 from __future__ import annotations
 
@@ -29,10 +33,16 @@ if TYPE_CHECKING:
     from ...jobs.queue import SubmissionProgress
 
 _BLOCKED_DELAY = 5.0
-"""Seconds before reporting, without a terminal, why no job starts. Early reasons disappear once the nodes are probed."""
+"""Seconds before reporting, without a terminal, why no job starts.
+
+The reasons that appear earlier disappear once the nodes are probed.
+"""
 _MAX_FAILURES = 10
 """Distinct failures listed in the summary."""
 _MAX_RECENT = 1000
+"""The most submissions that are read to sum up those that have ended earlier."""
+_MAX_IDS_IN_HINT = 5
+_DAY = 86400
 
 
 @subcommand("wait", short_help="Wait for jobs to finish.")
@@ -46,150 +56,213 @@ def wait_command(context: CliContext, as_json: bool, words: Sequence[str]) -> in
     Exit status: 0 all succeeded, 1 any did not, 2 usage error, 130 interrupted.
     """
     ids = parse_ids(words)
-    return run(wait_for_jobs(choose_fleet(context, ids), ids, as_json=as_json, claims=bool(context.sources)))
+    fleet = choose_fleet(context, ids)
+    return run(wait_for_jobs(fleet, ids, as_json=as_json, claims=bool(context.sources)))
 
 
 async def wait_for_jobs(
     fleet: FleetCore, ids: Sequence[JobId], *, as_json: bool = False, is_live: bool = False, claims: bool = False
 ) -> int:
-    """Wait for jobs, show progress and the summary, and return the exit status. `is_live` also shows the first job's output.
+    """Wait for jobs, or for all if `ids` is empty. Show progress and a summary, close the fleet, and return the status.
 
-    With `claims`, the user has named the inventory, which therefore gets those of the jobs that have none.
+    `is_live` also shows the first job's output. With `claims`, the user has named the inventory, which therefore gets
+    those of the jobs that have none.
     """
-    board = JobWaitBoard()
-    resume = " ".join(["gridtui job wait", *map(str, ids)]) if len(ids) <= 5 else "gridtui job wait"
-    message = f"running jobs continue, and queued ones start only if handed over; resume with `{resume}`"
-    interrupts = InterruptHandler(message, board.clear)
-    stop = interrupts.stop
-    pause_dispatcher_on_suspend(fleet.job_system.dispatching)
+    return await _JobWaiter(fleet, ids, is_live=is_live, claims=claims).run(as_json)
 
-    printer = LivePrinter(sys.stderr)
 
-    def note(text: str) -> None:
-        printer.end_line()
-        board.note(text)
+class _JobWaiter:
+    """Waits for jobs. Meanwhile it shows their progress, and either one job's output or the retries of all."""
 
-    async def report() -> None:
+    def __init__(self, fleet: FleetCore, ids: Sequence[JobId], *, is_live: bool, claims: bool) -> None:
+        self._fleet = fleet
+        self._ids = ids
+        self._is_live = is_live
+        self._claims = claims
+        self._board = JobWaitBoard()
+        self._interrupts = InterruptHandler(_describe_interruption(ids), self._board.clear)
+        self._stop = self._interrupts.stop
+        """Its `count` says how often the user has pressed Ctrl-C."""
+        self._printer = LivePrinter(sys.stderr)
+        self._awaited = list(ids)
+        """Without ids, the first report of progress fills it."""
+        self._has_progress = asyncio.Event()
+
+    async def run(self, as_json: bool) -> int:
+        """Wait, close the fleet, print the summary, and return the exit status."""
+        fleet = self._fleet
+        pause_dispatcher_on_suspend(fleet.job_system.dispatching)
+        fleet.jobs.on_warning = self._note
+        waiting = asyncio.create_task(self._wait())
+        drawing = asyncio.create_task(self._board.tick())
+        reporting = asyncio.create_task(self._show_output() if self._is_live else self._report_retries())
+        self._interrupts.cancel_on_repeat(waiting)
+
         try:
-            if is_live:
-                await follow_job(fleet.jobs, ids[0], (printer, printer), note)
-                return
+            jobs = await waiting
+            if self._is_live and not self._stop.count:
+                await reporting  # the rest of the output
+            leftovers = fleet.jobs.leftovers([job.id for job in jobs])
+            repeats = fleet.job_system.waiter.describe_repeats(jobs)
+            recent = () if self._ids else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
+        except asyncio.CancelledError:
+            if not self._stop.count:
+                raise
+            return self._interrupts.status
+        finally:
+            drawing.cancel()
+            reporting.cancel()
+            await asyncio.gather(reporting, return_exceptions=True)
+            self._printer.end_line()
+            self._board.clear()
+            await fleet.close()
+
+        if as_json:
+            _print_json(jobs, leftovers)
+        print_summary(jobs)
+        if repeats:
+            output.note(repeats)
+        _print_earlier(recent, {job.id.number for job in jobs})
+        print_leftovers(jobs, leftovers)
+        return self._choose_status(jobs)
+
+    async def _wait(self) -> Sequence[Job]:
+        """Wait until the jobs have ended or the user stops it, and return them."""
+        if self._claims and self._ids:
+            await self._fleet.job_system.ownership.claim_earlier({id.number for id in self._ids})
+        return await self._fleet.jobs.wait(self._ids, self._on_progress, self._stop)
+
+    def _on_progress(self, submissions: Sequence[SubmissionProgress]) -> None:
+        if not self._awaited:  # take them from here, because the jobs of other inventories are not awaited
+            self._awaited.extend(JobId(submission.number) for submission in submissions)
+        self._has_progress.set()
+        self._board.on_progress(submissions)
+
+    async def _show_output(self) -> None:
+        """Print both streams of the first job on standard error."""
+        try:
+            await follow_job(self._fleet.jobs, self._ids[0], (self._printer, self._printer), self._note)
         except (SshError, EngineError) as error:
-            note(f"cannot show the output: {output.format_error(error)}")
-            return
-        await has_begun.wait()
-        await report_retries(fleet.jobs, awaited, note)
+            self._note(f"cannot show the output: {output.format_error(error)}")
 
-    awaited = list(ids)
-    has_begun = asyncio.Event()
+    async def _report_retries(self) -> None:
+        await self._has_progress.wait()  # from then on, the awaited jobs are known
+        await report_retries(self._fleet.jobs, self._awaited, self._note)
 
-    def on_progress(submissions: Sequence[SubmissionProgress]) -> None:
-        if not awaited:  # the jobs of other inventories are not among them
-            awaited.extend(JobId(submission.number) for submission in submissions)
-        has_begun.set()
-        board.on_progress(submissions)
+    def _note(self, text: str) -> None:
+        """Print a message on a line of its own."""
+        self._printer.end_line()
+        self._board.note(text)
 
-    async def wait() -> Sequence[Job]:
-        if claims and ids:
-            await fleet.job_system.ownership.claim_earlier({id.number for id in ids})
-        return await fleet.jobs.wait(ids, on_progress, stop)
+    def _choose_status(self, jobs: Sequence[Job]) -> int:
+        if self._stop.count and any(job.state not in ENDED for job in jobs):
+            return self._interrupts.status
+        return exits.OK if all(job.state is JobState.SUCCEEDED for job in jobs) else exits.FAILED
 
-    fleet.jobs.on_warning = note
-    task = asyncio.create_task(wait())
-    drawing = asyncio.create_task(board.tick())
-    reporting = asyncio.create_task(report())
-    interrupts.cancel_on_repeat(task)
-    try:
-        jobs = await task
-        if is_live and not stop.count:
-            await reporting
-        leftovers = fleet.jobs.leftovers([job.id for job in jobs])
-        repeats = fleet.job_system.waiter.describe_repeats(jobs)
-        recent = () if ids else fleet.jobs.progress(group=SubmissionStage.ENDED, limit=_MAX_RECENT)
-    except asyncio.CancelledError:
-        if not stop.count:
-            raise
-        return interrupts.status
-    finally:
-        drawing.cancel()
-        reporting.cancel()
-        await asyncio.gather(reporting, return_exceptions=True)
-        printer.end_line()
-        board.clear()
-        await fleet.close()
-    if as_json:
-        unfetched = [describe_remaining_files(attempt) for attempt in leftovers if attempt.kept]
-        document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
-        output.document(document, ascii_only=True)
-    print_summary(jobs)
-    if repeats:
-        output.note(repeats)
-    _print_earlier(recent, {job.id.number for job in jobs})
-    print_leftovers(jobs, leftovers)
-    if stop.count and any(job.state not in ENDED for job in jobs):
-        return interrupts.status
-    return exits.OK if all(job.state is JobState.SUCCEEDED for job in jobs) else exits.FAILED
+
+def _describe_interruption(ids: Sequence[JobId]) -> str:
+    """Say what happens to the jobs after Ctrl-C, and how to wait for them again."""
+    words = ["gridtui job wait"]
+    if len(ids) <= _MAX_IDS_IN_HINT:
+        words += [str(id) for id in ids]
+    command = " ".join(words)
+    return f"running jobs continue, and queued ones start only if handed over; resume with `{command}`"
+
+
+def _print_json(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
+    unfetched = [describe_remaining_files(attempt) for attempt in leftovers if attempt.kept]
+    document = {"schema": 1, "jobs": [formats.job_document(job) for job in jobs], "kept": unfetched}
+    output.document(document, ascii_only=True)
 
 
 def print_summary(jobs: Sequence[Job]) -> None:
-    """Print the totals, the time from the first submission to the last end, and the grouped failures to standard error."""
-    now = time.time()
-    seconds = max(job.ended or now for job in jobs) - min(job.submitted for job in jobs) if jobs else 0.0
-    counts = Counter(job.state for job in jobs)
-    total = f"{len(jobs):,} job{'' if len(jobs) == 1 else 's'}"
-    output.note(f"{total} in {duration(seconds)}: {format_counts(counts) or 'nothing to wait for'}")
+    """Print the totals, the time from the first submission to the last end, and the failures, on standard error."""
+    seconds = 0.0
+    if jobs:
+        now = time.time()
+        first_submission = min(job.submitted for job in jobs)
+        last_end = max(job.ended or now for job in jobs)
+        seconds = last_end - first_submission
+
+    states = format_counts(Counter(job.state for job in jobs)) or "nothing to wait for"
+    output.note(f"{formats.format_job_count(len(jobs))} in {duration(seconds)}: {states}")
     print_failures(jobs)
 
 
 def _print_earlier(recent: Sequence[SubmissionProgress], awaited: Collection[int]) -> None:
-    """Another command may have fetched what the user waits for. So sum up the day before the latest end."""
-    counts = Counter[JobState]()
+    """Sum up the submissions that had ended before this wait, if any has failed or if nothing was left to wait for.
+
+    Another command may have fetched the jobs that the user waits for. `recent` are ended submissions, the latest first.
+    Only those count that have ended within a day before the latest.
+    """
+    if not recent:
+        return
+    latest_end = recent[0].ended or 0
+    counts: Counter[JobState] = Counter()
     failed = []
     for submission in recent:
-        if submission.number not in awaited and (recent[0].ended or 0) - (submission.ended or 0) < 86400:
-            counts.update(submission.counts)
-            if submission.counts.get(JobState.FAILED) or submission.counts.get(JobState.LOST):
-                failed.append(JobId(submission.number))
+        age = latest_end - (submission.ended or 0)
+        if submission.number in awaited or age >= _DAY:
+            continue
+        counts.update(submission.counts)
+        if submission.counts.get(JobState.FAILED) or submission.counts.get(JobState.LOST):
+            failed.append(JobId(submission.number))
+
     if failed or (counts and not awaited):
-        output.note(f"ended earlier: {format_counts(counts)}; see gridtui job list {format_ids(failed)}".strip())
+        command = f"gridtui job list {format_ids(failed)}".strip()
+        output.note(f"ended earlier: {format_counts(counts)}; see {command}")
 
 
 def print_failures(jobs: Sequence[Job], prefix: str = "") -> None:
+    """Print the jobs that have ended without success: one line for each state and reason, the most common last."""
+    failures = [job for job in jobs if job.state in ENDED and job.state is not JobState.SUCCEEDED]
     groups: dict[tuple[JobState, str], list[Job]] = {}
-    for job in jobs:
-        if job.state in ENDED and job.state is not JobState.SUCCEEDED:
-            groups.setdefault((job.state, formats.format_reason(job)), []).append(job)
-    by_size = sorted(groups.items(), key=lambda item: len(item[1]))
-    for (state, reason), same in by_size[-_MAX_FAILURES:]:
-        text = clean(
-            f"{prefix}{state}: {format_ids(job.id for job in same)}{_format_nodes(same)}{f': {reason}' if reason not in ('', state) else ''}"
-        )
-        output.note(output.styled(text, "yellow" if state is JobState.CANCELLED else "red", sys.stderr))
-    if any(state is JobState.FAILED for state, _ in groups):
-        first = next(job for (state, _), same in groups.items() if state is JobState.FAILED for job in same)
-        output.note(f"show the output: gridtui job logs {first.id}")
+    for job in failures:
+        groups.setdefault((job.state, formats.format_reason(job)), []).append(job)
+
+    by_size = sorted(groups, key=lambda key: len(groups[key]))
+    for state, reason in by_size[-_MAX_FAILURES:]:
+        group = groups[state, reason]
+        ids = format_ids(job.id for job in group)
+        text = f"{prefix}{state}: {ids}{_format_nodes(group)}"
+        if reason and reason != state:
+            text += f": {reason}"
+        colour = "yellow" if state is JobState.CANCELLED else "red"
+        output.note(output.styled(clean(text), colour, sys.stderr))
+
+    failed = [job for job in failures if job.state is JobState.FAILED]
+    if failed:
+        output.note(f"show the output: gridtui job logs {failed[0].id}")
 
 
 def print_leftovers(jobs: Sequence[Job], leftovers: Sequence[Attempt]) -> None:
     """Report output problems of successful jobs, and files that were not fetched."""
-    succeeded = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
-    notes: dict[str, list[JobId]] = {}
+    successful_attempts = {(job.id, job.attempt) for job in jobs if job.state is JobState.SUCCEEDED}
+    ids_by_problem: dict[str, list[JobId]] = {}
     for attempt in leftovers:
-        if attempt.why and (attempt.key.id, attempt.key.attempt) in succeeded:
-            notes.setdefault(attempt.why, []).append(attempt.key.id)
-    for text, ids in list(notes.items())[:_MAX_FAILURES]:
+        if attempt.why and (attempt.key.id, attempt.key.attempt) in successful_attempts:
+            ids_by_problem.setdefault(attempt.why, []).append(attempt.key.id)
+
+    problems = list(ids_by_problem.items())
+    for text, ids in problems[:_MAX_FAILURES]:
         output.note(f"{format_ids(ids)}: {clean(text)}")
-    more = sum(map(len, list(notes.values())[_MAX_FAILURES:]))
-    if more:
-        output.note(f"and {more:,} more jobs: gridtui job show ID")
-    line = format_fetch_hint((attempt.key.id, attempt.kept) for attempt in leftovers)
-    if line:
-        output.note(line)
+    omitted_jobs = sum(len(ids) for _, ids in problems[_MAX_FAILURES:])
+    if omitted_jobs:
+        output.note(f"and {omitted_jobs:,} more jobs: gridtui job show ID")
+
+    hint = format_fetch_hint((attempt.key.id, attempt.kept) for attempt in leftovers)
+    if hint:
+        output.note(hint)
 
 
 def _format_nodes(jobs: Sequence[Job]) -> str:
+    """Say where jobs ran: ` on web1`, ` on 3 nodes`, or "" if none has a node."""
     nodes = sorted({job.node for job in jobs if job.node})
-    return f" on {nodes[0]}" if len(nodes) == 1 else f" on {len(nodes)} nodes" if nodes else ""
+    if not nodes:
+        return ""
+    if len(nodes) == 1:
+        return f" on {nodes[0]}"
+    return f" on {len(nodes)} nodes"
 
 
 class JobWaitBoard(ProgressBoard):
@@ -203,40 +276,58 @@ class JobWaitBoard(ProgressBoard):
         self._submissions = submissions
 
     async def tick(self) -> None:
+        """Redraw the board until cancelled. Without a terminal, wait until all jobs are blocked, and report why."""
         await super().tick()  # returns only without a terminal
         await asyncio.sleep(_BLOCKED_DELAY)
         while True:
             blocked = [submission for submission in self._submissions if formats.wait_reason(submission)]
-            if blocked and not any(submission.group is SubmissionStage.RUNNING for submission in self._submissions):
-                more = f" (and {len(blocked) - 1} more)" if len(blocked) > 1 else ""
-                self.note(clean(f"{_format_title(blocked[0])} waits: {formats.wait_reason(blocked[0])}{more}"))
-                return
+            is_any_running = any(submission.group is SubmissionStage.RUNNING for submission in self._submissions)
+            if blocked and not is_any_running:
+                break
             await asyncio.sleep(0.2)
 
+        first, *others = blocked
+        text = f"{_format_title(first)} waits: {formats.wait_reason(first)}"
+        if others:
+            text += f" (and {len(others)} more)"
+        self.note(clean(text))
+
     def build_rows(self) -> list[ProgressRow]:
+        """Return a row for each submission that has not ended or, once all have, for each of them."""
         active = [submission for submission in self._submissions if submission.group is not SubmissionStage.ENDED]
-        return [
-            ProgressRow(_format_title(submission), _format_progress(submission))
-            for submission in active or self._submissions
-        ]
+        rows = []
+        for submission in active or self._submissions:
+            progress = _format_array_progress(submission) if submission.array else _format_job_progress(submission)
+            rows.append(ProgressRow(_format_title(submission), progress))
+        return rows
 
 
-def _format_progress(submission: SubmissionProgress) -> str:
+def _format_job_progress(submission: SubmissionProgress) -> str:
+    """Return the state of a submission's only job, followed by its run time or by the reason why it waits."""
     state = overall_state(submission.counts)
-    if not submission.array:
-        text = formats.format_submission_time(submission, time.time())
-        if not text and state is JobState.QUEUED:
-            text = formats.wait_reason(submission) or f"see gridtui job explain {submission.number}"
-        elif submission.why:  # an engine holds the job, has requeued it or is unavailable
-            text = f"{text}, {submission.why}".removeprefix(", ")
-        return f"{state}, {text}" if text else state
-    done = formats.count_ended(submission.counts)
-    rest: dict[JobState, int] = {
-        state: count for state, count in submission.counts.items() if state is not JobState.SUCCEEDED
-    }
-    text = formats.wait_reason(submission)
-    reason = f", {text}" if text else ""
-    return f"{format_bar(done / max(1, submission.jobs))}  {done:,}/{submission.jobs:,}  {format_counts(rest)}{reason}"
+    run_time = formats.format_submission_time(submission, time.time())
+    if not run_time and state is JobState.QUEUED:
+        reason = formats.wait_reason(submission) or f"see gridtui job explain {submission.number}"
+        return f"{state}, {reason}"
+
+    parts: list[str] = [state]
+    if run_time:
+        parts.append(run_time)
+    if submission.why:  # an engine holds the job, has requeued it or is unavailable
+        parts.append(submission.why)
+    return ", ".join(parts)
+
+
+def _format_array_progress(submission: SubmissionProgress) -> str:
+    """Return a bar, the number of ended elements, the counts of all states except success, and why the array waits."""
+    ended = formats.count_ended(submission.counts)
+    bar = format_bar(ended / max(1, submission.jobs))
+    other_counts: dict[JobState, int] = dict(submission.counts)
+    other_counts.pop(JobState.SUCCEEDED, None)
+
+    text = f"{bar}  {ended:,}/{submission.jobs:,}  {format_counts(other_counts)}"
+    reason = formats.wait_reason(submission)
+    return f"{text}, {reason}" if reason else text
 
 
 def _format_title(submission: SubmissionProgress) -> str:
