@@ -44,7 +44,8 @@ def test_states_of_a_span(program: Program, recorded: Path) -> None:
     [
         ([], [], []),
         ([(0, "up", "", ())], [], [(0, 100, "up", "")]),
-        ([(0, "up", "", ()), (10, "up", "", ()), (20, "warning", "load 5", ("load",)), (30, "warning", "load 6", ("load",))], [],
+        ([(0, "up", "", ()), (10, "up", "", ()), (20, "warning", "load 5", ("load",)),
+          (30, "warning", "load 6", ("load",))], [],
          [(0, 20, "up", ""), (20, 100, "warning", "load 5")]),
         ([(0, "up", "", ())], [(40, 60)], [(0, 40, "up", ""), (40, 60, "not recorded", ""), (60, 100, "up", "")]),
         ([(0, "up", "", ()), (60, "down: tcp", "no", ("reach",))], [(40, 60)],
@@ -54,9 +55,12 @@ def test_states_of_a_span(program: Program, recorded: Path) -> None:
     ],
 )  # fmt: skip
 def test_states_follow_one_another(
-    states: list[StateChange], gaps: list[tuple[float, float]], reported: list[tuple[object, ...]]
+    states: list[tuple[float, str, str, tuple[str, ...]]],
+    gaps: list[tuple[float, float]],
+    reported: list[tuple[object, ...]],
 ) -> None:
-    assert list(_merge_intervals(states, gaps, 100)) == reported
+    changes = [StateChange(*state) for state in states]
+    assert list(_merge_intervals(changes, gaps, 100)) == reported
 
 
 def test_plots(program, recorded):

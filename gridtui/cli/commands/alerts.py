@@ -1,4 +1,8 @@
-"""`gridtui alerts`, `ack`, `silence` and `maintenance`: list and mute alerts."""
+"""`gridtui alerts`, `ack`, `silence` and `maintenance`: list and mute alerts.
+
+A mute stops the alerts of one node. Its kind says why: the alerts are acknowledged or silenced, or the node is in
+maintenance or asleep. A verdict is the health of one node: its state, and the reasons for it.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +13,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ...errors import GridtuiError, StateError, UsageError
-from ...model import Mute, MuteKind, Reason, State, clean, duration
+from ...model import Mute, MuteKind, Reason, State, Verdict, clean, duration
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, combine_options, run, selection_options, subcommand
 from ..targets import require_selected
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
+    from ...monitor.health import CheckReport
     from ...monitor.health.report import Alert, AlertGroups
 
 
@@ -31,37 +36,45 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool, max_ru
     The exit status is that of `gridtui check`. The output of the next `check --changed` is not affected.
     """
     from ...monitor.health.report import group_alerts
-    from ..formats.document import encode_policies
     from ..prompts import passphrase_prompt
 
     started = time.monotonic()
     fleet = context.fleet(ask=passphrase_prompt(), need_nodes=False, timeout=max_runtime)
-    max_runtime = max(1.0, max_runtime - (time.monotonic() - started))
+    seconds_left = max(1.0, max_runtime - (time.monotonic() - started))
 
     def on_error(error: StateError) -> None:
         output.warning(f"{error}; continuing without stored state")
 
-    report = run(fleet.queries.check(where, exclude, max_runtime=max_runtime, on_error=on_error, keep=False))
+    report = run(fleet.queries.check(where, exclude, max_runtime=seconds_left, on_error=on_error, keep=False))
     grouped = group_alerts(node.verdict for node in report.all)
     names = {node.name for node in report.nodes}
     mutes = [mute for mute in fleet.alerts.mutes() if mute.node in names]
+
     if as_json:
-        body = {
-            "schema": 1,
-            "state": report.state.name,
-            "time": report.time,
-            "alerts": [_encode_alert(alert) for alert in grouped.active],
-            **dict.fromkeys(("muted", "quiet"), tuple(map(_encode_alert, grouped.muted))),
-            **_encode_mutes(mutes),
-            "policies": encode_policies(report),
-        }
-        output.document(body, ascii_only=True)
+        _print_json(report, grouped, mutes)
     else:
         _print_table(fleet, grouped, mutes, report.time)
-        for policy in report.policies:
-            if policy.matching:
-                output.note(f"policy {policy.policy.name}: {policy.state.name}; {policy.text}")
+        for result in report.policies:
+            if result.matching:
+                output.note(f"policy {result.policy.name}: {result.state.name}; {result.text}")
     return int(report.state)
+
+
+def _print_json(report: CheckReport, grouped: AlertGroups, mutes: Sequence[Mute]) -> None:
+    from ..formats.document import encode_policies
+
+    muted = [_encode_alert(alert) for alert in grouped.muted]
+    body = {
+        "schema": 1,
+        "state": report.state.name,
+        "time": report.time,
+        "alerts": [_encode_alert(alert) for alert in grouped.active],
+        "muted": muted,
+        "quiet": muted,  # the released name of `muted`
+        **_encode_mutes(mutes),
+        "policies": encode_policies(report),
+    }
+    output.document(body, ascii_only=True)
 
 
 def _encode_alert(alert: Alert) -> dict[str, Any]:
@@ -81,50 +94,73 @@ def _encode_alert(alert: Alert) -> dict[str, Any]:
 
 
 def _encode_mutes(mutes: Sequence[Mute]) -> dict[str, Any]:
+    """Return the JSON fields that list the mutes. `said` is the released name of `mutes`."""
     from ..formats import document
 
-    entries = [{"name": mute.node, **(document.encode_mute(mute) or {})} for mute in mutes]
+    entries = []
+    for mute in mutes:
+        fields = document.encode_mute(mute) or {}
+        entries.append({"name": mute.node, **fields})
     return {"mutes": entries, "said": entries}
 
 
 def _print_table(fleet: FleetCore, grouped: AlertGroups, mutes: list[Mute], now: float) -> None:
+    """Print the active alerts, the muted ones, and the healthy nodes that are muted. Then print the totals."""
     from ...monitor.health import describe_mute
 
+    alerts = [*grouped.active, *grouped.muted]
     rows = []
-    for alert in (*grouped.active, *grouped.muted):
-        verdict = alert.verdict
-        for reason in alert.reasons or [Reason("", verdict.state, "no data", alert.since)]:
-            label = reason.state.name if verdict.alert else "maintenance"
-            text = clean(reason.text)
-            count = len(alert.behind)
-            if count:
-                text += f"; {count} node{'' if count == 1 else 's'} behind it: {fleet.fold(alert.behind)}"
-            mute = verdict.mute
-            if mute:
-                label = mute.kind.value
-                text = f"{describe_mute(mute)}; {text}"
-            elif reason.key in verdict.acknowledged:
-                label = MuteKind.ACKNOWLEDGED.value
-            rows.append((label, alert.node, duration(now - reason.since), reason.key, text))
-    unhealthy = {row[1] for row in rows}
-    rows += [
-        (mute.kind.value, mute.node, duration(now - mute.since), "", f"healthy; {describe_mute(mute)}")
-        for mute in mutes
-        if mute.node not in unhealthy and mute.kind is not MuteKind.ASLEEP
-    ]
+    for alert in alerts:
+        reasons = alert.reasons or [Reason("", alert.verdict.state, "no data", alert.since)]
+        rows += [_format_reason_row(fleet, alert, reason, now) for reason in reasons]
+
+    unhealthy = {alert.node for alert in alerts}
+    for mute in mutes:
+        if mute.node not in unhealthy and mute.kind is not MuteKind.ASLEEP:
+            age = duration(now - mute.since)
+            rows.append((mute.kind.value, mute.node, age, "", f"healthy; {describe_mute(mute)}"))
     if rows:
         output.table(("STATE", "NODE", "FOR", "RULE", "REASON"), rows)
-    muted = f", {len(grouped.muted)} acknowledged, silenced or in maintenance" if grouped.muted else ""
-    output.note(f"{len(grouped.active)} alert{'' if len(grouped.active) == 1 else 's'}{muted}")
+
+    totals = "1 alert" if len(grouped.active) == 1 else f"{len(grouped.active)} alerts"
+    if grouped.muted:
+        totals += f", {len(grouped.muted)} acknowledged, silenced or in maintenance"
+    output.note(totals)
+
+
+def _format_reason_row(fleet: FleetCore, alert: Alert, reason: Reason, now: float) -> tuple[str, ...]:
+    """Return the table's row for one reason of an alert: state, node, age, rule and text."""
+    from ...monitor.health import describe_mute
+
+    verdict = alert.verdict
+    text = clean(reason.text)
+    if alert.behind:  # the nodes that cannot be reached because this one is down
+        nodes = "1 node" if len(alert.behind) == 1 else f"{len(alert.behind)} nodes"
+        text += f"; {nodes} behind it: {fleet.fold(alert.behind)}"
+
+    if verdict.mute:
+        label = verdict.mute.kind.value
+        text = f"{describe_mute(verdict.mute)}; {text}"
+    elif reason.key in verdict.acknowledged:
+        label = MuteKind.ACKNOWLEDGED.value
+    elif verdict.alert:
+        label = reason.state.name
+    else:
+        label = "maintenance"
+    return label, alert.node, duration(now - reason.since), reason.key, text
 
 
 class _MuteDuration(Duration):
-    """A bare number is seconds, as everywhere. But nobody who types `--for 2` wants two seconds."""
+    """The duration of a mute, which needs a unit if it is a small number.
+
+    A bare number is seconds, as everywhere. But nobody who types `--for 2` wants two seconds.
+    """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         seconds = super().convert(value, param, ctx)
         text = str(value).strip()
-        if text.replace(".", "").isdigit():
+        is_bare_number = text.replace(".", "").isdigit()
+        if is_bare_number:
             if seconds < 60:
                 self.fail(f"`{text}` needs a unit: {text}m, {text}h or {text}d", param, ctx)
             output.note(f"--for {text} means {duration(seconds)}")
@@ -191,28 +227,60 @@ def _change_mutes(
     as_json: bool,
     seconds: float | None = None,
 ) -> int:
-    from ...monitor.health import describe_mute
-    from ...monitor.mutes import UnsharedChangeError
-
+    """Mute the selected nodes or, with `end`, unmute them. Return the exit status."""
     if selection and where:
         raise UsageError("cannot combine SEL and -w", hint="use one of them")
     where = where or ",".join(selection)
     if not where.strip():  # muting the whole fleet must be explicit
         raise UsageError("the selection is empty", hint="give SEL or -w SEL; `@*` selects all nodes")
+
     fleet = context.fleet()
     if kind is MuteKind.ACKNOWLEDGED and not end:
-        report = run(fleet.queries.check(where, exclude, keep=False))
-        if report.controller and report.controller.verdict.state is State.UNKNOWN:
-            raise GridtuiError(report.controller.verdict.reasons[0].text)
-        verdicts = {node.name: node.verdict for node in report.nodes}
+        verdicts = _check_nodes(fleet, where, exclude)
         names = list(verdicts)
     else:
         verdicts = {}
         names = run(fleet.selector.choose(where, exclude, ping_only=True))
     require_selected(names)
-    label = "in maintenance" if kind is MuteKind.MAINTENANCE else kind.value
+
+    mutes = _store_change(fleet, names, kind, end=end, seconds=seconds, why=why, verdicts=verdicts)
+    _report_change(fleet, names, kind, mutes, end=end, as_json=as_json)
+    if not mutes:
+        return exits.FAILED
+
+    if kind is MuteKind.MAINTENANCE:  # a node in maintenance gets no jobs
+        from ...jobs.jobs import queue_exists
+        from ..jobs.visits import deliver_change
+
+        if queue_exists():
+            return deliver_change(context, opened=names) if end else deliver_change(context, closed=names)
+    return exits.OK
+
+
+def _check_nodes(fleet: FleetCore, where: str, exclude: str) -> dict[str, Verdict]:
+    """Check the selected nodes now, and return their verdicts. Raises GridtuiError if this machine cannot check."""
+    report = run(fleet.queries.check(where, exclude, keep=False))
+    if report.controller and report.controller.verdict.state is State.UNKNOWN:
+        raise GridtuiError(report.controller.verdict.reasons[0].text)
+    return {node.name: node.verdict for node in report.nodes}
+
+
+def _store_change(
+    fleet: FleetCore,
+    names: Sequence[str],
+    kind: MuteKind,
+    *,
+    end: bool,
+    seconds: float | None,
+    why: str,
+    verdicts: dict[str, Verdict],
+) -> Sequence[Mute]:
+    """Mute the nodes or, with `end`, unmute them. Return the mutes that were added or removed. Raises StateError."""
+    from ...monitor.mutes import UnsharedChangeError
+
     fleet.alerts.store.refresh()
-    muted = {mute.node for mute in fleet.alerts.mutes() if mute.kind is kind}.intersection(names)
+    all_muted = {mute.node for mute in fleet.alerts.mutes() if mute.kind is kind}
+    muted_before = all_muted.intersection(names)
     try:
         if end:
             mutes = run(fleet.alerts.unmute(names, kind))
@@ -220,28 +288,46 @@ def _change_mutes(
             mutes = run(fleet.alerts.mute(names, kind, seconds=seconds, comment=why, verdicts=verdicts))
     except UnsharedChangeError as error:
         outcome = "nothing was changed"
-        if end and muted:
-            outcome = f"{fleet.fold(muted)} {'is' if len(muted) == 1 else 'are'} still {label}"
+        if end and muted_before:
+            verb = "is" if len(muted_before) == 1 else "are"
+            outcome = f"{fleet.fold(muted_before)} {verb} still {_label_kind(kind)}"
         raise StateError(f"{outcome}: {error.reason.message}", hint=error.hint) from error
-    if mutes and (fault := fleet.alerts.store.write_error):
-        output.warning(f"the change applies, but a reboot of this machine can undo it: {fault}")
+
+    write_error = fleet.alerts.store.write_error
+    if mutes and write_error:
+        output.warning(f"the change applies, but a reboot of this machine can undo it: {write_error}")
+    return mutes
+
+
+def _report_change(
+    fleet: FleetCore, names: Sequence[str], kind: MuteKind, mutes: Sequence[Mute], *, end: bool, as_json: bool
+) -> None:
+    """Say which of the nodes in `names` have changed. `mutes` were added or, with `end`, removed."""
+    from ...monitor.health import describe_mute
+
     changed = {mute.node for mute in mutes}
     skipped = [name for name in names if name not in changed]
-    fixed = {name for name in names if end and kind is MuteKind.MAINTENANCE and fleet.nodes[name].maintenance}
+    held_by_inventory = set()
+    if end and kind is MuteKind.MAINTENANCE:
+        held_by_inventory = {name for name in names if fleet.nodes[name].maintenance}
+    affected = changed - held_by_inventory
+    unaffected = set(skipped) - held_by_inventory
+
     if as_json:
         body = {"schema": 1, **_encode_mutes(mutes), "skipped": skipped, "left": [] if end else skipped}
         output.document(body, ascii_only=True)
-    elif changed - fixed:
-        output.note(f"{fleet.fold(changed - fixed)}: {f'no longer {label}' if end else describe_mute(mutes[0])}")
-    unchanged = set(skipped) - fixed
-    if unchanged:
-        output.note(f"{fleet.fold(unchanged)}: {f'not {label}' if end else 'no alert to acknowledge'}")
-    if fixed:
-        output.note(f"{fleet.fold(fixed)}: still in maintenance; remove `gridtui_maintenance` from the inventory")
-    if kind is MuteKind.MAINTENANCE and mutes:
-        from ...jobs.jobs import queue_exists
-        from ..jobs.visits import deliver_change
+    elif affected:
+        new_state = f"no longer {_label_kind(kind)}" if end else describe_mute(mutes[0])
+        output.note(f"{fleet.fold(affected)}: {new_state}")
 
-        if queue_exists():
-            return deliver_change(context, opened=names) if end else deliver_change(context, closed=names)
-    return exits.OK if mutes else exits.FAILED
+    if unaffected:
+        reason = f"not {_label_kind(kind)}" if end else "no alert to acknowledge"
+        output.note(f"{fleet.fold(unaffected)}: {reason}")
+    if held_by_inventory:
+        nodes = fleet.fold(held_by_inventory)
+        output.note(f"{nodes}: still in maintenance; remove `gridtui_maintenance` from the inventory")
+
+
+def _label_kind(kind: MuteKind) -> str:
+    """Return the words that complete "the node is …"."""
+    return "in maintenance" if kind is MuteKind.MAINTENANCE else kind.value

@@ -1,11 +1,16 @@
-"""`gridtui audit`: list, verify and exchange the logs of changes."""
+"""`gridtui audit`: list, verify and exchange the logs of changes.
+
+Each user has a log of the changes that they made on nodes. Its entries are chained by hashes, and signed. Nodes are
+witnesses: they keep hashes of the log, so that a log that was rewritten later can be detected.
+"""
 
 from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -16,20 +21,23 @@ from .. import exits, output
 from ..base import CliContext, Duration, as_json, format_timestamp, run, selection_options, subcommand
 
 if TYPE_CHECKING:
+    from ...fleet.core import FleetCore
     from ...ops.audit import AuditRecord
     from ...ops.audit.verification import AuditReport, LogReport
 
 KINDS = ("exec", "push", "playbook", "provision", "job", "signal", "service", "file", "shell")
 MAX_LOG_BYTES = 256_000_000
-"""Of an imported log: several hundred thousand changes."""
+"""The largest log that can be imported. It holds several hundred thousand changes."""
 
 
 class ListByDefault(click.Group):
     """Treats `gridtui audit [OPTIONS]` as `gridtui audit list [OPTIONS]`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        is_list = not args or (args[0].startswith("-") and args[0] not in ("-h", "--help"))
-        return super().parse_args(ctx, ["list", *args] if is_list else args)
+        starts_with_option = bool(args) and args[0].startswith("-") and args[0] not in ("-h", "--help")
+        if not args or starts_with_option:
+            args = ["list", *args]
+        return super().parse_args(ctx, args)
 
 
 @click.group("audit", cls=ListByDefault)
@@ -53,51 +61,86 @@ def command() -> None:
     help="List the last N; 0 for all.",
 )
 @as_json
-def list_changes(context: CliContext, where: str, exclude: str, as_json: bool, **filters: Any) -> int:
+def list_changes(
+    context: CliContext,
+    where: str,
+    exclude: str,
+    user: str,
+    kinds: Sequence[str],
+    since: float | None,
+    failed: bool,
+    limit: int,
+    as_json: bool,
+) -> int:
     """List your changes and those in imported logs, oldest first. Use `verify` to check them.
 
     A change with the result `started` is still running, or its process was killed.
     """
-    from ...inventory import fold
     from ...ops.audit import read_records
 
-    names = set(run(context.fleet().selector.choose(where, exclude))) if where or exclude else None
-    since = time.time() - filters["since"] if filters["since"] else 0.0
-    records = [
-        record
-        for record in read_records()
-        if record.time >= since
-        and record.kind in (filters["kinds"] or (record.kind,))
-        and filters["user"] in ("", record.user, record.user.partition("@")[0])
-        and (names is None or not names.isdisjoint(record.nodes))
-        and (not filters["failed"] or record.failed)
-    ]
-    shown = records[-filters["limit"] :]
+    names = None
+    if where or exclude:
+        names = set(run(context.fleet().selector.choose(where, exclude)))
+    earliest = time.time() - since if since else 0.0
+
+    def is_wanted(record: AuditRecord) -> bool:
+        login, _, _machine = record.user.partition("@")
+        if record.time < earliest:
+            return False
+        if kinds and record.kind not in kinds:
+            return False
+        if user and user not in (record.user, login):
+            return False
+        if names is not None and names.isdisjoint(record.nodes):
+            return False
+        return bool(record.failed) if failed else True
+
+    records = [record for record in read_records() if is_wanted(record)]
+    shown = records[-limit:] if limit else records
+
     if as_json:
-        output.document({"schema": 1, "changes": list(map(_describe_record, shown))})
+        output.document({"schema": 1, "changes": [_encode_record(record) for record in shown]})
     elif shown:
-        rows = [
-            (
-                format_timestamp(record.time),
-                record.user,
-                str(record.number),
-                record.kind,
-                "; ".join(f"{status}: {clean(fold(nodes), 60)}" for status, nodes in record.results.items()),
-                clean(record.what, 200),
-            )
-            for record in shown
-        ]
-        output.table(("TIME", "USER", "ENTRY", "KIND", "RESULT", "WHAT"), rows, (2,))
+        rows = [_format_record(record) for record in shown]
+        output.table(("TIME", "USER", "ENTRY", "KIND", "RESULT", "WHAT"), rows, right=(2,))
     else:
         output.note("no changes found")
-    if len(shown) < len(records):
-        output.note(f"{len(records) - len(shown):,} earlier changes; use --limit 0 to list all")
+    omitted = len(records) - len(shown)
+    if omitted:
+        output.note(f"{omitted:,} earlier changes; use --limit 0 to list all")
     return exits.OK
 
 
-def _describe_record(record: AuditRecord) -> dict[str, object]:
-    names = ("time", "user", "kind", "what", "nodes", "results", "seconds", "log")
-    return {**{name: getattr(record, name) for name in names}, "entry": record.number}
+def _format_record(record: AuditRecord) -> tuple[str, ...]:
+    """Return the table's row for one change."""
+    from ...inventory import fold
+
+    results = []
+    for status, nodes in record.results.items():
+        names = clean(fold(nodes), 60)
+        results.append(f"{status}: {names}")
+    return (
+        format_timestamp(record.time),
+        record.user,
+        str(record.number),
+        record.kind,
+        "; ".join(results),
+        clean(record.what, 200),
+    )
+
+
+def _encode_record(record: AuditRecord) -> dict[str, object]:
+    return {
+        "time": record.time,
+        "user": record.user,
+        "kind": record.kind,
+        "what": record.what,
+        "nodes": record.nodes,
+        "results": record.results,
+        "seconds": record.seconds,
+        "log": record.log,
+        "entry": record.number,
+    }
 
 
 @subcommand("verify", short_help="Check hashes, signatures and witnesses.")
@@ -112,30 +155,53 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
     fleet = context.prompting_fleet()
 
     async def check() -> AuditReport:
-        return await fleet.audit.verify(
-            [] if offline else [fleet.nodes[name] for name in await fleet.selector.choose(where, exclude)]
-        )
+        names = [] if offline else await fleet.selector.choose(where, exclude)
+        return await fleet.audit.verify([fleet.nodes[name] for name in names])
 
     report = run(check())
     if as_json:
-        nodes = {"unreachable": report.unreachable, "false_witnesses": sorted(report.false_witnesses)}
-        output.document({"schema": 1, "logs": list(map(_describe_log, report.logs)), **nodes})
+        body = {
+            "schema": 1,
+            "logs": [_encode_log(log) for log in report.logs],
+            "unreachable": report.unreachable,
+            "false_witnesses": sorted(report.false_witnesses),
+        }
+        output.document(body)
     elif report.logs:
-        rows = [
-            (
-                log.log,
-                str(log.entries),
-                str(log.signed),
-                str(log.witnessed),
-                fleet.fold(log.witnesses),
-                ", ".join(dict.fromkeys(problem.kind for problem in log.problems)) or "intact",
-            )
-            for log in report.logs
-        ]
-        output.table(("LOG", "ENTRIES", "SIGNED", "WITNESSED", "BY", "RESULT"), rows, (1, 2, 3))
+        rows = [_format_log(fleet, log) for log in report.logs]
+        output.table(("LOG", "ENTRIES", "SIGNED", "WITNESSED", "BY", "RESULT"), rows, right=(1, 2, 3))
         output.flush()
     else:
         output.note("no changes are recorded")
+    _print_warnings(report)
+
+    if report.false_witnesses or any(log.problems for log in report.logs):
+        return exits.FAILED
+    return exits.UNREACHABLE if report.unreachable else exits.OK
+
+
+def _format_log(fleet: FleetCore, log: LogReport) -> tuple[str, ...]:
+    """Return the table's row for one verified log."""
+    distinct_problems = dict.fromkeys(problem.kind for problem in log.problems)
+    result = ", ".join(distinct_problems) or "intact"
+    return log.log, str(log.entries), str(log.signed), str(log.witnessed), fleet.fold(log.witnesses), result
+
+
+def _encode_log(report: LogReport) -> dict[str, object]:
+    problems = [{"kind": problem.kind, "entry": problem.entry, "text": problem.text} for problem in report.problems]
+    return {
+        "log": report.log,
+        "user": report.user,
+        "entries": report.entries,
+        "signed": report.signed,
+        "witnessed": report.witnessed,
+        "witnesses": sorted(report.witnesses),
+        "problems": problems,
+    }
+
+
+def _print_warnings(report: AuditReport) -> None:
+    """Print the problems of each log, the false witnesses, and the nodes that could not be asked."""
     for log in report.logs:
         _print_problems(log.log, log)
         if log.signed < log.entries and not log.problems:
@@ -144,24 +210,11 @@ def verify(context: CliContext, where: str, exclude: str, offline: bool, as_json
         output.warning(f"{name} is a false witness: it presents a hash that the log's user did not sign")
     for name, error in report.unreachable.items():
         output.warning(f"cannot ask {name}: {error}")
-    if report.false_witnesses or any(log.problems for log in report.logs):
-        return exits.FAILED
-    return exits.UNREACHABLE if report.unreachable else exits.OK
 
 
-def _describe_log(report: LogReport) -> dict[str, object]:
-    return {
-        **{name: getattr(report, name) for name in ("log", "user", "entries", "signed", "witnessed")},
-        "witnesses": sorted(report.witnesses),
-        "problems": [
-            {"kind": problem.kind, "entry": problem.entry, "text": problem.text} for problem in report.problems
-        ],
-    }
-
-
-def _print_problems(name: str, report: LogReport) -> None:
+def _print_problems(prefix: str, report: LogReport) -> None:
     for problem in report.problems:
-        output.note(clean(f"{name}: {problem.text}"))
+        output.note(clean(f"{prefix}: {problem.text}"))
 
 
 @subcommand("export", short_help="Print your log, for other users to import.")
@@ -174,7 +227,9 @@ def export(context: CliContext) -> int:
 @subcommand("import", short_help="Verify and store the logs of other users.")
 @click.argument("paths", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path, allow_dash=True))
 def import_logs(context: CliContext, paths: tuple[Path, ...]) -> int:
-    """Verify logs from `audit export` and store them, so that `list` and `verify` include them. A newer copy must extend the stored one."""
+    """Verify logs from `audit export` and store them, so that `list` and `verify` include them. A newer copy must
+    extend the stored one.
+    """
     trail = context.fleet().audit
     status = exits.OK
     for path in paths:
@@ -188,6 +243,7 @@ def import_logs(context: CliContext, paths: tuple[Path, ...]) -> int:
             raise UsageError(f"cannot read {path}: {error.strerror}") from None
         except UsageError as error:
             raise UsageError(f"{path}: {error.message}", hint=error.hint) from None
+
         _print_problems(f"cannot import {path}", report)
         if report.problems:
             status = exits.FAILED

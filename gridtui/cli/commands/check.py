@@ -1,4 +1,9 @@
-"""`gridtui check`: run one health check, for cron and monitoring systems."""
+"""`gridtui check`: run one health check, for cron and monitoring systems.
+
+The outbox sends notifications, and keeps those that it could not send yet. It also sends heartbeats: requests to an
+outside service, which raises an alarm when they stop or report a failure. The background monitor (`watch.py`) uses
+the public functions of this module to answer a check in the same way.
+"""
 
 from __future__ import annotations
 
@@ -27,16 +32,21 @@ if TYPE_CHECKING:
 
 FORMATS = ("text", "json", "nagios", "prometheus")
 MAX_RUNTIME = 50.0
-"""Seconds; ends before cron starts the next check."""
+"""The default time limit, in seconds. The check then ends before cron starts the next one."""
 OWN_FILES_TIMEOUT = 20.0
+"""Seconds to wait for the file systems that hold the settings and the state."""
 MIN_RUNTIME = 0.5
 """Seconds that nodes get even if startup used up the time limit."""
 RESERVE_FACTOR = 2.0
 """Time reserved for evaluation and output, as a multiple of the CPU time for reading the inventory."""
+_STARTTIME_FIELD = 19
+"""The position of `starttime` in /proc/PID/stat, among the fields after the program's name. See proc(5)."""
 
 
 @dataclass(frozen=True, slots=True)
 class CheckOptions:
+    """The options of `gridtui check`. `form` is the value of --format, and `file` that of --output."""
+
     where: str
     exclude: str
     form: str
@@ -50,7 +60,7 @@ class CheckOptions:
     notify: bool
     direct: bool
     warnings: list[str] = field(default_factory=list)
-    """Printed once, like those of the inventory."""
+    """Warnings about this check's setup. They are printed once, like those of the inventory."""
 
     @property
     def format(self) -> str:
@@ -58,6 +68,7 @@ class CheckOptions:
 
     @property
     def damped(self) -> bool:
+        """Whether a state changes only when two runs in a row agree."""
         return self.changed or self.notify
 
 
@@ -86,14 +97,15 @@ class CheckOptions:
 def command(context: CliContext, **values: Any) -> int:
     """Check the selected nodes once and report their state.
 
-    Exit status: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN (also for invalid usage, an invalid inventory, or when the same check is already
-    running).
+    Exit status: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN (also for invalid usage, an invalid inventory, or when the same
+    check is already running).
 
-    In cron, `* * * * * gridtui check --changed` mails changes, including recoveries. With --changed or --notify, a state changes only when two runs in
-    a row agree, so one lost packet sends no mail.
+    In cron, `* * * * * gridtui check --changed` mails changes, including recoveries. With --changed or --notify, a
+    state changes only when two runs in a row agree, so one lost packet sends no mail.
     """
     options = CheckOptions(**values)
     _require_own_files(min(options.max_runtime, OWN_FILES_TIMEOUT))
+
     outbox = None
     try:
         outbox = open_outbox(context, options)
@@ -105,9 +117,11 @@ def command(context: CliContext, **values: Any) -> int:
             from ..service.startup import StartupAlert
 
             StartupAlert(context, output.warning).announce("check", failure)
-        for error in outbox.ping("failure") if outbox else ():
-            output.warning(error)
+        if outbox:
+            for error in outbox.ping("failure"):
+                output.warning(error)
         raise
+
     is_written = False
     try:
         _write_report(report, options, context, fleet)
@@ -122,8 +136,10 @@ def command(context: CliContext, **values: Any) -> int:
 
 
 def _write_report(report: CheckReport, options: CheckOptions, context: CliContext, fleet: FleetCore) -> None:
-    named = fleet.inventory.sources if context.sources or os.environ.get("GRIDTUI_INVENTORY") else ()
-    text = render_report(report, options, context, fleet, named, output.coloured())
+    """Write the report to the file of --output, or else to standard output."""
+    is_inventory_named = context.sources or os.environ.get("GRIDTUI_INVENTORY")
+    named_sources = fleet.inventory.sources if is_inventory_named else ()
+    text = render_report(report, options, context, fleet, named_sources, output.coloured())
     if options.file:
         from ..._base import store
 
@@ -134,43 +150,43 @@ def _write_report(report: CheckReport, options: CheckOptions, context: CliContex
 
 
 def _require_own_files(timeout: float) -> None:
-    """Raise StateError if the settings or the state are on a network mount that hangs. Else each run from cron would stay."""
+    """Raise StateError if the settings or the state are on a network mount that hangs.
+
+    Otherwise each run from cron would hang too, and the processes would pile up.
+    """
     from ...settings import config_folder, state_folder
 
-    folders = [config_folder(), state_folder()]
+    unanswered = [config_folder(), state_folder()]
 
-    def touch() -> None:
-        while folders:
+    def ask_file_systems() -> None:
+        while unanswered:
             with contextlib.suppress(OSError):
-                os.statvfs(folders[-1])  # unlike stat, it is never answered from a cache
-            folders.pop()
+                os.statvfs(unanswered[-1])  # unlike stat, it is never answered from a cache
+            unanswered.pop()
 
-    thread = threading.Thread(target=touch, daemon=True)
+    thread = threading.Thread(target=ask_file_systems, daemon=True)
     thread.start()
     thread.join(timeout)
-    for folder in folders[-1:]:
-        raise StateError(f"{folder} hangs: no reply within {timeout:g} s", hint="check its file server")
+
+    hanging = unanswered.copy()  # the thread may still change the list
+    if hanging:
+        raise StateError(f"{hanging[-1]} hangs: no reply within {timeout:g} s", hint="check its file server")
 
 
 def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, CheckReport]:
+    """Open the fleet and check the selected nodes, within the time limit of the whole process."""
     from ...monitor import health
     from ...ssh.startup import import_asyncssh
-    from ..prompts import passphrase_prompt
 
     started = time.process_time()
-    timeout = max(MIN_RUNTIME, options.max_runtime - _get_process_age() - 1)  # a second for the report
-    fleet = context.fleet(ask=passphrase_prompt(), warn=False, need_nodes=False, timeout=timeout)
-    fleet.access.warnings = (*fleet.access.warnings, *options.warnings)
-    has_inventory = fleet.inventory.sources or fleet.prometheus
-    if options.damped and not has_inventory and not output.live():  # a terminal has got a note
-        fleet.access.warnings += ("no inventory found: only this machine is checked; fix: name one with -i FILE",)
+    fleet = _open_fleet(context, options)
     reserve = RESERVE_FACTOR * (time.process_time() - started)
-    done = 0
+    checked = 0
 
     def on_result(_: object) -> None:
-        nonlocal done
-        done += 1
-        output.progress(f"{done} nodes checked")
+        nonlocal checked
+        checked += 1
+        output.progress(f"{checked} nodes checked")
 
     def on_notice(node: str, text: str) -> None:
         output.progress("")
@@ -182,21 +198,34 @@ def _check(context: CliContext, options: CheckOptions) -> tuple[FleetCore, Check
     fleet.access.note = on_notice
     if not fleet.prometheus:
         import_asyncssh()
-    report = run(
-        fleet.queries.check(
-            options.where,
-            options.exclude,
-            warn=health.parse_thresholds(options.warn, "--warn"),
-            crit=health.parse_thresholds(options.crit, "--crit"),
-            max_runtime=max(MIN_RUNTIME, options.max_runtime - _get_process_age() - reserve),
-            on_result=on_result,
-            on_error=on_error,
-            on_warning=output.warning,
-            damp=options.damped,
-        )
+    checking = fleet.queries.check(
+        options.where,
+        options.exclude,
+        warn=health.parse_thresholds(options.warn, "--warn"),
+        crit=health.parse_thresholds(options.crit, "--crit"),
+        max_runtime=max(MIN_RUNTIME, options.max_runtime - _get_process_age() - reserve),
+        on_result=on_result,
+        on_error=on_error,
+        on_warning=output.warning,
+        damp=options.damped,
     )
+    report = run(checking)
     output.progress("")
     return fleet, report
+
+
+def _open_fleet(context: CliContext, options: CheckOptions) -> FleetCore:
+    """Open the fleet, and collect the warnings about the setup in it. The check decides when to print them."""
+    from ..prompts import passphrase_prompt
+
+    timeout = max(MIN_RUNTIME, options.max_runtime - _get_process_age() - 1)  # leave a second for the report
+    fleet = context.fleet(ask=passphrase_prompt(), warn=False, need_nodes=False, timeout=timeout)
+    fleet.access.warnings = (*fleet.access.warnings, *options.warnings)
+
+    has_inventory = fleet.inventory.sources or fleet.prometheus
+    if options.damped and not has_inventory and not output.live():  # on a terminal, a note has already said it
+        fleet.access.warnings += ("no inventory found: only this machine is checked; fix: name one with -i FILE",)
+    return fleet
 
 
 def render_report(
@@ -204,10 +233,14 @@ def render_report(
     options: CheckOptions,
     context: CliContext,
     fleet: FleetCore,
-    named: Sequence[Path],
+    named_sources: Sequence[Path],
     colour: bool,
 ) -> str:
-    """`named` are the inventory's sources, if the user gave them."""
+    """Return the report as text, in the format that the options choose.
+
+    `named_sources` are the inventory's files if the user named them. They appear in the command that the report
+    suggests for unknown host keys.
+    """
     from ..formats import render, text
 
     if options.format == "json" and (context.sources or context.config):
@@ -219,27 +252,38 @@ def render_report(
         paint=output.paint if colour and not options.file else text.no_colour,
         quiet=options.quiet,
         changed=options.changed,
-        accept=_build_accept_command(context, fleet, named, options),
+        accept=_build_accept_command(context, fleet, named_sources, options),
     )
 
 
 def _complete_fixes(context: CliContext, node: NodeReport) -> NodeReport:
+    """Add the user's global options, such as -i, to the commands that fix a node's blind spots.
+
+    A blind spot is something that the check could not see on the node.
+    """
     spots = [spot._replace(fix=complete_hint(context, spot.fix)) for spot in node.blind_spots]
-    return replace(node, parts={"blind_spots": spots}) if spots else node  # JSON needs no other part
+    if not spots:
+        return node
+    return replace(node, parts={"blind_spots": spots})  # JSON needs no other part
 
 
 def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
-    """Return the outbox if this check notifies. Only with --notify is an invalid setup an error."""
+    """Return the outbox, or None if this check sends no notifications.
+
+    With --notify, an invalid setup raises SettingsError. With only --changed, it adds a warning to `options`.
+    """
     if not options.damped:
         return None
     settings = context.settings().notify
-    if not (options.notify or settings.file or settings.path.exists()):
+    should_notify = options.notify or settings.file or settings.path.exists()
+    if not should_notify:
         return None
     from ...monitor.notify import Outbox
 
     try:
         outbox = Outbox(settings)
-        if outbox.services or (options.notify and not outbox.heartbeats):
+        needs_services = options.notify and not outbox.heartbeats
+        if outbox.services or needs_services:
             outbox.require_services()
     except SettingsError as error:
         if options.notify:
@@ -250,6 +294,7 @@ def open_outbox(context: CliContext, options: CheckOptions) -> Outbox | None:
 
 
 def start_heartbeat(outbox: Outbox, on_warning: Callable[[str], None]) -> None:
+    """Tell the heartbeat services that a check has started."""
     for error in outbox.ping("start"):
         on_warning(error)
 
@@ -262,31 +307,45 @@ def notify_report(
     on_warning: Callable[[str], None],
     has_failed: bool = False,
 ) -> None:
-    """Send what is due, then the heartbeat: `failure` if the check `has_failed` or is UNKNOWN, or if sending or storing fails."""
+    """Send the notifications that are due, and then the heartbeat.
+
+    The heartbeat reports a failure if the check `has_failed`, if its state is UNKNOWN, or if the outbox cannot send
+    or store its messages.
+    """
     from ...monitor.notify.live import add_report
 
     errors = []
     if outbox.services:
-        selection = " ! ".join(filter(None, (options.where, options.exclude)))
+        selection = " ! ".join(part for part in (options.where, options.exclude) if part)
         add_report(outbox, fleet.inventory, report, selection, options.warn + options.crit)
         errors = outbox.deliver()
+
     has_failed = has_failed or report.state is State.UNKNOWN or outbox.is_failing()
-    for text in errors + outbox.ping("failure" if has_failed else "success"):
+    heartbeat_errors = outbox.ping("failure" if has_failed else "success")
+    for text in errors + heartbeat_errors:
         on_warning(text)
 
 
 def _get_process_age() -> float:
-    """Return the seconds since this process started (starttime in proc(5)); Python's startup counts towards the time limit."""
+    """Return the seconds since this process started, or 0 if that is unknown.
+
+    The time that Python needs to start counts towards the time limit.
+    """
     if not platform.LINUX:
         return 0.0
     try:
-        started = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19]) / os.sysconf("SC_CLK_TCK")
+        stat = Path("/proc/self/stat").read_text()
+        _, _, after_name = stat.rpartition(")")  # the name is in parentheses, and may contain spaces
+        ticks_since_boot = int(after_name.split()[_STARTTIME_FIELD])
+        started = ticks_since_boot / os.sysconf("SC_CLK_TCK")
     except (OSError, ValueError, IndexError):
         return 0.0
     return max(0.0, platform.read_boot_clock() - started)
 
 
-def _build_accept_command(context: CliContext, fleet: FleetCore, named: Sequence[Path], options: CheckOptions) -> str:
+def _build_accept_command(
+    context: CliContext, fleet: FleetCore, named_sources: Sequence[Path], options: CheckOptions
+) -> str:
     """Return the command that accepts all unknown host keys of this check, or '' if they are already accepted."""
     if fleet.settings.ssh.host_keys == "accept-new":
         return ""
@@ -295,4 +354,4 @@ def _build_accept_command(context: CliContext, fleet: FleetCore, named: Sequence
         words += ["-w", options.where]
     if options.exclude:
         words += ["-x", options.exclude]
-    return format_command(replace(context, sources=tuple(named)), *words)
+    return format_command(replace(context, sources=tuple(named_sources)), *words)

@@ -26,10 +26,11 @@ if TYPE_CHECKING:
 @click.option("--yes", is_flag=True, help="Skip the confirmation for large selections.")
 @as_json
 def command(context: CliContext, force: bool, yes: bool, as_json: bool, **options: Any) -> int:
-    """Remove what jobs and the audit log have left on nodes: the runner, workspaces, cached inputs, Python environments and witnessed hashes.
+    """Remove what jobs and the audit log have left on nodes: the runner, workspaces, cached inputs, Python environments
+    and witnessed hashes.
 
-    A node with an active job, or with files that nobody has fetched, stays as it is. So do the nodes that share its home.
-    To take back the playbooks too, use `uninstall`.
+    A node with an active job, or with files that nobody has fetched, stays as it is. So do the nodes that share its
+    home. To take back the playbooks too, use `uninstall`.
 
     The exit status is the same as for `exec`.
     """
@@ -43,20 +44,25 @@ def command(context: CliContext, force: bool, yes: bool, as_json: bool, **option
 
     def ask(names: Sequence[str]) -> None:
         nonlocal timestamp, started
-        is_selected = bool(options["where"] or options["exclude"])
-        if not options["dry_run"] and not confirm_nodes(fleet, names, "Clean", is_selected=is_selected, yes=yes):
-            output.note("nothing was removed")
-            raise click.exceptions.Exit(exits.INTERRUPTED)
+        if not options["dry_run"]:
+            is_selected = bool(options["where"] or options["exclude"])
+            if not confirm_nodes(fleet, names, "Clean", is_selected=is_selected, yes=yes):
+                output.note("nothing was removed")
+                raise click.exceptions.Exit(exits.INTERRUPTED)
+        # The time that the user took to answer does not count.
         timestamp = time.time()
         started = time.monotonic()
 
-    ending = run_operation(fleet, Clean(lambda: fleet.jobs, force=force), options, on_selected=ask)
+    operation = Clean(lambda: fleet.jobs, force=force)
+    ending = run_operation(fleet, operation, options, on_selected=ask)
     seconds = time.monotonic() - started
-    results = {name: _view_as_command(outcome) for name, outcome in ending.outcomes.items()}
+
+    results = {name: _to_exec_result(outcome) for name, outcome in ending.outcomes.items()}
     if as_json:
         exec_output.print_json(Task("clean"), results, timestamp, seconds)
     else:
-        exec_output.print_groups(gather(map(_fill_output, results.values())), fleet.fold)
+        groups = gather(_fill_output(result) for result in results.values())
+        exec_output.print_groups(groups, fleet.fold)
         output.flush()
     exec_output.print_summary(list(results.values()), seconds, fleet.fold)
     if options["dry_run"]:
@@ -64,8 +70,11 @@ def command(context: CliContext, force: bool, yes: bool, as_json: bool, **option
     return ending.choose_status()
 
 
-def _view_as_command(outcome: Outcome[ExecResult]) -> ExecResult:
-    """`clean` prints its results as `exec` does. Only a node that was stopped has none."""
+def _to_exec_result(outcome: Outcome[ExecResult]) -> ExecResult:
+    """Return a node's outcome as the result of a command, so that it can be printed as `exec` does.
+
+    The outcome already contains such a result, unless the run was stopped before the node had finished.
+    """
     from ...exec import ExecResult, ExecStatus
     from ...ops.outcome import Status
 
@@ -77,6 +86,7 @@ def _view_as_command(outcome: Outcome[ExecResult]) -> ExecResult:
 
 
 def _fill_output(result: ExecResult) -> ExecResult:
+    """Give a result that succeeded without any output the text "nothing to remove"."""
     if result.ok and not result.stdout:
         return replace(result, stdout=b"nothing to remove\n")
     return result

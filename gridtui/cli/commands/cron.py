@@ -1,4 +1,12 @@
-"""`gridtui cron`: print, install and verify the crontab line for `gridtui check --changed`, or a systemd timer."""
+"""`gridtui cron`: print, install and verify the crontab line for `gridtui check --changed`, or a systemd timer.
+
+The managed line is the one line of the user's crontab that this command writes. It looks like this:
+
+    * * * * * GRIDTUI_SERVICE=cron /usr/bin/gridtui -i /home/ann/hosts.yaml check --changed # gridtui cron
+
+A service is anything that runs gridtui without the user: that line, or a systemd unit. Services have no SSH agent, so
+they may share a dedicated key, which gridtui creates and puts on the nodes.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +17,6 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -23,6 +30,7 @@ from ..base import CliContext, subcommand
 from ..service.installed import InstalledCommand, choose_value, open_service_fleet
 
 if TYPE_CHECKING:
+    from ...fleet.core import FleetCore
     from ..service.trial import Service
 
 MARK = "# gridtui cron"
@@ -33,9 +41,14 @@ SCHEDULES = {
     "1h": "0 * * * *",
     "1d": "0 7 * * *",
 }
-NO_DAEMON = "no cron daemon was found running", "sudo service cron start"
+"""The crontab's time fields for each value of --every."""
+NO_DAEMON = "no cron daemon was found running"
+NO_DAEMON_FIX = "sudo service cron start"
 _CHECK = "check --changed"
 _SCHEDULE = r"\s*(?:@\w+|[^\s#]\S*(?:\s+\S+){4})\s+"
+"""Matches the start of a crontab line: a word such as `@daily`, or five time fields such as `*/5 * * * *`."""
+_VARIABLE_LINE = r"\s*(?P<name>\w+)\s*=\s*(?P<value>.*?)\s*$"
+"""Matches a crontab line that sets a variable, such as `MAILTO = "ann"`."""
 
 
 class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.base`
@@ -69,7 +82,8 @@ class _CronInterval(click.ParamType):  # type: ignore[type-arg]  # as in `cli.ba
 @invocation.notify_option
 @click.option("--remove", is_flag=True, help="Remove the line from your crontab, and its key from the nodes.")
 def command(context: CliContext, every: str, systemd: bool, install: bool, url: str | None, remove: bool) -> int:
-    """Print the crontab line that runs `gridtui check --changed` with the current inventory, settings and state directory.
+    """Print the crontab line that runs `gridtui check --changed` with the current inventory, settings and state
+    directory.
 
     At a terminal, --install asks where alerts go, and offers a dedicated key if cron cannot log in.
     Other lines of the crontab are never changed.
@@ -83,6 +97,7 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
     given_every = None if is_default else every
     if remove:
         require_removable_key(context)
+
     if systemd:
         from ..units import manage_check_units
 
@@ -93,36 +108,51 @@ def command(context: CliContext, every: str, systemd: bool, install: bool, url: 
     if remove:
         _update_crontab("")
         return release_key(context)
-    before = _read_managed_line(read_crontab() if install else "")
-    schedule = _choose_schedule(given_every, before.schedule)
-    choose_value("", None, before.arguments)
-    fleet = open_service_fleet(context, before.command)
+
+    previous = _read_managed_line(read_crontab() if install else "")
+    schedule = _choose_schedule(given_every, previous.schedule)
+    choose_value("", None, previous.arguments)  # only to tell the user that these arguments are kept
+    fleet = open_service_fleet(context, previous.command)
+    line = _build_line(context, fleet, schedule, previous.arguments)
+    if install:
+        return _install_line(fleet, line, url)
+
+    output.data(line)
+    invocation.note_locked_keys(fleet, "cron")
+    output.note("to add this line, and test its logins and alerts, use --install")
+    return exits.OK
+
+
+def _build_line(context: CliContext, fleet: FleetCore, schedule: str, arguments: str) -> str:
+    """Return the managed line. `arguments` is shell text that follows `check --changed`, and may be empty."""
     variables = {SERVICE_VARIABLE: "cron"} | invocation.inherited_variables()
     assignments = [f"{name}={quote(value)}" for name, value in variables.items()]
-    program = map(quote, invocation.build_argv(context, fleet))
-    line = " ".join(filter(None, [schedule, *assignments, *program, _CHECK, before.arguments, MARK]))
-    if not install:
-        output.data(line)
-        invocation.note_locked_keys(fleet, "cron")
-        output.note("to add this line, and test its logins and alerts, use --install")
-        return exits.OK
+    program = [quote(word) for word in invocation.build_argv(context, fleet)]
+    words = [schedule, *assignments, *program, _CHECK, arguments, MARK]
+    return " ".join(word for word in words if word)
+
+
+def _install_line(fleet: FleetCore, line: str, notify_url: str | None) -> int:
+    """Test the line's logins and alerts, and put it into the crontab. Return the exit status of the test."""
     from ..service.setup import prepare_service
 
-    service = find_service(replace_line(read_crontab(), line))
+    new_crontab = replace_line(read_crontab(), line)
+    service = find_service(new_crontab)
     assert service
-    status = prepare_service(fleet, service, url)
+    status = prepare_service(fleet, service, notify_url)
     _update_crontab(line)
+
     for other, _ in check_lines(read_crontab()):
         if not is_managed(other):
             output.warning(f"your crontab also calls gridtui in `{other}`; fix: crontab -e")
     if is_daemon_missing():
-        output.warning("; fix: ".join(NO_DAEMON))
+        output.warning(f"{NO_DAEMON}; fix: {NO_DAEMON_FIX}")
     output.data(line)
     return status
 
 
 class _ManagedLine(NamedTuple):
-    """The parts of the line that `--install` has written, and that the user may have edited. The defaults stand for no line."""
+    """The parts of the managed line, which the user may have edited. The defaults mean that there is no such line."""
 
     schedule: str = ""
     command: InstalledCommand = InstalledCommand()
@@ -131,48 +161,77 @@ class _ManagedLine(NamedTuple):
 
 
 def _read_managed_line(crontab: str) -> _ManagedLine:
-    line = next(filter(is_managed, crontab.split("\n")), "")
-    match = re.match(rf"({_SCHEDULE})(.+) {_CHECK}(.*){MARK}", line)
+    """Split the crontab's managed line into its parts. They are empty if it is missing, or cannot be understood."""
+    managed = _list_managed_lines(crontab)
+    line = managed[0] if managed else ""
+    match = re.match(rf"(?P<schedule>{_SCHEDULE}).+ {_CHECK}(?P<arguments>.*){MARK}", line)
     service = find_service(line)
     if match is None or service is None:
         return _ManagedLine()
-    assignments = takewhile(lambda word: re.match(r"\w+=", word), service.argv)
-    variables = dict(word.split("=", 1) for word in assignments)
-    return _ManagedLine(match[1].strip(), InstalledCommand(service.argv, variables), match[3].strip())
+
+    variables = {}
+    for word in service.argv:  # the command begins with words such as `NAME=value`
+        if not re.match(r"\w+=", word):
+            break
+        name, value = word.split("=", 1)
+        variables[name] = value
+    installed = InstalledCommand(service.argv, variables)
+    return _ManagedLine(match["schedule"].strip(), installed, match["arguments"].strip())
 
 
 def _choose_schedule(every: str | None, installed: str) -> str:
-    """Return the schedule for `--every`, or else the installed one."""
-    intervals = {schedule: name for name, schedule in SCHEDULES.items()}
-    if installed and installed not in intervals:  # edited by hand
-        return choose_value("schedule ", SCHEDULES[every] if every else None, installed) or installed
-    return SCHEDULES[choose_value("--every ", every, intervals.get(installed)) or "1m"]
+    """Return the time fields for `--every`, or else the `installed` ones, or else those for every minute.
+
+    `choose_value` prefers the given value, and tells the user whether the installed one is kept or replaced.
+    """
+    intervals = {schedule: interval for interval, schedule in SCHEDULES.items()}
+    is_edited_by_hand = installed and installed not in intervals
+    if is_edited_by_hand:
+        given = SCHEDULES[every] if every else None
+        return choose_value("schedule ", given, installed) or installed
+
+    interval = choose_value("--every ", every, intervals.get(installed))
+    return SCHEDULES[interval or "1m"]
 
 
 def find_service(crontab: str) -> Service | None:
-    """Describe the managed line, with the environment that crontab(5) gives it."""
+    """Describe the managed line as a service that can be tested, in the environment that crontab(5) gives it.
+
+    Return None if there is no such line, or if it cannot be understood.
+    """
     from ..service.trial import Service, start_process
 
     variables = {"PATH": invocation.PATH, "SHELL": "/bin/sh"}
+    program = None
     for line in crontab.split("\n"):
-        if match := re.match(r"\s*(\w+)\s*=\s*(.*?)\s*$", line):
-            variables[match[1]] = match[2].strip("\"'")
-        elif is_managed(line) and (match := re.match(rf"{_SCHEDULE}(.+) {_CHECK}", line)):
+        if match := re.match(_VARIABLE_LINE, line):
+            variables[match["name"]] = match["value"].strip("\"'")
+        elif is_managed(line) and (match := re.match(rf"{_SCHEDULE}(?P<program>.+) {_CHECK}", line)):
+            program = match["program"].replace(r"\%", "%")
             break
-    else:
+    if program is None:
         return None
-    program = match[1].replace(r"\%", "%")
-    every = [f"--every={name}" for name, text in SCHEDULES.items() if line.startswith(text) and name != "1m"]
     try:
         argv = shlex.split(program)
     except ValueError:
         return None  # the user has wrapped the command in another one
 
     def start(args: list[str]) -> str:
-        return start_process([variables["SHELL"], "-c", f"{program} {shlex.join(args)}"], variables, str(Path.home()))
+        shell_command = f"{program} {shlex.join(args)}"
+        return start_process([variables["SHELL"], "-c", shell_command], variables, str(Path.home()))
 
-    mails = variables.get("MAILTO") != "" and bool(shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"))
-    return Service("cron", invocation.build_install_command(argv, "cron", *every), start, mails=mails, argv=argv)
+    wants_mail = variables.get("MAILTO") != ""
+    can_mail = wants_mail and bool(shutil.which("sendmail", path="/usr/sbin:/usr/lib:/usr/bin"))
+    install_command = invocation.build_install_command(argv, "cron", *_find_every_option(line))
+    return Service("cron", install_command, start, mails=can_mail, argv=argv)
+
+
+def _find_every_option(line: str) -> list[str]:
+    """Return the option that gives a line's schedule, such as `["--every=5m"]`. The default needs none."""
+    for interval, schedule in SCHEDULES.items():
+        if line.startswith(schedule) and interval != "1m":
+            return [f"--every={interval}"]
+    return []
 
 
 def is_daemon_missing() -> bool:
@@ -191,20 +250,23 @@ def require_removable_key(context: CliContext) -> None:
 
 
 def release_key(context: CliContext) -> int:
-    """Remove the dedicated key, unless another service is installed."""
-    if get_service_key().exists():
-        from ..service.key import remove_key
-        from ..units import list_installed
+    """Remove the dedicated key, unless another service is installed. Return the exit status."""
+    if not get_service_key().exists():
+        return exits.OK
+    from ..service.key import remove_key
+    from ..units import list_installed
 
-        users = [unit for unit, _ in list_installed()]
-        if shutil.which("crontab") and any(
-            map(is_managed, _run_crontab("-l").stdout.decode(errors="replace").split("\n"))
-        ):
-            users.append("cron")
-        if users:
-            output.note(f"the dedicated key stays, for {' and '.join(users)}")
-        else:
-            remove_key(context)
+    services = [unit for unit, _ in list_installed()]
+    if shutil.which("crontab"):
+        crontab = _run_crontab("-l").stdout.decode(errors="replace")
+        if _list_managed_lines(crontab):
+            services.append("cron")
+
+    if services:
+        names = " and ".join(services)
+        output.note(f"the dedicated key stays, for {names}")
+    else:
+        remove_key(context)
     return exits.OK
 
 
@@ -214,7 +276,8 @@ def quote(word: str) -> str:
     The `%` is placed outside the quotes, so the command also works when pasted into a shell.
     """
     invocation.require_printable(word, "a crontab")
-    return r"\%".join(shlex.quote(part) if part else "" for part in word.split("%"))
+    parts = [shlex.quote(part) if part else "" for part in word.split("%")]
+    return r"\%".join(parts)
 
 
 def read_crontab() -> str:
@@ -234,26 +297,34 @@ def _update_crontab(line: str) -> None:
     if after == before:
         output.note("your crontab is unchanged")
         return
+
     done = _run_crontab("-", os.fsencode(after))
     if done.returncode:
         raise GridtuiError(f"cannot write your crontab: {_describe_failure(done)}")
     output.note("your crontab is updated")
-    for old in filter(is_managed, before.split("\n") if line else ()):
-        output.note(clean(f"the previous line was: {old}"))
+    if line:
+        for old in _list_managed_lines(before):
+            output.note(clean(f"the previous line was: {old}"))
 
 
 def replace_line(crontab: str, line: str) -> str:
     """Replace the managed line with `line`, or append it. An empty `line` removes the managed one."""
-    lines = []
-    for old in crontab.removesuffix("\n").split("\n") if crontab else ():
+    old_lines = crontab.removesuffix("\n").split("\n") if crontab else []
+    new_lines = []
+    must_add = bool(line)
+    for old in old_lines:
         if not is_managed(old):
-            lines.append(old)
-        elif line:
-            lines.append(line)
-            line = ""
-    if line:
-        lines.append(line)
-    return "".join(f"{line}\n" for line in lines)
+            new_lines.append(old)
+        elif must_add:
+            new_lines.append(line)
+            must_add = False
+    if must_add:
+        new_lines.append(line)
+    return "".join(f"{text}\n" for text in new_lines)
+
+
+def _list_managed_lines(crontab: str) -> list[str]:
+    return [line for line in crontab.split("\n") if is_managed(line)]
 
 
 def is_managed(line: str) -> bool:
@@ -265,24 +336,31 @@ def check_lines(crontab: str) -> Iterator[tuple[str, str]]:
     """Yield each line that calls gridtui, with the reason why it fails in cron, or ''."""
     path = invocation.PATH
     for line in crontab.splitlines():
-        if match := re.match(r"\s*PATH\s*=\s*(.*?)\s*$", line):
-            path = match[1].strip("\"'")
-        elif match := re.match(f"{_SCHEDULE}(.+)", line):
-            command = re.split(r"(?<!\\)%", match[1])[0].replace(r"\%", "%")
-            lexer = shlex.shlex(command, posix=True, punctuation_chars=True)
-            lexer.whitespace_split = True
+        if match := re.match(r"\s*PATH\s*=\s*(?P<value>.*?)\s*$", line):
+            path = match["value"].strip("\"'")
+        elif match := re.match(f"{_SCHEDULE}(?P<command>.+)", line):
             try:
-                argv = list(lexer)
+                argv = _split_command(match["command"])
             except ValueError:
                 continue  # unclosed quote; sh reports it
             if invocation.locate_program(argv) is not None:
                 yield line, invocation.diagnose(argv, "cron", path)
 
 
-def _run_crontab(word: str, text: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+def _split_command(text: str) -> list[str]:
+    """Split the command of a crontab line into words and shell operators. Raises ValueError for an unclosed quote."""
+    # The command ends at the first `%` without a backslash before it. The rest is its standard input.
+    command, *_ = re.split(r"(?<!\\)%", text)
+    lexer = shlex.shlex(command.replace(r"\%", "%"), posix=True, punctuation_chars=True)
+    lexer.whitespace_split = True
+    return list(lexer)
+
+
+def _run_crontab(argument: str, text: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+    """Run crontab(1): `-l` prints the crontab, and `-` replaces it by `text`. Raises GridtuiError if it cannot run."""
     try:
         return subprocess.run(
-            ["crontab", word],
+            ["crontab", argument],
             input=text,
             capture_output=True,
             check=False,
@@ -296,4 +374,5 @@ def _run_crontab(word: str, text: bytes = b"") -> subprocess.CompletedProcess[by
 
 
 def _describe_failure(done: subprocess.CompletedProcess[bytes]) -> str:
-    return clean(done.stderr.decode("utf-8", "replace").strip(), 300) or f"crontab exited with status {done.returncode}"
+    message = clean(done.stderr.decode("utf-8", "replace").strip(), 300)
+    return message or f"crontab exited with status {done.returncode}"

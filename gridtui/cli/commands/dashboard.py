@@ -22,31 +22,48 @@ def dashboard(context: CliContext) -> int:
     fleet = context.fleet(explain=False)
     fleet.live.notifies = True
     context.warn_of_network_state()
-    banner = ""
-    notice = inventory.notice(context.sources)
-    if fleet.prometheus:
-        banner = f"Prometheus {fleet.prometheus.url.split('/')[2]}"
-        notice = notice if fleet.inventory.sources else "\n".join(fleet.inventory.warnings)
-    elif not fleet.inventory.sources:
-        banner = "no inventory"
-        notice = f"{notice}\nor type :add_node"
-    elif not fleet.nodes:
-        banner = "no machines"
-        notice = "\n".join(fleet.inventory.warnings)
+    banner, notice = _describe_source(context, fleet)
     status = run(show(fleet, banner, notice, context))
-    if not fleet.inventory.sources and not fleet.prometheus:  # unless the first start has saved one
-        output.note(inventory.notice(context.sources))
-    if status <= exits.FAILED and not fleet.settings.guard.read_only:  # not after a signal
-        from ...jobs.jobs import queue_exists
-        from ..jobs.visits import deliver_pending
 
-        with contextlib.suppress(StateError):  # the dashboard has shown it
-            status = (queue_exists() and deliver_pending(context, fleet)) or status
-    return status
+    if not fleet.inventory.sources and not fleet.prometheus:  # unless the first start has saved an inventory
+        output.note(inventory.notice(context.sources))
+
+    ended_by_signal = status > exits.FAILED
+    if ended_by_signal or fleet.settings.guard.read_only:
+        return status
+    return _deliver_job_changes(context, fleet) or status
+
+
+def _describe_source(context: CliContext, fleet: FleetCore) -> tuple[str, str]:
+    """Say where the nodes come from. Return the dashboard's banner and its notice at startup; both may be empty."""
+    notice = inventory.notice(context.sources)
+    warnings = "\n".join(fleet.inventory.warnings)
+    if fleet.prometheus:
+        server = fleet.prometheus.url.split("/")[2]  # `host:9090` in `http://host:9090/path`
+        return f"Prometheus {server}", notice if fleet.inventory.sources else warnings
+    if not fleet.inventory.sources:
+        return "no inventory", f"{notice}\nor type :add_node"
+    if not fleet.nodes:
+        return "no machines", warnings
+    return "", notice
+
+
+def _deliver_job_changes(context: CliContext, fleet: FleetCore) -> int:
+    """Send the changes of jobs that had not reached the nodes when the dashboard closed. Return the exit status."""
+    from ...jobs.jobs import queue_exists
+    from ..jobs.visits import deliver_pending
+
+    with contextlib.suppress(StateError):  # the dashboard has shown it
+        if queue_exists():
+            return deliver_pending(context, fleet)
+    return exits.OK
 
 
 async def show(fleet: FleetCore, banner: str = "", notice: str = "", context: CliContext | None = None) -> int:
-    """Run the dashboard, close the fleet and return the exit status. `notice` is shown at startup."""
+    """Run the dashboard, close the fleet and return the exit status. `notice` is shown at startup.
+
+    The demo passes no `context`. Its dashboard does not reload the settings, guide the first start or hand jobs over.
+    """
     from ... import tui
 
     app = tui.Dashboard(fleet, banner)
@@ -54,7 +71,9 @@ async def show(fleet: FleetCore, banner: str = "", notice: str = "", context: Cl
     app.guides_first_start = context is not None
     if notice:
         app.notify(notice, markup=False, timeout=20 if banner else 5)
+    # False lets the dashboard offer to hand the waiting jobs over to the nodes. It becomes True if the user accepts.
     app.hands_over = False if context else None
+
     status = await tui.serve(app)
     if context and app.hands_over:
         from ..jobs.handover import hand_over

@@ -25,13 +25,15 @@ if TYPE_CHECKING:
 def command(context: CliContext, nodes: int, seed: int) -> int:
     """Open the dashboard with simulated nodes and this machine.
 
-    The simulated nodes are SSH servers on loopback. The node `this-machine` is real; the round trips and the last week of the others are invented.
+    The simulated nodes are SSH servers on loopback. The node `this-machine` is real; the round trips and the last week
+    of the others are invented.
     """
     require_terminal()
     return run(_run_demo(context, nodes, seed))
 
 
 async def _run_demo(context: CliContext, nodes: int, seed: int) -> int:
+    """Start the simulated nodes, and show the dashboard until the user quits. Return the exit status."""
     from ...sim import start_process
     from ..demo_fleet import open_demo
 
@@ -69,6 +71,7 @@ async def _submit_sample_jobs(fleet: FleetCore) -> None:
     checksums = Spec("sleep 1; echo ok", name="checksums", where="@simulated & role=db")
     broken = Spec("echo 'measurements.csv: no such file'; exit 3", name="import", where="@simulated & role=db")
     backup = Spec("restic backup /srv", name="backup", where="@simulated & role=storage")
+
     await fleet.jobs.submit(checksums, array=range(1, 13))
     await fleet.jobs.submit(broken)
     await fleet.jobs.submit(climate)

@@ -1,4 +1,11 @@
-"""`gridtui doctor`: check this machine's setup and the nodes' job limits, and suggest fixes."""
+"""`gridtui doctor`: check this machine's setup and the nodes' job limits, and suggest fixes.
+
+Each `_check_…` function returns or yields findings, and each finding becomes one line of the output.
+
+A node's job login is the account in which its jobs run, which may differ from the one that monitors it. Job limits are
+the limits, such as on memory, that a node can enforce on jobs. A blind spot is something that `gridtui check` cannot
+see on a node. An engine runs jobs: `ssh` is gridtui's own, and the others are schedulers such as Slurm.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +16,7 @@ import resource
 import shlex
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import asdict, dataclass
 from importlib.util import find_spec
 from pathlib import Path
@@ -31,12 +38,17 @@ if TYPE_CHECKING:
     from ...monitor.health.report import BlindSpot
     from ...monitor.prometheus.reader import PrometheusReader
     from ...settings import Settings
+    from ...ssh import Pool
     from ...ssh.route import Route
     from ..service.trial import Service
 
 NODE_TIMEOUT = 60.0
+"""Seconds to wait for the nodes."""
 DESCRIPTORS_PER_NODE = 2
 DESCRIPTORS_SPARE = 64
+"""Open files that gridtui needs besides those for the nodes."""
+_MIN_FREE_BYTES = 16 * 1024 * 1024
+"""With less free space, the state folder counts as full."""
 _ENGINE_FIXES = {
     "slurm": "set jobs.slurm.login to a node where sinfo works, or: gridtui playbook run slurm",
     "htcondor": "set jobs.htcondor.login to a node where condor_q works, or: gridtui playbook run htcondor",
@@ -68,63 +80,51 @@ def command(context: CliContext, as_json: bool, trial: Path | None) -> int:
 
         answer_trial(context, trial)
         return exits.OK
+
     findings = list(_check_setup(context))
-    missing = any(not finding.ok and finding.needed for finding in findings)
+    is_missing = any(finding.needed and not finding.ok for finding in findings)
     if as_json:
         # `mend` is the released name of `fix`.
         entries = [asdict(finding) | {"mend": finding.fix} for finding in findings]
-        output.document({"schema": 1, "ok": not missing, "findings": entries})
-        return exits.FAILED if missing else exits.OK
-    for finding in findings:
-        word, style = ("ok", "green") if finding.ok else ("MISSING", "red") if finding.needed else ("note", "yellow")
-        mark = output.styled(f"{word:<8}", style)
-        output.data(f"{mark}{finding.name:<18} {finding.text}")
-        if finding.fix and not finding.ok:
-            output.data(f"{'':27}fix: {finding.fix}")
-    return exits.FAILED if missing else exits.OK
+        output.document({"schema": 1, "ok": not is_missing, "findings": entries})
+    else:
+        for finding in findings:
+            _print_finding(finding)
+    return exits.FAILED if is_missing else exits.OK
+
+
+def _print_finding(finding: SetupFinding) -> None:
+    if finding.ok:
+        label = "ok"
+        style = "green"
+    elif finding.needed:
+        label = "MISSING"
+        style = "red"
+    else:
+        label = "note"
+        style = "yellow"
+    mark = output.styled(f"{label:<8}", style)
+    output.data(f"{mark}{finding.name:<18} {finding.text}")
+    if finding.fix and not finding.ok:
+        indent = " " * 27  # the fix starts below the text
+        output.data(f"{indent}fix: {finding.fix}")
 
 
 def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
+    """Run all checks, in the order of the output."""
     yield _check_python()
     yield from _check_libraries()
-    settings = None
-    nodes = 0
-    route = None
-    fleet = None
-    try:
-        settings = context.settings()
-        if context.warnings:
-            yield SetupFinding("settings", False, "; ".join(context.warnings), "edit the file", needed=False)
-        else:
-            yield SetupFinding("settings", True, "readable")
-    except GridtuiError as error:
-        yield SetupFinding("settings", False, str(error), "edit the file, or pass another with -c")
-    try:
-        from ...fleet.core import FleetCore
-        from ...settings import Settings
+    settings = yield from _check_settings(context)
+    fleet = yield from _check_inventory(context, settings)
+    route = _find_route(fleet) if fleet else None
+    node_count = len(fleet.nodes) if fleet else 0
 
-        fleet = FleetCore.open(context.sources, settings or Settings())
-        nodes = len(fleet.nodes)
-        route = _route(fleet)
-        if fleet.inventory.sources:
-            where = ", ".join(str(source) for source in fleet.inventory.sources)
-            yield SetupFinding("inventory", True, f"{nodes} nodes from {where}")
-        elif not fleet.prometheus:
-            yield SetupFinding(
-                "inventory",
-                False,
-                "none found: only this machine is shown",
-                "pass one with -i, or create one: gridtui inventory import > inventory.yaml",
-                needed=False,
-            )
-    except GridtuiError as error:
-        yield SetupFinding("inventory", False, str(error), format_command(context, "inventory", "validate"))
     if fleet and fleet.prometheus:
         yield _check_prometheus(fleet.prometheus)
     yield from _check_programs()
     yield from _check_keys(context, route)
     yield _check_ping()
-    yield _check_descriptors(nodes)
+    yield _check_descriptors(node_count)
     yield _check_state()
     yield _check_terminal()
     yield from _check_cron()
@@ -135,14 +135,51 @@ def _check_setup(context: CliContext) -> Iterator[SetupFinding]:
         yield from _check_blind_spots(context, fleet)
 
 
+def _check_settings(context: CliContext) -> Generator[SetupFinding, None, Settings | None]:
+    """Yield the finding about the settings. Then return them, or None if they cannot be read."""
+    try:
+        settings = context.settings()
+    except GridtuiError as error:
+        yield SetupFinding("settings", False, str(error), "edit the file, or pass another with -c")
+        return None
+
+    if context.warnings:
+        yield SetupFinding("settings", False, "; ".join(context.warnings), "edit the file", needed=False)
+    else:
+        yield SetupFinding("settings", True, "readable")
+    return settings
+
+
+def _check_inventory(context: CliContext, settings: Settings | None) -> Generator[SetupFinding, None, FleetCore | None]:
+    """Yield the finding about the inventory. Then return its fleet, or None if it cannot be opened."""
+    from ...fleet.core import FleetCore
+    from ...settings import Settings
+
+    try:
+        fleet = FleetCore.open(context.sources, settings or Settings())
+    except GridtuiError as error:
+        yield SetupFinding("inventory", False, str(error), format_command(context, "inventory", "validate"))
+        return None
+
+    if fleet.inventory.sources:
+        files = ", ".join(str(source) for source in fleet.inventory.sources)
+        yield SetupFinding("inventory", True, f"{len(fleet.nodes)} nodes from {files}")
+    elif not fleet.prometheus:
+        fix = "pass one with -i, or create one: gridtui inventory import > inventory.yaml"
+        yield SetupFinding("inventory", False, "none found: only this machine is shown", fix, needed=False)
+    return fleet
+
+
 def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupFinding]:
+    """Run a health check, and report what it cannot see on the nodes."""
     from ...monitor.blind_spots import diagnose
 
     if fleet.prometheus:
         return
     try:
         report = run(fleet.queries.check(keep=False, max_runtime=NODE_TIMEOUT))
-        findings = list(diagnose(report, fleet.fold, _ask_monitor_for_blind_spots(context, fleet)))
+        spots_of_monitor = _ask_monitor_for_blind_spots(context, fleet)
+        findings = list(diagnose(report, fleet.fold, spots_of_monitor))
     except GridtuiError as error:
         findings = [(False, f"not checked: {error}", "gridtui check")]
     for ok, text, fix in findings:
@@ -150,73 +187,101 @@ def _check_blind_spots(context: CliContext, fleet: FleetCore) -> Iterator[SetupF
 
 
 def _ask_monitor_for_blind_spots(context: CliContext, fleet: FleetCore) -> dict[str, list[BlindSpot]]:
-    """Its sandbox, or a probe that it skips, can hide more than a direct check shows. Empty if no monitor answers."""
+    """Return the blind spots of the background monitor, by node. The result is empty if no monitor answers.
+
+    The monitor may see less than a direct check does, because of its sandbox or of a probe that it skips.
+    """
     import json
 
     from ..._base import watch_socket
     from ...inventory.identity import find_origin
     from ...monitor.health.report import BlindSpot
 
-    # With a selection of its own, this check takes no news from those that the user types.
-    _, *args = shlex.split(format_command(context, "check", "--json", "-w", "@*"))
-    request = ("check", watch_socket.get_build(), (args, os.getcwd(), dict(os.environ), False))
+    # The monitor remembers for each selection what it has already reported. With a selection of its own, this check
+    # does not use up the changes that the user's next `check --changed` should print.
+    _program, *args = shlex.split(format_command(context, "check", "--json", "-w", "@*"))
+    has_terminal = False
+    request = ("check", watch_socket.get_build(), (args, os.getcwd(), dict(os.environ), has_terminal))
     try:
-        with contextlib.closing(watch_socket.open_socket(watch_socket.identify(find_origin(fleet.inventory)))) as end:
-            end.sendall(watch_socket.encode(request))
-            reply = watch_socket.receive(end)
-        nodes = json.loads(reply[1])["nodes"] if isinstance(reply, tuple) else []
+        socket_name = watch_socket.identify(find_origin(fleet.inventory))
+        with contextlib.closing(watch_socket.open_socket(socket_name)) as connection:
+            connection.sendall(watch_socket.encode(request))
+            reply = watch_socket.receive(connection)
+        if not isinstance(reply, tuple):  # the monitor has declined
+            return {}
+        _status, report_text, *_ = reply
+        nodes = json.loads(report_text)["nodes"]
     except (OSError, ValueError, EOFError):
         return {}
-    return {node["name"]: [BlindSpot(**spot) for spot in node["blind_spots"]] for node in nodes}
+
+    spots_by_node = {}
+    for node in nodes:
+        spots_by_node[node["name"]] = [BlindSpot(**spot) for spot in node["blind_spots"]]
+    return spots_by_node
 
 
 def _check_libraries() -> Iterator[SetupFinding]:
+    """Report libraries whose installed version is not tested with gridtui, and what the user loses by that."""
     losses = {
         "asyncssh": "logins need more CPU, and cannot use agent keys that are restricted to hosts",
         "textual": "the dashboard is slower over SSH, and can misplace keys that are typed very fast",
     }
     for name, loss in losses.items():
         if find_spec(name) is not None and not libraries.is_tested(name):
-            fix = f"update gridtui, or install {name}~={libraries.TESTED[name][-1]}.0"
+            newest_tested = libraries.TESTED[name][-1]
+            fix = f"update gridtui, or install {name}~={newest_tested}.0"
             yield SetupFinding(name, False, f"this version is not tested: {loss}", fix, needed=False)
 
 
 async def _check_job_limits(context: CliContext, fleet: FleetCore) -> list[SetupFinding]:
-    """Ask each node which limits its job login can get. Nothing is installed."""
+    """Ask each node which limits its job login can get. Nodes with the same answer share a finding."""
     import asyncio
 
     from ...jobs.dispatch.routing import accepts_engine
     from ...jobs.model import LIMITS, JobLimits
+
+    nodes = [node for node in fleet.nodes.values() if accepts_engine(node, SSH_ENGINE) and not fleet.prometheus]
+    async with fleet.access.hold_connections() as pool:
+        answers = await asyncio.gather(*(_ask_for_job_limits(context, pool, node) for node in nodes))
+
+    names_by_answer: dict[str, list[str]] = {}
+    failures: dict[str, SshError] = {}
+    for node, answer in zip(nodes, answers, strict=True):
+        if isinstance(answer, SshError):
+            failures[node.name] = answer
+        else:
+            names_by_answer.setdefault(answer, []).append(node.name)
+
+    findings = list(_describe_job_logins(context, fleet, failures))
+    for answer, names in names_by_answer.items():
+        has_all_limits = answer == str(JobLimits(LIMITS))
+        text, *rest = re.split("; fix[:,] ", answer, maxsplit=1)  # an answer may end with its fix
+        fix = rest[0] if rest else ""
+        findings.append(SetupFinding("job limits", has_all_limits, f"{fleet.fold(names)}: {text}", fix, needed=False))
+    return findings
+
+
+async def _ask_for_job_limits(context: CliContext, pool: Pool, node: Node) -> str | SshError:
+    """Describe the limits that a node can enforce, or why it could not be asked. Nothing is installed on it.
+
+    If a separate job login fails, return its error instead of a text, because `gridtui check` does not show it.
+    """
     from ...jobs.sandbox import parse_capabilities, script
     from ...ssh import portable
 
-    async def ask(node: Node) -> str | SshError:
-        """Return the limits, or an error that only the job login has, and that `check` therefore does not show."""
-        try:
-            connection = await pool.connect(node.for_jobs())
-            done = await connection.run(portable(script.FIND_LIMITS), timeout=NODE_TIMEOUT)
-        except SshError as error:
-            is_about_login = isinstance(error, LoginError | ShellError) and not isinstance(error, HostKeyError)
-            if is_about_login and node.for_jobs() is not node:
-                return error
-            return f"not checked, because the node fails at the layer {error.layer}; fix: {format_command(context, 'check')}"
-        return str(parse_capabilities(done.stdout.decode(errors="replace")).job_limits or "unexpected reply")
+    try:
+        connection = await pool.connect(node.for_jobs())
+        done = await connection.run(portable(script.FIND_LIMITS), timeout=NODE_TIMEOUT)
+    except SshError as error:
+        is_about_login = isinstance(error, LoginError | ShellError) and not isinstance(error, HostKeyError)
+        has_own_job_login = node.for_jobs() is not node
+        if is_about_login and has_own_job_login:
+            return error
+        fix = format_command(context, "check")
+        return f"not checked, because the node fails at the layer {error.layer}; fix: {fix}"
 
-    nodes = [node for node in fleet.nodes.values() if accepts_engine(node, SSH_ENGINE) and not fleet.prometheus]
-    groups: dict[str, list[str]] = {}
-    failures: dict[str, SshError] = {}
-    async with fleet.access.hold_connections() as pool:
-        for node, answer in zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True):
-            if isinstance(answer, SshError):
-                failures[node.name] = answer
-            else:
-                groups.setdefault(answer, []).append(node.name)
-    findings = list(_describe_job_logins(context, fleet, failures))
-    for answer, names in groups.items():
-        text, *fix = re.split("; fix[:,] ", answer, maxsplit=1)
-        is_ok = answer == str(JobLimits(LIMITS))
-        findings.append(SetupFinding("job limits", is_ok, f"{fleet.fold(names)}: {text}", "".join(fix), needed=False))
-    return findings
+    capabilities = parse_capabilities(done.stdout.decode(errors="replace"))
+    return str(capabilities.job_limits or "unexpected reply")
 
 
 def _describe_job_logins(
@@ -228,13 +293,15 @@ def _describe_job_logins(
 
     groups: dict[str, list[str]] = {}
     for name, error in failures.items():
-        groups.setdefault(generalise_error(str(error), name), []).append(name)
+        general_error = generalise_error(str(error), name)  # without the node's name and addresses
+        groups.setdefault(general_error, []).append(name)
+
     for names in groups.values():
         error = failures[names[0]]
         selection = fleet.fold(names)
         text = f"{selection}: not checked, because the job login fails: {error.message}"
         fix = error.hint
-        if suggest_provisioning(names[0]) in fix:
+        if suggest_provisioning(names[0]) in fix:  # suggest it for the whole group instead
             fix = suggest_provisioning(selection).removeprefix("fix: ")
         yield SetupFinding("job limits", False, text, complete_hint(context, fix), needed=False)
 
@@ -247,6 +314,7 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
     from ..prompts import passphrase_prompt
 
     async def check(engine: str) -> SetupFinding:
+        """Report whether one engine answers, and how many of its nodes accept jobs."""
         name = clean(f"engine {engine}")
         fix = _ENGINE_FIXES.get(engine, "check jobs.engine and gridtui_engine")
         try:
@@ -255,6 +323,7 @@ def _check_engines(fleet: FleetCore) -> list[SetupFinding]:
             return SetupFinding(name, False, clean(error.message), error.hint or fix)
         if not nodes and engine not in _ENGINE_FIXES:
             return SetupFinding(name, True, "loaded")  # a plug-in need not list nodes
+
         ready = sum(not node.closed for node in nodes)
         text = f"{ready:,} of {len(nodes):,} nodes accept jobs"
         return SetupFinding(name, ready > 0, text, "gridtui job nodes", needed=False)
@@ -282,35 +351,48 @@ def _check_python() -> SetupFinding:
 
 
 def _check_programs() -> Iterator[SetupFinding]:
-    from ...inventory import ansible_cli as ansible
+    """Look for the programs that gridtui calls. Each is needed only for some features."""
+    from ...inventory import ansible_cli
     from ...push.command import find_rsync_problem
 
-    for program, package, purpose, needed in (
-        ("ssh", "openssh-client", "its configuration and agent are shared with gridtui", False),
-        ("rsync", "rsync", "needed for file transfers", False),
-        ("ansible-inventory", "ansible-core", "needed for inventory scripts, plugins and directories", False),
-    ):
-        path = ansible.find() if program == "ansible-inventory" else shutil.which(program)
-        if program == "rsync" and path and find_rsync_problem():
-            path = None
-            purpose = "the installed one is older than 3.1"
-        yield SetupFinding(program, bool(path), path or f"not found; {purpose}", _install_command(package), needed)
+    ssh = shutil.which("ssh")
+    yield _describe_program("ssh", ssh, "openssh-client", "its configuration and agent are shared with gridtui")
+
+    rsync = shutil.which("rsync")
+    if rsync and find_rsync_problem():
+        yield _describe_program("rsync", None, "rsync", "the installed one is older than 3.1")
+    else:
+        yield _describe_program("rsync", rsync, "rsync", "needed for file transfers")
+
+    purpose = "needed for inventory scripts, plugins and directories"
+    yield _describe_program("ansible-inventory", ansible_cli.find(), "ansible-core", purpose)
 
 
-def _install_command(package: str) -> str:
+def _describe_program(name: str, path: str | None, package: str, remark: str) -> SetupFinding:
+    """Return the finding about one program. `path` is None if it is missing, and `remark` is then shown."""
+    text = path or f"not found; {remark}"
+    return SetupFinding(name, bool(path), text, _build_install_command(package), needed=False)
+
+
+def _build_install_command(package: str) -> str:
+    """Return the command that installs a package on this machine. `package` is its name in Debian."""
     if package == "ansible-core":
         return "pipx install ansible-core"
     if sys.platform == "darwin":
-        return f"brew install {package.removesuffix('-client')}"
-    for manager, call in (("apt-get", "apt-get install"), ("dnf", "dnf install"), ("pacman", "pacman -S")):
-        if shutil.which(manager):
-            name = "openssh-clients" if manager == "dnf" and package == "openssh-client" else package
-            return f"sudo {call} {name}"
+        name = package.removesuffix("-client")
+        return f"brew install {name}"
+    if shutil.which("apt-get"):
+        return f"sudo apt-get install {package}"
+    if shutil.which("dnf"):
+        name = "openssh-clients" if package == "openssh-client" else package
+        return f"sudo dnf install {name}"
+    if shutil.which("pacman"):
+        return f"sudo pacman -S {package}"
     return f"install the package {package}"
 
 
-def _route(fleet: FleetCore) -> Route | None:
-    """Return the first remote node's route, which lists the configured keys."""
+def _find_route(fleet: FleetCore) -> Route | None:
+    """Return the first remote node's route: its SSH settings, with the configured keys. None if there is none."""
     from ...ssh.route import RouteCache
 
     with contextlib.suppress(GridtuiError):
@@ -321,35 +403,51 @@ def _route(fleet: FleetCore) -> Route | None:
 
 
 def _check_keys(context: CliContext, route: Route | None) -> Iterator[SetupFinding]:
+    """Check the user's SSH keys and known_hosts. Without a `route`, look only in the usual places."""
     folder = Path.home() / ".ssh"
-    keys = sorted(path.name for path in folder.glob("id_*") if path.suffix != ".pub")
-    named = [str(path) for path in (route and route.identities) or () if path.parent != folder and path.is_file()]
-    agent = (route.agent or "") if route else os.environ.get("SSH_AUTH_SOCK", "")
-    reachable = bool(agent) and Path(agent).is_socket()
-    text = ", ".join([*keys, *named, *(["an agent"] if reachable else [])])
-    yield SetupFinding("ssh keys", bool(text), text or "no key and no agent", "ssh-keygen -t ed25519", needed=False)
-    known = route.known_hosts[0] if route and route.known_hosts else folder / "known_hosts"
-    yield SetupFinding(
-        "known_hosts",
-        known.is_file(),
-        str(known) if known.is_file() else f"{known} does not exist: every host key is unknown",
-        f"if you trust this network, run `{format_command(context, '--host-keys', 'accept-new', 'check')}`",
-        needed=False,
-    )
+    key_names = sorted(path.name for path in folder.glob("id_*") if path.suffix != ".pub")
+    yield _check_login_means(folder, key_names, route)
+    yield _check_known_hosts(context, folder, route)
+    yield from _check_key_modes(folder, key_names)
+
+
+def _check_login_means(folder: Path, key_names: list[str], route: Route | None) -> SetupFinding:
+    """List what the user can log in with: the keys in `folder`, configured keys in other places, and an agent."""
+    means = list(key_names)
+    if route and route.identities:
+        means += [str(path) for path in route.identities if path.parent != folder and path.is_file()]
+
+    agent_socket = route.agent if route else os.environ.get("SSH_AUTH_SOCK")
+    if agent_socket and Path(agent_socket).is_socket():
+        means.append("an agent")
+
+    text = ", ".join(means) or "no key and no agent"
+    return SetupFinding("ssh keys", bool(means), text, "ssh-keygen -t ed25519", needed=False)
+
+
+def _check_known_hosts(context: CliContext, folder: Path, route: Route | None) -> SetupFinding:
+    path = route.known_hosts[0] if route and route.known_hosts else folder / "known_hosts"
+    exists = path.is_file()
+    text = str(path) if exists else f"{path} does not exist: every host key is unknown"
+    accept_command = format_command(context, "--host-keys", "accept-new", "check")
+    fix = f"if you trust this network, run `{accept_command}`"
+    return SetupFinding("known_hosts", exists, text, fix, needed=False)
+
+
+def _check_key_modes(folder: Path, key_names: list[str]) -> Iterator[SetupFinding]:
+    """Report the private keys that give any permission to the group or to others."""
     try:
-        loose = [name for name in keys if (folder / name).stat().st_mode & 0o077]
+        exposed = [name for name in key_names if (folder / name).stat().st_mode & 0o077]
     except OSError:
-        loose = []
-    if loose:
-        yield SetupFinding(
-            "key modes",
-            False,
-            f"other users can read {', '.join(loose)}",
-            shlex.join(["chmod", "600", *(str(folder / name) for name in loose)]),
-        )
+        return
+    if exposed:
+        names = ", ".join(exposed)
+        paths = [str(folder / name) for name in exposed]
+        yield SetupFinding("key modes", False, f"other users can read {names}", shlex.join(["chmod", "600", *paths]))
 
 
 def _check_ping() -> SetupFinding:
+    """Report how this machine can send pings: with ICMP, or only over TCP."""
     from ...model import PingMethod
     from ...ping import Pinger
 
@@ -357,6 +455,7 @@ def _check_ping() -> SetupFinding:
         pinger = Pinger.open()
     except PingError as error:
         return SetupFinding("ping", False, str(error), error.hint)
+
     try:
         if pinger.method is PingMethod.TCP:
             return SetupFinding("ping", False, f"over TCP only: {pinger.fallback_reason}", pinger.fix, needed=False)
@@ -366,39 +465,40 @@ def _check_ping() -> SetupFinding:
         pinger.close()
 
 
-def _check_descriptors(nodes: int) -> SetupFinding:
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = nodes * DESCRIPTORS_PER_NODE + DESCRIPTORS_SPARE
-    enough = hard == resource.RLIM_INFINITY or hard >= wanted
-    text = f"{'unlimited' if hard == resource.RLIM_INFINITY else hard} available, {wanted} needed"
-    return SetupFinding("open files", enough, text, f"ulimit -Hn {wanted} (limits.conf(5))")
+def _check_descriptors(node_count: int) -> SetupFinding:
+    """Check that the limit on open files allows connections to all nodes."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = node_count * DESCRIPTORS_PER_NODE + DESCRIPTORS_SPARE
+    is_unlimited = hard_limit == resource.RLIM_INFINITY
+    is_enough = is_unlimited or hard_limit >= wanted
+    available = "unlimited" if is_unlimited else str(hard_limit)
+    text = f"{available} available, {wanted} needed"
+    return SetupFinding("open files", is_enough, text, f"ulimit -Hn {wanted} (limits.conf(5))")
 
 
 def _check_state() -> SetupFinding:
+    """Check that the folder for gridtui's state can be used, has free space, and is not on a network file system."""
     from ..._base.store import ensure_state_dir, filesystem
 
     try:
         path = ensure_state_dir()
     except StateError as error:
         return SetupFinding("state folder", False, str(error), error.hint)
-    usage = shutil.disk_usage(path)
-    full = usage.free < 16 << 20
-    if not full and (warning := filesystem.network_warning(path)):
+
+    space_fix = "free up disk space"
+    if shutil.disk_usage(path).free < _MIN_FREE_BYTES:
+        return SetupFinding("state folder", False, f"{path} has less than 16 MB free", space_fix)
+    warning = filesystem.network_warning(path)
+    if warning:
         return SetupFinding("state folder", False, warning, filesystem.NETWORK_FIX, needed=False)
-    return SetupFinding(
-        "state folder", not full, f"{path}" + (" has less than 16 MB free" if full else ""), "free up disk space"
-    )
+    return SetupFinding("state folder", True, str(path), space_fix)
 
 
 def _check_terminal() -> SetupFinding:
     encoding = (sys.stdout.encoding or "").lower().replace("-", "")
-    return SetupFinding(
-        "terminal",
-        encoding == "utf8",
-        f"{os.environ.get('TERM') or 'no TERM'}, {sys.stdout.encoding}",
-        "use a UTF-8 locale, e.g. export LANG=C.UTF-8",
-        needed=False,
-    )
+    terminal = os.environ.get("TERM") or "no TERM"
+    fix = "use a UTF-8 locale, e.g. export LANG=C.UTF-8"
+    return SetupFinding("terminal", encoding == "utf8", f"{terminal}, {sys.stdout.encoding}", fix, needed=False)
 
 
 def _check_cron() -> Iterator[SetupFinding]:
@@ -406,28 +506,43 @@ def _check_cron() -> Iterator[SetupFinding]:
     from . import cron
 
     try:
-        calls = list(cron.check_lines(crontab := cron.read_crontab()))
+        crontab = cron.read_crontab()
+        calls = list(cron.check_lines(crontab))
     except GridtuiError:
         return
+
     for line, fault in calls:
         service = cron.find_service(crontab) if cron.is_managed(line) else None
-        number = crontab.splitlines().index(line) + 1  # its text may contain secrets
-        fix = service.install if service else f"crontab -e, and replace line {number} by the output of: gridtui cron"
+        if service:
+            fix = service.install
+        else:
+            number = crontab.splitlines().index(line) + 1  # do not print the line: it may contain secrets
+            fix = f"crontab -e, and replace line {number} by the output of: gridtui cron"
         finding = SetupFinding("cron", not fault, fault or "the crontab calls this gridtui", fix)
         yield from _try_service(finding, service)
+
     if calls and cron.is_daemon_missing():
-        yield SetupFinding("cron daemon", False, *cron.NO_DAEMON, needed=False)  # systemd-cron needs none
+        # This is only a note, because systemd-cron needs no daemon.
+        yield SetupFinding("cron daemon", False, cron.NO_DAEMON, cron.NO_DAEMON_FIX, needed=False)
 
 
 def _try_service(finding: SetupFinding, service: Service | None) -> list[SetupFinding]:
-    """Replace the finding about a correctly installed service if that cannot log in, or alerts nobody."""
+    """Test whether a correctly installed service can log in and send alerts.
+
+    `finding` is about its installation. Return it, or instead one finding for each problem that the test has found.
+    """
     from ..service.trial import run_trial
 
+    if not service or not finding.ok:
+        return [finding]
     try:
-        problems = list(run_trial(service).list_problems(service)) if service and finding.ok else []
+        problems = list(run_trial(service).list_problems(service))
     except GridtuiError as error:
         problems = [(f"not tested: {error.message}", error.hint)]
-    return [SetupFinding(finding.name, False, clean(text), fix) for text, fix in problems] or [finding]
+
+    if not problems:
+        return [finding]
+    return [SetupFinding(finding.name, False, clean(text), fix) for text, fix in problems]
 
 
 def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
@@ -439,5 +554,6 @@ def _check_integrations(settings: Settings | None) -> Iterator[SetupFinding]:
         yield from _try_service(SetupFinding("systemd", ok, clean(text), fix), service)
     for kind, ok, text, fix in definitions.diagnose_definitions():
         yield SetupFinding(kind, ok, clean(text), clean(fix))
-    for ok, text, fix in notify.diagnose(settings) if settings else ():
-        yield SetupFinding("notifications", ok, text, fix)
+    if settings:
+        for ok, text, fix in notify.diagnose(settings):
+            yield SetupFinding("notifications", ok, text, fix)

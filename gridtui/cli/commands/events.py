@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,7 +21,9 @@ if TYPE_CHECKING:
     from ...monitor.recorder import Recording
 
 POLL_INTERVAL = 1.0
-"""Seconds."""
+"""Seconds between the looks for new events, with --follow."""
+_FAR_FUTURE = 1e12
+"""A time, in seconds since the epoch, that no event reaches."""
 
 
 @subcommand("events")
@@ -47,7 +50,8 @@ def command(
     if follow and source is not None:
         raise click.UsageError("cannot combine --follow and --from: an exported recording gets no new events")
     # --follow needs the real file: an empty substitute would never get new events.
-    with (recordings.open_recording if follow else recordings.open_or_empty)(context, source) as recording:
+    open_recording = recordings.open_recording if follow else recordings.open_or_empty
+    with open_recording(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
         names = None
         if where or exclude:
@@ -55,45 +59,57 @@ def command(
             require_selected(names)
         numbered = list(recording.numbered_events(begin, end, names))
         events = [event for _, event in numbered if not alarms or is_alarm(event)]
+
         if as_json and not follow:
-            output.document(
-                {"schema": 1, "since": begin, "until": end, "events": [_encode_event(event) for event in events]}
-            )
+            entries = [_encode_event(event) for event in events]
+            output.document({"schema": 1, "since": begin, "until": end, "events": entries})
             return exits.OK
-        width = max((len(event.node or "") for event in events), default=8)
+
+        node_width = max((len(event.node or "") for event in events), default=8)
         for event in events:
-            _print_event(event, width, as_json)
-        if not events and not follow:
-            output.note("no events recorded in this period")
+            _print_event(event, node_width, as_json)
         if follow:
-            _follow(recording, names, begin, max((number for number, _ in numbered), default=0), alarms, width, as_json)
+            last_number = max((number for number, _ in numbered), default=0)
+            for event in _watch_events(recording, names, begin, last_number, only_alarms=alarms):
+                _print_event(event, node_width, as_json)
+        elif not events:
+            output.note("no events recorded in this period")
     return exits.OK
 
 
-def _follow(
-    recording: Recording, names: list[str] | None, since: float, last: int, alarms: bool, width: int, as_json: bool
-) -> None:
+def _watch_events(
+    recording: Recording, names: list[str] | None, since: float, last_number: int, *, only_alarms: bool
+) -> Iterator[Event]:
+    """Yield the events after the one with `last_number` as they are recorded, for ever. Flush before each pause."""
     while True:
         output.flush()
         time.sleep(POLL_INTERVAL)
-        for number, event in recording.numbered_events(since, 1e12, names, after=last):
-            last = max(last, number)
-            if not alarms or is_alarm(event):
-                _print_event(event, width, as_json)
+        for number, event in recording.numbered_events(since, _FAR_FUTURE, names, after=last_number):
+            last_number = max(last_number, number)
+            if not only_alarms or is_alarm(event):
+                yield event
 
 
-def _print_event(event: Event, width: int, as_json: bool) -> None:
+def _print_event(event: Event, node_width: int, as_json: bool) -> None:
+    """Print one event on one line."""
     if as_json:
         output.data(json.dumps(_encode_event(event), ensure_ascii=True, allow_nan=False))
-    else:
-        label = label_event(event)
-        before = label_before(event)
-        text = "  ".join(filter(None, (before and f"was {before}", explain_event(event, time.time()))))
-        output.data(
-            clean(
-                f"{format_timestamp(event_time(event))}  {event.node or 'gridtui':<{width}}  {label:<14}  {text}"
-            ).rstrip()
-        )
+        return
+
+    details = []
+    before = label_before(event)
+    if before:
+        details.append(f"was {before}")
+    explanation = explain_event(event, time.time())
+    if explanation:
+        details.append(explanation)
+
+    when = format_timestamp(event_time(event))
+    node = event.node or "gridtui"
+    label = label_event(event)
+    text = "  ".join(details)
+    line = f"{when}  {node:<{node_width}}  {label:<14}  {text}"
+    output.data(clean(line).rstrip())
 
 
 def _encode_event(event: Event) -> dict[str, Any]:
@@ -106,4 +122,5 @@ def _encode_event(event: Event) -> dict[str, Any]:
         }
     if isinstance(event, NodeRebooted):
         return body | {"kind": "rebooted", "clean": event.clean, "booted": event.booted}
-    return body | {"kind": "noted", "text": event.text if isinstance(event, MessageLogged) else ""}
+    text = event.text if isinstance(event, MessageLogged) else ""
+    return body | {"kind": "noted", "text": text}

@@ -1,4 +1,8 @@
-"""`gridtui exec`: run a command on many nodes."""
+"""`gridtui exec`: run a command on many nodes.
+
+A `Task` is what runs on each node: the command, its input and its time limit. An `ExecPlan` says how the run spreads
+over the nodes: how many at a time, in which batches, and when it stops.
+"""
 
 from __future__ import annotations
 
@@ -25,15 +29,19 @@ if TYPE_CHECKING:
     from ...exec.log import LoggedRun
     from ...fleet.core import FleetCore
     from ...inventory import Inventory
+    from ...inventory.become import Ask
     from ...model import Node
     from ...settings import SshSettings
+    from ..exec_output import LinePrinter
 
-_MAX_INPUT = 256 << 20
-"""Bytes. Standard input is held in memory."""
+_MAX_INPUT_MB = 256
+"""The limit of --stdin. The input is held in memory."""
 
 
 @dataclass(frozen=True, slots=True)
 class _ExecOptions:
+    """The options of `gridtui exec`. The help texts below describe them."""
+
     where: str
     exclude: str
     gather: bool
@@ -54,6 +62,7 @@ class _ExecOptions:
 
     @property
     def streamed(self) -> bool:
+        """Whether lines are printed as they arrive, instead of at the end."""
         return not (self.gather or self.diff or self.as_json)
 
 
@@ -94,90 +103,124 @@ def command(context: CliContext, words: Sequence[str], **values: Any) -> int:
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
-    from ...exec import FANOUT, LIMIT, ExecPlan, Task, join_command, log, parse_batches, parse_node_count
+    from ...exec import LIMIT, Task, join_command
     from ...ssh.startup import import_asyncssh
 
     options = _ExecOptions(**values)
-    if options.raw and (options.as_json or options.diff):
-        raise UsageError("cannot combine --raw with --json or --diff")
-    if options.raw and sys.stdout.isatty():
-        raise UsageError(
-            "cannot use --raw on a terminal: nodes could control it", hint="redirect the output to a file or pipe"
-        )
-    plan = ExecPlan(
-        options.fanout or FANOUT,
-        parse_batches(options.batch) if options.batch else (),
-        parse_node_count(options.max_failures) if options.max_failures else None,
-        options.timeout_all,
-    )
+    _check_raw_option(options)
+    plan = _build_plan(options)
     text = join_command(words)
     sudo = options.sudo
     timeout = options.timeout
-    last = None
+
+    last_run = None
     if options.retry_failed:
-        last = log.read_last()
-        if last is None:
-            raise UsageError("no previous run to retry")
-        if last.stdin and not options.stdin and not words:
-            raise UsageError(
-                "the last run had standard input, which is not stored", hint="pass the input again with --stdin"
-            )
-        text = text or last.command
-        sudo = sudo or (last.sudo and not words)
-        timeout = timeout or last.timeout
-    limit = 0 if options.streamed else LIMIT
+        last_run = _read_last_run(needs_its_input=not options.stdin and not words)
+        text = text or last_run.command
+        sudo = sudo or (last_run.sudo and not words)
+        timeout = timeout or last_run.timeout
+
     fleet = context.prompting_fleet()
-    if last:
-        _compare_inventories(last, fleet.inventory, fleet.settings.ssh)
+    if last_run:
+        _compare_inventories(last_run, fleet.inventory, fleet.settings.ssh)
     reject_misplaced(context, fleet, words)
-    Task(text)  # validate before reading input or prompting
+    Task(text)  # raises for an invalid command, before input is read or a password is asked for
+
     passwords.require_sudo(sudo, options.ask_become_pass, options.become_password_fd)
     password = passwords.read_sudo_password(options.ask_become_pass, options.become_password_fd)
-    task = Task(text, _read_input() if options.stdin else b"", sudo, timeout, limit)
+    stdin = _read_input() if options.stdin else b""
+    stored_output_limit = 0 if options.streamed else LIMIT
+    task = Task(text, stdin, sudo, timeout, stored_output_limit)
+
     import_asyncssh()
-    return run(_exec(fleet, task, plan, options, None if last is None else last.failed, password))
+    retried_nodes = last_run.failed if last_run else None
+    return run(_exec(fleet, task, plan, options, retried_nodes, password))
 
 
 command.allow_interspersed_args = False
 """Options after the first word of COMMAND belong to COMMAND: `gridtui exec -w web uname -a` works as with ssh."""
 
 
-def _compare_inventories(last: LoggedRun, inventory: Inventory, settings: SshSettings) -> None:
+def _check_raw_option(options: _ExecOptions) -> None:
+    """Raise UsageError if --raw is given where it cannot be used."""
+    if options.raw and (options.as_json or options.diff):
+        raise UsageError("cannot combine --raw with --json or --diff")
+    if options.raw and sys.stdout.isatty():
+        raise UsageError(
+            "cannot use --raw on a terminal: nodes could control it", hint="redirect the output to a file or pipe"
+        )
+
+
+def _build_plan(options: _ExecOptions) -> ExecPlan:
+    from ...exec import FANOUT, ExecPlan, parse_batches, parse_node_count
+
+    batches = parse_batches(options.batch) if options.batch else ()
+    max_failures = parse_node_count(options.max_failures) if options.max_failures else None
+    return ExecPlan(options.fanout or FANOUT, batches, max_failures, options.timeout_all)
+
+
+def _read_last_run(*, needs_its_input: bool) -> LoggedRun:
+    """Return the run that --retry-failed repeats. Raises UsageError if there is none, or if its input is lost."""
+    from ...exec import log
+
+    last_run = log.read_last()
+    if last_run is None:
+        raise UsageError("no previous run to retry")
+    if last_run.stdin and needs_its_input:
+        raise UsageError(
+            "the last run had standard input, which is not stored", hint="pass the input again with --stdin"
+        )
+    return last_run
+
+
+def _compare_inventories(last_run: LoggedRun, inventory: Inventory, settings: SshSettings) -> None:
     """Refuse to retry with another inventory, unless the failed nodes are the same machines and logins in it."""
     import shlex
 
     from ...inventory.host_list import find_host_list
 
-    last_run = f"the last run, `{clean(last.command, 60)}`,"
-    hosts = find_host_list(last._sources)
-    if hosts != find_host_list(inventory.sources):
-        raise UsageError(
-            f"cannot retry: {last_run} had other hosts", hint=f"add -i {hosts}" if hosts else "leave out -i"
-        )
-    has_same_files = set(map(os.path.realpath, last._sources)) == set(map(os.path.realpath, inventory.sources))
-    if last._sources and not (hosts or has_same_files or _has_same_logins(last, inventory, settings)):
-        options = " ".join(f"-i {shlex.quote(source)}" for source in last._sources)
-        raise UsageError(
-            f"cannot retry: {last_run} used another inventory",
-            hint=clean(f"add {options}, or name the nodes with -w instead of --retry-failed", 1000),
-        )
+    subject = f"the last run, `{clean(last_run.command, 60)}`,"
+    old_sources = last_run._sources
+    old_hosts = find_host_list(old_sources)  # as given with `-i web1,web2,`
+    if old_hosts != find_host_list(inventory.sources):
+        hint = f"add -i {old_hosts}" if old_hosts else "leave out -i"
+        raise UsageError(f"cannot retry: {subject} had other hosts", hint=hint)
+    if old_hosts or not old_sources:
+        return
+
+    old_files = {os.path.realpath(source) for source in old_sources}
+    new_files = {os.path.realpath(source) for source in inventory.sources}
+    if old_files == new_files or _has_same_logins(last_run, inventory, settings):
+        return
+    options = " ".join(f"-i {shlex.quote(source)}" for source in old_sources)
+    raise UsageError(
+        f"cannot retry: {subject} used another inventory",
+        hint=clean(f"add {options}, or name the nodes with -w instead of --retry-failed", 1000),
+    )
 
 
-def _has_same_logins(last: LoggedRun, inventory: Inventory, settings: SshSettings) -> bool:
+def _has_same_logins(last_run: LoggedRun, inventory: Inventory, settings: SshSettings) -> bool:
+    """Whether the nodes that failed have the same machine and user in `inventory` as in that of the last run."""
     from ...inventory import identity, load
     from ...jobs.queue.inventories import identify_node
 
-    sources = list(map(Path, last._sources))
+    old_sources = [Path(source) for source in last_run._sources]
     try:
-        before = load(list(identity.find_move(sources)) or sources).nodes
+        moved_sources = list(identity.find_move(old_sources))
+        old_nodes = load(moved_sources or old_sources).nodes
     except InventoryError:
         return False
-    pairs = [(before.get(name), inventory.nodes[name]) for name in last.failed if name in inventory.nodes]
 
     def identify(node: Node) -> tuple[str, str | None]:
         return identify_node(node, settings).machine, node.user
 
-    return all(old and identify(old) == identify(new) for old, new in pairs)
+    for name in last_run.failed:
+        if name not in inventory.nodes:
+            continue  # it will not be retried
+        old_node = old_nodes.get(name)
+        if not old_node or identify(old_node) != identify(inventory.nodes[name]):
+            return False
+    return True
 
 
 async def _exec(
@@ -185,91 +228,130 @@ async def _exec(
     task: Task,
     plan: ExecPlan,
     options: _ExecOptions,
-    retry: Sequence[str] | None,
+    retried_nodes: Sequence[str] | None,
     password: str | None,
 ) -> int:
-    from ...exec import log, sanitise_line
-    from ...inventory.become import SudoPrompt, answer_with
-    from .. import exec_output, prompts
+    """Select the nodes, run the task on them, print the results, and return the exit status."""
+    from .. import exec_output
 
-    names = await _select_nodes(fleet, options.where, options.exclude, retry)
+    names = await _select_nodes(fleet, options.where, options.exclude, retried_nodes)
     require_selected(names)
-    description = f"{'as root: ' * task.sudo}{sanitise_line(task.command.encode(errors='surrogateescape'))}"
-    is_selected = bool(options.where or options.exclude)
-    if not confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=is_selected, yes=options.yes):
+    if not _confirm_run(fleet, task, names, options):
         output.note("nothing was run")
         return exits.INTERRUPTED
 
     interrupts = InterruptHandler("terminating running commands and skipping the remaining nodes")
     stop = interrupts.stop
-    lines = exec_output.LinePrinter(names, raw=options.raw, on_broken_pipe=stop.ask) if options.streamed else None
-    done = 0
+    printer = exec_output.LinePrinter(names, raw=options.raw, on_broken_pipe=stop.ask) if options.streamed else None
+    finished = 0
 
     def on_result(_: ExecResult) -> None:
-        nonlocal done
-        done += 1
+        nonlocal finished
+        finished += 1
         if not options.streamed:
-            output.progress(f"{done} of {len(names)} nodes")
-
-    async def ask(question: str) -> str | None:
-        if lines:
-            lines.hold()
-        output.progress("")
-        try:
-            return await prompts.read_secret(question)
-        finally:
-            if lines:
-                lines.release()
+            output.progress(f"{finished} of {len(names)} nodes")
 
     timestamp = time.time()
     start = time.monotonic()
-    prompt = answer_with(password) if password else SudoPrompt(ask) if prompts.has_terminal() else None
+    prompt = _make_sudo_prompt(password, printer)
     outcomes = await fleet.changes.exec(
-        task, names=names, plan=plan, on_lines=lines, on_result=on_result, ask=prompt, stop=stop
+        task, names=names, plan=plan, on_lines=printer, on_result=on_result, ask=prompt, stop=stop
     )
     seconds = time.monotonic() - start
     output.progress("")
+
     results = list(outcomes.values())
-    try:
-        log.write(task, results, timestamp, fleet.inventory.sources)
-    except StateError as error:
-        output.warning(f"{error}; --retry-failed cannot repeat this run")
-    if lines and lines.broken:
-        raise lines.broken
+    _remember_run(fleet, task, results, timestamp)
+    if printer and printer.broken:  # the reader of our output has exited
+        raise printer.broken
     if options.as_json:
         exec_output.print_json(task, outcomes, timestamp, seconds)
     else:
         _print_gathered(fleet, results, options)
     exec_output.print_summary(results, seconds, fleet.fold)
-    return interrupts.status if stop.count else exits.choose_status({result.status for result in results})
+
+    if stop.count:
+        return interrupts.status
+    return exits.choose_status({result.status for result in results})
+
+
+def _confirm_run(fleet: FleetCore, task: Task, names: Sequence[str], options: _ExecOptions) -> bool:
+    """Ask the user if the nodes are many. Return whether to go on."""
+    from ...exec import sanitise_line
+
+    description = sanitise_line(task.command.encode(errors="surrogateescape"))
+    if task.sudo:
+        description = f"as root: {description}"
+    is_selected = bool(options.where or options.exclude)
+    return confirm_nodes(fleet, names, f"Run `{description}` on", is_selected=is_selected, yes=options.yes)
+
+
+def _make_sudo_prompt(password: str | None, printer: LinePrinter | None) -> Ask | None:
+    """Return the source of sudo's password: the given one, or else a question on the terminal. None without either."""
+    from ...inventory.become import SudoPrompt, answer_with
+    from .. import prompts
+
+    if password:
+        return answer_with(password)
+    if not prompts.has_terminal():
+        return None
+
+    async def ask(question: str) -> str | None:
+        if printer:
+            printer.hold()  # the lines of other nodes must not disturb the question
+        output.progress("")
+        try:
+            return await prompts.read_secret(question)
+        finally:
+            if printer:
+                printer.release()
+
+    return SudoPrompt(ask)
+
+
+def _remember_run(fleet: FleetCore, task: Task, results: Sequence[ExecResult], timestamp: float) -> None:
+    """Store the run for --retry-failed, or warn if that fails."""
+    from ...exec import log
+
+    try:
+        log.write(task, results, timestamp, fleet.inventory.sources)
+    except StateError as error:
+        output.warning(f"{error}; --retry-failed cannot repeat this run")
 
 
 def _print_gathered(fleet: FleetCore, results: Sequence[ExecResult], options: _ExecOptions) -> None:
+    """Print the output grouped for --gather, and its differences for --diff."""
     from ...exec import gather
     from .. import exec_output
 
     groups = gather(results)
     if options.gather:
         exec_output.print_groups(groups, fleet.fold, raw=options.raw)
-    if options.diff and not exec_output.print_diffs(groups, fleet.fold):
-        output.note("no difference: " + ("all outputs are identical" if groups else "nothing ran"))
+    if options.diff:
+        has_differences = exec_output.print_diffs(groups, fleet.fold)
+        if not has_differences:
+            reason = "all outputs are identical" if groups else "nothing ran"
+            output.note(f"no difference: {reason}")
     output.flush()
 
 
-async def _select_nodes(fleet: FleetCore, where: str, exclude: str, retry: Sequence[str] | None) -> list[str]:
+async def _select_nodes(fleet: FleetCore, where: str, exclude: str, retried_nodes: Sequence[str] | None) -> list[str]:
     """Return the selected nodes. For a retry, only those that failed and are still in the inventory."""
-    if retry is None:
+    if retried_nodes is None:
         return await fleet.selector.choose(where, exclude)
-    gone = [name for name in retry if name not in fleet.nodes]
+
+    gone = [name for name in retried_nodes if name not in fleet.nodes]
     if gone:
         output.warning(f"no longer in the inventory: {fleet.fold(gone)}")
-    wanted = frozenset(retry)
+    wanted = frozenset(retried_nodes)
     chosen = await fleet.selector.choose(where, exclude) if where or exclude else fleet.nodes
     return [name for name in chosen if name in wanted]
 
 
 def _read_input() -> bytes:
-    content = sys.stdin.buffer.read(_MAX_INPUT + 1)
-    if len(content) > _MAX_INPUT:
-        raise UsageError(f"standard input exceeds {_MAX_INPUT >> 20} MB", hint="send files with `gridtui push`")
+    """Read all of standard input. Raises UsageError if it is too large."""
+    max_bytes = _MAX_INPUT_MB * 1024 * 1024
+    content = sys.stdin.buffer.read(max_bytes + 1)
+    if len(content) > max_bytes:
+        raise UsageError(f"standard input exceeds {_MAX_INPUT_MB} MB", hint="send files with `gridtui push`")
     return content

@@ -18,12 +18,16 @@ from ..targets import choose_nodes, require_selected
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
 
+_HOST_AND_PORT = r"(?:\[(?P<ipv6>[^\]]+)\]|(?P<host>[^:\[\]]+)):(?P<port>[0-9]{1,5})"
+"""Matches `[::1]:9722`, `127.0.0.1:9722` and `localhost:9722`."""
+
 
 def _parse_address(_: click.Context, __: click.Parameter, value: str) -> tuple[str, int]:
-    match = re.fullmatch(r"(?:\[([^\]]+)\]|([^:\[\]]+)):([0-9]{1,5})", value)
-    if not match or int(match[3]) > 65535:
+    """Split the value of --listen into host and port. Raises UsageError."""
+    match = re.fullmatch(_HOST_AND_PORT, value)
+    if not match or int(match["port"]) > 65535:
         raise UsageError(f"invalid --listen `{value}`", hint="try `127.0.0.1:9722`, `[::1]:9722` or `0.0.0.0:9722`")
-    return match[1] or match[2], int(match[3])
+    return match["ipv6"] or match["host"], int(match["port"])
 
 
 @subcommand("export")
@@ -60,7 +64,8 @@ def command(
     target_port: int,
     grafana: bool,
 ) -> int:
-    """Monitor the nodes and serve their metrics to Prometheus until stopped. Prints the URL, which needs no authentication.
+    """Monitor the nodes and serve their metrics to Prometheus until stopped. Prints the URL, which needs no
+    authentication.
 
     The metrics have the names and labels of `check --format prometheus`. Exits with 3 if nothing is selected.
     """
@@ -71,17 +76,21 @@ def command(
 
         output.document(build_dashboard())
         return exits.OK
+
     fleet = context.prompting_fleet()
     if file_sd is None:
-        return run(_serve(fleet, where, exclude, *listen))
+        host, port = listen
+        return run(_serve(fleet, where, exclude, host, port))
     return _write_targets(fleet, where, exclude, file_sd, target_port)
 
 
 def _write_targets(fleet: FleetCore, where: str, exclude: str, file: str, port: int) -> int:
+    """Write the selected nodes as targets for Prometheus's file-based discovery. Return the exit status."""
     from ..._base import store
     from ...servers.exporter.file_sd import list_targets
 
-    nodes = [fleet.nodes[name] for name in run(choose_nodes(fleet, where, exclude))]
+    names = run(choose_nodes(fleet, where, exclude))
+    nodes = [fleet.nodes[name] for name in names]
     targets = list(list_targets(nodes, port, fleet.settings.ssh, output.warning))
     if not targets:
         output.warning("no node has a usable address")
@@ -94,9 +103,10 @@ def _write_targets(fleet: FleetCore, where: str, exclude: str, file: str, port: 
 
 
 async def _serve(fleet: FleetCore, where: str, exclude: str, host: str, port: int) -> int:
+    """Monitor the selected nodes and serve their metrics until the process is stopped."""
     from ...inventory import combine_selections
 
-    require_extra()
+    require_extra()  # the next import needs the optional package that this looks for
     from ...servers.exporter.server import FleetExporter
 
     selection = combine_selections(where, exclude, fleet.inventory)

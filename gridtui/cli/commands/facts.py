@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +13,7 @@ from ..base import CliContext, as_json, run, selection_options, subcommand
 from ..targets import require_selected
 
 if TYPE_CHECKING:
+    from ...fleet.core import FleetCore
     from ...monitor import Examination
 
 
@@ -26,31 +28,42 @@ def command(context: CliContext, where: str, exclude: str, as_json: bool) -> int
     fleet = context.prompting_fleet()
     results = run(fleet.queries.facts(where, exclude))
     require_selected(results)
+
     if as_json:
-        nodes = [_json(name, result) for name, result in results.items()]
+        nodes = [_encode_node(name, result) for name, result in results.items()]
         output.document({"schema": 1, "time": time.time(), "nodes": nodes})
     else:
         known = [result.facts for result in results.values() if result and result.facts]
-        if known:
-            output.table(
-                ("NODE", "OS", "KERNEL", "ARCH", "CPUS", "MEMORY", "VIRT", "GPUS", "CPU"), map(_row, known), (4, 5)
-            )
-        if len(known) == 1 and not fleet.prometheus:
-            output.data("capabilities: " + " ".join(sorted(known[0].capabilities)))
-        for facts in known:
-            for name in ("confidential", "attestation"):
-                if name in facts.extra:
-                    output.data(clean(f"{facts.node}: {name}: {facts.extra[name]}"))
+        _print_facts(fleet, known)
+
     failed = [name for name, result in results.items() if result is None or not result.facts]
     for name in failed:
-        result = results[name]
-        reach = result.reach if result else None
-        layer = f"{reach.failed}: " if reach and reach.failed else ""
-        output.warning(f"{name}: {layer}{reach.error if reach else 'not reached in time'}")
+        output.warning(f"{name}: {_describe_failure(results[name])}")
     return exits.UNREACHABLE if failed else exits.OK
 
 
-def _row(facts: Facts) -> tuple[str, ...]:
+def _describe_failure(result: Examination | None) -> str:
+    """Say why a node has no facts, beginning with the layer that failed if it is known: `tcp: …`."""
+    if result is None:
+        return "not reached in time"
+    reach = result.reach
+    return f"{reach.failed}: {reach.error}" if reach.failed else reach.error
+
+
+def _print_facts(fleet: FleetCore, known: Sequence[Facts]) -> None:
+    """Print a row for each node, and below the table what does not fit into it."""
+    if known:
+        head = ("NODE", "OS", "KERNEL", "ARCH", "CPUS", "MEMORY", "VIRT", "GPUS", "CPU")
+        output.table(head, [_format_row(facts) for facts in known], right=(4, 5))
+    if len(known) == 1 and not fleet.prometheus:
+        output.data("capabilities: " + " ".join(sorted(known[0].capabilities)))
+    for facts in known:
+        for name in ("confidential", "attestation"):
+            if name in facts.extra:
+                output.data(clean(f"{facts.node}: {name}: {facts.extra[name]}"))
+
+
+def _format_row(facts: Facts) -> tuple[str, ...]:
     return (
         facts.node,
         facts.os_name or facts.os,
@@ -64,16 +77,21 @@ def _row(facts: Facts) -> tuple[str, ...]:
     )
 
 
-def _json(name: str, result: Examination | None) -> dict[str, Any]:
-    facts = result.facts if result else None
-    values: dict[str, Any] = {"name": name, "layer": result.reach.failed if result else None}
-    values["error"] = (result.reach.error if result else "not reached in time") or None
-    if facts:
-        for item in fields(facts):
-            value = getattr(facts, item.name)
-            if item.name == "node":
-                continue
-            if isinstance(value, frozenset):
-                value = sorted(value)
-            values[item.name] = dict(value) if item.name == "extra" else value
+def _encode_node(name: str, result: Examination | None) -> dict[str, Any]:
+    """Return the JSON of one node: why it failed, and all of its facts. `result` is None if the time ran out."""
+    if result is None:
+        return {"name": name, "layer": None, "error": "not reached in time"}
+    values: dict[str, Any] = {"name": name, "layer": result.reach.failed, "error": result.reach.error or None}
+    if not result.facts:
+        return values
+
+    for field in fields(result.facts):
+        if field.name == "node":
+            continue
+        value = getattr(result.facts, field.name)
+        if field.name == "extra":
+            value = dict(value)
+        elif isinstance(value, frozenset):
+            value = sorted(value)
+        values[field.name] = value
     return values

@@ -27,7 +27,8 @@ def command(context: CliContext, kind: str, where: str, exclude: str, line: str 
     gridtui generate icinga | sudo tee /etc/icinga2/conf.d/gridtui.conf
     gridtui generate nagios | sudo tee /etc/nagios4/conf.d/gridtui.cfg
 
-    The definitions run `check --format nagios` with the current inventory and settings, for the nodes that -w and -x select.
+    The definitions run `check --format nagios` with the current inventory and settings, for the nodes that -w and -x
+    select.
     """
     root = click.get_current_context().find_root().command
     if kind in _MONITORS:
@@ -42,7 +43,7 @@ def command(context: CliContext, kind: str, where: str, exclude: str, line: str 
         output.data(manpage.build(root))
     elif line is None:
         output.data(completion.SCRIPTS[kind])
-    else:
+    else:  # a completion script calls this with the line that the user is typing
         for candidate in completion.complete(root, kind, line, word):
             output.data(candidate)
     return exits.OK

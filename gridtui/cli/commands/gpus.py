@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict
+from typing import TYPE_CHECKING
 
 import click
 
 from .. import exits, output
 from ..base import CliContext, format_options, run, selection_options, subcommand
+
+if TYPE_CHECKING:
+    from ...fleet.core import FleetCore
+    from ...fleet.gpus import Board, Card
 
 
 @subcommand("gpus")
@@ -26,37 +32,69 @@ def command(context: CliContext, where: str, exclude: str, free: bool, form: str
     fleet = context.prompting_fleet()
     board = run(gpus.read_board(fleet.access, fleet.selector, where, exclude))
     cards = [card for card in board.cards if not free or card.state == "free"]
+
     if as_json or form == "json":
-        output.document(
-            {
-                "schema": 1,
-                "time": board.time,
-                "gpus": [*map(gpus.build_card_document, cards)],
-                "users": [*map(asdict, board.total_users())],
-                "users_hidden": board.list_hiding(),
-                "unreachable": dict(board.unreachable),
-            }
-        )
+        _print_json(board, cards)
     elif form == "html":
         output.raw(gpus.format_page(board, cards).encode(errors="replace"))
     elif cards:
-        _print_table(gpus.HEAD, [row for card in cards for row in gpus.format_rows(card)], gpus.NUMBER_COLUMNS)
-        if not free and (users := gpus.format_users(board)):
-            output.data("")
-            output.table(gpus.USERS_HEAD, users, (1, 2, 3))
-        hiding = board.list_hiding()
-        if hiding:
-            output.note(gpus.HIDDEN_NOTE.format(fleet.fold(hiding)))
+        _print_text(fleet, board, cards, with_users=not free)
+    elif board.cards:
         output.note(board.summarise())
     else:
-        output.note(board.summarise() if board.cards else "no GPU found on the selected nodes")
+        output.note("no GPU found on the selected nodes")
+
     for name, reason in board.unreachable.items():
         output.warning(f"{name}: {reason}")
-    return exits.UNREACHABLE if board.unreachable else exits.OK if cards else exits.NOTHING
+    if board.unreachable:
+        return exits.UNREACHABLE
+    return exits.OK if cards else exits.NOTHING
+
+
+def _print_json(board: Board, cards: Sequence[Card]) -> None:
+    from ...fleet import gpus
+
+    body = {
+        "schema": 1,
+        "time": board.time,
+        "gpus": [gpus.build_card_document(card) for card in cards],
+        "users": [asdict(total) for total in board.total_users()],
+        "users_hidden": board.list_hiding(),
+        "unreachable": dict(board.unreachable),
+    }
+    output.document(body)
+
+
+def _print_text(fleet: FleetCore, board: Board, cards: Sequence[Card], *, with_users: bool) -> None:
+    """Print the table of cards, the total of each user, and a summary. `board` has all cards of the selected nodes."""
+    from ...fleet import gpus
+
+    rows = []
+    for card in cards:
+        rows += gpus.format_rows(card)
+    _print_table(gpus.HEAD, rows, gpus.NUMBER_COLUMNS)
+
+    user_rows = gpus.format_users(board) if with_users else []
+    if user_rows:
+        output.data("")
+        output.table(gpus.USERS_HEAD, user_rows, right=(1, 2, 3))
+
+    nodes_that_hide_users = board.list_hiding()
+    if nodes_that_hide_users:
+        output.note(gpus.HIDDEN_NOTE.format(fleet.fold(nodes_that_hide_users)))
+    output.note(board.summarise())
 
 
 def _print_table(head: tuple[str, ...], rows: list[tuple[str, ...]], right: tuple[int, ...]) -> None:
-    """Omit the empty columns, because the table is wide."""
-    used = [at for at in range(len(head)) if any(row[at] for row in rows)]
-    cells = [[row[at] for at in used] for row in rows]
-    output.table([head[at] for at in used], cells, [place for place, at in enumerate(used) if at in right])
+    """Print a table without its empty columns, because it is wide. `right` are the right-aligned columns of `head`."""
+
+    def has_content(column: int) -> bool:
+        return any(row[column] for row in rows)
+
+    kept = [column for column in range(len(head)) if has_content(column)]
+
+    def narrow(row: tuple[str, ...]) -> list[str]:
+        return [row[column] for column in kept]
+
+    kept_right = [position for position, column in enumerate(kept) if column in right]
+    output.table(narrow(head), [narrow(row) for row in rows], kept_right)

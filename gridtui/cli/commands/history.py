@@ -1,4 +1,9 @@
-"""`gridtui history`: show and export recorded states and metrics."""
+"""`gridtui history`: show and export recorded states and metrics.
+
+A recording is the file in which the monitor stores them. It consists of segments, in each of which a monitor was
+running. A gap is a period in which nothing was recorded. A series holds the values of one metric, at equal steps of
+time, with NaN where there is no value. `form` is the output format: `text`, `csv` or `json`.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +12,8 @@ import io
 import math
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
@@ -27,22 +31,27 @@ if TYPE_CHECKING:
 DEFAULT_ROWS = 60
 """Maximum rows per node without --step."""
 STEPS = (10, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 14400, 43200, 86400)
+"""The seconds per row to choose from without --step."""
 NOT_RECORDED = "not recorded"
 MAX_VALUES = 2_000_000
 """A request for more values is probably a typo."""
+_MAX_WRITE_DELAY = 70
+"""Seconds by which the recording of a running monitor may lag: it has not yet written its last minute."""
 
 
 def _parse_metrics(_: click.Context, __: click.Parameter, value: str | None) -> tuple[str, ...]:
+    """Split the value of --metric at its commas, and reject the metrics that are not recorded."""
     from ...monitor.history import OBJECT_METRICS
     from ...monitor.recorder import RECORDED
 
-    names = tuple(filter(None, (part.strip() for part in (value or "").split(","))))
+    words = [word.strip() for word in (value or "").split(",")]
+    names = tuple(word for word in words if word)
     for name in names:
-        metric, part = name.partition(":")[::2]
-        if name not in RECORDED and not (part and metric in OBJECT_METRICS):
-            raise click.BadParameter(
-                f"metric {name!r} is not recorded; choose from {', '.join(RECORDED)}, disk:MOUNT, gpu:NUMBER"
-            )
+        metric, _colon, device = name.partition(":")  # such as `disk:/home` or `gpu:0`
+        is_of_one_device = device and metric in OBJECT_METRICS
+        if name not in RECORDED and not is_of_one_device:
+            choices = ", ".join(RECORDED)
+            raise click.BadParameter(f"metric {name!r} is not recorded; choose from {choices}, disk:MOUNT, gpu:NUMBER")
     return names
 
 
@@ -84,49 +93,79 @@ def show(
     """
     if plot and (step or as_json or form != "text"):
         raise click.UsageError("cannot combine --plot with --step, --format or --json")
+    if as_json:
+        form = "json"
+
     with recordings.open_or_empty(context, source) as recording:
         begin, end = recordings.parse_period(recording, since, until, source is not None)
         names = recordings.select_nodes(recording, where, exclude, end)
         require_selected(names)
-        resolution = step or _choose_step(end - begin)
-        if metrics and not plot and len(names) * len(metrics) * (end - begin) / resolution > MAX_VALUES:
-            raise click.UsageError(
-                f"more than {MAX_VALUES:,} values; use a larger --step, fewer nodes or a shorter period"
-            )
-        form = "json" if as_json else form
+
         if plot:
             from ..history_plots import show_plots
 
-            # A monitor has not yet written its last minute.
-            end = recording.until if begin < recording.until and 0 < end - recording.until < 70 else end
+            lags_behind = 0 < end - recording.until < _MAX_WRITE_DELAY
+            if lags_behind and begin < recording.until:
+                end = recording.until
             path = recording.path if recording.spans else None
             show_plots(path, names, metrics or ("cpu", "mem"), begin, end, has_jobs=source is None)
         elif metrics:
-            # Text distinguishes a lost ping from a missing value. In CSV and JSON, `loss` does.
-            keys = {metric: "echoes" if metric == "rtt" and form == "text" else metric for metric in metrics}
-            series_by_node = {
-                name: {metric: recording.series(name, key, begin, end, resolution) for metric, key in keys.items()}
-                for name in names
-            }
+            series_by_node = _read_series(recording, names, metrics, begin, end, step, form)
             _show_values(series_by_node, metrics, begin, end, form)
         else:
             _show_states(recording, names, begin, end, form)
-        interval = max((segment.interval for segment in recording.list_segments(begin, end, end)), default=0)
+
+        segments = recording.list_segments(begin, end, end)
+        interval = max((segment.interval for segment in segments), default=0)
         if interval and form == "text":
             output.note(f"checks ran up to {duration(interval)} apart; shorter problems and peaks may be missing")
     return exits.OK
 
 
-def _choose_step(span: float) -> float:
-    return next((step for step in STEPS if span / step <= DEFAULT_ROWS), STEPS[-1])
+def _read_series(
+    recording: Recording,
+    names: Sequence[str],
+    metrics: Sequence[str],
+    since: float,
+    until: float,
+    step: float | None,
+    form: str,
+) -> dict[str, dict[str, Series]]:
+    """Return the series of each node, by metric. Raises click.UsageError if they would have too many values."""
+    step = step or _choose_step(until - since)
+    value_count = len(names) * len(metrics) * (until - since) / step
+    if value_count > MAX_VALUES:
+        raise click.UsageError(f"more than {MAX_VALUES:,} values; use a larger --step, fewer nodes or a shorter period")
+
+    recorded_names = {metric: metric for metric in metrics}
+    if "rtt" in metrics and form == "text":
+        # `echoes` distinguishes a lost ping from a missing value. In CSV and JSON, the metric `loss` does that.
+        recorded_names["rtt"] = "echoes"
+
+    series_by_node = {}
+    for name in names:
+        series_by_node[name] = {
+            metric: recording.series(name, recorded_name, since, until, step)
+            for metric, recorded_name in recorded_names.items()
+        }
+    return series_by_node
+
+
+def _choose_step(seconds: float) -> float:
+    """Return the smallest of `STEPS` that shows a period of this length in `DEFAULT_ROWS`, or else the largest."""
+    for step in STEPS:
+        if seconds / step <= DEFAULT_ROWS:
+            return step
+    return STEPS[-1]
 
 
 def _iter_rows(series_by_node: dict[str, dict[str, Series]]) -> Iterator[tuple[float, str, list[float]]]:
-    """Yield time, node and values, skipping times without any value."""
+    """Yield a time, a node, and the value of each metric then. Times without any value are skipped."""
     for name, by_metric in series_by_node.items():
-        first = next(iter(by_metric.values()))
+        all_series = list(by_metric.values())
+        first = all_series[0]  # it gives the times
         for index in range(len(first.values)):
-            values = [series.values[index] if index < len(series.values) else math.nan for series in by_metric.values()]
+            values = [series.values[index] if index < len(series.values) else math.nan for series in all_series]
             if not all(map(math.isnan, values)):
                 yield first.start + index * first.step, name, values
 
@@ -134,127 +173,160 @@ def _iter_rows(series_by_node: dict[str, dict[str, Series]]) -> Iterator[tuple[f
 def _show_values(
     series_by_node: dict[str, dict[str, Series]], metrics: Sequence[str], since: float, until: float, form: str
 ) -> None:
+    """Print the series of each node, in the chosen format."""
     if form == "json":
-        nodes = [
-            {
-                "name": name,
-                "series": {
-                    metric: {
-                        "start": series.start,
-                        "step": series.step,
-                        "values": [None if math.isnan(value) else round(value, 6) for value in series.values],
-                    }
-                    for metric, series in by_metric.items()
-                },
-            }
-            for name, by_metric in series_by_node.items()
-        ]
+        nodes = []
+        for name, by_metric in series_by_node.items():
+            encoded = {metric: _encode_series(series) for metric, series in by_metric.items()}
+            nodes.append({"name": name, "series": encoded})
         output.document({"schema": 1, "since": since, "until": until, "nodes": nodes})
     elif form == "csv":
-        _print_csv(
-            ("time", "node", *metrics),
-            (
-                (f"{when:.0f}", name, *("" if math.isnan(value) else f"{value:.6g}" for value in values))
-                for when, name, values in _iter_rows(series_by_node)
-            ),
-        )
+        _print_csv(("time", "node", *metrics), _format_csv_values(series_by_node))
     else:
-        rows = [
-            (
-                format_timestamp(when),
-                name,
-                *(_format_value(metric, value) for metric, value in zip(metrics, values, strict=True)),
-            )
-            for when, name, values in _iter_rows(series_by_node)
-        ]
-        if rows:
-            titles = (clean(metric) if ":" in metric else metric.upper() for metric in metrics)
-            output.table(("TIME", "NODE", *titles), rows, range(2, 2 + len(metrics)))
-        else:
-            output.note("no data recorded in this period")
+        _print_value_table(series_by_node, metrics)
+
+
+def _encode_series(series: Series) -> dict[str, object]:
+    values = [None if math.isnan(value) else round(value, 6) for value in series.values]
+    return {"start": series.start, "step": series.step, "values": values}
+
+
+def _format_csv_values(series_by_node: dict[str, dict[str, Series]]) -> Iterator[Sequence[str]]:
+    for when, name, values in _iter_rows(series_by_node):
+        cells = ["" if math.isnan(value) else f"{value:.6g}" for value in values]
+        yield f"{when:.0f}", name, *cells
+
+
+def _print_value_table(series_by_node: dict[str, dict[str, Series]], metrics: Sequence[str]) -> None:
+    """Print a row for each time and node, with a column for each metric."""
+    rows = []
+    for when, name, values in _iter_rows(series_by_node):
+        cells = [_format_value(metric, value) for metric, value in zip(metrics, values, strict=True)]
+        rows.append((format_timestamp(when), name, *cells))
+    if not rows:
+        output.note("no data recorded in this period")
+        return
+
+    # A title such as `disk:/home` keeps its case.
+    titles = [clean(metric) if ":" in metric else metric.upper() for metric in metrics]
+    output.table(("TIME", "NODE", *titles), rows, right=range(2, 2 + len(metrics)))
 
 
 def _format_value(metric: str, value: float) -> str:
+    """Format a value with its metric's unit. NaN is a missing value, and infinity is a lost ping."""
     if math.isnan(value):
         return "·"
     if value == math.inf:
         return "lost"
-    unit = METRICS[metric.partition(":")[0]].unit
+
+    base_metric, _, _device = metric.partition(":")
+    unit = METRICS[base_metric].unit
     if unit == "s":
         return f"{value * 1000:.3g} ms" if value < 1 else f"{value:.3g} s"
-    if unit in ("B", "B/s"):
-        return size(value) + unit[1:]
-    return f"{value:.1f}{unit}" if unit in ("%", "") else f"{value:.1f} {unit}"
+    if unit == "B":
+        return size(value)
+    if unit == "B/s":
+        return f"{size(value)}/s"
+    if unit in ("%", ""):
+        return f"{value:.1f}{unit}"
+    return f"{value:.1f} {unit}"
+
+
+class StateChange(NamedTuple):
+    """The state that a node has from a certain time on."""
+
+    time: float
+    label: str
+    """Such as `up`, `warning` or `down: tcp`."""
+    reasons: str
+    rules: tuple[str, ...]
+    """The violated rules. Unlike `reasons`, they contain no measured values."""
 
 
 def _show_states(recording: Recording, names: Sequence[str], since: float, until: float, form: str) -> None:
-    states_by_node = recording.states(names, since, until)
-    list_gaps = partial(recording.gaps, max(since, recording.since), until)
+    """Print how the state of each node has changed, in the chosen format."""
     if form == "json":
-        nodes: list[dict[str, Any]] = [
-            {
-                "name": name,
-                "states": [
-                    {"time": max(since, when), **recordings.encode_verdict(verdict)} for when, (verdict, _) in states
-                ],
-                "gaps": list_gaps(name),
-            }
-            for name, states in states_by_node.items()
-        ]
-        output.document({"schema": 1, "since": since, "until": until, "gaps": list_gaps(), "nodes": nodes})
+        _print_states_as_json(recording, names, since, until)
         return
-    rows = []
-    for name, states in states_by_node.items():
-        changes = [(max(since, when), *_describe_state(snapshot)) for when, snapshot in states]
-        rows += [(name, *row) for row in _merge_intervals(changes, list_gaps(name), until)]
+
+    intervals = []
+    for name, states in recording.states(names, since, until).items():
+        changes = [_describe_state(max(since, when), snapshot) for when, snapshot in states]
+        gaps = recording.gaps(max(since, recording.since), until, name)
+        intervals += [(name, *interval) for interval in _merge_intervals(changes, gaps, until)]
+
     if form == "csv":
-        _print_csv(
-            ("node", "time", "seconds", "state", "why"),
-            ((name, f"{when:.3f}", f"{end - when:.3f}", label, reason) for name, when, end, label, reason in rows),
+        csv_rows = (
+            (name, f"{start:.3f}", f"{end - start:.3f}", label, reasons)
+            for name, start, end, label, reasons in intervals
         )
-    elif rows:
-        output.table(
-            ("NODE", "FROM", "FOR", "STATE", "REASON"),
-            [
-                (name, format_timestamp(when), duration(end - when), label, reason)
-                for name, when, end, label, reason in rows
-            ],
-            (2,),
-        )
+        _print_csv(("node", "time", "seconds", "state", "why"), csv_rows)
+    elif intervals:
+        rows = [
+            (name, format_timestamp(start), duration(end - start), label, reasons)
+            for name, start, end, label, reasons in intervals
+        ]
+        output.table(("NODE", "FROM", "FOR", "STATE", "REASON"), rows, right=(2,))
     else:
         output.note("no data recorded in this period")
 
 
-StateChange = tuple[float, str, str, tuple[str, ...]]
-"""Start time, state label, reasons and violated rules."""
+def _print_states_as_json(recording: Recording, names: Sequence[str], since: float, until: float) -> None:
+    states_by_node = recording.states(names, since, until)
+    recorded_since = max(since, recording.since)
+    nodes = []
+    for name, states in states_by_node.items():
+        entries = [{"time": max(since, when), **recordings.encode_verdict(verdict)} for when, (verdict, _) in states]
+        nodes.append({"name": name, "states": entries, "gaps": recording.gaps(recorded_since, until, name)})
+    gaps = recording.gaps(recorded_since, until)
+    output.document({"schema": 1, "since": since, "until": until, "gaps": gaps, "nodes": nodes})
 
 
-def _describe_state(snapshot: StateSnapshot) -> tuple[str, str, tuple[str, ...]]:
+def _describe_state(when: float, snapshot: StateSnapshot) -> StateChange:
+    """Put a recorded state into words. A node is `pending` until its first check has ended."""
     verdict, reach = snapshot
     if reach.pending and not verdict.known:
-        return "pending", "", ()
+        return StateChange(when, "pending", "", ())
     rules = tuple(sorted(reason.key for reason in verdict.reasons if not reason.soft))
-    return label_verdict(verdict), format_reasons(verdict), rules
+    return StateChange(when, label_verdict(verdict), format_reasons(verdict), rules)
 
 
 def _merge_intervals(
     states: Sequence[StateChange], gaps: Sequence[tuple[float, float]], until: float
 ) -> Iterator[tuple[float, float, str, str]]:
-    """Yield start, end, state and reasons. Merges neighbours with the same state and rules, and marks gaps."""
-    cuts = [*states, *((begin, NOT_RECORDED, "", ()) for begin, _ in gaps)]
+    """Yield the start, end, label and reasons of each interval in which a node had one state.
+
+    Neighbours with the same label and rules become one interval, with the reasons of the first. Gaps are intervals too.
+    """
+    current = None
+    for change in _insert_gaps(states, gaps, until):
+        if current is not None:
+            if change.label == current.label and change.rules == current.rules:
+                continue
+            if change.time > current.time:
+                yield current.time, change.time, current.label, current.reasons
+        current = change
+    if current is not None and until > current.time:
+        yield current.time, until, current.label, current.reasons
+
+
+def _insert_gaps(states: Sequence[StateChange], gaps: Sequence[tuple[float, float]], until: float) -> list[StateChange]:
+    """Return the changes sorted by time, with the state "not recorded" during each gap.
+
+    After a gap, the latest state up to its end goes on.
+    """
+    changes = list(states)
+    changes += [StateChange(begin, NOT_RECORDED, "", ()) for begin, _ in gaps]
     for _, end in gaps:
-        if end < until and (before := [state for state in states if state[0] <= end]):
-            cuts.append((end, *before[-1][1:]))
-    cuts = [cut for cut in sorted(cuts, key=lambda cut: cut[0]) if not any(begin < cut[0] < end for begin, end in gaps)]
-    current: StateChange | None = None
-    for cut in cuts:
-        if current is not None and (cut[1], cut[3]) == (current[1], current[3]):
-            continue
-        if current is not None and cut[0] > current[0]:
-            yield current[0], cut[0], current[1], current[2]
-        current = cut
-    if current is not None and until > current[0]:
-        yield current[0], until, current[1], current[2]
+        earlier = [state for state in states if state.time <= end]
+        if earlier and end < until:
+            changes.append(earlier[-1]._replace(time=end))
+    changes.sort(key=lambda change: change.time)
+
+    def is_inside_gap(change: StateChange) -> bool:
+        return any(begin < change.time < end for begin, end in gaps)
+
+    return [change for change in changes if not is_inside_gap(change)]
 
 
 def _print_csv(head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
@@ -280,14 +352,21 @@ def about(context: CliContext, source: Path | None, as_json: bool) -> int:
                 "since": recording.since,
                 "until": recording.until,
                 "nodes": len(recording.nodes),
-                **dict.fromkeys(("segments", "stretches"), len(recording.spans)),
+                "segments": len(recording.spans),
+                "stretches": len(recording.spans),  # the released name of `segments`
                 "exported": recording.about.get("exported"),
             }
             output.document(body)
         else:
-            period = [format_timestamp(when) if when else "" for when in (recording.since, recording.until)]
-            row = (str(recording.path), size(file_size), str(len(recording.nodes)), *period, str(len(recording.spans)))
-            output.table(("FILE", "SIZE", "NODES", "SINCE", "UNTIL", "SEGMENTS"), [row], (1, 2, 5))
+            row = (
+                str(recording.path),
+                size(file_size),
+                str(len(recording.nodes)),
+                format_timestamp(recording.since) if recording.since else "",
+                format_timestamp(recording.until) if recording.until else "",
+                str(len(recording.spans)),
+            )
+            output.table(("FILE", "SIZE", "NODES", "SINCE", "UNTIL", "SEGMENTS"), [row], right=(1, 2, 5))
     return exits.OK
 
 
@@ -301,8 +380,8 @@ def export(
 ) -> int:
     """Export a period to FILE, for `gridtui replay FILE` and `--from FILE`.
 
-    Names, addresses, labels and texts are replaced by consistent placeholders; numbers and times are unchanged. Exit status: 0, 1 if FILE
-    cannot be written, 3 if nothing is selected.
+    Names, addresses, labels and texts are replaced by consistent placeholders; numbers and times are unchanged. Exit
+    status: 0, 1 if FILE cannot be written, 3 if nothing is selected.
     """
     from ...monitor.recorder import export_recording
 
@@ -312,8 +391,10 @@ def export(
         require_selected(names)
         started = time.monotonic()
         file_size = export_recording(recording, path, begin, end, names, redacted=not plain)
-    how = "not redacted" if plain else "redacted"
-    output.note(f"{path}: {len(names)} nodes, {size(file_size)}, {how}, in {time.monotonic() - started:.1f} s")
+
+    seconds = time.monotonic() - started
+    redaction = "not redacted" if plain else "redacted"
+    output.note(f"{path}: {len(names)} nodes, {size(file_size)}, {redaction}, in {seconds:.1f} s")
     return exits.OK
 
 

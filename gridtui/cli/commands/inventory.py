@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,6 +14,11 @@ from ...inventory.discovery import refresh_members
 from ...model import clean
 from .. import exits, output
 from ..base import CliContext, Duration, as_json, run, selection_options, subcommand
+
+if TYPE_CHECKING:
+    from ...inventory.discovery.mdns import AnnouncedHost
+
+_SSH_PORT = 22
 
 
 @click.group("inventory", short_help="Read, check and convert inventories.", invoke_without_command=True)
@@ -27,22 +34,32 @@ def command(ctx: click.Context) -> None:
 @selection_options
 @as_json
 def list_nodes(context: CliContext, where: str, exclude: str, as_json: bool) -> int:
-    """List nodes with address, port, user and groups. Select by name, group or label; live conditions are not available."""
+    """List nodes with address, port, user and groups. Select by name, group or label; live conditions are not
+    available.
+    """
     from ...inventory import report
 
     loaded = _load(context)
-    names = _selected(loaded, where, exclude)
+    names = _select_nodes(loaded, where, exclude)
     if as_json:
         output.document(report.as_json(loaded, names))
         return exits.OK
-    more = ("PROBLEM",) if any(loaded.nodes[name].problem for name in names) else ()
+
+    head = ["NODE", "ADDRESS", "PORT", "USER", "GROUPS"]
+    has_problems = any(loaded.nodes[name].problem for name in names)
+    if has_problems:
+        head.append("PROBLEM")
     rows = []
     for name in names:
         node = loaded.nodes[name]
-        place = "local" if node.local else node.public("address")
-        row = (name, place, str(node.public("port") or ""), node.public("user") or "", ",".join(node.groups))
-        rows.append((*row, node.problem) if more else row)
-    output.table(("NODE", "ADDRESS", "PORT", "USER", "GROUPS", *more), rows, right=(2,))
+        address = "local" if node.local else node.public("address")
+        port = str(node.public("port") or "")
+        user = node.public("user") or ""
+        row = [name, address, port, user, ",".join(node.groups)]
+        if has_problems:
+            row.append(node.problem)
+        rows.append(row)
+    output.table(head, rows, right=(2,))
     return exits.OK
 
 
@@ -54,7 +71,7 @@ def show(context: CliContext, selection: tuple[str, ...], as_json: bool) -> int:
     from ...inventory import report
 
     loaded = _load(context)
-    names = _selected(loaded, ",".join(selection), "")
+    names = _select_nodes(loaded, ",".join(selection), "")
     if as_json:
         output.document(report.as_json(loaded, names))
     else:
@@ -71,7 +88,8 @@ def validate(context: CliContext, as_json: bool) -> int:
         raise UsageError(
             "no inventory found", hint="fix: `gridtui inventory import > inventory.yaml`, or name one with -i"
         )
-    problems, loaded = inventory.validate(sources)
+
+    problems, loaded = inventory.validate(sources)  # `loaded` is None if there are errors
     if as_json:
         errors = [
             {"file": item.file, "line": item.line, "column": item.column, "message": item.message, "hint": item.hint}
@@ -80,15 +98,16 @@ def validate(context: CliContext, as_json: bool) -> int:
         warnings = list(loaded.warnings) if loaded else []
         output.document({"schema": 1, "valid": loaded is not None, "errors": errors, "warnings": warnings})
         return exits.FAILED if loaded is None else exits.OK
+
     for problem in problems:
         output.error(problem, context.verbosity)
     if loaded is None:
         return exits.FAILED
     for text in loaded.warnings:
         output.warning(text)
-    nodes = len(loaded.nodes)
-    groups = len(loaded.groups)
-    output.data(f"{nodes} node{'' if nodes == 1 else 's'} in {groups} group{'' if groups == 1 else 's'}: valid")
+    nodes = "1 node" if len(loaded.nodes) == 1 else f"{len(loaded.nodes)} nodes"
+    groups = "1 group" if len(loaded.groups) == 1 else f"{len(loaded.groups)} groups"
+    output.data(f"{nodes} in {groups}: valid")
     return exits.OK
 
 
@@ -99,22 +118,26 @@ def validate(context: CliContext, as_json: bool) -> int:
 def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: Path | None, tailscale: bool) -> int:
     """Print a YAML inventory of the hosts in ssh_config and known_hosts.
 
-    Save it with `gridtui inventory import > inventory.yaml`. Hashed names and code hosts such as github.com are skipped.
+    Save it with `gridtui inventory import > inventory.yaml`. Hashed names and code hosts such as github.com are
+    skipped.
 
     With Prometheus as the source, print its targets instead.
     """
     from ...inventory.from_ssh import build_inventory
 
+    has_ssh_files = ssh_config or known_hosts
     if tailscale:
         from ...inventory import from_tailscale
 
-        if ssh_config or known_hosts:
+        if has_ssh_files:
             raise UsageError("cannot combine --tailscale with --ssh-config or --known-hosts")
         output.data(from_tailscale.import_hosts())
         return exits.OK
-    if not (ssh_config or known_hosts) and context.settings().monitor.source != "ssh":
+
+    if not has_ssh_files and _uses_prometheus(context):
         output.data(_import_targets(context))
         return exits.OK
+
     imported = build_inventory(ssh_config, known_hosts)
     output.data(imported.text)
     if not imported.has_hosts:
@@ -140,53 +163,38 @@ def import_inventory(context: CliContext, ssh_config: Path | None, known_hosts: 
 def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], yes: bool, as_json: bool) -> int:
     """List the hosts that announce SSH by mDNS, and add those that you confirm to the inventory's group `discovered`.
 
-    Anyone on the network can announce any name, so host keys are still verified at the first login. Exits with 3 if no host is found.
+    Anyone on the network can announce any name, so host keys are still verified at the first login. Exits with 3 if no
+    host is found.
     """
-    import ipaddress
-    from dataclasses import asdict
-
     from ...inventory.discovery.mdns import browse_hosts
     from ...inventory.edit import NodeFields, plan_node
-    from .. import prompts
 
-    try:
-        interfaces = tuple(str(ipaddress.IPv4Address(interface)) for interface in interfaces)
-    except ValueError as error:
-        raise UsageError(f"invalid interface: {error}", hint="`ip -4 -brief address` lists the addresses") from None
+    addresses = _parse_interfaces(interfaces)
     sources = _find_sources(context)
     guard = context.settings().guard
     loaded = inventory.load(sources) if sources else inventory.localhost()
-    hosts = run(browse_hosts(timeout, interfaces))
-    places = {(node.address, node.port or 22) for node in loaded.nodes.values()}
+    hosts = run(browse_hosts(timeout, addresses))
+
+    known_endpoints = {(node.address, node.port or _SSH_PORT) for node in loaded.nodes.values()}
     statuses = {}
     for host in hosts:
-        if host.name in loaded.nodes or {(host.address, host.port), (f"{host.name}.local", host.port)} & places:
+        endpoints = {(host.address, host.port), (f"{host.name}.local", host.port)}
+        hosts_with_this_name = [other for other in hosts if other.name == host.name]
+        if host.name in loaded.nodes or endpoints & known_endpoints:
             statuses[host] = "known"
-        elif sum(other.name == host.name for other in hosts) > 1:
+        elif len(hosts_with_this_name) > 1:
             statuses[host] = "ambiguous"
-        elif yes or (
-            prompts.has_terminal() and not as_json and prompts.confirm(f"Add {host.name} ({host.address}:{host.port})?")
-        ):
-            fields = NodeFields(
-                host.name, host.address, port="" if host.port == 22 else str(host.port), groups=("discovered",)
-            )
+        elif yes or _ask_to_add(host, as_json):
+            port = "" if host.port == _SSH_PORT else str(host.port)
+            fields = NodeFields(host.name, host.address, port=port, groups=("discovered",))
             patch = plan_node(loaded, NodeFields(), fields)
             patch.write(guard)
             loaded = inventory.load(patch.sources)
             statuses[host] = "added"
         else:
             statuses[host] = "new"
-    if as_json:
-        output.document(
-            {"schema": 1, "hosts": [{**asdict(host), "status": status} for host, status in statuses.items()]}
-        )
-    elif hosts:
-        output.table(
-            ("NAME", "ADDRESS", "PORT", "STATUS"),
-            [(host.name, host.address, str(host.port), statuses[host]) for host in hosts],
-            (2,),
-        )
-        output.flush()
+
+    _print_hosts(hosts, statuses, as_json)
     if "added" in statuses.values():
         output.note(clean(f"added to {loaded.sources[0]}; next: gridtui provision -w @discovered"))
     elif "new" in statuses.values():
@@ -194,6 +202,37 @@ def discover(context: CliContext, timeout: float, interfaces: tuple[str, ...], y
     elif not hosts:
         output.warning("no host announces SSH; on Linux, avahi-daemon does with ssh.service in /etc/avahi/services")
     return exits.OK if hosts else exits.NOTHING
+
+
+def _parse_interfaces(interfaces: Sequence[str]) -> tuple[str, ...]:
+    """Return the values of --interface as IPv4 addresses. Raises UsageError."""
+    import ipaddress
+
+    try:
+        return tuple(str(ipaddress.IPv4Address(interface)) for interface in interfaces)
+    except ValueError as error:
+        raise UsageError(f"invalid interface: {error}", hint="`ip -4 -brief address` lists the addresses") from None
+
+
+def _ask_to_add(host: AnnouncedHost, as_json: bool) -> bool:
+    """Ask whether to add a host to the inventory. Without a terminal, and with --json, the answer is no."""
+    from .. import prompts
+
+    if not prompts.has_terminal() or as_json:
+        return False
+    return prompts.confirm(f"Add {host.name} ({host.address}:{host.port})?")
+
+
+def _print_hosts(hosts: Sequence[AnnouncedHost], statuses: dict[AnnouncedHost, str], as_json: bool) -> None:
+    from dataclasses import asdict
+
+    if as_json:
+        entries = [{**asdict(host), "status": status} for host, status in statuses.items()]
+        output.document({"schema": 1, "hosts": entries})
+    elif hosts:
+        rows = [(host.name, host.address, str(host.port), statuses[host]) for host in hosts]
+        output.table(("NAME", "ADDRESS", "PORT", "STATUS"), rows, right=(2,))
+        output.flush()
 
 
 @subcommand("graph", short_help="Show groups and nodes as a tree.")
@@ -208,8 +247,10 @@ def graph(context: CliContext, group: str, as_json: bool) -> int:
     loaded = _load(context)
     group = group.removeprefix("@")
     if group not in loaded.groups:
-        near = difflib.get_close_matches(group, loaded.groups, 1)
-        raise UsageError(f"unknown group `{group}`", hint=f"did you mean {near[0]}?" if near else "")
+        similar = difflib.get_close_matches(group, loaded.groups, 1)
+        hint = f"did you mean {similar[0]}?" if similar else ""
+        raise UsageError(f"unknown group `{group}`", hint=hint)
+
     if as_json:
         groups = {
             name: {"children": list(loaded.children.get(name, ())), "nodes": list(loaded.members.get(name, ()))}
@@ -221,28 +262,39 @@ def graph(context: CliContext, group: str, as_json: bool) -> int:
     return exits.OK
 
 
+def _uses_prometheus(context: CliContext) -> bool:
+    """Whether the monitor reads from Prometheus instead of asking the nodes."""
+    return context.settings().monitor.source != "ssh"
+
+
 def _import_targets(context: CliContext) -> str:
+    """Return a YAML inventory of the targets that Prometheus scrapes."""
     import yaml
 
     from ...monitor.prometheus.reader import PrometheusReader
 
     reader = PrometheusReader(context.settings())
-    inventory = reader.build_inventory(reader.list_targets())
-    for text in inventory.warnings:
+    targets = reader.build_inventory(reader.list_targets())
+    for text in targets.warnings:
         output.warning(text)
+
     groups: dict[str, dict[str, dict[str, object]]] = {}
-    for name, node in inventory.nodes.items():
+    for name, node in targets.nodes.items():
         if node.problem:
             output.warning(f"skipped: {node.problem}")
             continue
-        # Ansible would evaluate a template in a label.
+        # Leave out labels with a brace: Ansible would evaluate them as templates.
         labels = {key: value for key, value in node.labels.items() if "{" not in key + value}
-        variables = {"gridtui_labels": labels, **({"ansible_connection": "local"} if node.local else {})}
-        groups.setdefault(node.groups[0], {"hosts": {}})["hosts"][name] = variables
+        variables: dict[str, object] = {"gridtui_labels": labels}
+        if node.local:
+            variables["ansible_connection"] = "local"
+        group = groups.setdefault(node.groups[0], {"hosts": {}})
+        group["hosts"][name] = variables
     return yaml.safe_dump({"all": {"children": groups}})
 
 
 def _find_sources(context: CliContext) -> list[Path]:
+    """Return the inventory's files, after refreshing the lists of discovered machines that they use."""
     sources = inventory.find(context.sources)
     for text in refresh_members(sources, context.settings):
         output.warning(text)
@@ -250,20 +302,25 @@ def _find_sources(context: CliContext) -> list[Path]:
 
 
 def _load(context: CliContext) -> inventory.Inventory:
+    """Load the inventory and print its warnings. Without one, use the targets of Prometheus, or else this machine."""
     sources = _find_sources(context)
-    if not sources and context.settings().monitor.source != "ssh":
+    if not sources and _uses_prometheus(context):
         return context.fleet().inventory
+
     loaded = inventory.load(sources) if sources else inventory.localhost()
     for text in loaded.warnings:
         output.warning(text)
-    if output.live() and (text := inventory.notice(context.sources)):
-        output.note(text)
+    if output.live():
+        notice = inventory.notice(context.sources)
+        if notice:
+            output.note(notice)
     return loaded
 
 
-def _selected(loaded: inventory.Inventory, where: str, exclude: str) -> list[str]:
-    chosen = inventory.combine_selections(where, exclude, loaded)
-    if chosen.needs:
+def _select_nodes(loaded: inventory.Inventory, where: str, exclude: str) -> list[str]:
+    """Return the names that a selection matches. Raises UsageError if it needs live data, as `load>1` does."""
+    selection = inventory.combine_selections(where, exclude, loaded)
+    if selection.needs:
         raise UsageError(
             "this selection needs live data, but this command only reads the inventory",
             hint="select by name, @group or label",
@@ -271,7 +328,7 @@ def _selected(loaded: inventory.Inventory, where: str, exclude: str) -> list[str
     from ...fleet.core import FleetCore
     from ...settings import Settings
 
-    return FleetCore(loaded, Settings()).selector.candidates(chosen)
+    return FleetCore(loaded, Settings()).selector.candidates(selection)
 
 
 for part in (list_nodes, show, validate, import_inventory, discover, graph):

@@ -70,7 +70,7 @@ HINTS = {
 
 
 class JobCommands(click.Group):
-    """Imports a subcommand's module on first use."""
+    """The group of `job` subcommands. It imports a subcommand's module on first use, and knows aliases."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(VERBS)
@@ -78,7 +78,8 @@ class JobCommands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in VERBS:
             return None
-        module = importlib.import_module(f"...jobs.{VERBS[cmd_name][0]}", __name__)
+        module_name, _summary = VERBS[cmd_name]
+        module = importlib.import_module(f"...jobs.{module_name}", __name__)
         command: click.Command = getattr(module, f"{cmd_name}_command")
         name_variables(command, f"GRIDTUI_JOB_{cmd_name.upper()}")
         return command
@@ -96,24 +97,32 @@ class JobCommands(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = ALIASES.get(args[0], args[0])
         if name not in VERBS:
-            near = difflib.get_close_matches(name, VERBS, 1)
-            hint = HINTS.get(name) or (f"did you mean `{near[0]}`?" if near else "`gridtui job --help` lists them")
-            raise click.UsageError(f"unknown command `gridtui job {name}`; {hint}", ctx)
+            raise click.UsageError(f"unknown command `gridtui job {name}`; {_suggest_command(name)}", ctx)
         return super().resolve_command(ctx, [name, *args[1:]])
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
-            formatter.write_dl([(name, text) for name, (_, text) in VERBS.items()])
+            formatter.write_dl([(name, summary) for name, (_, summary) in VERBS.items()])
+
+
+def _suggest_command(unknown_name: str) -> str:
+    """Return a hint for a user who has typed a subcommand that does not exist."""
+    if unknown_name in HINTS:
+        return HINTS[unknown_name]
+    similar = difflib.get_close_matches(unknown_name, VERBS, 1)
+    if similar:
+        return f"did you mean `{similar[0]}`?"
+    return "`gridtui job --help` lists them"
 
 
 @click.group("job", cls=JobCommands, invoke_without_command=True)
 @click.pass_context
 def command(ctx: click.Context) -> None:
-    """Submit and manage jobs. Jobs are queued on this machine, placed by the capabilities and load of the nodes, and run in sandboxes. They
-    keep running when this machine disconnects.
+    """Submit and manage jobs. Jobs are queued on this machine, placed by the capabilities and load of the nodes, and
+    run in sandboxes. They keep running when this machine disconnects.
 
-    `gridtui job submit -- COMMAND` prints the job's number. Jobs start while a dispatcher is running: `gridtui job wait`, `gridtui job
-    dispatch` or the dashboard.
+    `gridtui job submit -- COMMAND` prints the job's number. Jobs start while a dispatcher is running: `gridtui job
+    wait`, `gridtui job dispatch` or the dashboard.
     """
     if ctx.invoked_subcommand is None:
         output.note(ctx.get_help())

@@ -36,8 +36,8 @@ from ..base import CliContext, run, selection_options, subcommand
 def command(context: CliContext, **options: Any) -> int:
     """Serve tools to an AI agent: the Model Context Protocol on standard input and output.
 
-    The agent sees only the nodes that -w and -x select, and changes nothing without --allow. Each change is shown first, confirmed, and
-    recorded in the audit log.
+    The agent sees only the nodes that -w and -x select, and changes nothing without --allow. Each change is shown
+    first, confirmed, and recorded in the audit log.
     """
     from ...servers.mcp.access import AccessOptions, AgentAccess
     from ...servers.mcp.redaction import Redactor, find_secrets
@@ -50,5 +50,8 @@ def command(context: CliContext, **options: Any) -> int:
         from ..._base.extras import describe_missing
 
         raise UsageError(describe_missing("mcp")) from error
-    run(AgentServer(access, Redactor(find_secrets(fleet.inventory, output.warning))).serve())
+
+    secrets = find_secrets(fleet.inventory, output.warning)
+    server = AgentServer(access, Redactor(secrets))
+    run(server.serve())
     return exits.OK

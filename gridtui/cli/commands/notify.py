@@ -1,4 +1,7 @@
-"""`gridtui notify`: test the notification services, and list or retry undelivered messages."""
+"""`gridtui notify`: test the notification services, and list or retry undelivered messages.
+
+The outbox sends the messages, and keeps those that a service has not accepted yet.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +25,15 @@ if TYPE_CHECKING:
 def command(context: CliContext, test: bool, dry_run: bool, retry: bool, as_json: bool) -> int:
     """List the messages that a service has not accepted yet.
 
-    Services are Apprise URLs in `notify.conf`, in the configuration directory. The exit status is 1 if a message is undelivered.
+    Services are Apprise URLs in `notify.conf`, in the configuration directory. The exit status is 1 if a message is
+    undelivered.
     """
     from ...monitor.notify import Outbox
 
-    if test + dry_run + (retry or as_json) > 1:
+    actions = [test, dry_run, retry or as_json]  # --retry and --json go together
+    if actions.count(True) > 1:
         raise UsageError("cannot combine --test or --dry-run with other options")
+
     outbox = Outbox(context.settings().notify, dry_run=dry_run)
     outbox.require_services()
     if test:
@@ -40,21 +46,27 @@ def command(context: CliContext, test: bool, dry_run: bool, retry: bool, as_json
 
 
 def _send_tests(outbox: Outbox) -> int:
+    """Send a test message to every service, print each result, and return the exit status."""
     from ...monitor.notify.services import send_test
 
     status = exits.OK
     for service in outbox.services:
         error = send_test(service, outbox.settings.timeout)
-        output.data(f"{service.label}: {error or 'sent'}")
-        status = exits.FAILED if error else status
+        if error:
+            output.data(f"{service.label}: {error}")
+            status = exits.FAILED
+        else:
+            output.data(f"{service.label}: sent")
     return status
 
 
 def _preview(context: CliContext, outbox: Outbox) -> int:
+    """Check the nodes, and print the messages that would be sent. `outbox` must be in dry-run mode."""
     from ...monitor.notify.live import add_report
 
     fleet = context.prompting_fleet()
-    messages = add_report(outbox, fleet.inventory, run(fleet.queries.check(keep=False)))
+    report = run(fleet.queries.check(keep=False))
+    messages = add_report(outbox, fleet.inventory, report)
     for message in messages:
         receivers = ", ".join(service.label for service in outbox.list_receivers(message))
         output.data(f"To: {receivers}\nTitle: {message.title}\n\n{message.body}\n\n")
@@ -64,19 +76,27 @@ def _preview(context: CliContext, outbox: Outbox) -> int:
 
 
 def _list_pending(outbox: Outbox, as_json: bool) -> int:
+    """Print each undelivered message, once for each service that lacks it. Return the exit status."""
     from ...monitor.notify.alerts import list_unsent_changes
     from ...monitor.notify.outbox import ServiceFailure
 
     state = outbox.read()
-    pending = [
-        (message, service.label, state.failures.get(service.id, ServiceFailure()))
-        for message in state.messages
-        for service in outbox.list_receivers(message)
-    ]
+    pending = []
+    for message in state.messages:
+        for service in outbox.list_receivers(message):
+            failure = state.failures.get(service.id, ServiceFailure())
+            pending.append((message, service.label, failure))
+
     if as_json:
         entries = [
-            {"id": message.id, "time": message.time, "service": label, "title": message.title}
-            | {"attempts": failure.attempts, "error": failure.error}
+            {
+                "id": message.id,
+                "time": message.time,
+                "service": label,
+                "title": message.title,
+                "attempts": failure.attempts,
+                "error": failure.error,
+            }
             for message, label, failure in pending
         ]
         output.document({"schema": 1, "pending": entries}, ascii_only=True)
@@ -88,7 +108,9 @@ def _list_pending(outbox: Outbox, as_json: bool) -> int:
         output.table(("ID", "TIME", "SERVICE", "TITLE", "ERROR"), rows)
     else:
         output.note("no undelivered messages")
-    held = len(state.events) + sum(len(list_unsent_changes(known)) for known in state.problems.values())
+
+    unsent_changes = sum(len(list_unsent_changes(problems)) for problems in state.problems.values())
+    held = len(state.events) + unsent_changes
     if held:
         output.note(f"changes that wait for the end of quiet hours or of the rate limit: {held}")
     return exits.FAILED if pending else exits.OK

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ from ..targets import choose_nodes, require_selected
 if TYPE_CHECKING:
     from ...fleet import NodePing
     from ...fleet.core import FleetCore
+    from ...ops.network.links import Link
 
 
 @subcommand("ping", short_help="Measure packet loss and round-trip times.")
@@ -48,7 +50,7 @@ if TYPE_CHECKING:
 @click.option("--bandwidth", is_flag=True, help="With --between, also send data for 1.5 s between pairs of nodes.")
 @as_json
 def command(
-    context: CliContext, where: str, exclude: str, between: bool, bandwidth: bool, as_json: bool, **pings: Any
+    context: CliContext, where: str, exclude: str, between: bool, bandwidth: bool, as_json: bool, **ping_options: Any
 ) -> int:
     """Ping the selected nodes and show packet loss and min/avg/max/jitter of the round-trip times.
 
@@ -58,18 +60,18 @@ def command(
         raise UsageError("--bandwidth needs --between", hint="gridtui ping --between --bandwidth")
     if between:
         fleet = context.prompting_fleet()
-        return run(_ping_between(fleet, where, exclude, bandwidth, as_json, **pings))
+        return run(_ping_between(fleet, where, exclude, bandwidth, as_json, **ping_options))
+
     fleet = context.fleet()
-    results = run(fleet.queries.ping(where, exclude, **pings))
+    results = run(fleet.queries.ping(where, exclude, **ping_options))
     require_selected(results)
     if as_json:
-        output.document({"schema": 1, "time": time.time(), "nodes": [_json(result) for result in results.values()]})
+        nodes = [_encode_result(result) for result in results.values()]
+        output.document({"schema": 1, "time": time.time(), "nodes": nodes})
     else:
-        output.table(
-            ("NODE", "ADDRESS", "SENT", "LOSS", "MIN", "AVG", "MAX", "JITTER", "BY"),
-            [_row(result) for result in results.values()],
-            range(2, 8),
-        )
+        head = ("NODE", "ADDRESS", "SENT", "LOSS", "MIN", "AVG", "MAX", "JITTER", "BY")
+        output.table(head, [_format_row(result) for result in results.values()], right=range(2, 8))
+
     for result in results.values():
         if result.error:
             output.warning(f"{result.node.name}: {result.error}")
@@ -80,51 +82,78 @@ def command(
 
 
 async def _ping_between(
-    fleet: FleetCore, where: str, exclude: str, bandwidth: bool, as_json: bool, **pings: Any
+    fleet: FleetCore, where: str, exclude: str, bandwidth: bool, as_json: bool, **ping_options: Any
 ) -> int:
-    """`pings` are their count, interval and timeout."""
-    from ...ops.network.links import MAX_MATRIX, build_table, measure_links
+    """Let the selected nodes ping each other, print the results, and return the exit status.
 
-    nodes = [fleet.nodes[name].for_jobs() for name in await choose_nodes(fleet, where, exclude)]
+    `ping_options` are the count, the interval and the timeout. A link is the way from one node to another.
+    """
+    from ...ops.network.links import measure_links
+
+    names = await choose_nodes(fleet, where, exclude)
+    nodes = [fleet.nodes[name].for_jobs() for name in names]
     if len(nodes) < 2:
         output.warning("--between needs two nodes, but only one is selected")
         return exits.NOTHING
+
     output.progress(f"measuring between {len(nodes)} nodes")
     async with fleet.access.hold_connections() as pool:
-        links = await measure_links(pool, nodes, bandwidth=bandwidth, **pings)
+        links = await measure_links(pool, nodes, bandwidth=bandwidth, **ping_options)
     output.progress("")
+
     for link in links:
-        link.address = "<vault>" if "address" in fleet.nodes[link.target].encrypted else link.address
+        if "address" in fleet.nodes[link.target].encrypted:  # the inventory keeps it secret
+            link.address = "<vault>"
     if as_json:
         entries = [asdict(link) | {"loss": link.loss, "error": link.error or None} for link in links]
         output.document({"schema": 1, "time": time.time(), "nodes": [], "links": entries})
     else:
-        for shows_bandwidth in (False, True) if bandwidth else (False,):
-            head, rows = build_table(links, shows_bandwidth)
-            if shows_bandwidth:
-                output.data("")
-            output.table(head, rows, range(1 + (len(nodes) > MAX_MATRIX), len(head)))
-        if len(nodes) > MAX_MATRIX:
-            output.note(f"a sample of {len(links):,} of {len(nodes) * (len(nodes) - 1):,} pairs")
-    for error in dict.fromkeys(link.error for link in links if link.error):
+        _print_links(links, len(nodes), bandwidth)
+
+    distinct_errors = dict.fromkeys(link.error for link in links if link.error)
+    for error in distinct_errors:
         output.warning(error)
-    return exits.OK if all(link.received and not link.error for link in links) else exits.FAILED
+    all_answer = all(link.received and not link.error for link in links)
+    return exits.OK if all_answer else exits.FAILED
 
 
-def _row(result: NodePing) -> tuple[str, ...]:
+def _print_links(links: Sequence[Link], node_count: int, with_bandwidth: bool) -> None:
+    """Print a table of latencies, and one of bandwidths if they were measured.
+
+    For few nodes, each table is a matrix. For many, it has one row for each pair of a sample.
+    """
+    from ...ops.network.links import MAX_MATRIX, build_table
+
+    is_sample = node_count > MAX_MATRIX
+    name_columns = 2 if is_sample else 1
+
+    head, rows = build_table(links)
+    output.table(head, rows, right=range(name_columns, len(head)))
+    if with_bandwidth:
+        head, rows = build_table(links, bandwidth=True)
+        output.data("")
+        output.table(head, rows, right=range(name_columns, len(head)))
+
+    if is_sample:
+        all_pairs = node_count * (node_count - 1)
+        output.note(f"a sample of {len(links):,} of {all_pairs:,} pairs")
+
+
+def _format_row(result: NodePing) -> tuple[str, ...]:
     trips = result.trips
     loss = f"{trips.loss:.0f}%" if trips.sent else ""
-    times = map(_milliseconds, (trips.min, trips.avg, trips.max, trips.jitter))
+    times = [_format_milliseconds(seconds) for seconds in (trips.min, trips.avg, trips.max, trips.jitter)]
     return (result.node.name, result.node.public("address"), str(trips.sent or ""), loss, *times, trips.method)
 
 
-def _milliseconds(seconds: float | None) -> str:
+def _format_milliseconds(seconds: float | None) -> str:
     if seconds is None:
         return ""
-    return f"{seconds * 1000:.3f} ms" if seconds < 0.1 else f"{seconds * 1000:.0f} ms"
+    milliseconds = seconds * 1000
+    return f"{milliseconds:.3f} ms" if seconds < 0.1 else f"{milliseconds:.0f} ms"
 
 
-def _json(result: NodePing) -> dict[str, Any]:
+def _encode_result(result: NodePing) -> dict[str, Any]:
     trips = result.trips
     return {
         "name": result.node.name,

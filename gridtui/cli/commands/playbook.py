@@ -1,4 +1,8 @@
-"""`gridtui playbook`: list, run, confirm and roll back Ansible playbooks."""
+"""`gridtui playbook`: list, run, confirm and roll back Ansible playbooks.
+
+A shipped playbook comes with gridtui. A change that may cut the link to a node is guarded: the node rolls it back by
+itself unless a new login confirms it in time. `values` are the options of a command, by their names in click.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +10,9 @@ import asyncio
 import sys
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import compress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
     from ...playbooks import Playbook, PlaybookPlan, PlaybookResult
     from ...playbooks.artefacts import StoredRun
     from ...playbooks.guard import GuardResult
+    from ..playbook_output import PlaybookBoard
 
 
 @click.group("playbook", invoke_without_command=True)
@@ -42,26 +46,33 @@ def command(ctx: click.Context) -> None:
 def list_playbooks(context: CliContext, as_json: bool) -> int:
     """List the shipped playbooks and your own (setting `playbooks.paths`)."""
     from ... import playbooks
-    from ...playbooks.catalogue import CUTS, REBOOTS, UNDOABLE
 
     catalogue = playbooks.read(context.settings().playbooks.paths)
     if as_json:
-        documents = [_document(playbook) for playbook in catalogue.playbooks.values()]
+        documents = [_encode_playbook(playbook) for playbook in catalogue.playbooks.values()]
         output.document({"schema": 1, "playbooks": documents, "warnings": list(catalogue.warnings)})
         return exits.OK
+
     for text in catalogue.warnings:
         output.warning(text)
-    rows = [
-        (
-            playbook.name,
-            "shipped" if playbook.shipped else "own",
-            ", ".join(compress((CUTS, REBOOTS, UNDOABLE), (playbook.cuts, playbook.reboots, playbook.undoable))),
-            playbook.title,
-        )
-        for playbook in catalogue.playbooks.values()
-    ]
+    rows = [_format_playbook(playbook) for playbook in catalogue.playbooks.values()]
     output.table(("PLAYBOOK", "FROM", "MARKS", "TITLE"), rows)
     return exits.OK
+
+
+def _format_playbook(playbook: Playbook) -> tuple[str, ...]:
+    """Return a playbook's row in the list: its name, origin, marks and title."""
+    from ...playbooks.catalogue import CUTS, REBOOTS, UNDOABLE
+
+    marks = []
+    if playbook.cuts:
+        marks.append(CUTS)
+    if playbook.reboots:
+        marks.append(REBOOTS)
+    if playbook.undoable:
+        marks.append(UNDOABLE)
+    origin = "shipped" if playbook.shipped else "own"
+    return playbook.name, origin, ", ".join(marks), playbook.title
 
 
 @subcommand("show", short_help="Show a playbook's description and source.")
@@ -74,10 +85,11 @@ def show(context: CliContext, name: str, as_json: bool) -> int:
 
     playbook = playbooks.read(context.settings().playbooks.paths).find(name)
     if as_json:
-        output.document({"schema": 1, **_document(playbook), "description": playbook.description})
+        output.document({"schema": 1, **_encode_playbook(playbook), "description": playbook.description})
         return exits.OK
+
     output.data(output.styled(f"{playbook.name}: {playbook.title}", "bold"))
-    output.data(f"{playbook.path}{' (shipped)' if playbook.shipped else ''}")
+    output.data(f"{playbook.path} (shipped)" if playbook.shipped else str(playbook.path))
     if playbook.cuts:
         output.data("May cut the link to a node: runs in batches, and unconfirmed changes roll back automatically.")
     if playbook.reboots:
@@ -86,15 +98,18 @@ def show(context: CliContext, name: str, as_json: bool) -> int:
         output.data("Can be undone with --undo.")
     if playbook.description:
         output.data(f"\n{playbook.description}")
+
     try:
         text = inputs.read_file(playbook.path).decode("utf-8", "replace")
     except OSError as error:
-        raise UsageError(f"cannot read {playbook.path}: {(error.strerror or '').lower()}") from None
-    output.data("\n" + "\n".join(clean(line, 1000) for line in text.splitlines()))
+        reason = (error.strerror or "").lower()
+        raise UsageError(f"cannot read {playbook.path}: {reason}") from None
+    lines = [clean(line, 1000) for line in text.splitlines()]
+    output.data("\n" + "\n".join(lines))
     return exits.OK
 
 
-def _document(playbook: Playbook) -> dict[str, object]:
+def _encode_playbook(playbook: Playbook) -> dict[str, object]:
     return {
         "name": playbook.name,
         "path": str(playbook.path),
@@ -154,20 +169,39 @@ def run_playbooks(context: CliContext, names: Sequence[str], **values: Any) -> i
 
     Before `ssh`, `firewall` or `updates` changes anything, it prints what each node will lose, and asks on a terminal.
 
-    A change that may cut the link is rolled back by the node unless a new login confirms it. Press Ctrl-C once to stop gracefully, twice to
-    stop immediately.
+    A change that may cut the link is rolled back by the node unless a new login confirms it. Press Ctrl-C once to stop
+    gracefully, twice to stop immediately.
 
     Exit status: 0 success, 1 failed on a node, 2 usage error, 3 no nodes selected, 4 unreachable node, 130 interrupted.
     """
-    from ... import playbooks
     from ...inventory import ansible_cli
+
+    plan = _build_plan(context, names, values)
+    if plan.undo:
+        _require_undoable(plan.playbooks)
+
+    fleet = context.prompting_fleet()
+    limit = None  # the hosts that Ansible's --limit allows
+    if values["limit"]:
+        limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"]))
+    # Ansible knows a `localhost` even if the inventory has none.
+    with_localhost = limit is not None and "localhost" in limit and "localhost" not in fleet.nodes
+    plan = replace(plan, with_localhost=with_localhost)
+
+    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
+    return run(_run(fleet, plan, limit, values, context.verbosity))
+
+
+def _build_plan(context: CliContext, names: Sequence[str], values: dict[str, Any]) -> PlaybookPlan:
+    """Find the playbooks with these names, and combine them with the options of `playbook run`."""
+    from ... import playbooks
     from ...playbooks import variables
 
     settings = context.settings()
     ansible_options.apply_vault_options(values)
     extra, extra_sources = variables.parse_extra(values["extra"])
     catalogue = playbooks.read(settings.playbooks.paths)
-    plan = playbooks.PlaybookPlan(
+    return playbooks.PlaybookPlan(
         tuple(catalogue.find(name) for name in names),
         check=values["check"],
         diff=values["diff"],
@@ -183,34 +217,36 @@ def run_playbooks(context: CliContext, names: Sequence[str], **values: Any) -> i
         strategy=values["strategy"] or "",
         become_password=values["ask_become_pass"] or values["become_password_fd"] is not None,
     )
-    if plan.undo and (unsupported := [playbook.name for playbook in plan.playbooks if not playbook.undoable]):
+
+
+def _require_undoable(playbooks: Sequence[Playbook]) -> None:
+    """Raise UsageError if any of the playbooks cannot be undone."""
+    unsupported = [playbook.name for playbook in playbooks if not playbook.undoable]
+    if unsupported:
+        names = ", ".join(unsupported)
         raise UsageError(
-            f"cannot undo {', '.join(unsupported)}: not marked as undoable",
+            f"cannot undo {names}: not marked as undoable",
             hint="handle `gridtui_undo` in the playbook and add `# gridtui: can be undone`",
         )
-    fleet = context.prompting_fleet()
-    limit = set(ansible_cli.list_hosts(fleet.inventory.sources, values["limit"])) if values["limit"] else None
-    plan = replace(plan, with_localhost=bool(limit and "localhost" in limit - fleet.nodes.keys()))
-    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
-    return run(_run(fleet, plan, limit, values, context.verbosity))
 
 
 async def _run(
     fleet: FleetCore, plan: PlaybookPlan, limit: set[str] | None, values: dict[str, Any], verbosity: int
 ) -> int:
+    """Select the nodes, run the plan on them, print the results, and return the exit status."""
     from .. import playbook_output, prompts
 
-    where = values["where"]
-    exclude = values["exclude"]
-    names = [name for name in await fleet.selector.choose(where, exclude) if limit is None or name in limit]
+    names = await fleet.selector.choose(values["where"], values["exclude"])
+    if limit is not None:
+        names = [name for name in names if name in limit]
     require_selected(names)
-    action = f"Run {'undo ' * plan.undo}{', '.join(playbook.name for playbook in plan.playbooks)} on"
-    if not plan.check and not confirm_nodes(
-        fleet, names, action, is_selected=bool(where or exclude or limit), yes=values["yes"]
-    ):
+    is_selected = bool(values["where"] or values["exclude"] or limit)
+    if not _confirm_run(fleet, plan, names, is_selected=is_selected, yes=values["yes"]):
         output.note("nothing was run")
         return exits.INTERRUPTED
-    is_brief = plan.check and not verbosity and all(playbook.shipped for playbook in plan.playbooks)
+
+    are_all_shipped = all(playbook.shipped for playbook in plan.playbooks)
+    is_brief = plan.check and are_all_shipped and not verbosity
     board = playbook_output.PlaybookBoard(
         names, fleet.fold, quiet=values["as_json"], is_brief=is_brief, dry_run=plan.check
     )
@@ -238,35 +274,65 @@ async def _run(
         ticking.cancel()
     seconds = time.monotonic() - start
     board.clear()
-    if values["as_json"]:
+
+    _print_result(fleet, plan, result, board, began, seconds, as_json=values["as_json"], verbosity=verbosity)
+    if result.declined or stop.count:
+        return interrupts.status
+    return _choose_status(result)
+
+
+def _confirm_run(fleet: FleetCore, plan: PlaybookPlan, names: Sequence[str], *, is_selected: bool, yes: bool) -> bool:
+    """Ask the user if the nodes are many, unless this is a dry run. Return whether to go on."""
+    if plan.check:
+        return True
+    playbook_names = ", ".join(playbook.name for playbook in plan.playbooks)
+    action = f"Run undo {playbook_names} on" if plan.undo else f"Run {playbook_names} on"
+    return confirm_nodes(fleet, names, action, is_selected=is_selected, yes=yes)
+
+
+def _print_result(
+    fleet: FleetCore,
+    plan: PlaybookPlan,
+    result: PlaybookResult,
+    board: PlaybookBoard,
+    began: float,
+    seconds: float,
+    *,
+    as_json: bool,
+    verbosity: int,
+) -> None:
+    """Print the end of a run: the JSON or the diffs, its error and its summary. `board` has collected the tasks."""
+    from .. import playbook_output
+
+    if as_json:
         playbook_output.print_json(plan, result, board.results, began, seconds)
     elif plan.diff:
         playbook_output.print_diffs(board.results, fleet.fold)
-    if result.declined:
+    if result.declined:  # the user has answered a question with no
         output.note(result.error)
-        return interrupts.status
+        return
+
     if result.error:
-        output.note(f"{output.styled('error', 'red', sys.stderr)}: {result.error}")
-    if not values["as_json"] or not result.error:
+        label = output.styled("error", "red", sys.stderr)
+        output.note(f"{label}: {result.error}")
+    if not as_json or not result.error:
         playbook_output.print_summary(result, seconds, fleet.fold, verbosity, dry_run=plan.check)
     if result.forced_task:
         output.note_dry_run("dry run: only tasks with `check_mode: false` can have changed something")
     elif plan.check:
         output.note_dry_run()
-    if stop.count:
-        return interrupts.status
-    return _exit_status(result)
 
 
-def _exit_status(result: PlaybookResult) -> int:
+def _choose_status(result: PlaybookResult) -> int:
+    """Return the exit status of a run. A node to which the playbooks do not apply is no failure."""
     from ...playbooks.model import PlaybookStatus
 
-    statuses = [outcome.status for outcome in result.outcomes.values()]
-    if any(status in (PlaybookStatus.UNREACHABLE, PlaybookStatus.LOCKED_OUT) for status in statuses):
+    outcomes = result.outcomes.values()
+    if any(outcome.status in (PlaybookStatus.UNREACHABLE, PlaybookStatus.LOCKED_OUT) for outcome in outcomes):
         return exits.UNREACHABLE
     if result.error:
         return exits.FAILED
-    succeeded = all(outcome.cause in (None, Cause.NOT_APPLICABLE) for outcome in result.outcomes.values())
+    succeeded = all(outcome.cause in (None, Cause.NOT_APPLICABLE) for outcome in outcomes)
     return exits.OK if succeeded else exits.FAILED
 
 
@@ -303,49 +369,67 @@ def rollback(context: CliContext, ask_become_pass: bool, become_password_fd: int
 async def _confirm_or_roll_back(
     context: CliContext, verb: str, run_id: str, where: str, exclude: str, password: str | None, as_json: bool
 ) -> int:
+    """Confirm or roll back the guarded changes of a stored run, and return the exit status.
+
+    `verb` is `confirm` or `rollback`. An empty `run_id` stands for the latest guarded run.
+    """
     from ...playbooks import artefacts
     from ...playbooks.guard import GuardVerdict
 
+    is_rollback = verb == "rollback"
     fleet = context.prompting_fleet()
     passwords.offer_prompt(fleet)
     stored = artefacts.find_guarded(run_id)
     if not run_id:
         undo = "the undo of " if stored.undo else ""
-        output.note(f"the latest guarded run is {stored.run}: {undo}{', '.join(stored.playbooks)}")
-    if verb == "rollback" and len(stored.playbooks) > len(stored.changes):
+        playbook_names = ", ".join(stored.playbooks)
+        output.note(f"the latest guarded run is {stored.run}: {undo}{playbook_names}")
+    has_unguarded_playbooks = len(stored.playbooks) > len(stored.changes)
+    if is_rollback and has_unguarded_playbooks:
         output.note("only the guarded playbooks of that run are rolled back; for the others, use --undo")
+
     names = [name for name in stored.nodes if name in fleet.nodes]
     announce_nodes(fleet, names, is_selected=bool(where or exclude))
-    action = fleet.changes.confirm_playbook if verb == "confirm" else fleet.changes.rollback_playbook
+    action = fleet.changes.rollback_playbook if is_rollback else fleet.changes.confirm_playbook
     results: Mapping[str, GuardResult] = await action(run_id, where, exclude, password=password)
-    if verb == "rollback" and stored.undo and {"firewall", "mesh"}.intersection(stored.playbooks):
+
+    if is_rollback and stored.undo and {"firewall", "mesh"}.intersection(stored.playbooks):
         output.note("an undo of firewall or mesh cannot be rolled back; run that playbook again")
-    for result in results.values():
+    _print_guard_results(fleet, results.values(), as_json)
+
+    statuses = {result.status for result in results.values()}
+    if GuardVerdict.LOCKED_OUT in statuses:
+        return exits.UNREACHABLE
+    wanted = GuardVerdict.ROLLED_BACK if is_rollback else GuardVerdict.CONFIRMED
+    return exits.OK if statuses <= {wanted, GuardVerdict.UNCHANGED} else exits.FAILED
+
+
+def _print_guard_results(fleet: FleetCore, results: Collection[GuardResult], as_json: bool) -> None:
+    """Print what has become of the guarded changes on each node. In text, nodes with the same result share a line."""
+    for result in results:
         if result.backup:
             output.note(f"{result.node}: the files that had changed since are saved in {result.backup}")
+
     if as_json:
         entries = [
             {
                 "node": result.node,
                 "status": result.status,
-                "fate": result.status,
+                "fate": result.status,  # the released name of `status`
                 "error": result.error or None,
                 "layer": result.layer,
             }
-            for result in results.values()
+            for result in results
         ]
         output.document({"schema": 1, "results": entries}, ascii_only=True)
-    else:
-        groups: dict[tuple[str, str], list[str]] = {}
-        for result in results.values():
-            groups.setdefault((result.status, result.error), []).append(result.node)
-        for (status, error), nodes in groups.items():
-            text = f"{status}: {fleet.fold(nodes)}"
-            output.data(f"{text}: {error}" if error else text)
-    if any(result.status is GuardVerdict.LOCKED_OUT for result in results.values()):
-        return exits.UNREACHABLE
-    wanted = (GuardVerdict.CONFIRMED if verb == "confirm" else GuardVerdict.ROLLED_BACK, GuardVerdict.UNCHANGED)
-    return exits.OK if all(result.status in wanted for result in results.values()) else exits.FAILED
+        return
+
+    groups: dict[tuple[str, str], list[str]] = {}
+    for result in results:
+        groups.setdefault((result.status, result.error), []).append(result.node)
+    for (status, error), nodes in groups.items():
+        text = f"{status}: {fleet.fold(nodes)}"
+        output.data(f"{text}: {error}" if error else text)
 
 
 @subcommand("runs", short_help="List stored runs, or show one.")
@@ -353,46 +437,59 @@ async def _confirm_or_roll_back(
 @as_json
 def runs(context: CliContext, run_id: str, as_json: bool) -> int:
     """List stored runs, oldest first. With RUN, show its directory and each node's outcome."""
-    from ...inventory import fold
     from ...playbooks import artefacts
 
     if run_id:
-        stored = artefacts.find(run_id)
-        outcomes = artefacts.read_raw_outcomes(stored)
-        if as_json:
-            output.document({"schema": 1, **_run_document(stored), "results": outcomes}, ascii_only=True)
-            return exits.OK
-        output.note(f"{stored.run}: {', '.join(stored.playbooks)} on {fold(stored.nodes)}; stored in {stored.folder}")
-        rows = [
-            (
-                str(outcome.get("node")),
-                str(outcome.get("status")),
-                str(outcome.get("changed")),
-                str(outcome.get("error") or ""),
-            )
-            for outcome in outcomes
-        ]
-        output.table(("NODE", "STATUS", "CHANGED", "ERROR"), rows, right=(2,))
+        _print_run(artefacts.find(run_id), as_json)
         return exits.OK
+
     stored_runs = artefacts.runs()
     if as_json:
-        output.document({"schema": 1, "runs": [_run_document(stored) for stored in stored_runs]}, ascii_only=True)
-        return exits.OK
-    listed = [
-        (
-            stored.run,
-            time.strftime("%Y-%m-%d %H:%M", time.localtime(stored.time)),
-            ",".join(stored.playbooks) + (" (undo)" if stored.undo else "") + (" (check)" if stored.check else ""),
-            fold(stored.nodes),
-            _format_statuses(stored.outcomes),
-        )
-        for stored in stored_runs
-    ]
-    output.table(("RUN", "TIME", "PLAYBOOKS", "NODES", "ENDED"), listed)
+        output.document({"schema": 1, "runs": [_encode_run(stored) for stored in stored_runs]}, ascii_only=True)
+    else:
+        rows = [_format_run(stored) for stored in stored_runs]
+        output.table(("RUN", "TIME", "PLAYBOOKS", "NODES", "ENDED"), rows)
     return exits.OK
 
 
-def _run_document(stored: StoredRun) -> dict[str, object]:
+def _print_run(stored: StoredRun, as_json: bool) -> None:
+    """Print one stored run, with the outcome on each node."""
+    from ...inventory import fold
+    from ...playbooks import artefacts
+
+    outcomes = artefacts.read_raw_outcomes(stored)
+    if as_json:
+        output.document({"schema": 1, **_encode_run(stored), "results": outcomes}, ascii_only=True)
+        return
+
+    playbook_names = ", ".join(stored.playbooks)
+    output.note(f"{stored.run}: {playbook_names} on {fold(stored.nodes)}; stored in {stored.folder}")
+    rows = [
+        (
+            str(outcome.get("node")),
+            str(outcome.get("status")),
+            str(outcome.get("changed")),
+            str(outcome.get("error") or ""),
+        )
+        for outcome in outcomes
+    ]
+    output.table(("NODE", "STATUS", "CHANGED", "ERROR"), rows, right=(2,))
+
+
+def _format_run(stored: StoredRun) -> tuple[str, ...]:
+    """Return a stored run's row in the list."""
+    from ...inventory import fold
+
+    when = time.strftime("%Y-%m-%d %H:%M", time.localtime(stored.time))
+    playbook_names = ",".join(stored.playbooks)
+    if stored.undo:
+        playbook_names += " (undo)"
+    if stored.check:
+        playbook_names += " (check)"
+    return stored.run, when, playbook_names, fold(stored.nodes), _format_statuses(stored.outcomes)
+
+
+def _encode_run(stored: StoredRun) -> dict[str, object]:
     return {
         "run": stored.run,
         "folder": str(stored.folder),
@@ -406,6 +503,7 @@ def _run_document(stored: StoredRun) -> dict[str, object]:
 
 
 def _format_statuses(outcomes: Mapping[str, str] | None) -> str:
+    """Count the nodes' statuses: `1 failed, 3 ok`. `outcomes` is None for a run that has stored no end."""
     if outcomes is None:
         return "running or killed"
     counts = Counter(outcomes.values())

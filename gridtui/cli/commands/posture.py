@@ -1,10 +1,15 @@
-"""`gridtui posture`: security scores, findings and their fixes."""
+"""`gridtui posture`: security scores, findings and their fixes.
+
+A `Posture` is the result of one node's security scan: its findings, and the score that follows from them. A
+`PostureReport` holds either a posture or the reason why the scan failed. It also has the drift, which is what has
+changed since the previous scan. A finding is accepted if the inventory declares it as intended.
+"""
 
 from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -17,32 +22,40 @@ from ..base import CliContext, Duration, as_json, run, selection_options, subcom
 from ..fixes import format_command
 
 if TYPE_CHECKING:
-    from ...monitor.posture import Finding, Posture, PostureDrift, PostureReport
+    from ...fleet.core import FleetCore
+    from ...monitor.posture.model import Finding, ListeningPort, Posture, PostureDrift, PostureReport
 
 Fold = Callable[[Iterable[str]], str]
+"""Shortens a list of node names, as in `web[1-3]`."""
 
 _COLOURS = {"high": "red", "medium": "yellow", "low": "cyan"}
+_MIN_CONFIDENCE = 50
+"""If fewer percent of the checks could run, the grade gets a question mark."""
 
 
 @dataclass(frozen=True, slots=True)
 class _PostureFixes:
+    """Formats the fixes of findings as commands that the user can paste."""
+
     context: CliContext
     fold: Fold
-    locked: set[str]
+    needs_password: set[str]
     """The nodes whose sudo needs a password."""
 
     def format(self, finding: Finding, nodes: list[str]) -> str:
         """Return the playbook command that fixes a finding on these nodes, or manual instructions."""
-        advice, _, arguments = finding.advice.partition("gridtui playbook run ")
         if finding.playbook:
             advice = ""
             arguments = finding.playbook
+        else:  # the advice itself may end with a playbook command
+            advice, _, arguments = finding.advice.partition("gridtui playbook run ")
         if not arguments:
             return advice
+
         words = [*arguments.split(), "-w", self.fold(nodes)]
         for name, value in finding.variables.items():
             words += ["-e", f"{name}={json.dumps(value)}"]
-        if self.locked.intersection(nodes):
+        if self.needs_password.intersection(nodes):
             words.append("-K")
         return advice + format_command(self.context, "playbook", "run", *words)
 
@@ -79,69 +92,97 @@ def command(
 
     Each finding comes with a fix. Accept intended findings in the inventory: `gridtui_posture_accept: [ssh-x11]`.
 
-    Exit status: 0 no high-severity finding; 1 a high-severity finding, a score below --fail-under or a rejected sudo password; 2 usage
-    error; 3 nothing selected; 4 a node is unreachable (takes precedence over 1).
+    Exit status: 0 no high-severity finding; 1 a high-severity finding, a score below --fail-under or a rejected sudo
+    password; 2 usage error; 3 nothing selected; 4 a node is unreachable (takes precedence over 1).
     """
     fleet = context.prompting_fleet()
-    if (known or no_sudo) and (ask_become_pass or become_password_fd is not None):
-        raise UsageError(f"cannot use a sudo password with {'--known' if known else '--no-sudo'}")
+    has_password_option = ask_become_pass or become_password_fd is not None
+    if has_password_option and (known or no_sudo):
+        option = "--known" if known else "--no-sudo"
+        raise UsageError(f"cannot use a sudo password with {option}")
     password = passwords.offer_prompt(fleet, ask_become_pass, become_password_fd)
-    done = 0
-
-    def on_report(_: object) -> None:
-        nonlocal done
-        done += 1
-        output.progress(f"{done} nodes scanned")
-
-    def on_error(error: StateError) -> None:
-        output.warning(f"{error}; cannot compare with the previous report")
+    if known and every:
+        raise UsageError("cannot use --every with --known")
 
     if known:
-        if every:
-            raise UsageError("cannot use --every with --known")
-
-        async def load_stored() -> dict[str, PostureReport]:
-            reports = {report.node: report async for report in fleet.queries.stored_posture(on_error)}
-            return {name: reports[name] for name in await fleet.selector.choose(where, exclude) if name in reports}
-
-        reports = run(load_stored())
+        reports = run(_load_stored_reports(fleet, where, exclude))
     else:
-        sudo = False if no_sudo else None
-        reports = run(
-            fleet.queries.posture(
-                where, exclude, every=every, sudo=sudo, password=password, on_result=on_report, on_error=on_error
-            )
-        )
+        reports = _scan_nodes(fleet, where, exclude, every=every, no_sudo=no_sudo, password=password)
     output.progress("")
     if not reports:
         output.warning("no stored report for the selected nodes" if known else "nothing is selected")
         return exits.NOTHING
     _check_accepted(fleet.nodes, reports)
-    # Where the scan did not get root by itself, a playbook does not either.
-    has_password = bool(password or (fleet.access.ask_sudo and fleet.access.ask_sudo.is_known))
-    locked = {
-        name for name, report in reports.items() if has_password or not (report.posture and report.posture.privileged)
-    }
-    fixes = _PostureFixes(context, fleet.fold, locked)
+
+    fixes = _PostureFixes(context, fleet.fold, _find_nodes_with_password(fleet, reports, password))
     if as_json:
-        nodes = [_node_json(report, fixes) for report in reports.values()]
+        nodes = [_encode_report(report, fixes) for report in reports.values()]
         output.document({"schema": 1, "time": time.time(), "nodes": nodes}, ascii_only=True)
     else:
         _print_reports(reports, fixes, diff)
+    return _report_failures(reports, fail_under, fleet.fold)
+
+
+async def _load_stored_reports(fleet: FleetCore, where: str, exclude: str) -> dict[str, PostureReport]:
+    """Return the latest stored report of each selected node that has one."""
+    stored = {report.node: report async for report in fleet.queries.stored_posture(_warn_of_state)}
+    names = await fleet.selector.choose(where, exclude)
+    return {name: stored[name] for name in names if name in stored}
+
+
+def _scan_nodes(
+    fleet: FleetCore, where: str, exclude: str, *, every: float, no_sudo: bool, password: str | None
+) -> dict[str, PostureReport]:
+    """Scan the selected nodes while showing the progress. A report younger than `every` seconds is used instead."""
+    scanned = 0
+
+    def on_report(_: object) -> None:
+        nonlocal scanned
+        scanned += 1
+        output.progress(f"{scanned} nodes scanned")
+
+    sudo = False if no_sudo else None  # None leaves it to the settings
+    scanning = fleet.queries.posture(
+        where, exclude, every=every, sudo=sudo, password=password, on_result=on_report, on_error=_warn_of_state
+    )
+    return run(scanning)
+
+
+def _warn_of_state(error: StateError) -> None:
+    output.warning(f"{error}; cannot compare with the previous report")
+
+
+def _find_nodes_with_password(fleet: FleetCore, reports: Mapping[str, PostureReport], password: str | None) -> set[str]:
+    """Return the nodes on which a playbook will need the sudo password.
+
+    These are the nodes where the scan did not get root by itself. If the user has given a password, that may be all.
+    """
+    prompt = fleet.access.ask_sudo
+    if password or (prompt and prompt.is_known):
+        return set(reports)
+    with_root = {name for name, report in reports.items() if report.posture and report.posture.privileged}
+    return set(reports) - with_root
+
+
+def _report_failures(reports: Mapping[str, PostureReport], fail_under: int | None, fold: Fold) -> int:
+    """Name the nodes whose scan failed, or else those with too low a score. Return the exit status."""
     failed = [report for report in reports.values() if report.posture is None]
     for report in failed:
-        output.warning(f"{report.node}: {report.layer + ': ' if report.layer else ''}{report.error}")
+        layer = f"{report.layer}: " if report.layer else ""
+        output.warning(f"{report.node}: {layer}{report.error}")
+    if any(report.layer for report in failed):  # only an error of the connection has a layer
+        return exits.UNREACHABLE
     if failed:
-        return exits.UNREACHABLE if any(report.layer for report in failed) else exits.FAILED
+        return exits.FAILED
+
     postures = [report.posture for report in reports.values() if report.posture]
-    low = [
-        posture
-        for posture in postures
-        if fail_under is not None and (posture.score is None or posture.score < fail_under)
-    ]
-    if low and fail_under:
-        output.note(f"below {fail_under}: {fleet.fold(posture.node for posture in low)}")
-    return exits.FAILED if low or any(posture.high for posture in postures) else exits.OK
+    too_low = []
+    if fail_under is not None:
+        too_low = [posture.node for posture in postures if posture.score is None or posture.score < fail_under]
+    if too_low and fail_under:
+        output.note(f"below {fail_under}: {fold(too_low)}")
+    has_high_finding = any(posture.high for posture in postures)
+    return exits.FAILED if too_low or has_high_finding else exits.OK
 
 
 def _check_accepted(nodes: Mapping[str, Node], reports: Mapping[str, PostureReport]) -> None:
@@ -149,36 +190,53 @@ def _check_accepted(nodes: Mapping[str, Node], reports: Mapping[str, PostureRepo
     from ...monitor import posture
     from ...monitor.posture_scans import get_accepted
 
-    known = {check.id for check in posture.CHECKS}
-    unknown = {word for name in reports for word in get_accepted(nodes[name]) - known}
+    accepted: set[str] = set()
+    for name in reports:
+        accepted |= get_accepted(nodes[name])
+    unknown = accepted - {check.id for check in posture.CHECKS}
     if unknown:
-        output.warning(f"unknown finding in gridtui_posture_accept: {', '.join(sorted(unknown))}")
+        ids = ", ".join(sorted(unknown))
+        output.warning(f"unknown finding in gridtui_posture_accept: {ids}")
 
 
 def _print_reports(reports: Mapping[str, PostureReport], fixes: _PostureFixes, diff: bool) -> None:
-    shown = [(report, report.posture) for report in reports.values() if report.posture]
-    if not shown:
+    """Print the table of scores, the findings, and the checks that could not run.
+
+    The drift follows if `diff` asks for it. A single node always gets its drift, and further details.
+    """
+    scanned = [(report, report.posture) for report in reports.values() if report.posture]
+    if not scanned:
         return
     head = ("NODE", "SCORE", "GRADE", "CHECKED", "HIGH", "MEDIUM", "LOW", "DRIFT", "WORST")
-    output.table(head, (_row(report, posture) for report, posture in shown), (1, 3, 4, 5, 6))
-    _print_findings([posture for _, posture in shown], fixes)
-    _print_unknowns([posture for _, posture in shown], fixes)
-    if diff or len(shown) == 1:
-        for report, _ in shown:
-            _print_drift(report)
-    if len(shown) == 1:
-        _print_details(shown[0][0], shown[0][1])
+    output.table(head, [_format_row(report, posture) for report, posture in scanned], right=(1, 3, 4, 5, 6))
+
+    postures = [posture for _, posture in scanned]
+    _print_findings(postures, fixes)
+    _print_unknowns(postures, fixes)
+
+    is_single = len(scanned) == 1
+    for report, posture in scanned:
+        if diff or is_single:
+            _print_drift(report, posture)
+        if is_single:
+            _print_details(report, posture)
 
 
-def _row(report: PostureReport, posture: Posture) -> tuple[str, ...]:
-    counts = [sum(finding.severity == level for finding in posture.counted) for level in (3, 2, 1)]
+def _format_row(report: PostureReport, posture: Posture) -> tuple[str, ...]:
+    """Return a node's row in the table of scores."""
+    severities = [finding.severity.word for finding in posture.counted]
+    grade = str(posture.grade or "")
+    if posture.confidence < _MIN_CONFIDENCE:
+        grade += "?"
     worst = posture.worst
     return (
         posture.node,
         "" if posture.score is None else str(posture.score),
-        (posture.grade or "") + ("?" if posture.confidence < 50 else ""),
+        grade,
         f"{posture.confidence}%",
-        *map(str, counts),
+        str(severities.count("high")),
+        str(severities.count("medium")),
+        str(severities.count("low")),
         _summarise_drift(report.drift),
         worst.title if worst else "",
     )
@@ -188,68 +246,99 @@ def _summarise_drift(drift: PostureDrift | None) -> str:
     """Summarise drift: `2 worse, 1 better`, `changed` or `none`. Empty without a previous report."""
     if drift is None:
         return ""
+    parts = []
+    if drift.worse:
+        parts.append(f"{len(drift.worse)} worse")
     better = len(drift.resolved) + sum(port.public for port in drift.closed)
-    parts = [f"{len(drift.worse)} worse" if drift.worse else "", f"{better} better" if better else ""]
-    text = ", ".join(part for part in parts if part)
-    if text:
-        return text
-    return "changed" if drift else "none"
+    if better:
+        parts.append(f"{better} better")
+
+    if parts:
+        return ", ".join(parts)
+    return "changed" if drift else "none"  # a drift is true if anything has changed
 
 
 def _print_findings(postures: list[Posture], fixes: _PostureFixes) -> None:
-    """Print each finding once, grouping nodes with identical evidence."""
-    groups: dict[str, list[tuple[str, Finding]]] = {}
+    """Print each kind of finding once, with all its nodes. The most serious comes first."""
+    examples: dict[str, Finding] = {}
+    occurrences: dict[str, list[tuple[str, Finding]]] = {}
     for posture in postures:
         for finding in posture.findings:
-            groups.setdefault(finding.id, []).append((posture.node, finding))
-    for group in sorted(groups.values(), key=lambda group: (-group[0][1].severity, -group[0][1].weight)):
-        finding = group[0][1]
-        word = output.styled(f"{finding.severity.word:<6}", _COLOURS[finding.severity.word])
-        output.data(f"\n{word} {finding.title}  [{finding.id}, -{finding.weight}]")
-        by_evidence: dict[tuple[str, bool], list[str]] = {}
-        for node, instance in group:
-            by_evidence.setdefault((instance.seen, instance.accepted), []).append(node)
-        for (text, accepted), nodes in by_evidence.items():
-            output.data(clean(f"       {fixes.fold(nodes)}: {text}{' (accepted)' if accepted else ''}"))
-        open_on = [node for node, finding in group if not finding.accepted]
-        if open_on:
-            output.data(f"       fix: {fixes.format(finding, open_on)}")
+            examples.setdefault(finding.id, finding)
+            occurrences.setdefault(finding.id, []).append((posture.node, finding))
+
+    for example in sorted(examples.values(), key=lambda finding: (-finding.severity, -finding.weight)):
+        _print_finding(example, occurrences[example.id], fixes)
+
+
+def _print_finding(example: Finding, occurrences: Sequence[tuple[str, Finding]], fixes: _PostureFixes) -> None:
+    """Print one kind of finding: its title, its evidence, and its fix for the nodes that have not accepted it.
+
+    `occurrences` are pairs of a node and its finding. Nodes with identical evidence share a line.
+    """
+    severity = example.severity.word
+    label = output.styled(f"{severity:<6}", _COLOURS[severity])
+    output.data(f"\n{label} {example.title}  [{example.id}, -{example.weight}]")
+
+    nodes_by_evidence: dict[tuple[str, bool], list[str]] = {}
+    for node, finding in occurrences:
+        nodes_by_evidence.setdefault((finding.seen, finding.accepted), []).append(node)
+    for (evidence, is_accepted), nodes in nodes_by_evidence.items():
+        remark = " (accepted)" if is_accepted else ""
+        output.data(clean(f"       {fixes.fold(nodes)}: {evidence}{remark}"))
+
+    nodes_to_fix = [node for node, finding in occurrences if not finding.accepted]
+    if nodes_to_fix:
+        output.data(f"       fix: {fixes.format(example, nodes_to_fix)}")
 
 
 def _print_unknowns(postures: list[Posture], fixes: _PostureFixes) -> None:
-    """Print the checks that could not run, grouped by reason."""
-    reasons: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    """Print the checks that could not run. Nodes share a line if the same checks failed for the same reason."""
+    groups: dict[tuple[str, tuple[str, ...]], list[str]] = {}
+    lacking_root = []
     for posture in postures:
-        by_reason: dict[str, list[str]] = {}
+        ids_by_reason: dict[str, list[str]] = {}
         for unknown in posture.unknowns:
-            by_reason.setdefault(unknown.why, []).append(unknown.id)
-        for reason, ids in by_reason.items():
-            reasons.setdefault((reason, tuple(ids)), []).append(posture.node)
-    if reasons:
-        output.data("\n" + output.styled("unknown", "dim") + ": not counted in the score")
-    for (reason, checks), nodes in reasons.items():
-        output.data(clean(f"       {fixes.fold(nodes)}: {reason}: {', '.join(checks)}"))
-    nodes = [posture.node for posture in postures if any(unknown.permission for unknown in posture.unknowns)]
-    if nodes:
-        output.data(f"       fix: {format_command(fixes.context, 'posture', '-K', '-w', fixes.fold(nodes))}")
+            ids_by_reason.setdefault(unknown.why, []).append(unknown.id)
+        for reason, ids in ids_by_reason.items():
+            groups.setdefault((reason, tuple(ids)), []).append(posture.node)
+        if any(unknown.permission for unknown in posture.unknowns):
+            lacking_root.append(posture.node)
+
+    if groups:
+        label = output.styled("unknown", "dim")
+        output.data(f"\n{label}: not counted in the score")
+    for (reason, check_ids), nodes in groups.items():
+        checks = ", ".join(check_ids)
+        output.data(clean(f"       {fixes.fold(nodes)}: {reason}: {checks}"))
+    if lacking_root:
+        fix = format_command(fixes.context, "posture", "-K", "-w", fixes.fold(lacking_root))
+        output.data(f"       fix: {fix}")
 
 
-def _print_drift(report: PostureReport) -> None:
+def _print_drift(report: PostureReport, posture: Posture) -> None:
+    """Print what has changed on one node: `+` marks what is new, `-` what is gone, and `~` a changed setting."""
     drift = report.drift
     if drift is None:
         output.data(f"\ndrift of {report.node}: no previous report")
         return
-    ago = duration(max(0.0, (report.posture.time if report.posture else time.time()) - drift.before))
-    output.data(f"\ndrift of {report.node} since the previous report, {ago} earlier" + ("" if drift else ": none"))
-    for sign, style, lines in (
-        ("+", "red", [finding.title for finding in drift.appeared]),
-        ("+", "red", [f"{port} opened" for port in drift.opened]),
-        ("-", "green", [finding.title for finding in drift.resolved]),
-        ("-", "green", [f"{port} closed" for port in drift.closed]),
-        ("~", "yellow", map(str, drift.changed)),
-    ):
-        for text in lines:
-            output.data(output.styled(clean(f"     {sign} {text}", 600), style))
+    age = duration(max(0.0, posture.time - drift.before))
+    title = f"\ndrift of {report.node} since the previous report, {age} earlier"
+    output.data(title if drift else f"{title}: none")
+
+    def print_change(text: str, style: str) -> None:
+        output.data(output.styled(clean(f"     {text}", 600), style))
+
+    for finding in drift.appeared:
+        print_change(f"+ {finding.title}", "red")
+    for port in drift.opened:
+        print_change(f"+ {port} opened", "red")
+    for finding in drift.resolved:
+        print_change(f"- {finding.title}", "green")
+    for port in drift.closed:
+        print_change(f"- {port} closed", "green")
+    for change in drift.changed:
+        print_change(f"~ {change}", "yellow")
 
 
 def _print_details(report: PostureReport, posture: Posture) -> None:
@@ -258,30 +347,28 @@ def _print_details(report: PostureReport, posture: Posture) -> None:
     if isinstance(posture.ports, Unsupported):
         output.data(f"ports: unknown: {posture.ports.why}")
     elif posture.ports:
-        output.table(
-            ("PROTOCOL", "ADDRESS", "PORT", "REACHED BY", "PROCESS", "UNIT"),
-            (
-                (
-                    port.protocol,
-                    port.address,
-                    str(port.port),
-                    "network" if port.public else "loopback",
-                    port.process,
-                    port.unit,
-                )
-                for port in posture.ports
-            ),
-            (2,),
-        )
+        rows = [_format_port(port) for port in posture.ports]
+        output.table(("PROTOCOL", "ADDRESS", "PORT", "REACHED BY", "PROCESS", "UNIT"), rows, right=(2,))
+
     if posture.lynis is not None:
         output.data(f"last Lynis report: hardening index {posture.lynis}")
     if not posture.privileged:
         output.data("scanned without root: for the other checks, log in as root or give the sudo password with -K")
-    when = "" if report.fresh else f"; scanned {duration(max(0.0, time.time() - posture.time))} ago"
-    output.data(f"{len(posture.passed)} checks passed{when}")
+
+    summary = f"{len(posture.passed)} checks passed"
+    if not report.fresh:
+        age = duration(max(0.0, time.time() - posture.time))
+        summary += f"; scanned {age} ago"
+    output.data(summary)
 
 
-def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]:
+def _format_port(port: ListeningPort) -> tuple[str, ...]:
+    reached_by = "network" if port.public else "loopback"
+    return port.protocol, port.address, str(port.port), reached_by, port.process, port.unit
+
+
+def _encode_report(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]:
+    """Return the JSON of one node. A node whose scan failed has fewer fields."""
     posture = report.posture
     document: dict[str, object] = {
         "name": report.node,
@@ -291,6 +378,15 @@ def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]
     }
     if posture is None:
         return {**document, "score": None, "grade": None, "findings": []}
+
+    findings = [_encode_finding(finding, fixes.format(finding, [report.node])) for finding in posture.findings]
+    unknowns = [
+        {"id": unknown.id, "title": unknown.title, "why": unknown.why, "needs_root": unknown.permission}
+        for unknown in posture.unknowns
+    ]
+    ports = None
+    if not isinstance(posture.ports, Unsupported):
+        ports = [_encode_port(port) for port in posture.ports]
     return document | {
         "time": posture.time,
         "score": posture.score,
@@ -298,31 +394,28 @@ def _node_json(report: PostureReport, fixes: _PostureFixes) -> dict[str, object]
         "confidence": posture.confidence,
         "root": posture.privileged,
         "lynis": posture.lynis,
-        "findings": [_finding_json(finding, fixes.format(finding, [report.node])) for finding in posture.findings],
-        "unknown": [
-            {"id": unknown.id, "title": unknown.title, "why": unknown.why, "needs_root": unknown.permission}
-            for unknown in posture.unknowns
-        ],
+        "findings": findings,
+        "unknown": unknowns,
         "passed": list(posture.passed),
-        "ports": None if isinstance(posture.ports, Unsupported) else [_port_json(port) for port in posture.ports],
-        "drift": None if report.drift is None else _drift_json(report.drift),
+        "ports": ports,
+        "drift": None if report.drift is None else _encode_drift(report.drift),
     }
 
 
-def _drift_json(drift: PostureDrift) -> dict[str, object]:
+def _encode_drift(drift: PostureDrift) -> dict[str, object]:
     return {
         "since": drift.before,
         "worse": list(drift.worse),
         "appeared": [finding.id for finding in drift.appeared],
         "fixed": [finding.id for finding in drift.resolved],
         "mended": [finding.id for finding in drift.resolved],  # the released name of `fixed`
-        "opened": [_port_json(port) for port in drift.opened],
-        "closed": [_port_json(port) for port in drift.closed],
+        "opened": [_encode_port(port) for port in drift.opened],
+        "closed": [_encode_port(port) for port in drift.closed],
         "changed": [{"name": change.name, "before": change.before, "after": change.after} for change in drift.changed],
     }
 
 
-def _finding_json(finding: Finding, fix: str) -> dict[str, object]:
+def _encode_finding(finding: Finding, fix: str) -> dict[str, object]:
     return {
         "id": finding.id,
         "severity": finding.severity.word,
@@ -337,6 +430,12 @@ def _finding_json(finding: Finding, fix: str) -> dict[str, object]:
     }
 
 
-def _port_json(port: object) -> dict[str, object]:
-    names = ("protocol", "address", "port", "world", "process", "unit")
-    return {name: getattr(port, name) for name in names}
+def _encode_port(port: ListeningPort) -> dict[str, object]:
+    return {
+        "protocol": port.protocol,
+        "address": port.address,
+        "port": port.port,
+        "world": port.public,
+        "process": port.process,
+        "unit": port.unit,
+    }

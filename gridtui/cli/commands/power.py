@@ -39,13 +39,14 @@ _power_options = combine_options(
 def wake_command(context: CliContext, timeout: float, **options: Any) -> int:
     """Wake nodes and wait until they accept a login.
 
-    Wake-on-LAN is sent from this machine or from a running node on the same network, unless the node has a gridtui_wake_command.
+    Wake-on-LAN is sent from this machine or from a running node on the same network, unless the node has a
+    gridtui_wake_command.
 
     Exits with 0 if all nodes are awake, 1 if some are not, 3 if nothing is selected.
     """
     from ...ops.network.power import Wake
 
-    return _switch(context, Wake(timeout), options)
+    return _switch_power(context, Wake(timeout), options)
 
 
 @subcommand("sleep", changes=True)
@@ -65,11 +66,16 @@ def sleep_command(context: CliContext, timeout: float, off: bool, force: bool, y
 
     if not options["where"]:
         raise UsageError("select the nodes that are to sleep", hint="gridtui sleep '@*' selects all")
-    return _switch(context, Sleep(timeout, off=off, force=force), options, question="" if yes else "Put to sleep")
+    question = "" if yes else "Put to sleep"
+    return _switch_power(context, Sleep(timeout, off=off, force=force), options, question)
 
 
-def _switch(context: CliContext, operation: Operation[Any], options: dict[str, Any], question: str = "") -> int:
-    """Print one line for each node, as soon as its outcome is known."""
+def _switch_power(context: CliContext, operation: Operation[Any], options: dict[str, Any], question: str = "") -> int:
+    """Wake the selected nodes or put them to sleep, and return the exit status.
+
+    One line is printed for each node, as soon as its outcome is known. If the nodes are many, the user must first
+    confirm a question that begins with `question`, unless that is empty.
+    """
     from ...ops.network.power import PowerResult
     from ...ops.outcome import Status
 
@@ -77,13 +83,13 @@ def _switch(context: CliContext, operation: Operation[Any], options: dict[str, A
     is_dry_run = options["dry_run"]
     waiting: list[str] = []
 
-    def begin(names: Sequence[str]) -> None:
+    def on_selected(names: Sequence[str]) -> None:
         if question and not confirm_nodes(fleet, names, question, is_selected=True, yes=is_dry_run):
             raise click.exceptions.Exit(exits.INTERRUPTED)
         waiting.extend(names)
         output.progress(f"waiting for {fleet.fold(waiting)}")
 
-    def show(outcome: Outcome[Any]) -> None:
+    def show_outcome(outcome: Outcome[Any]) -> None:
         waiting.remove(outcome.node)
         output.progress("")
         if not options["as_json"]:
@@ -93,17 +99,22 @@ def _switch(context: CliContext, operation: Operation[Any], options: dict[str, A
             output.progress(f"waiting for {fleet.fold(waiting)}")
 
     async def show_plans(plans: Sequence[Outcome[Any]]) -> bool:
+        """Show the plans that are final: all in a dry run, else those of nodes that are left alone. Always go on."""
         for plan in plans:
             if is_dry_run or plan.status is not Status.PLANNED:
-                show(plan)
+                show_outcome(plan)
         return True
 
-    ending = run_operation(fleet, operation, options, on_selected=begin, confirm=show_plans, on_result=show)
+    ending = run_operation(
+        fleet, operation, options, on_selected=on_selected, confirm=show_plans, on_result=show_outcome
+    )
     outcomes = ending.outcomes.values()
     if options["as_json"]:
-        print_document([asdict(PowerResult.from_outcome(outcome, operation)) for outcome in outcomes])
+        results = [PowerResult.from_outcome(outcome, operation) for outcome in outcomes]
+        print_document([asdict(result) for result in results])
     if is_dry_run:
         output.note_dry_run()
+
     if ending.signal_status:
         return ending.signal_status
     return exits.OK if all(outcome.ok for outcome in outcomes) else exits.FAILED

@@ -17,10 +17,10 @@ from ..interrupts import InterruptHandler
 from ..targets import choose_nodes, confirm_losses, confirm_nodes
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from ...fleet.core import FleetCore
-    from ...provision import PresentedHostKey, ProvisionPlan
+    from ...provision import PresentedHostKey, ProvisionOutcome, ProvisionPlan
 
 
 @subcommand("provision", brief="-i -w -u -k -K --key --profile --dry-run --yes", changes=True)
@@ -67,29 +67,33 @@ if TYPE_CHECKING:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @as_json
 def command(context: CliContext, where: str, exclude: str, as_json: bool, yes: bool, **values: Any) -> int:
-    """Set up new machines as grid nodes: log in, install your key and Python, run the profile's playbooks, and check the result.
+    """Set up new machines as grid nodes: log in, install your key and Python, run the profile's playbooks, and check
+    the result.
 
-    Before any change, it prints what each node will lose, and asks on a terminal. Completed steps are skipped, so the same command resumes after a failure or an interruption.
+    Before any change, it prints what each node will lose, and asks on a terminal. Completed steps are skipped, so the
+    same command resumes after a failure or an interruption.
 
-    Exit status: 0 all ready, 1 failed on a node, 2 usage error, 3 no nodes selected, 4 unreachable node, 130 interrupted.
+    Exit status: 0 all ready, 1 failed on a node, 2 usage error, 3 no nodes selected, 4 unreachable node, 130
+    interrupted.
     """
     fleet = context.prompting_fleet()
     if values["host_keys"]:
         ssh = replace(fleet.settings.ssh, host_keys=values["host_keys"])
         fleet.access.settings = replace(fleet.settings, ssh=ssh)
-    return run(_provision(fleet, _build_plan(values), where, exclude, as_json, yes, context.verbosity))
+    plan = _build_plan(values)
+    return run(_provision(fleet, plan, where, exclude, as_json, yes, context.verbosity))
 
 
 async def _provision(
     fleet: FleetCore, plan: ProvisionPlan, where: str, exclude: str, as_json: bool, yes: bool, verbosity: int
 ) -> int:
-    from ... import provision
+    """Select the nodes, provision them, print the results, and return the exit status."""
     from .. import prompts, provision_output
 
     names = await choose_nodes(fleet, where, exclude)
-    terminal = prompts.has_terminal()
-    dry = plan.dry_run
-    if not dry and not confirm_nodes(fleet, names, "Provision", is_selected=bool(where or exclude), yes=yes):
+    has_terminal = prompts.has_terminal()
+    is_selected = bool(where or exclude)
+    if not plan.dry_run and not confirm_nodes(fleet, names, "Provision", is_selected=is_selected, yes=yes):
         output.note("nothing was done")
         return exits.INTERRUPTED
 
@@ -111,43 +115,52 @@ async def _provision(
             names=names,
             on_progress=board.on_progress,
             on_result=board.on_result,
-            confirm_host_keys=confirm_host_keys if terminal else None,
+            confirm_host_keys=confirm_host_keys if has_terminal else None,
             stop=stop,
-            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (yes or dry)),
+            confirm_losses=partial(confirm_losses, fleet=fleet, stop=stop, ask=not (yes or plan.dry_run)),
         )
     finally:
         board.clear()
     seconds = time.monotonic() - start
+
     if as_json:
-        provision_output.print_json(outcomes, began, seconds, dry_run=dry)
-    elif dry:
+        provision_output.print_json(outcomes, began, seconds, dry_run=plan.dry_run)
+    elif plan.dry_run:
         provision_output.print_dry_run(outcomes)
     provision_output.print_summary(outcomes, fleet.nodes, plan.identity, seconds, fleet.fold, verbosity)
-    if dry:
+    if plan.dry_run:
         output.note_dry_run()
-    if stop.count or any(outcome.cause is Cause.DECLINED for outcome in outcomes.values()):
+    return _choose_status(outcomes.values(), interrupts)
+
+
+def _choose_status(outcomes: Collection[ProvisionOutcome], interrupts: InterruptHandler) -> int:
+    """Return the exit status. A question that the user has answered with no counts like Ctrl-C."""
+    from ...provision import ProvisionStatus
+
+    if interrupts.stop.count or any(outcome.cause is Cause.DECLINED for outcome in outcomes):
         return interrupts.status
-    results = outcomes.values()
-    if any(outcome.status is provision.ProvisionStatus.UNREACHABLE for outcome in results):
+    if any(outcome.status is ProvisionStatus.UNREACHABLE for outcome in outcomes):
         return exits.UNREACHABLE
-    return exits.OK if all(outcome.ok for outcome in results) else exits.FAILED
+    return exits.OK if all(outcome.ok for outcome in outcomes) else exits.FAILED
 
 
 def _build_plan(values: dict[str, Any]) -> ProvisionPlan:
-    """Build the plan. Prompts for passwords now, so that the run needs no attention later."""
+    """Build the plan from the options. Prompts for passwords now, so that the run needs no attention later."""
     from ... import provision
 
-    login = "password of the first login"
-    root = "sudo or su password"
-    password = passwords.read_password(login, values["ask_password"], values["password_fd"], "--password-fd")
-    become = passwords.read_password(
-        root, values["ask_become_pass"], values["become_password_fd"], "--become-password-fd"
+    login_label = "password of the first login"
+    root_label = "sudo or su password"
+    login_password = passwords.read_password(
+        login_label, values["ask_password"], values["password_fd"], "--password-fd"
+    )
+    root_password = passwords.read_password(
+        root_label, values["ask_become_pass"], values["become_password_fd"], "--become-password-fd"
     )
     return provision.ProvisionPlan(
         user=values["user"],
         key=values["key"],
-        password=provision.Password(password, f"the {login}") if password else provision.Password(),
-        become=provision.Password(become, f"the {root}") if become else None,
+        password=provision.Password(login_password, f"the {login_label}") if login_password else provision.Password(),
+        become=provision.Password(root_password, f"the {root_label}") if root_password else None,
         become_method=values["become_method"],
         fingerprints=values["fingerprints"],
         profile=values["profile"],

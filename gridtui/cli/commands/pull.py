@@ -25,7 +25,8 @@ from .push import parse_options, run_transfer, transfer_options
 def command(context: CliContext, paths: Sequence[str], **values: Any) -> int:
     """Copy SRC from the selected nodes to DEST/<node> on this machine.
 
-    A relative SRC starts at the node's home directory. Quote patterns such as `/var/log/*.log` so that the node expands them.
+    A relative SRC starts at the node's home directory. Quote patterns such as `/var/log/*.log` so that the node expands
+    them.
 
     The exit status is the same as for `push`.
     """

@@ -1,4 +1,7 @@
-"""`gridtui push`, and the code that it shares with `gridtui pull`."""
+"""`gridtui push`, and the code that it shares with `gridtui pull`.
+
+`values` are the options of the command, by their names in click. A `TransferPlan` says what is copied where.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from ..targets import choose_nodes, confirm_nodes
 
 if TYPE_CHECKING:
     from ...fleet.core import FleetCore
-    from ...push import TransferOptions, TransferPlan
+    from ...push import TransferOptions, TransferPlan, TransferResult
 
 
 transfer_options = combine_options(
@@ -73,20 +76,18 @@ transfer_options = combine_options(
 
 
 def parse_options(values: dict[str, Any]) -> TransferOptions:
-    """Return the options of each transfer. `run_transfer` reads those of the whole run."""
+    """Return the options that apply to the transfer of each node. `run_transfer` reads those of the whole run."""
     from ...push import TIMEOUT, WAIT, TransferOptions
 
     passwords.require_sudo(values["sudo"], values["ask_become_pass"], values["become_password_fd"])
-    rules = (
-        *(f"--filter={rule}" for rule in values["filters"]),
-        *(f"--include={pattern}" for pattern in values["include"]),
-        *(f"--exclude={pattern}" for pattern in values["patterns"]),
-    )
+    rules = [f"--filter={rule}" for rule in values["filters"]]
+    rules += [f"--include={pattern}" for pattern in values["include"]]
+    rules += [f"--exclude={pattern}" for pattern in values["patterns"]]
     return TransferOptions(
         delete=values["delete"],
         dry_run=values["dry_run"],
         rate=values["bwlimit"],
-        filters=rules,
+        filters=tuple(rules),
         sudo=values["sudo"],
         chmod=values["chmod"],
         chown=values["chown"],
@@ -123,8 +124,9 @@ def command(
 ) -> int:
     """Copy files and directories to DEST on the selected nodes with rsync.
 
-    As with rsync, `push site /srv` creates /srv/site, and `push site/ /srv` copies the contents of site into /srv. A relative DEST starts
-    at the home directory. If DEST exists, it keeps its owner and mode, as do homes and system directories. Repeat an interrupted push to resume it.
+    As with rsync, `push site /srv` creates /srv/site, and `push site/ /srv` copies the contents of site into /srv. A
+    relative DEST starts at the home directory. If DEST exists, it keeps its owner and mode, as do homes and system
+    directories. Repeat an interrupted push to resume it.
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
@@ -134,46 +136,65 @@ def command(
     if not sources:
         raise UsageError("push needs at least one SRC and a DEST")
     options = replace(parse_options(values), allow_lockout=allow_lockout)
-    if via == "peers" and (values["fanout"] or values["bwlimit_all"] or values["sftp"] == "only"):
+    via_peers = via == "peers"
+    if via_peers and (values["fanout"] or values["bwlimit_all"] or values["sftp"] == "only"):
         raise UsageError("cannot combine --via peers with --fanout, --bwlimit-all or --sftp only")
     plan = TransferPlan(tuple(sources), destination, options=options)
+
     fleet = context.prompting_fleet()
     _reject_node_in_destination(context, fleet, paths, is_selected=bool(values["where"]))
     guard.check_sources(plan)
+
     dangers = [] if yes_delete else guard.find_dangers(plan)
     if dangers and not options.dry_run:
         _confirm_delete(plan, dangers)
-    if yes_delete or dangers:
+    if yes_delete or dangers:  # the deletion is confirmed by now, or this is a dry run
         plan = replace(plan, options=replace(plan.options, careful=False))
-    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
     unconfirmed = dangers if options.dry_run else []
-    return run(run_transfer(context, fleet, plan, values, via_peers=via == "peers", dangers=unconfirmed))
+
+    passwords.offer_prompt(fleet, values["ask_become_pass"], values["become_password_fd"])
+    return run(run_transfer(context, fleet, plan, values, via_peers=via_peers, dangers=unconfirmed))
 
 
 def _reject_node_in_destination(
     context: CliContext, fleet: FleetCore, paths: Sequence[str], *, is_selected: bool
 ) -> None:
-    """Raise UsageError for `push file web1:/srv` and `push file /srv web1`, which would create such a name on every node."""
+    """Raise UsageError for `push file web1:/srv` and `push file /srv web1`, with the corrected command line.
+
+    Both would create a file with the node's name on every node.
+    """
     from ...exec.misplaced import names_nodes
 
-    *_, last = paths
-    host, colon, path = last.partition(":")
-    nodes = host if host.startswith("@") else host.rpartition("@")[2]
-    if (colon or (len(paths) > 2 and not is_selected)) and names_nodes(nodes, fleet.inventory, conditions=False):
-        words = list(context.arguments)
-        at = len(words) - 1 - words[::-1].index(last)
-        words[at : at + 1] = [*[path or "~"] * bool(colon), "-w", nodes]
-        raise UsageError(
-            f"DEST `{last}` would be a file name and select no nodes (if you mean that, write ./{last})",
-            hint=f"fix: gridtui {shlex.join(words)}",
-        )
+    destination = paths[-1]
+    host, colon, path = destination.partition(":")
+    follows_real_destination = len(paths) > 2 and not is_selected
+    if not (colon or follows_real_destination):
+        return
+    if host.startswith("@"):  # a group
+        nodes = host
+    else:
+        _user, _, nodes = host.rpartition("@")
+    if not names_nodes(nodes, fleet.inventory, conditions=False):
+        return
+
+    replacement = ["-w", nodes]
+    if colon:
+        replacement.insert(0, path or "~")
+    words = context.arguments
+    position = max(index for index, word in enumerate(words) if word == destination)
+    corrected = [*words[:position], *replacement, *words[position + 1 :]]
+    raise UsageError(
+        f"DEST `{destination}` would be a file name and select no nodes (if you mean that, write ./{destination})",
+        hint=f"fix: gridtui {shlex.join(corrected)}",
+    )
 
 
 def _confirm_delete(plan: TransferPlan, dangers: Sequence[str]) -> None:
     """Ask for confirmation of a dangerous --delete. Raises UsageError if it is not given."""
     from .. import prompts
 
-    if not (prompts.has_terminal() and prompts.confirm_by_typing("\n".join(dangers), plan.destination)):
+    is_confirmed = prompts.has_terminal() and prompts.confirm_by_typing("\n".join(dangers), plan.destination)
+    if not is_confirmed:
         raise UsageError("; ".join(dangers), hint="add --yes-delete to confirm")
 
 
@@ -190,15 +211,11 @@ async def run_transfer(
 
     A dry run reports the `dangers` that the real run would ask about.
     """
-    from ...push import Direction, SftpMode
+    from ...push import SftpMode
     from .. import transfer_output
 
-    where = values["where"]
-    exclude = values["exclude"]
-    names = await choose_nodes(fleet, where, exclude)
-    changing = plan.direction is Direction.PUSH and not plan.options.dry_run
-    action = f"Push {'with --delete ' * plan.options.delete}to {plan.destination!r} on"
-    if changing and not confirm_nodes(fleet, names, action, is_selected=bool(where or exclude), yes=values["yes"]):
+    names = await choose_nodes(fleet, values["where"], values["exclude"])
+    if not _confirm_transfer(fleet, plan, names, values):
         output.note("nothing was transferred")
         return exits.INTERRUPTED
 
@@ -223,15 +240,45 @@ async def run_transfer(
     finally:
         board.clear()
     seconds = time.monotonic() - start
+
     if values["as_json"]:
         transfer_output.print_json(plan, outcomes, timestamp, seconds)
     elif plan.options.dry_run:
         transfer_output.print_changes(outcomes.values(), fleet.fold)
-    results = list(outcomes.values())
+    _print_summary(context, fleet, plan, list(outcomes.values()), seconds, dangers)
+
+    if interrupts.stop.count:
+        return interrupts.status
+    return exits.choose_status({result.status for result in outcomes.values()})
+
+
+def _print_summary(
+    context: CliContext,
+    fleet: FleetCore,
+    plan: TransferPlan,
+    results: list[TransferResult],
+    seconds: float,
+    dangers: Sequence[str],
+) -> None:
+    """Print the totals, the fixes for failed nodes, and the remarks of a dry run."""
+    from .. import transfer_output
+
     transfer_output.print_summary(results, seconds, fleet.fold, dry_run=plan.options.dry_run)
     transfer_output.print_fixes(context, results, fleet.fold)
     if dangers:
-        output.warning(f"{'; '.join(dangers)}; the real run needs a confirmation, or --yes-delete")
+        listed = "; ".join(dangers)
+        output.warning(f"{listed}; the real run needs a confirmation, or --yes-delete")
     if plan.options.dry_run:
         output.note_dry_run()
-    return interrupts.status if interrupts.stop.count else exits.choose_status({result.status for result in results})
+
+
+def _confirm_transfer(fleet: FleetCore, plan: TransferPlan, names: Sequence[str], values: dict[str, Any]) -> bool:
+    """Ask the user if the transfer changes many nodes. Return whether to go on."""
+    from ...push import Direction
+
+    if plan.direction is not Direction.PUSH or plan.options.dry_run:
+        return True
+    verb = "Push with --delete" if plan.options.delete else "Push"
+    is_selected = bool(values["where"] or values["exclude"])
+    action = f"{verb} to {plan.destination!r} on"
+    return confirm_nodes(fleet, names, action, is_selected=is_selected, yes=values["yes"])

@@ -23,7 +23,8 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
     Keys: `;` pauses, `,` and `.` step, `{` and `}` jump, `(` and `)` go to alarms, `+` and `-` change the speed.
     """
     require_terminal()
-    path = recordings.find_recording(context) if path is None else path
+    if path is None:
+        path = recordings.find_recording(context)
     from ... import tui
     from ...tui.replay import Replay
 
@@ -32,7 +33,8 @@ def command(context: CliContext, path: Path | None, at: str | None) -> int:
 
     async def show() -> int:
         try:
-            await replay.seek(amounts.parse_time(at or "10min", replay.until))
+            start = amounts.parse_time(at or "10min", replay.until)
+            await replay.seek(start)
             app = tui.Dashboard(replay, "RECORDING")
             app.initial_replay = replay
             return await tui.serve(app)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+from collections.abc import Sequence
 
 import click
 
@@ -14,7 +15,9 @@ from ..base import CliContext, subcommand
 @subcommand("schema")
 @click.argument("words", nargs=-1, metavar="[COMMAND]...")
 def command(context: CliContext, words: tuple[str, ...]) -> int:
-    """Print the JSON Schema (2020-12) of a command's --json output: `gridtui schema job list`. Without COMMAND, list the commands."""
+    """Print the JSON Schema (2020-12) of a command's --json output: `gridtui schema job list`. Without COMMAND, list
+    the commands.
+    """
     from ..schemas import build_schema, list_commands
 
     name = " ".join(words)
@@ -24,7 +27,15 @@ def command(context: CliContext, words: tuple[str, ...]) -> int:
     elif name in names:
         output.document(build_schema(name))
     else:
-        near = [other for other in names if other.startswith(f"{name} ")] or difflib.get_close_matches(name, names, 1)
-        hint = f"try {', '.join(f'`{guess}`' for guess in near)}" if near else "`gridtui schema` lists them"
-        raise UsageError(f"unknown schema `{name}`", hint=hint)
+        raise UsageError(f"unknown schema `{name}`", hint=_suggest_names(name, names))
     return exits.OK
+
+
+def _suggest_names(unknown_name: str, names: Sequence[str]) -> str:
+    """Return a hint with the subcommands of a name such as `job`, or else with the most similar name."""
+    guesses = [name for name in names if name.startswith(f"{unknown_name} ")]
+    if not guesses:
+        guesses = difflib.get_close_matches(unknown_name, names, 1)
+    if not guesses:
+        return "`gridtui schema` lists them"
+    return "try " + ", ".join(f"`{guess}`" for guess in guesses)

@@ -24,22 +24,28 @@ def command(context: CliContext, port: int, allow_changes: bool) -> int:
     if allow_changes:
         context.settings().guard.allow_changes()
     context.fleet()  # report an invalid inventory now, not in the browser
-    run(_serve(_build_argv(context, allow_changes), port, "changes allowed" if allow_changes else "read-only"))
+    mode = "changes allowed" if allow_changes else "read-only"
+    run(_serve(_build_argv(context, allow_changes), port, mode))
     return exits.OK
 
 
 def _build_argv(context: CliContext, allow_changes: bool) -> list[str]:
-    """The command line of one tab's dashboard. `-P` keeps the current directory out of the module path."""
-    options = {"config": context.config, "host-keys": context.host_keys, "source": context.monitor_source}
-    return [
-        *(sys.executable, "-P", "-m", "gridtui"),
-        *(f"--inventory={source}" for source in context.sources),
-        *(f"--{name}={value}" for name, value in options.items() if value),
-        *([] if allow_changes else ["--read-only"]),
-    ]
+    """Return the command line that starts the dashboard for one tab of the browser."""
+    argv = [sys.executable, "-P", "-m", "gridtui"]  # -P keeps the current directory out of the module path
+    argv += [f"--inventory={source}" for source in context.sources]
+    if context.config:
+        argv.append(f"--config={context.config}")
+    if context.host_keys:
+        argv.append(f"--host-keys={context.host_keys}")
+    if context.monitor_source:
+        argv.append(f"--source={context.monitor_source}")
+    if not allow_changes:
+        argv.append("--read-only")
+    return argv
 
 
 async def _serve(argv: list[str], port: int, mode: str) -> None:
+    """Print the URL, and serve until the process is stopped. `mode` is only shown to the user."""
     import asyncio
 
     try:

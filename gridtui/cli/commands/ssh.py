@@ -23,8 +23,10 @@ def command(context: CliContext, node: str, words: Sequence[str]) -> int:
     fleet = context.fleet()
     names = [node] if node in fleet.nodes else run(fleet.selector.choose(node))
     if len(names) != 1:
+        selected = fleet.fold(names) or "no node"
         hint = "name one node, or use `gridtui exec`"
-        raise UsageError(clean(f"`{node}` selects {fleet.fold(names) or 'no node'}", 300), hint=hint)
+        raise UsageError(clean(f"`{node}` selects {selected}", 300), hint=hint)
+
     argv = fleet.changes.shell(names[0], " ".join(words))
     try:
         os.execvp(argv[0], argv)  # noqa: S606 - a fixed program

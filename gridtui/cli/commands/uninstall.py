@@ -14,10 +14,11 @@ from ..operations import open_fleet, plan_options, run_with_plan
 def command(context: CliContext, **options: Any) -> int:
     """Take gridtui's changes off the nodes: undo the shipped playbooks, and remove its files and keys.
 
-    It shows the plan and the protections that each node loses, and asks. It keeps people's accounts and homes, and your login.
-    It changes nothing while a selected node has jobs, or results that nobody has fetched.
+    It shows the plan and the protections that each node loses, and asks. It keeps people's accounts and homes, and your
+    login. It changes nothing while a selected node has jobs, or results that nobody has fetched.
 
-    Exit status: 0 ok, 1 refused or failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
+    Exit status: 0 ok, 1 refused or failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130
+    interrupted.
     """
     from ...fleet.uninstall import Uninstall, encode_outcome
 

@@ -1,4 +1,8 @@
-"""`gridtui updates` and `gridtui reboot`."""
+"""`gridtui updates` and `gridtui reboot`.
+
+A report (`NodeUpdates`) says which updates are pending on one node, and how its last upgrade went. Its field `pending`
+is None if the node could not be asked. `options` are the options of a command, by their names in click.
+"""
 
 from __future__ import annotations
 
@@ -36,20 +40,23 @@ RECENT = 86400.0
 def updates_command(context: CliContext, **options: Any) -> int:
     """List pending updates by node and by package, or install them. Supports apt and dnf.
 
-    --apply upgrades one node first, then the others in batches, and stops if a node gains a problem. It keeps edited configuration files,
-    removes nothing but the modules of a replaced NVIDIA driver, and goes on by itself on a node that loses the connection.
+    --apply upgrades one node first, then the others in batches, and stops if a node gains a problem. It keeps edited
+    configuration files, removes nothing but the modules of a replaced NVIDIA driver, and goes on by itself on a node
+    that loses the connection.
 
     Exit status: 0 ok, 1 failed on a node, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
     """
     if options["apply"]:
         return _install_updates(context, options)
-    given = [name for name in ("reboot", "batch", "dry_run", "yes") if options[name]]
-    if given:
-        raise UsageError(f"--{given[0].replace('_', '-')} needs --apply")
+    for name in ("reboot", "batch", "dry_run", "yes"):
+        if options[name]:
+            flag = "--" + name.replace("_", "-")
+            raise UsageError(f"{flag} needs --apply")
     return _list_updates(context, options)
 
 
 def _list_updates(context: CliContext, options: Mapping[str, Any]) -> int:
+    """Ask the selected nodes for their updates, print them, and return the exit status."""
     from ...ops.updates import ListUpdates, NodeUpdates, RefreshUpdates
 
     fleet = open_fleet(context, options)
@@ -57,15 +64,18 @@ def _list_updates(context: CliContext, options: Mapping[str, Any]) -> int:
     ending = run_operation(
         fleet, operation, options, on_selected=lambda names: output.progress(f"asking {fleet.fold(names)}")
     )
+
     reports = {name: NodeUpdates.from_outcome(outcome) for name, outcome in ending.outcomes.items()}
     if options["as_json"]:
         print_document([_encode_updates(report, options["security"]) for report in reports.values()])
     else:
         _print_updates(context, fleet, reports, options["security"])
-    return ending.choose_status(is_ok=not any(report.cause or report.broken for report in reports.values()))
+    has_problem = any(report.cause or report.broken for report in reports.values())
+    return ending.choose_status(is_ok=not has_problem)
 
 
 def _install_updates(context: CliContext, options: Mapping[str, Any]) -> int:
+    """Show the plan, ask, install the updates, and return the exit status."""
     from ...ops.upgrades import BATCHES, InstallUpdates
     from ...playbooks import batches
 
@@ -83,11 +93,14 @@ def _install_updates(context: CliContext, options: Mapping[str, Any]) -> int:
 @click.option("--force", is_flag=True, help="Also reboot nodes that are in use.")
 @plan_options
 def reboot_command(context: CliContext, when_free: bool, force: bool, **options: Any) -> int:
-    """Reboot nodes one at a time: drain, mute, reboot and check each. `gridtui reboot reboot=1` takes those that need it.
+    """Reboot nodes one at a time: drain, mute, reboot and check each. `gridtui reboot reboot=1` takes those that need
+    it.
 
-    Nodes that are in use are skipped and named. Gateways go last. The first node that fails, or gains a problem, stops the rest.
+    Nodes that are in use are skipped and named. Gateways go last. The first node that fails, or gains a problem, stops
+    the rest.
 
-    Exit status: 0 all rebooted, 1 a node was skipped or failed, 2 usage error, 3 nothing selected, 4 node unreachable, 130 interrupted.
+    Exit status: 0 all rebooted, 1 a node was skipped or failed, 2 usage error, 3 nothing selected, 4 node unreachable,
+    130 interrupted.
     """
     from ...ops.reboots import Reboot, RebootResult
 
@@ -100,82 +113,119 @@ def reboot_command(context: CliContext, when_free: bool, force: bool, **options:
     return run_with_plan(fleet, operation, options, lambda outcome: asdict(RebootResult.from_outcome(outcome)))
 
 
-def _encode_updates(report: NodeUpdates, security: bool = False) -> dict[str, object]:
+def _encode_updates(report: NodeUpdates, only_security: bool = False) -> dict[str, object]:
+    """Return the JSON of one node's updates. What is unknown is None."""
     pending = report.pending
     counts = pending.count() if pending else {}
+    warning = pending.warning if pending else ""
+    packages = [package for package in report.packages if package.security or not only_security]
     return {
         "node": report.node,
         "status": report.status,
-        "error": report.error or (pending.warning if pending else ""),
-        "manager": pending and pending.system.manager,
+        "error": report.error or warning,
+        "manager": pending.system.manager if pending else None,
         "updates": int(counts["updates"]) if "updates" in counts else None,
         "security": int(counts["updates.security"]) if "updates.security" in counts else None,
-        "lists_age": pending and pending.system.age,
-        "lists_old": pending and pending.system.has_old_lists,
-        "needs_reboot": pending and bool(report.reboot),
+        "lists_age": pending.system.age if pending else None,
+        "lists_old": pending.system.has_old_lists if pending else None,
+        "needs_reboot": bool(report.reboot) if pending else None,
         "broken": list(report.broken),
-        "packages": [asdict(package) for package in report.packages if package.security or not security],
-        "last_upgrade": report.last and asdict(report.last),
+        "packages": [asdict(package) for package in packages],
+        "last_upgrade": asdict(report.last) if report.last else None,
     }
 
 
 def _encode_upgrade(outcome: UpgradeOutcome) -> dict[str, object]:
+    """Return the JSON of one node's upgrade: the latest known state of its updates, the plan, and what was done."""
     from ...ops.updates import NodeUpdates
     from ...ops.upgrade_results import UpgradeResult
 
     result = UpgradeResult.from_outcome(outcome)
     plan = result.plan
     before = plan.before if plan else NodeUpdates(result.node, outcome.status)
+    planned = plan.install if plan else ()
+    not_upgraded = plan.left if plan else ()
     return _encode_updates(result.after or before) | {
         "status": result.status,
         "error": result.error,
-        "needs_reboot": plan and result.needs_reboot,
-        "plan": [*map(asdict, plan.install if plan else ())],
-        "not_upgraded": [*map(asdict, plan.left if plan else ())],
-        "changes": [*map(asdict, result.outcome.changes)],
+        "needs_reboot": result.needs_reboot if plan else None,
+        "plan": [asdict(package) for package in planned],
+        "not_upgraded": [asdict(package) for package in not_upgraded],
+        "changes": [asdict(change) for change in result.outcome.changes],
         "kept_files": list(result.outcome.kept_files),
-        "reboot": result.reboot and asdict(result.reboot),
+        "reboot": asdict(result.reboot) if result.reboot else None,
     }
 
 
-def _print_updates(context: CliContext, fleet: FleetCore, reports: Mapping[str, NodeUpdates], security: bool) -> None:
+def _print_updates(
+    context: CliContext, fleet: FleetCore, reports: Mapping[str, NodeUpdates], only_security: bool
+) -> None:
+    """Print a table of packages, a table of nodes, the notable last upgrades, and fixes."""
+    _print_packages(fleet, reports, only_security)
+    head = ("NODE", "UPDATES", "SECURITY", "HELD", "KEPT BACK", "REBOOT", "LISTS", "NOTE")
+    output.table(head, [_format_node(name, report) for name, report in reports.items()], right=(1, 2, 3, 4, 6))
+    for name, report in reports.items():
+        _print_last_upgrade(name, report)
+    output.flush()
+    _print_fixes(context, fleet, reports)
+
+
+def _print_packages(fleet: FleetCore, reports: Mapping[str, NodeUpdates], only_security: bool) -> None:
+    """Print one row for each pending update, with all nodes that lack it."""
     from ...ops.upgrade_results import group_packages
 
-    packages = [
-        (package.name, package.old, package.new, "security" * package.security, package.state, fleet.fold(nodes))
-        for package, nodes in group_packages(reports.values())
-        if package.security or not security
-    ]
-    if packages:
-        output.table(("PACKAGE", "INSTALLED", "AVAILABLE", "KIND", "STATE", "NODES"), packages)
+    rows = []
+    for package, nodes in group_packages(reports.values()):
+        if package.security or not only_security:
+            kind = "security" if package.security else ""
+            rows.append((package.name, package.old, package.new, kind, package.state, fleet.fold(nodes)))
+    if rows:
+        output.table(("PACKAGE", "INSTALLED", "AVAILABLE", "KIND", "STATE", "NODES"), rows)
         output.data("")
-    rows = [
-        (
-            name,
-            report.format_count("updates"),
-            report.format_count("updates.security"),
-            *(str(report.count(state) or "-") * bool(report.pending) for state in ("held", "kept-back")),
-            ("needed" if report.reboot else "-") * bool(report.pending),
-            report.format_age(),
-            report.describe(),
-        )
-        for name, report in reports.items()
-    ]
-    output.table(("NODE", "UPDATES", "SECURITY", "HELD", "KEPT BACK", "REBOOT", "LISTS", "NOTE"), rows, (1, 2, 3, 4, 6))
+
+
+def _format_node(name: str, report: NodeUpdates) -> tuple[str, ...]:
+    """Return a node's row. A dash means "none", and an empty cell "unknown"."""
+    held = ""
+    kept_back = ""
+    reboot = ""
+    if report.pending:
+        held = str(report.count("held") or "-")
+        kept_back = str(report.count("kept-back") or "-")
+        reboot = "needed" if report.reboot else "-"
+    updates = report.format_count("updates")
+    security = report.format_count("updates.security")
+    return name, updates, security, held, kept_back, reboot, report.format_age(), report.describe()
+
+
+def _print_last_upgrade(name: str, report: NodeUpdates) -> None:
+    """Describe a node's last finished upgrade, if it is recent or has had a problem."""
+    last = report.last
+    if not last or last.state == "running":
+        return
+    age = time.time() - last.time
+    went_well = last.state == "ok" and not last.failed_units
+    if went_well and age >= RECENT:
+        return
+
+    text = f"{name}: last upgrade, {duration(age)} ago: {last.describe()}"
+    for path in last.kept_files:  # the package's new version of an edited file, such as `/etc/app.conf.dpkg-dist`
+        edited_file, _, _suffix = path.rpartition(".")
+        text += f"; kept your {edited_file}"
+    output.data(clean(text))
+
+
+def _print_fixes(context: CliContext, fleet: FleetCore, reports: Mapping[str, NodeUpdates]) -> None:
+    """Suggest --refresh for the nodes with old package lists, and --apply for those with broken packages."""
+    outdated = []
+    broken = []
     for name, report in reports.items():
-        last = report.last
-        if last and last.state != "running":
-            age = time.time() - last.time
-            if age < RECENT or last.state != "ok" or last.failed_units:
-                kept = "".join(f"; kept your {path.rpartition('.')[0]}" for path in last.kept_files)
-                output.data(clean(f"{name}: last upgrade, {duration(age)} ago: {last.describe()}{kept}"))
-    output.flush()
-    old = [
-        name
-        for name, report in reports.items()
-        if report.pending and report.pending.system.has_old_lists and not report.error
-    ]
-    broken = [name for name, report in reports.items() if report.broken]
-    for names, option in ((old, "--refresh"), (broken, "--apply")):
+        if report.pending and report.pending.system.has_old_lists and not report.error:
+            outdated.append(name)
+        if report.broken:
+            broken.append(name)
+
+    for names, option in ((outdated, "--refresh"), (broken, "--apply")):
         if names:
-            output.note(clean(f"fix: {format_command(context, 'updates', fleet.fold(names), option)}"))
+            fix = format_command(context, "updates", fleet.fold(names), option)
+            output.note(clean(f"fix: {fix}"))

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .. import output, passwords
 from ..base import CliContext, as_json, selection_options, subcommand
 from ..operations import open_fleet, print_document, run_operation
+
+if TYPE_CHECKING:
+    from ...fleet.core import FleetCore
+    from ...ops.accounts import Account, NodeAccounts
 
 
 @subcommand("users")
@@ -27,35 +32,61 @@ def command(context: CliContext, as_json: bool, **options: Any) -> int:
     ending = run_operation(fleet, ListAccounts(), options)
     reports = [NodeAccounts.from_outcome(outcome) for outcome in ending.outcomes.values()]
     groups = group_accounts(reports)
+
     if as_json:
         print_document([asdict(report) for report in reports])
     elif groups:
-        rows = [
-            (
-                account.name,
-                fleet.fold(nodes),
-                str(account.uid),
-                "?" if account.keys is None else str(len(account.keys)),
-                account.sudo or "?",
-                account.format_last_login(),
-                account.expires or "-",
-                account.format_login(),
-            )
-            for account, nodes in groups
-        ]
-        output.table(("USER", "NODES", "UID", "KEYS", "SUDO", "LAST LOGIN", "EXPIRES", "SSH LOGIN"), rows, (2, 3))
-        keys: dict[tuple[str, ...], list[str]] = {}
-        for account, nodes in groups:
-            for key in account.keys or ():
-                keys.setdefault((account.name, key.type, key.fingerprint, key.comment), []).extend(nodes)
-        if keys:
-            output.data("")
-            rows_of_keys = [(name, fleet.fold(nodes), *key) for (name, *key), nodes in keys.items()]
-            output.table(("USER", "NODES", "KEY", "FINGERPRINT", "COMMENT"), rows_of_keys)
+        _print_accounts(fleet, groups)
+        _print_keys(fleet, groups)
     output.flush()
-    names = find_differing_uids(account for account, _ in groups)
-    if names:
-        output.warning(f"the uid differs between nodes: {', '.join(names)}")
-    for note in dict.fromkeys(report.note for report in reports if report.note):
-        output.warning(f"{fleet.fold(report.node for report in reports if report.note == note)}: {note}")
+
+    users = find_differing_uids(account for account, _ in groups)
+    if users:
+        output.warning("the uid differs between nodes: " + ", ".join(users))
+    _print_notes(fleet, reports)
     return ending.choose_status()
+
+
+def _print_accounts(fleet: FleetCore, groups: Sequence[tuple[Account, list[str]]]) -> None:
+    """Print the table of accounts. Each of `groups` is an account, and the nodes on which it is the same."""
+    rows = [
+        (
+            account.name,
+            fleet.fold(nodes),
+            str(account.uid),
+            "?" if account.keys is None else str(len(account.keys)),
+            account.sudo or "?",
+            account.format_last_login(),
+            account.expires or "-",
+            account.format_login(),
+        )
+        for account, nodes in groups
+    ]
+    head = ("USER", "NODES", "UID", "KEYS", "SUDO", "LAST LOGIN", "EXPIRES", "SSH LOGIN")
+    output.table(head, rows, right=(2, 3))
+
+
+def _print_keys(fleet: FleetCore, groups: Sequence[tuple[Account, list[str]]]) -> None:
+    """Print one row for each key of each user, with all nodes that accept it."""
+    nodes_by_key: dict[tuple[str, str, str, str], list[str]] = {}
+    for account, nodes in groups:
+        for key in account.keys or ():
+            nodes_by_key.setdefault((account.name, key.type, key.fingerprint, key.comment), []).extend(nodes)
+    if not nodes_by_key:
+        return
+
+    rows = []
+    for (user, key_type, fingerprint, comment), nodes in nodes_by_key.items():
+        rows.append((user, fleet.fold(nodes), key_type, fingerprint, comment))
+    output.data("")
+    output.table(("USER", "NODES", "KEY", "FINGERPRINT", "COMMENT"), rows)
+
+
+def _print_notes(fleet: FleetCore, reports: Sequence[NodeAccounts]) -> None:
+    """Print each note once, as a warning, with all nodes that it is about."""
+    nodes_by_note: dict[str, list[str]] = {}
+    for report in reports:
+        if report.note:
+            nodes_by_note.setdefault(report.note, []).append(report.node)
+    for note, nodes in nodes_by_note.items():
+        output.warning(f"{fleet.fold(nodes)}: {note}")

@@ -1,4 +1,11 @@
-"""`gridtui watch`: run or install the background monitor, and answer the command lines that `watch_socket` forwards to it."""
+"""`gridtui watch`: run or install the background monitor, and answer the checks of other gridtui processes.
+
+While the monitor runs, `gridtui check` is its client: it sends its command line, directory and environment over a
+socket (`_base/watch_socket.py`), and prints the answer. The monitor declines a check to which it might give another
+answer than the client would get itself. The client then contacts the nodes on its own.
+
+To reload, the monitor opens a new fleet, called the successor, and goes on with that.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +31,7 @@ if TYPE_CHECKING:
     from ...fleet import SecretPrompt
     from ...fleet.core import FleetCore
     from ...servers.watch.server import Reply, WatchServer
+    from .check import CheckOptions
 
 SETTINGS_INTERVAL = 2.0
 """Seconds between reads of the settings."""
@@ -37,7 +45,10 @@ _MAY_DIFFER = (
     "GRIDTUI_SERVICE",
     "ANSIBLE_LOCAL_TEMP",
 )
-"""Variables that are compared by their effect, have none on a check, or adapt the monitor to its systemd unit."""
+"""Variables in which a client may differ from the monitor.
+
+They are compared by their effect instead, or have no effect on a check, or adapt the monitor to its systemd unit.
+"""
 
 
 @subcommand("watch")
@@ -52,23 +63,46 @@ def command(
 ) -> int:
     """Monitor all nodes until stopped: record their history and send notifications.
 
-    While it runs, `check` and the dashboard use its connections. It follows changes to the inventory and settings. Without a terminal,
-    SIGHUP reconnects, even after rejected logins.
+    While it runs, `check` and the dashboard use its connections. It follows changes to the inventory and settings.
+    Without a terminal, SIGHUP reconnects, even after rejected logins.
     """
-    actions = [name for name, chosen in (("install", install), ("remove", remove), ("print", print_unit)) if chosen]
+    actions = []
+    if install:
+        actions.append("install")
+    if remove:
+        actions.append("remove")
+    if print_unit:
+        actions.append("print")
     if len(actions) > 1:
         raise UsageError("cannot combine --install, --remove and --print-unit")
     url = invocation.parse_notify_option(url, install)
-    if actions:
-        from ..units import manage_watch_unit
-        from .cron import release_key, require_removable_key
 
-        if install:
-            _require_roles(context, jobs, export)
-        if remove:
-            require_removable_key(context)
-        status = manage_watch_unit(context, actions[0], ["--jobs"] * jobs + ["--export"] * export, url)
-        return release_key(context) if remove else status
+    if actions:
+        return _manage_service(context, actions[0], jobs, export, url)
+    return _run_monitor(context, jobs, export)
+
+
+def _manage_service(context: CliContext, action: str, jobs: bool, export: bool, notify_url: str | None) -> int:
+    """Carry out `install`, `remove` or `print` for the monitor's systemd service. Return the exit status."""
+    from ..units import manage_watch_unit
+    from .cron import release_key, require_removable_key
+
+    if action == "install":
+        _require_roles(context, jobs, export)
+    elif action == "remove":
+        require_removable_key(context)
+
+    arguments = []
+    if jobs:
+        arguments.append("--jobs")
+    if export:
+        arguments.append("--export")
+    status = manage_watch_unit(context, action, arguments, notify_url)
+    return release_key(context) if action == "remove" else status
+
+
+def _run_monitor(context: CliContext, jobs: bool, export: bool) -> int:
+    """Monitor until a signal arrives, and return the exit status. A failure to start is sent as an alert."""
     from ..prompts import passphrase_prompt
     from ..service.startup import StartupAlert
 
@@ -82,6 +116,7 @@ def command(
         raise
     alert.resolve(fleet.settings.notify)
     context.warn_of_network_state()
+
     root = click.get_current_context().find_root().command
     assert isinstance(root, click.Group)
     try:
@@ -89,12 +124,13 @@ def command(
     except KeyboardInterrupt:
         return exits.INTERRUPTED
     except SystemExit as stop:
-        if stop.code != exits.TERMINATED:  # which systemd would count as a failure
+        if stop.code != exits.TERMINATED:  # after SIGTERM, exit with 0: systemd would count 143 as a failure
             raise
     return exits.OK
 
 
 def _require_roles(context: CliContext, jobs: bool, export: bool) -> None:
+    """Raise GridtuiError if the monitor cannot also do what --jobs and --export ask for."""
     if jobs:
         context.settings().guard.allow_changes()
     if export and not find_spec("prometheus_client"):
@@ -109,38 +145,47 @@ def _log(text: str) -> None:
 
 
 async def _watch(context: CliContext, fleet: FleetCore, root: click.Group, jobs: bool, export: bool) -> None:
+    """Run the monitor for ever, each time with the latest fleet. `root` is the command that parses clients' lines."""
     import asyncio
 
     from ...servers.watch.server import WatchServer
 
     hangup = asyncio.Event()
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup
-        # On a terminal, the signal means that its window was closed.
-        on_hangup = partial(signal.raise_signal, signal.SIGTERM) if any(map(os.isatty, (0, 1, 2))) else hangup.set
+        # On a terminal, the signal means that its window was closed. Otherwise it asks for a reload.
+        has_terminal = os.isatty(0) or os.isatty(1) or os.isatty(2)
+        on_hangup = partial(signal.raise_signal, signal.SIGTERM) if has_terminal else hangup.set
         asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, on_hangup)
+
     while True:
         fleet.live.notifies = True
         successor = asyncio.create_task(_await_successor(context, fleet, hangup, jobs))
         try:
-            await WatchServer(fleet, partial(_answer_check, root), _log, jobs=jobs, export=export).run(successor)
+            server = WatchServer(fleet, partial(_answer_check, root), _log, jobs=jobs, export=export)
+            await server.run(successor)  # it returns when there is a successor
         finally:
             successor.cancel()
         fleet = successor.result()
 
 
 def _open_fleet(context: CliContext, ask: SecretPrompt | None) -> FleetCore:
-    """Raises GridtuiError for everything that would prevent monitoring."""
+    """Open the fleet, and raise GridtuiError for everything that would prevent monitoring it."""
     from ...monitor import health
     from ...monitor.health.policies import bind_policies
 
     fleet = context.fleet(ask=ask)
+    # These two are called only for their errors.
     health.rules_by_node(fleet.nodes.values(), fleet.settings)
     bind_policies(fleet.settings, fleet.inventory)
     return fleet
 
 
 async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asyncio.Event, jobs: bool) -> FleetCore:
-    """Return a new fleet after `hangup`, a change of the settings or a move of the inventory. An invalid one never ends the running one."""
+    """Wait for a reason to reload, and return the new fleet.
+
+    The reasons are `hangup`, a change of the settings, and a move of the inventory. If the new settings or inventory
+    are invalid, that is logged, and the running fleet goes on.
+    """
     import asyncio
 
     from ...inventory.identity import find_move, find_origin
@@ -148,56 +193,50 @@ async def _await_successor(context: CliContext, fleet: FleetCore, hangup: asynci
 
     origin = find_origin(fleet.inventory)
 
-    def reopen(forced: bool) -> FleetCore | None:
-        if find_move(fleet.inventory.sources) or find_origin(fleet.inventory) != origin:
+    def reopen_if_needed(is_forced: bool) -> FleetCore | None:
+        has_moved = bool(find_move(fleet.inventory.sources)) or find_origin(fleet.inventory) != origin
+        if has_moved:
             context.sources = fleet.inventory.sources
-            forced = True
+
         new = context.settings()
         old = fleet.access.configured
-        changed = describe_monitoring(new) != describe_monitoring(old)
-        changed |= jobs and (new.jobs, new.guard) != (old.jobs, old.guard)
-        return _open_fleet(context, fleet.access.ask) if forced or changed else None
+        monitoring_changed = describe_monitoring(new) != describe_monitoring(old)
+        dispatching_changed = jobs and (new.jobs != old.jobs or new.guard != old.guard)
+        if is_forced or has_moved or monitoring_changed or dispatching_changed:
+            return _open_fleet(context, fleet.access.ask)
+        return None
 
-    reported = ""
+    logged_error = ""
     while True:
         with suppress(TimeoutError):
             await asyncio.wait_for(hangup.wait(), SETTINGS_INTERVAL)
-        forced = hangup.is_set()
+        is_forced = hangup.is_set()
         hangup.clear()
         try:
-            successor = await asyncio.to_thread(reopen, forced)
+            successor = await asyncio.to_thread(reopen_if_needed, is_forced)
             if successor:
                 _log("reloading")
                 return successor
         except GridtuiError as error:
-            if forced or str(error) != reported:
-                _log(f"not reloaded: {(reported := str(error))}")
+            if is_forced or str(error) != logged_error:
+                logged_error = str(error)
+                _log(f"not reloaded: {logged_error}")
 
 
 async def _answer_check(root: click.Group, server: WatchServer, request: Any, reply: Reply) -> None:
+    """Do the work of a client's `gridtui check`: send it the report, and then notify. Raises CheckDeclined."""
     import asyncio
 
-    from ... import inventory
-    from ...inventory.identity import is_same_inventory
     from ...monitor import health
-    from ...servers.watch.checks import CheckDeclined, describe_age
-    from ...settings import describe_monitoring
+    from ...servers.watch.checks import describe_age
     from ..service.startup import StartupAlert
     from . import check
 
-    args, directory, environ, terminal = request
+    args, directory, environ, has_terminal = request
     fleet = server.fleet
     cwd = Path(directory)
-    if _describe_environment(environ, cwd) != _describe_environment(os.environ, Path()):
-        raise CheckDeclined("it has other GRIDTUI_* or ANSIBLE_* variables, directories or ansible.cfg")
-    context, options = _parse_check(root, args)
-    sources = [cwd / source for source in inventory.find(context.sources, cwd, environ)]
-    config = context.config or environ.get("GRIDTUI_CONFIG")
-    context.config = cwd / config if config else None
-    if options.direct or not await asyncio.to_thread(is_same_inventory, sources, fleet.inventory):
-        raise CheckDeclined
-    if describe_monitoring(context.settings()) != describe_monitoring(fleet.access.configured):
-        raise CheckDeclined("it has other settings")
+    context, options, sources = await _accept_check(root, fleet, args, cwd, environ)
+
     warnings: list[str] = []
     outbox = check.open_outbox(context, options)
     report = await server.checks.check(
@@ -206,51 +245,102 @@ async def _answer_check(root: click.Group, server: WatchServer, request: Any, re
         health.parse_thresholds(options.warn, "--warn"),
         health.parse_thresholds(options.crit, "--crit"),
         damp=options.damped,
-        is_unattended=options.damped and not terminal,
+        is_unattended=options.damped and not has_terminal,
         max_runtime=options.max_runtime - check.MIN_RUNTIME,
         all_metrics=options.format in ("json", "prometheus"),
         agent=environ.get("SSH_AUTH_SOCK", ""),
         warnings=[*context.warnings, *fleet.inventory.warnings, *options.warnings],
         on_warning=warnings.append,
     )
-    if terminal and (age := describe_age(report)):
-        warnings.append(age)
-    named = sources if context.sources or environ.get("GRIDTUI_INVENTORY") else ()
-    text = check.render_report(report, options, context, fleet, named, terminal and output.allows_colour(environ))
-    await reply((int(report.state), text, list(map(clean, warnings)), str(cwd / options.file) if options.file else ""))
+    age_warning = describe_age(report) if has_terminal else ""
+    if age_warning:
+        warnings.append(age_warning)
+
+    is_inventory_named = context.sources or environ.get("GRIDTUI_INVENTORY")
+    named_sources = sources if is_inventory_named else ()
+    is_coloured = has_terminal and output.allows_colour(environ)
+    text = check.render_report(report, options, context, fleet, named_sources, is_coloured)
+    output_file = str(cwd / options.file) if options.file else ""
+    await reply((int(report.state), text, [clean(warning) for warning in warnings], output_file))
+
     if outbox:
         await asyncio.to_thread(check.start_heartbeat, outbox, server.log)
         await asyncio.to_thread(StartupAlert(context, server.log, environ).resolve, outbox.settings)
         await asyncio.to_thread(check.notify_report, outbox, fleet, report, options, server.log)
 
 
+async def _accept_check(
+    root: click.Group, fleet: FleetCore, args: list[str], cwd: Path, environ: Mapping[str, str]
+) -> tuple[CliContext, CheckOptions, list[Path]]:
+    """Return the global options of a client's check, its own options, and the files of its inventory.
+
+    Raise CheckDeclined for --direct, and if the client's environment, inventory or settings are not the monitor's.
+    """
+    import asyncio
+
+    from ... import inventory
+    from ...inventory.identity import is_same_inventory
+    from ...servers.watch.checks import CheckDeclined
+    from ...settings import describe_monitoring
+
+    if _describe_environment(environ, cwd) != _describe_environment(os.environ, Path()):
+        raise CheckDeclined("it has other GRIDTUI_* or ANSIBLE_* variables, directories or ansible.cfg")
+
+    context, options = _parse_check(root, args)
+    # Paths are relative to the client's directory.
+    sources = [cwd / source for source in inventory.find(context.sources, cwd, environ)]
+    config = context.config or environ.get("GRIDTUI_CONFIG")
+    context.config = cwd / config if config else None
+
+    if options.direct or not await asyncio.to_thread(is_same_inventory, sources, fleet.inventory):
+        raise CheckDeclined
+    if describe_monitoring(context.settings()) != describe_monitoring(fleet.access.configured):
+        raise CheckDeclined("it has other settings")
+    return context, options, sources
+
+
 def _describe_environment(environ: Mapping[str, str], cwd: Path) -> object:
-    """Return what changes the meaning of a command line, other than the names of the inventory and settings."""
+    """Return a value that is equal for two processes if a command line means the same in both.
+
+    The names of the inventory and of the settings file are not part of it.
+    """
     variables = {
         name: value
         for name, value in environ.items()
         if name.startswith(("GRIDTUI_", "ANSIBLE_")) and name not in _MAY_DIFFER
     }
     home = environ.get("HOME", "")
-    ansible = cwd / "ansible.cfg"
-    return variables, home, environ.get("XDG_CONFIG_HOME") or f"{home}/.config", ansible.exists() and ansible.resolve()
+    config_home = environ.get("XDG_CONFIG_HOME") or f"{home}/.config"
+    ansible_config = cwd / "ansible.cfg"
+    real_ansible_config = ansible_config.resolve() if ansible_config.exists() else None
+    return variables, home, config_home, real_ansible_config
 
 
-def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, Any]:
+def _parse_check(root: click.Group, args: list[str]) -> tuple[CliContext, CheckOptions]:
+    """Parse a client's command line without running it. Return the global options, and those of `check`.
+
+    Raise CheckDeclined for another command, for help and for usage errors: the client prints those itself.
+    """
     from ...servers.watch.checks import CheckDeclined
     from .check import CheckOptions
 
-    if not {"-h", "--help", "--version"}.isdisjoint(args):
+    if any(word in ("-h", "--help", "--version") for word in args):
         raise CheckDeclined
     context = CliContext(arguments=list(args))
     try:
-        outer = root.make_context("gridtui", list(args), obj=context)
-        name, *rest = root.make_parser(outer).parse_args(list(args))[1] or [""]
-        if name != "check" or not (check := root.get_command(outer, name)):
+        root_context = root.make_context("gridtui", list(args), obj=context)
+        _, words, _ = root.make_parser(root_context).parse_args(list(args))  # the words after the global options
+        if not words or words[0] != "check":
             raise CheckDeclined
-        options = CheckOptions(**check.make_context(name, rest, outer).params)
+        check_command = root.get_command(root_context, "check")
+        if not check_command:
+            raise CheckDeclined
+        check_context = check_command.make_context("check", words[1:], root_context)
+        options = CheckOptions(**check_context.params)
     except (click.ClickException, click.exceptions.Exit):
         raise CheckDeclined from None
-    context.config, context.host_keys = outer.params["config"], outer.params["host_keys"]
-    context.monitor_source = outer.params["source"]
+
+    context.config = root_context.params["config"]
+    context.host_keys = root_context.params["host_keys"]
+    context.monitor_source = root_context.params["source"]
     return context, options
