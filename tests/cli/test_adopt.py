@@ -1,4 +1,7 @@
-"""What `job adopt` refuses, and what it keeps. The node `a` is this machine, and moving queue.db away makes a new controller."""
+"""What `job adopt` refuses, and what it keeps.
+
+The node `a` is this machine, and moving queue.db away makes a new controller.
+"""
 
 import json
 import shutil

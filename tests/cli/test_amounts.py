@@ -1,4 +1,5 @@
-"""Every option, setting, variable and field that takes a duration or a size takes what `gridtui.model.amounts` reads."""
+"""Every option, setting, variable and field that takes a duration or a size takes what `gridtui.model.amounts`
+reads."""
 
 from __future__ import annotations
 

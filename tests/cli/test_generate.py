@@ -228,7 +228,8 @@ def test_icinga_validates_and_runs_the_command(program: Program) -> None:
         }}
         template Host "often" {{ check_command = "gridtui"; check_interval = 2s; retry_interval = 2s }}
         object Host "default" {{ import "often" }}
-        object Host "variable" {{ import "often"; vars.gridtui_where = "@render"; vars.gridtui_crit = ["uptime=1", "mem=100"] }}
+        object Host "variable" {{ import "often"; vars.gridtui_where = "@render"; \
+vars.gridtui_crit = ["uptime=1", "mem=100"] }}
         """
     )
     places = [f"-D{name}Dir={folder}" for name in ("Data", "Cache", "Log", "Spool", "InitRun", "Zones")]

@@ -37,7 +37,10 @@ def sshds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Sshd]]:
 
 @pytest.fixture
 def fleet(program: Program, sshds: list[Sshd]) -> Iterator[Path]:
-    """`here` is local, n1 and n2 use SSH, and `dead` is unreachable. Slots make placement ignore the test machine's load."""
+    """`here` is local, n1 and n2 use SSH, and `dead` is unreachable.
+
+    Slots make placement ignore the test machine's load.
+    """
     hosts = "".join(
         f"    n{at}: {{ansible_host: {sshd.address}, ansible_port: {sshd.port}, ansible_user: {sshd.user},"
         f" ansible_ssh_private_key_file: {sshd.identity},"

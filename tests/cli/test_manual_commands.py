@@ -56,7 +56,10 @@ def find_errors(page: str) -> list[str]:
 
 @pytest.fixture(autouse=True)
 def only_parse(monkeypatch, tmp_path):
-    """Skip the bodies of commands, and let a placeholder stand for a value of any type. Groups still parse their subcommands."""
+    """Skip the bodies of commands, and let a placeholder stand for a value of any type.
+
+    Groups still parse their subcommands.
+    """
     process_value = click.Parameter.process_value
 
     def accept_placeholder(parameter, ctx, value):
@@ -109,7 +112,8 @@ def test_a_wrong_command_is_found(page):
 
 def test_placeholders_and_mentions_are_accepted():
     page = (
-        "`gridtui push`, `gridtui playbook`, `gridtui job …`, `gridtui COMMAND --help`, `gridtui silence SEL --for TIME`\n"
+        "`gridtui push`, `gridtui playbook`, `gridtui job …`, `gridtui COMMAND --help`,"
+        " `gridtui silence SEL --for TIME`\n"
         "```sh\ngridtui exec -w NODE --fanout N --become-password-fd 3 3<FILE -- ls --any | sort --any\n```"
     )
     assert (len(find_commands(page)), find_errors(page)) == (6, [])

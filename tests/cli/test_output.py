@@ -54,7 +54,10 @@ def test_the_shape_of_the_others(program: Program, inventory: Path) -> None:
 def test_each_line_comes_when_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     """With PYTHONUNBUFFERED, as is common in containers."""
     monkeypatch.setenv("PYTHONUNBUFFERED", "1")
-    code = "import sys; from gridtui.cli import output; output.open_streams(); print('a'); sys.stderr.write('b'); import os; os._exit(0)"
+    code = (
+        "import sys; from gridtui.cli import output; output.open_streams();"
+        " print('a'); sys.stderr.write('b'); import os; os._exit(0)"
+    )
     done = subprocess.run([sys.executable, "-W", "ignore", "-c", code], capture_output=True, check=True)
     assert (done.stdout, done.stderr) == (b"a\n", b"b")
 

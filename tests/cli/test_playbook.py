@@ -1,4 +1,6 @@
-"""`gridtui playbook` as a process, with a real Ansible on this machine: exit statuses, JSON, folded output, guard rails."""
+"""`gridtui playbook` as a process, with a real Ansible on this machine: exit statuses, JSON, folded output, guard
+rails.
+"""
 
 from __future__ import annotations
 
@@ -161,7 +163,10 @@ def test_a_brief_board_shows_only_changes_and_messages(capsys):
     ],
 )
 def test_plays_run_where_ansible_would_run_them(program, inventory, tmp_path, words, ran):
-    play = "- {hosts: NAME, gather_facts: false, tasks: [{name: TASK, tags: mark, command: 'touch {{ playbook_dir }}/ran-{{ inventory_hostname }}'}]}\n"
+    play = (
+        "- {hosts: NAME, gather_facts: false, tasks: [{name: TASK, tags: mark,"
+        " command: 'touch {{ playbook_dir }}/ran-{{ inventory_hostname }}'}]}\n"
+    )
     plays = (
         play.replace("NAME", hosts).replace("TASK", task) for hosts, task in (("localhost", "here"), ("all", "nodes"))
     )

@@ -1,4 +1,6 @@
-"""`gridtui push` and `gridtui pull` as processes, against real sshd: exit statuses, JSON, guard rails, and that nothing is left."""
+"""`gridtui push` and `gridtui pull` as processes, against real sshd: exit statuses, JSON, guard rails, and that nothing
+is left.
+"""
 
 from __future__ import annotations
 

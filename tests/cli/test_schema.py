@@ -1,4 +1,7 @@
-"""`gridtui schema`. `tests/json_schemas.py` validates the output of all tests in this folder; these add the commands that they miss."""
+"""`gridtui schema`.
+
+`tests/json_schemas.py` validates the output of all tests in this folder; these add the commands that they miss.
+"""
 
 from __future__ import annotations
 

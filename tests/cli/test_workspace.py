@@ -1,4 +1,7 @@
-"""Runs in a workspace give what local runs give. The nodes are servers on this machine, with homes and clocks of their own."""
+"""Runs in a workspace give what local runs give.
+
+The nodes are servers on this machine, with homes and clocks of their own.
+"""
 
 import os
 import random
@@ -240,7 +243,8 @@ def test_a_growing_log_goes_along_as_it_was(run, project, size):
 
 def test_git_gives_the_local_answers(program, run, project, tmp_path):
     def compare():
-        command = "git rev-parse HEAD --abbrev-ref HEAD; git describe --dirty --long; git status -suno; git diff HEAD; git log --oneline"
+        command = "git rev-parse HEAD --abbrev-ref HEAD; git describe --dirty --long"
+        command += "; git status -suno; git diff HEAD; git log --oneline"
         command += "; git -C lib describe --always --dirty; git submodule status | cut -c 1-45"
         assert run("--", command).stdout == subprocess.check_output(command, shell=True, cwd=project, text=True)
 

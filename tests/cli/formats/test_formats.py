@@ -78,8 +78,8 @@ def test_counts_put_each_node_into_one_place() -> None:
     nodes += [down("g", maintenance=True), replace(up("h"), verdict=replace(up("h").verdict, maintenance=True))]
     counts = report(*nodes).counts
     assert counts == {
-        "total": 8, "up": 4, "ok": 2, "warning": 1, "critical": 1, "down": 1, "unknown": 1, "blamed": 1, "maintenance": 1,
-        "silenced": 0, "acknowledged": 0, "asleep": 0, "rebooting": 0,
+        "total": 8, "up": 4, "ok": 2, "warning": 1, "critical": 1, "down": 1, "unknown": 1, "blamed": 1,
+        "maintenance": 1, "silenced": 0, "acknowledged": 0, "asleep": 0, "rebooting": 0,
     }  # fmt: skip
 
 

@@ -1,5 +1,6 @@
-"""The plugin output, held to a strict parser written from the monitoring-plugins guidelines ("Plugin Output for Nagios",
-"Threshold and Ranges", "Performance data") and from Nagios's order of text and performance data over several lines.
+"""The plugin output, held to a strict parser written from the monitoring-plugins guidelines ("Plugin Output for
+Nagios", "Threshold and Ranges", "Performance data") and from Nagios's order of text and performance data over several
+lines.
 """
 
 from __future__ import annotations
