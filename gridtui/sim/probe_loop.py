@@ -13,6 +13,7 @@ import uuid
 from collections.abc import Callable
 
 from ..monitor import probes
+from ..monitor.probes.loop import END_MARK
 from . import chores, proc
 from .machine import NOTEBOOK, Machine
 from .population import Hardware
@@ -187,6 +188,7 @@ _MAX_LINE = 1 << 18
 _NONCE = re.compile(rb"[0-9a-f]{32}")
 _TICK = re.compile(rb"(\d{1,18}) (fast|gpu|slow)")
 _SEPARATOR = probes.SEPARATOR.decode()
+_END_OF_SCRIPT = END_MARK.encode()
 _OVERHEAD = "/proc/self/stat"
 
 
@@ -202,6 +204,7 @@ class SimProbeLoop:
         self.stderr = b""
         self._machine = machine
         self._buffer = b""
+        self._script = b""
         self._nonce = ""
         self._blocks = 0
         self._sections: dict[probes.Tier, tuple[str, ...]] = {}
@@ -209,14 +212,17 @@ class SimProbeLoop:
     def feed(self, data: bytes) -> bytes:
         self._buffer += data
         *lines, self._buffer = self._buffer.split(b"\n")
-        if len(self._buffer) > _MAX_LINE:
+        if len(self._script) + len(self._buffer) > _MAX_LINE:
             self.status = 2
+            self._script = b""
             self._buffer = b""
         replies = []
         for line in lines:
             if not self._nonce:
-                if b" dd bs=" not in line:  # the line that reads the script
-                    self._start(line)
+                self._script += line
+                if line.endswith(_END_OF_SCRIPT):
+                    self._start(self._script)
+                    self._script = b""
             elif tick := _TICK.fullmatch(line):
                 replies.append(self._block(int(tick[1]), probes.Tier(tick[2].decode())))
         return "".join(replies).encode()
@@ -237,7 +243,7 @@ class SimProbeLoop:
             self._sections[tier] = tuple(
                 section
                 for probe in probes.PROBES
-                if probe.tier in _INCLUDED_TIERS[tier] and probe.fragment and probe.fragment in text
+                if probe.tier in _INCLUDED_TIERS[tier] and f"{probe.function}()" in text
                 for section in probe.sections
             )
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from ...model import Unsupported
 from .frame import Tier
-from .probe import Probe, marker
+from .probe import Probe
 
 _NUMBER = rb"(\d{1,20})"
 _IO = re.compile(rb"^(\d+):(\d+) (?:rbytes=N wbytes=N|Read N\n\S+ Write N)".replace(b"N", _NUMBER), re.M)
@@ -110,21 +110,4 @@ def read_host_available(meminfo: bytes) -> float:
     return math.inf if kibibytes is None else 1024.0 * kibibytes
 
 
-# Only a cgroup below the root has memory.current (v2), or lacks release_agent (v1). `loop` replaces the host's files in $F.
-SETUP = (
-    'G=/sys/fs/cgroup; C=; if [ -e $G/memory.current ]; then C="$G/memory.current $G/memory.stat $G/cpu.stat $G/io.stat"; '
-    "elif [ -e $G/memory/memory.usage_in_bytes ] && [ ! -e $G/memory/release_agent ]; then "
-    'C="$G/memory/memory.usage_in_bytes $G/memory/memory.stat $G/cpuacct/cpuacct.stat $G/blkio/blkio.throttle.io_service_bytes_recursive"; fi'
-)
-_FUNCTION = (
-    'cg() { echo "cpus $(nproc)"; if [ -e "${C##* }" ]; then echo io; fi; '
-    "grep -s . /proc/1/stat $G/memory.max $G/cpu.max $G/memory/memory.limit_in_bytes $G/cpu/cpu.cfs_quota_us $G/cpu/cpu.cfs_period_us; "
-    # The first look often sees only our own login.
-    "for i in 1 2; do set +f; set -- /proc/[0-9]*/task/*/stat; set -f; "
-    """x=; c=0; IFS=$nl; for r in $(grep -ls ') [RD] ' "$@"); do case $r in /proc/$$/*|/proc/$PPID/*) continue;; esac; """
-    "x=$x$r$nl; [ $((c += 1)) -lt 4000 ] || break; done; IFS=' '; "
-    """if [ -z "$x" ] || [ $i = 2 ]; then break; fi; sleep 0.1; done; printf 'tasks %s\\n%s' $# "$x"; }"""
-)
-_SHELL = f'{marker("cgroup")}; if [ "$V" ]; then cg; fi'
-
-PROBE = Probe("cgroup", Tier.FAST, parse, sections=("cgroup",), setup=_FUNCTION, fragment=_SHELL)
+PROBE = Probe("cgroup", Tier.FAST, parse, sections=("cgroup",))

@@ -14,10 +14,10 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import cache
 from pathlib import Path
 from typing import Any
 
+from ..._base.scripts import read_stripped_script
 from ...model import Reading, clean
 from ..blind_spots import FIND_HANG, PLAYBOOK, suggest_ignoring
 from ..health.report import BlindSpot
@@ -75,17 +75,17 @@ class Result:
         )
 
 
-@cache
-def _read_script() -> bytes:
-    return b"".join(Path(__file__).with_name(name).read_bytes() for name in ("reports.sh", "commands.sh"))
-
-
 def build_input(function: str, *words: str, sudo: bool, refused: Iterable[str] = ()) -> bytes:
-    """Return the input for `SHELL`. Only a custom check keeps the login's locale."""
-    setup = "" if function == "plugin" else "export LC_ALL=C; exec 2>/dev/null; "
-    setup += f"refused={shlex.quote(' '.join(refused))}; "
-    call = f"{setup}sudo='{'sudo -n' * sudo}'; echo; echo @gridtui; {shlex.join((function, *words))} </dev/null; exit\n"
-    return _read_script() + call.encode(errors="replace")
+    """Return the input for `SHELL`, which calls query_FUNCTION of commands.sh with the arguments `words`.
+
+    `sudo` allows the use of `sudo -n`, except for the programs in `refused`.
+    """
+    folder = Path(__file__).parent
+    functions = read_stripped_script(folder / "reports.sh", folder / "commands.sh")
+    sudo_prefix = shlex.quote("sudo -n" if sudo else "")
+    refused_programs = shlex.quote(" ".join(refused))
+    call = shlex.join(("run_query", function, *words))
+    return f"{functions}sudo={sudo_prefix}\nrefused={refused_programs}\n{call}\n".encode(errors="replace")
 
 
 def strip_noise(stdout: bytes) -> bytes | None:

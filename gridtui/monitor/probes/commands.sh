@@ -1,102 +1,284 @@
-# The queries that are too slow or too risky for the probe loop. Each runs in a session of its own: see `commands.py`.
-# They follow `reports.sh`. $sudo is `sudo -n` if the node may be asked that way, and $refused lists what it has refused.
+# The queries that are too slow or too risky for the probe loop. Each runs in an SSH session of its own.
+#
+# commands.py sends reports.sh, this file, and then a call of run_query. It also parses the output, and sets:
+#   $sudo      `sudo -n` if the node may be asked that way, or else empty
+#   $refused   the programs for which sudo has recently refused
+# reports.sh defines the reports that need root (report_NAME), and `limit SECONDS COMMAND...`, list_disks,
+# inspect_containers, has_docker and has_podman. It puts $as before the programs that need root.
+# These functions do without `local`, which ksh93 lacks.
 : "${sudo=}" "${refused=}"
 PATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/snap/bin
 
-# try_sudo PROGRAM [ARGUMENT]. Nodes log each refusal, and may mail it to root.
+# run_query NAME [ARGUMENT...]: call query_NAME, and exit with its status.
+# The line `@gridtui` separates its output from what the login shell has printed.
+run_query() {
+    query_name=$1
+    shift
+    # Only a custom check keeps the login's locale and its standard error.
+    if [ "$query_name" != plugin ]; then
+        export LC_ALL=C
+        exec 2>/dev/null
+    fi
+    echo
+    echo @gridtui
+    "query_$query_name" "$@" </dev/null
+    exit
+}
+
+# ---- Becoming root ----
+
+# try_sudo PROGRAM [ARGUMENT]: run it through $sudo, and succeed if it does. With an ARGUMENT, this is only a test, and
+# the output is dropped. Nodes log each refusal and may mail it to root. So a refusal is reported as `@refused NAME`,
+# and the programs in $refused are not tried again.
 try_sudo() {
-    case " $refused " in *" ${1##*/} "*) return 1 ;; esac
+    program_name=${1##*/}
+    case " $refused " in
+        *" $program_name "*) return 1 ;;
+    esac
     [ "$sudo" ] || return 1
-    if [ $# = 1 ]; then $sudo "$1"; else $sudo "$@" >/dev/null; fi && return
-    [ $? != 1 ] || echo "@refused ${1##*/}" # the script exits with 2 if it is too old for a report
+
+    if [ $# = 1 ]; then
+        $sudo "$1"
+    else
+        $sudo "$@" >/dev/null
+    fi
+    # sudo refuses with 1. The script of the playbook `visibility` exits with 2 if it is too old for a report.
+    case $? in
+        0) return 0 ;;
+        1) echo "@refused $program_name" ;;
+    esac
     return 1
 }
 
-# report_as_root REPORT PROGRAM: use the script of the playbook `visibility`, or else sudo for the program itself.
-# shellcheck disable=SC2034
+# report_as_root REPORT PROGRAM: print a report of reports.sh, for which PROGRAM must run as root.
+# Uses the script of the playbook `visibility`, or else sudo for the program itself. Prints `@denied PROGRAM` if neither
+# works. This is a subshell, so that $as does not stay set.
 report_as_root() (
-    script=/usr/libexec/gridtui-visibility
+    report=$1
+    program=$2
+    visibility_script=/usr/libexec/gridtui-visibility
+
     if [ "$(id -u)" != 0 ]; then
-        if grep -qs '^NoNewPrivs:.1' /proc/self/status; then printf '@confined\n@denied %s\n' "$2" && return; fi
-        [ -x $script ] && echo "$1" | try_sudo $script && return
-        try_sudo "$2" --version || { echo "@denied $2" && return; }
+        # With NoNewPrivileges, sudo cannot work.
+        if grep -qs '^NoNewPrivs:.1' /proc/self/status; then
+            printf '@confined\n@denied %s\n' "$program"
+            return
+        fi
+        if [ -x $visibility_script ] && echo "$report" | try_sudo $visibility_script; then
+            return
+        fi
+        if ! try_sudo "$program" --version; then
+            echo "@denied $program"
+            return
+        fi
+        # shellcheck disable=SC2034
         as=$sudo
     fi
-    "report_$1"
+    "report_$report"
 )
 
-# plugin SECONDS COMMAND. Through a pipe, because sudo logs arguments and other users can read them.
-plugin() {
-    # shellcheck disable=SC2016,SC2086
-    printf 'echo @started; PATH=$PATH:%s\n{ %s\n} </dev/null\n' \
-        /usr/lib/nagios/plugins:/usr/lib64/nagios/plugins:/usr/lib/monitoring-plugins:/usr/local/nagios/libexec "$2" |
-        if timeout -k 1 5 true 2>/dev/null; then $sudo timeout -k 1 "$1" /bin/sh -s; else $sudo timeout "$1" /bin/sh -s; fi
+# ---- Custom checks ----
+
+# query_plugin SECONDS COMMAND: print `@started`, and run the command of a custom check for at most SECONDS.
+# The command goes through a pipe, because sudo logs arguments and other users can read them.
+query_plugin() {
+    check_seconds=$1
+    check_command=$2
+    plugin_folders=/usr/lib/nagios/plugins:/usr/lib64/nagios/plugins
+    plugin_folders=$plugin_folders:/usr/lib/monitoring-plugins:/usr/local/nagios/libexec
+
+    # shellcheck disable=SC2016
+    printf 'echo @started; PATH=$PATH:%s\n{ %s\n} </dev/null\n' "$plugin_folders" "$check_command" |
+        run_input "$check_seconds"
 }
 
-disks() {
-    list_disks
-    if command -v smartctl >/dev/null; then report_as_root disks smartctl; else echo '@missing smartctl'; fi
-}
-
-space() { report_as_root space stat; }
-
-# Each list begins with `@source NAME`, and ends with `@complete` if it is.
-containers() {
-    if command -v docker >/dev/null; then
-        echo '@source docker'
-        if [ -S "${XDG_RUNTIME_DIR-}/docker.sock" ]; then inspect_containers docker; fi
-        echo '@source root-docker'
-        if [ -w /run/docker.sock ]; then report_docker; elif has_docker; then report_as_root docker docker; fi
+# run_input SECONDS: run the input as a shell script, through $sudo and for at most SECONDS.
+# An old `timeout` lacks -k, which kills a program that ignores the first signal.
+run_input() {
+    if timeout -k 1 5 true 2>/dev/null; then
+        $sudo timeout -k 1 "$1" /bin/sh -s
+    else
+        $sudo timeout "$1" /bin/sh -s
     fi
-    command -v podman >/dev/null || return 0
+}
+
+# ---- Disks and containers ----
+
+# Print the list of disks, and then what smartctl says about each.
+query_disks() {
+    list_disks
+    if command -v smartctl >/dev/null; then
+        report_as_root disks smartctl
+    else
+        echo '@missing smartctl'
+    fi
+}
+
+# Print the free space of the local file systems as root, for those that the login cannot reach.
+query_space() {
+    report_as_root space stat
+}
+
+# Print the containers of the login and of root, for each engine that is installed.
+# Each list begins with `@source NAME`. It ends with `@complete` if it is complete.
+query_containers() {
+    if command -v docker >/dev/null; then
+        print_docker_containers
+    fi
+    if command -v podman >/dev/null; then
+        print_podman_containers
+    fi
+}
+
+# Print two lists: that of the login's rootless Docker, and that of the system's Docker.
+print_docker_containers() {
+    echo '@source docker'
+    if [ -S "${XDG_RUNTIME_DIR-}/docker.sock" ]; then
+        inspect_containers docker
+    fi
+
+    echo '@source root-docker'
+    if [ -w /run/docker.sock ]; then
+        report_docker
+    elif has_docker; then
+        report_as_root docker docker
+    fi
+}
+
+# Print two lists: the login's containers in podman, and root's.
+print_podman_containers() {
     echo '@source podman'
-    # podman creates directories and a process for a user who has never run it.
+    # podman creates directories and a process for a user who has never run it, so we first look at its files.
     if grep -qs '"id"' "${XDG_DATA_HOME:-$HOME/.local/share}"/containers/storage/*-containers/containers.json; then
         inspect_containers podman
     else
         echo @complete
     fi
+
     echo '@source root-podman'
-    if has_podman; then report_as_root podman podman; fi
+    if has_podman; then
+        report_as_root podman podman
+    fi
 }
 
-# Print `missing POINT OPTIONS`, `hung POINT` or `failed POINT ERROR`. Mount points have the escapes of fstab(5).
-mounts() {
-    table=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}" || cat /proc/self/mountinfo) || exit
-    # Queries that were killed but have not ended. Further ones would pile up.
-    stuck=$(grep -ls '^ShdPnd:.*[1-9a-f]' /proc/[0-9]*/status | while read -r file; do
-        if grep -qs '^Name:.stat$' "$file"; then tr '\0' '\n' <"${file%/*}/cmdline"; fi
-    done)
-    printf '%s\n' "$table" | grep -E " - ($1) " | sed 64q | {
-        while read -r id _ _ _ point rest; do
-            # Even root cannot enter the private FUSE mount of another user.
-            case $rest in *allow_other*) ;; *user_id=*) case $rest in *"user_id=$(id -u),"*) ;; *) continue ;; esac ;; esac
-            case $stuck in *"gridtui-$id-"*) printf 'hung %s\n' "$point" ;; *) try_mount "$id" "$point" & ;; esac
-        done
-        wait
-    } &
-    [ ! -r /etc/fstab ] || while read -r source point type options _ || [ "$source" ]; do
-        case $source:$type in '#'* | *:swap | *:ignore) source='' && continue ;; esac
-        source=''
-        case ,$options,:$point in *,noauto,* | *:[!/]* | *:) continue ;; esac
-        case $table in *" $point r"[ow]*) continue ;; esac
-        (
-            real=$(limit 3 readlink -f -- "$(decode "$point")" | sed 's/\\/\\134/g; s/ /\\040/g')
-            case ,$options, in *,nofail,*) options=nofail ;; *) options=required ;; esac
-            case $table in *" ${real:-$point} r"[ow]*) ;; *) printf 'missing %s %s\n' "$point" $options ;; esac
-        ) &
-    done </etc/fstab
+# ---- Mounts ----
+
+# query_mounts TYPES: test the network mounts, whose TYPES are separated by `|`, and look for entries of /etc/fstab that
+# are not mounted. Prints `hung POINT`, `failed POINT ERROR` and `missing POINT nofail|required`.
+# Mount points have the octal escapes of fstab(5). All tests run at the same time.
+query_mounts() {
+    network_types=$1
+    mount_table=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}" || cat /proc/self/mountinfo) || exit
+    stuck_tests=$(print_stuck_tests)
+
+    printf '%s\n' "$mount_table" | grep -E " - ($network_types) " | sed 64q | test_mounts &
+    if [ -r /etc/fstab ]; then
+        find_missing_mounts </etc/fstab
+    fi
     wait
 }
 
-decode() { printf %b "$(printf '%s\n' "$1" | sed 's/\\/\\0/g')"; }
+# Print the arguments of each `stat` that was killed but has not ended. Such a process has a pending signal (ShdPnd).
+print_stuck_tests() {
+    grep -ls '^ShdPnd:.*[1-9a-f]' /proc/[0-9]*/status | while read -r status_file; do
+        if grep -qs '^Name:.stat$' "$status_file"; then
+            tr '\0' '\n' <"${status_file%/*}/cmdline"
+        fi
+    done
+}
 
-# try_mount ID POINT. A hung process must not hold our output open, so the error is read in a second attempt.
-try_mount() {
-    limit 5 stat -f -c "gridtui-$1-" -- "$(decode "$2")" >/dev/null 2>&1
-    case $? in
-    0) ;;
-    1) error=$(limit 5 stat -f -- "$(decode "$2")" 2>&1 >/dev/null) || printf 'failed %s %s\n' "$2" "${error##*: }" ;;
-    *) printf 'hung %s\n' "$2" ;;
+# Read lines of the mount table, test each mount in the background, and wait for the tests.
+# A mount whose last test is among the $stuck_tests counts as hung at once, because further tests would pile up.
+test_mounts() {
+    while read -r mount_id _ _ _ point details; do
+        if is_foreign_fuse_mount "$details"; then
+            continue
+        fi
+        case $stuck_tests in
+            *"gridtui-$mount_id-"*) printf 'hung %s\n' "$point" ;;
+            *) test_mount "$mount_id" "$point" & ;;
+        esac
+    done
+    wait
+}
+
+# is_foreign_fuse_mount OPTIONS: succeed for the private FUSE mount of another user, which even root cannot enter.
+is_foreign_fuse_mount() {
+    case $1 in
+        *allow_other*) return 1 ;;
+        *user_id=*) own_option="user_id=$(id -u)," ;;
+        *) return 1 ;;
     esac
+    case $1 in
+        *"$own_option"*) return 1 ;;
+    esac
+    return 0
+}
+
+# test_mount ID POINT: print `hung POINT` or `failed POINT ERROR`, unless the mount answers within 5 seconds.
+# The ID is among the arguments of `stat`, so that a later query can tell which mount a stuck process belongs to.
+test_mount() {
+    mount_id=$1
+    point=$2
+    limit 5 stat -f -c "gridtui-$mount_id-" -- "$(decode_point "$point")" >/dev/null 2>&1
+    case $? in
+        0) ;;
+        1)
+            # A hung process must not hold our output open, so the error is only read in a second attempt.
+            # Its last part is the reason, such as `Stale file handle`.
+            if ! error=$(limit 5 stat -f -- "$(decode_point "$point")" 2>&1 >/dev/null); then
+                printf 'failed %s %s\n' "$point" "${error##*: }"
+            fi
+            ;;
+        *) printf 'hung %s\n' "$point" ;;
+    esac
+}
+
+# Read fstab from the input. For each entry that should be mounted but is not in $mount_table, start
+# report_missing_mount in the background.
+find_missing_mounts() {
+    # If the last line has no newline, `read` fails, but it still sets the variables.
+    while read -r source point type options _ || [ "$source" ]; do
+        entry=$source:$type
+        source=''
+        case $entry in
+            '#'* | *:swap | *:ignore) continue ;;
+        esac
+        # Skip entries that are not mounted at the boot, and those whose mount point is not a path.
+        case ,$options,:$point in
+            *,noauto,* | *:[!/]* | *:) continue ;;
+        esac
+        if ! is_mounted "$point"; then
+            report_missing_mount "$point" "$options" &
+        fi
+    done
+}
+
+# report_missing_mount POINT OPTIONS: print `missing POINT nofail` or `missing POINT required`, unless POINT is a
+# symbolic link to something that is mounted.
+report_missing_mount() {
+    point=$1
+    options=$2
+    # sed escapes backslashes and spaces as the mount table does.
+    real_point=$(limit 3 readlink -f -- "$(decode_point "$point")" | sed 's/\\/\\134/g; s/ /\\040/g')
+    if is_mounted "${real_point:-$point}"; then
+        return
+    fi
+    case ,$options, in
+        *,nofail,*) printf 'missing %s nofail\n' "$point" ;;
+        *) printf 'missing %s required\n' "$point" ;;
+    esac
+}
+
+# is_mounted POINT: succeed if this mount point is in $mount_table, where `ro` or `rw` follows it.
+is_mounted() {
+    case $mount_table in
+        *" $1 r"[ow]*) return 0 ;;
+    esac
+    return 1
+}
+
+# decode_point POINT: print a mount point without its octal escapes. `printf %b` needs `\0040` in place of `\040`.
+decode_point() {
+    printf %b "$(printf '%s\n' "$1" | sed 's/\\/\\0/g')"
 }

@@ -9,12 +9,12 @@ import re
 from dataclasses import dataclass, field, replace
 
 from ...model import clean
+from .shell import build_command
 
 CONTAINERS_LIMIT = 512 * 1024
 """Output limit in bytes."""
 MAX_CONTAINERS = 500
 """Per engine."""
-ENGINES = ("docker", "podman")
 
 _MARKER = re.compile(rb"@([0-9a-f]{16}) (docker|podman|end) ?(own|root|hidden)? ?(\d{1,3})?")
 _DENIED = re.compile(
@@ -73,25 +73,8 @@ def containers_command(nonce: str, *, sudo: bool = False) -> str:
     """Build the command. `nonce` (16 hex digits) prefixes its markers. With `sudo`, root's containers are listed through `sudo -n`."""
     if not re.fullmatch(r"[0-9a-f]{16}", nonce):
         raise ValueError(f"invalid nonce {nonce!r}")
-    fields = "{{.ID}}\\t{{.Names}}\\t{{.Image}}\\t{{.Status}}\\t{{.Ports}}"
-    settings = "= {{.ID}} {{.HostConfig.AutoRemove}} {{.HostConfig.RestartPolicy.Name}}"
-    script = (
-        'LC_ALL=C; export LC_ALL; PATH=$PATH:/snap/bin; exec </dev/null; cd /; T=; if timeout 5 true 2>/dev/null; then T="timeout 10"; fi; '
-        f'a() {{ w=$1; o=$($S $T $e ps -a --format "{fields}" 2>&1); s=$?; '
-        f'echo "@{nonce} $e $w $s"; printf "%s\\n" "$o" | head -n {MAX_CONTAINERS} | cut -b 1-600; '
-        f'i=$(printf "%s\\n" "$o" | head -n {MAX_CONTAINERS} | grep -oE "^[0-9a-f]{{12}}"); '
-        f'[ -z "$i" ] || $S $T $e container inspect --format "{settings}" $i 2>/dev/null | head -n {MAX_CONTAINERS} | cut -b 1-100 | grep ^=; }}; '
-        f"for e in {' '.join(ENGINES)}; do if command -v $e >/dev/null; then S=; "
-        # podman creates directories and a process for a user who has never run it.
-        'if [ $e = docker ] || [ "$(id -u)" = 0 ] || [ -d "${XDG_DATA_HOME:-$HOME/.local/share}/containers" ] || [ -d "$HOME/.config/containers" ]; '
-        f'then a own; else echo "@{nonce} $e own 0"; fi; '
-        # podman has a separate list for root; docker has only one.
-        'if [ "$(id -u)" = 0 ]; then continue; fi; case $e:$s in docker:0) continue;; '
-        "podman:*) [ -d /run/libpod ] || [ -d /var/lib/containers/storage ] || continue;; esac; "
-        f'if [ {int(sudo)} = 1 ]; then S="sudo -n"; a root; else echo "@{nonce} $e hidden"; fi; fi; done; '
-        f'echo "@{nonce} end"'
-    )
-    return f"exec /bin/sh -c '{script}'"
+    variables = {"nonce": nonce, "MAY_USE_SUDO": int(sudo), "MAX_CONTAINERS": MAX_CONTAINERS}
+    return build_command("containers.sh", variables=variables)
 
 
 def parse_containers(nonce: str, stdout: bytes) -> Containers:

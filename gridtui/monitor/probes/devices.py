@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from .frame import Tier
-from .probe import Probe, lines, marker
+from .probe import Probe, lines
 
 MAX_DEVICES = 1024
 """Per kind."""
@@ -52,10 +52,4 @@ def parse(text: bytes) -> Devices:
     return Devices(frozenset(names[b"net"]), frozenset(names[b"disk"]))
 
 
-_SHELL = (
-    f"{marker('devices')}; set +f; "
-    'for i in /sys/class/net/*/device; do if [ -e "$i" ] && [ ! -e "${i%/*}/master/device" ]; then i=${i%/device}; echo "net ${i##*/}"; fi; done; '
-    'for i in /sys/block/*/device; do if [ -e "$i" ]; then i=${i%/device}; echo "disk ${i##*/}"; fi; done; set -f'
-)
-
-PROBE = Probe("devices", Tier.FAST, parse, sections=("devices",), fragment=_SHELL)
+PROBE = Probe("devices", Tier.FAST, parse, sections=("devices",))

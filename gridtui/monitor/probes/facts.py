@@ -16,6 +16,7 @@ from ...model import Facts, Unsupported, clean
 from . import memory, uptime
 from .cpu import CORES
 from .probe import lines
+from .shell import build_command, read_as_line
 
 FACTS_LIMIT = 256 * 1024
 """Output limit in bytes."""
@@ -71,67 +72,13 @@ _CAPABILITY_NAMES: Mapping[str, str] = MappingProxyType(
     {"systemctl": "", "qemu-system-x86_64": "qemu", "apt-get": "apt", "wg": "wireguard", "tpm2_quote": "tpm2-tools"}
 )
 
-INTERFACES = (
-    'echo "login $SSH_CONNECTION"; ip -o addr; set +f; echo /sys/class/net/*/device /sys/class/net/*/lower_*; '
-    "grep -s . /dev/null /sys/class/net/*/address /sys/class/net/*/bonding_slave/perm_hwaddr; set -f"
-)
-
-_SECTION = "@gridtui-facts"
-
-# This runs at every login, so capability tests use shell built-ins where possible.
-_SCRIPT = (
-    "set -f; LC_ALL=C; PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/run/current-system/sw/bin:/usr/lib/wsl/lib:$PATH; export LC_ALL PATH; "
-    'exec 2>/dev/null </dev/null; T=; if timeout 5 true; then T="timeout 5"; fi; '
-    f"s() {{ echo; echo {_SECTION} $1; }}; "
-    "s uname; uname -n; uname -r; uname -m; "
-    "s os; cat /etc/os-release || cat /usr/lib/os-release; "
-    "s boot; cat /proc/sys/kernel/random/boot_id; "
-    "s virt; $T systemd-detect-virt; "
-    "s cvm; $T systemd-detect-virt --cvm; "
-    "s container; if [ -e /run/.containerenv ]; then echo podman; elif [ -e /.dockerenv ]; then echo docker; "
-    "elif [ -e /run/systemd/container ]; then cat /run/systemd/container; fi; "
-    's dmi; for f in sys_vendor product_name product_version; do echo "$f=$(cat /sys/class/dmi/id/$f)"; done; '
-    's board; tr -d "\\\\000" </proc/device-tree/model; '
-    # x86 repeats some thirty lines for each CPU: the first of each kind and the topology are enough.
-    's cpu; grep -E "^(processor|model name|physical id|core id|cpu cores|siblings|Hardware|Model|cpu model|vendor_id|machine|CPU implementer|CPU part|isa|uarch)[[:space:]]*:" /proc/cpuinfo; '
-    's flags; grep -m 1 -E "^(flags|Features)[[:space:]]*:" /proc/cpuinfo; '
-    "s topology; set +f; cat /sys/devices/system/cpu/cpu[0-9]*/topology/core_cpus_list | sort -u | wc -l; "
-    "cat /sys/devices/system/cpu/cpu[0-9]*/topology/thread_siblings_list | sort -u | wc -l; "
-    "cat /sys/devices/system/cpu/cpu[0-9]*/topology/physical_package_id | sort -u | wc -l; set -f; "
-    "s online; getconf _NPROCESSORS_ONLN; "
-    "s memory; cat /proc/meminfo; "
-    "s nvidia; if command -v nvidia-smi >/dev/null; then $T nvidia-smi --query-gpu=name --format=csv,noheader; "
-    """[ $? -lt 124 ] || { set +f; sed -n "s/^Model:[[:space:]]*//p" /proc/driver/nvidia/gpus/*/information; set -f; }; fi; """
-    "s pci; set +f; grep -s . /dev/null /sys/class/drm/card[0-9]/device/vendor /sys/class/drm/card[0-9]/device/device /sys/class/drm/card[0-9]/device/product_name; set -f; "
-    'f() { command -v "$1" >/dev/null && echo "$1"; }; '
-    f"s programs; for p in {' '.join(PROGRAMS)}; do f $p; done; "
-    f"s net; {INTERFACES}; "
-    "s lsm; cat /sys/kernel/security/lsm; "
-    # Landlock is detected through securityfs only: /proc/kallsyms has 10 MB, and the kernel configuration is rarely readable.
-    "s has; if [ -d /run/systemd/system ]; then echo systemd; fi; "
-    "if [ -e /sys/fs/cgroup/cgroup.controllers ]; then echo cgroup2; fi; "
-    "if [ -r /var/run/docker.sock ] && [ -w /var/run/docker.sock ]; then echo docker.usable; fi; "
-    "if [ -w /run/containerd/containerd.sock ]; then echo containerd.usable; fi; "
-    "if [ -e /dev/tpmrm0 ] || [ -e /dev/tpm0 ] || [ -e /sys/class/tpm/tpm0 ]; then echo tpm; fi; "
-    "if [ -e /dev/kvm ] && [ -r /dev/kvm ] && [ -w /dev/kvm ]; then echo kvm; fi; "
-    "if [ -e /dev/sev ]; then echo sev.host; fi; if [ -e /dev/sev-guest ]; then echo sev; echo sev-snp; fi; "
-    "if [ -e /dev/tdx_guest ] || [ -e /dev/tdx-guest ]; then echo tdx; fi; "
-    "if [ -e /dev/sgx_enclave ] || [ -e /dev/sgx/enclave ]; then echo sgx; fi; "
-    "if [ -d /proc/pressure ]; then echo psi; fi; if [ -d /sys/firmware/efi ]; then echo efi; fi; "
-    "if [ -d /var/lib/kubelet ]; then echo kubernetes; fi; "
-    "a=; read -r a </proc/sys/user/max_user_namespaces; b=1; read -r b </proc/sys/kernel/unprivileged_userns_clone; "
-    "c=0; read -r c </proc/sys/kernel/apparmor_restrict_unprivileged_userns; "
-    'if [ "${a:-0}" != 0 ] && [ "${b:-1}" != 0 ] && [ "${c:-0}" = 0 ]; then echo userns; fi; '
-    # Passwordless sudo is not tested: a failed attempt is logged and may be mailed to the administrator.
-    'if [ "$(id -u)" = 0 ]; then echo root; fi; '
-    's shell; echo "$SHELL"; s end'
-)
+INTERFACES = read_as_line("interfaces.sh") + "print_interfaces"
+"""Shell code that describes the network interfaces. It is one line without single quotes."""
 
 
 def facts_command() -> str:
-    """The command to run with `Connection.run`."""
-    # The script contains no single quote or newline, so this quoting works in every login shell.
-    return f"exec /bin/sh -c '{_SCRIPT}'"
+    """Return the command that prints the facts, for `Connection.run`."""
+    return build_command("interfaces.sh", "facts.sh", variables={"PROGRAMS": " ".join(PROGRAMS)})
 
 
 def parse_facts(node: str, text: bytes, now: float) -> Facts:

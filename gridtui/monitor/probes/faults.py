@@ -13,7 +13,7 @@ from ...model import Reading, Unsupported, clean
 from ..blind_spots import suggest_ignoring
 from .filesystems import list_mounts, unescape
 from .frame import Tier
-from .probe import Probe, RuleReadings, find_maxima, lines, marker
+from .probe import Probe, RuleReadings, find_maxima, lines
 
 NETWORK_TYPES = "nfs|nfs4|cifs|smb3|ceph|lustre|beegfs|gpfs|9p|fuse.glusterfs|fuse.sshfs|fuse.ceph-fuse"
 _SYNOLOGY = "/proc/sys/kernel/syno_hw_version"
@@ -127,21 +127,4 @@ def _find_degraded(files: Files) -> Found:
         yield "raid.state", pool, Reading(2.0 * (state != "ONLINE"), f"ZFS pool {pool} is {state.lower()}")
 
 
-# $M, $L and $R come from `filesystems`. Options in fstab may hold passwords, so only the mode is printed.
-_SETUP = (
-    'fm() { printf %s "$L"; echo "ro $R"; W=; '
-    'if [ "$M" ] && [ -r /etc/fstab ]; then while IFS=" $tab" read -r s mp ty op r || [ "$s" ]; do '
-    """case $s:$mp in '#'*) ;; *:/*) case ,$op, in *,ro,*) r=ro;; *) r=rw;; esac; printf 'fstab %s %s\\n' $r "$mp"; """
-    """case $ty,$op, in swap,*|*,noauto,*) ;; *) case $M in *" $mp r"[ow]*) ;; *) W=1;; esac;; esac;; esac; s=; done </etc/fstab; fi; }; """
-    "fs() { set +f; set -- /sys/fs/ext4/*/errors_count; "
-    'for i in "$@"; do i=${i%/*}; set -- "$@" "/sys/class/block/${i##*/}/dev"; done; '
-    'for i in /sys/block/md*/md; do set -- "$@" "$i/array_state" "$i/degraded" "$i/level" "$i/sync_action" "$i/metadata_version"; done; '
-    'for i in /sys/class/hwmon/*/in0_lcrit_alarm; do set -- "$@" "$i" "${i%/*}/name"; done; '
-    f'$T grep -s . /dev/null "$@" {_SYNOLOGY} /proc/spl/kstat/zfs/*/state /sys/fs/btrfs/*/label '
-    '/sys/fs/btrfs/*/devinfo/*/error_stats /sys/fs/btrfs/*/devinfo/*/missing; [ $? -lt 124 ] || QF="$QF faults"; set -f; }'
-)
-_SHELL = f"{marker('faults.mounts')}; fm; {marker('faults.files')}; fs"
-
-PROBE = Probe(
-    "faults", Tier.SLOW, parse, find_maxima, sections=("faults.mounts", "faults.files"), setup=_SETUP, fragment=_SHELL
-)
+PROBE = Probe("faults", Tier.SLOW, parse, find_maxima, sections=("faults.mounts", "faults.files"))

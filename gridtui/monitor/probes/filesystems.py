@@ -13,23 +13,12 @@ from dataclasses import dataclass
 
 from ...model import Unsupported, clean
 from .frame import Tier
-from .probe import Probe, lines, malformed, marker
+from .probe import Probe, lines, malformed
 
 MAX_MOUNTS = 256
 RISKY = b"risky "
 
 LOCAL_TYPES = "ext2|ext3|ext4|xfs|btrfs|zfs|f2fs|jfs|reiserfs|vfat|msdos|exfat|ntfs|ntfs3|hfs|hfsplus|bcachefs|nilfs2|ubifs|jffs2|ufs"
-# Types that cannot hang but are not disks. Any type in neither list is assumed to be able to hang.
-_HARMLESS = (
-    "proc|sysfs|devtmpfs|devpts|tmpfs|ramfs|rootfs|cgroup|cgroup2|mqueue|overlay|aufs|squashfs|erofs|cramfs|romfs|iso9660|udf|securityfs|debugfs"
-    "|tracefs|configfs|bpf|pstore|efivarfs|hugetlbfs|nsfs|binfmt_misc|rpc_pipefs|fusectl|selinuxfs|nfsd|resctrl|autofs"
-)
-# The system's own tmpfs mounts: there are many, and some are full by design.
-_SYSTEM_TMPFS = "|".join(
-    f"tmpfs:{pattern}"
-    for pattern in ("/run", "/run/*", "/dev", "/dev/*", "/sys/*", "/proc/*", "/snap/*", "/var/snap/*", "/var/lib/*")
-)
-_FORMAT = "%S %b %f %a %c %d %n"
 
 _MOUNT = re.compile(rb"(\d{1,7}:\d{1,7}) (\S{1,32}) (ro|rw) (/\S*)")
 _STAT = re.compile(rb"(\d{1,10}) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20}) ")
@@ -141,52 +130,11 @@ def metrics(value: tuple[FileSystem, ...]) -> Mapping[str, float]:
     return out
 
 
-# mountinfo: id parent major:minor root mount-point options [optional fields] - type source super-options. Spaces are octal escapes.
-# The table is parsed again only when its text changes. The selected mount points are stored in "$@", and the devices whose
-# file system is read-only in $R. Mounts out of reach wait in $FL for a second pass, because their device may have a better one.
-_SETUP = (
-    "tab='\t'; "
-    'm() { dev=$3; root=$4; mp=$5; op=$6; shift 6; while [ $# -gt 0 ] && [ "$1" != - ]; do shift; done; ty=$2; so=$4; }; '
-    # decode: mountinfo's escapes in $mp to plain text in $e
-    "e() { e=; r=$mp; while :; do case $r in "
-    """*\\\\*) e=$e${r%%\\\\*}; r=${r#*\\\\}; case $r in 040*) e="$e ";; 011*) e=$e$tab;; 012*) e=$e$nl;; 134*) e=$e\\\\;; 043*) e="$e#";; esac; r=${r#???};; """
-    "*) e=$e$r; return;; esac; done; }; "
-    # below: is $mp at or below a mount point that can hang?
-    """b() { IFS=$nl; for h in $X; do case $mp/ in "$h"/*) IFS=' '; return 0;; esac; done; """
-    """for h in $A; do case $mp in "$h"/*) IFS=' '; return 0;; esac; done; IFS=' '; return 1; }; """
-    # private: is $e below a directory that the login cannot enter?
-    'fp() { r=$e; while [ "$r" ] && [ ! -e "$r" ]; do r=${r%/*}; done; [ -d "$r" ] && [ ! -e "$r/." ]; }'
-)
-_SCAN = (
-    "M=$x; X=; A=; L=; R=; FL=; FH=; D=' '; c=0; set --; IFS=$nl; "
-    f"for l in $x; do IFS=' '; m $l; case $ty in autofs) A=$A$mp$nl;; {LOCAL_TYPES}|{_HARMLESS}) ;; *) if [ \"$mp\" != / ]; then X=$X$mp$nl; fi;; esac; done; "
-    "for FP in 1 2; do IFS=$nl; for l in $x; do IFS=' '; m $l; "
-    f"case $ty:$mp in {_SYSTEM_TMPFS}|zfs:*/.zfs/*) continue;; overlay:/|tmpfs:*) ;; *) case $ty in {LOCAL_TYPES}) ;; *) continue;; esac;; esac; "
-    'case ,$op, in *,ro,*) op=ro;; *) op=rw;; esac; case $D in *" $dev:rw "*|*" $dev:$op "*) continue;; esac; e; '
-    # Skip bind-mounted files such as a container's /etc/hosts: they belong to the host.
-    'if [ $FP = 1 ]; then if b || fp; then FL=$FL$l$nl; continue; fi; [ -d "$e" ] || { [ ! -e "$e" ] || FH="$FH $dev "; continue; }; '
-    # Docker's and podman's layers are part of a file system that is measured elsewhere.
-    'else case $FH:$mp in *" $dev "*|*/zfs/graph/*|*/storage/zfs/*|*/devicemapper/mnt/*) continue;; esac; '
-    'if b; then L="${L}risky $dev $ty $op $mp$nl"; D="$D$dev:$op "; continue; fi; fi; '
-    'D="$D$dev:$op "; case ,$so, in *,ro,*|*,emergency_ro,*|*,shutdown,*) R="$R $dev";; esac; '
-    f'L="$L$dev $ty $op $mp$nl"; set -- "$@" "$e"; c=$((c+1)); [ $c -ge {MAX_MOUNTS} ] && break 2; done; x=$FL; done; IFS=\' \''
-)
-# The variable is for a local node, whose disks appear read-only inside gridtui's systemd unit.
-READ_MOUNTS = 'x=$(cat "${GRIDTUI_MOUNTINFO:-/proc/self/mountinfo}") || x=$(cat /proc/self/mountinfo)'
-_SHELL = (
-    f'x=$MF; MF=; [ "$x" ] || {READ_MOUNTS}; '  # the loop has read the first table
-    f'if [ "$x" != "$M" ]; then {_SCAN}; fi; '
-    f"{marker('filesystems')}; printf '%s' \"$L\"; {marker('filesystems.figures')}; "
-    "QM=; case $L in *'risky '*) QM=$L;; esac; "
-    f"if [ $# -gt 0 ]; then $T stat -f -c '{_FORMAT}' -- \"$@\" || QM=$L; fi"
-)
-
 PROBE = Probe(
     "filesystems",
     Tier.SLOW,
     parse,
     metrics,
     sections=("filesystems", "filesystems.figures"),
-    setup=_SETUP,
-    fragment=_SHELL,
+    variables={"LOCAL_TYPES": LOCAL_TYPES.replace("|", " "), "MAX_MOUNTS": MAX_MOUNTS},
 )

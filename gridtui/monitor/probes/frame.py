@@ -2,7 +2,7 @@
 
 The node replies to each tick with one block, in order. The probes parse the sections.
 
-    controller  <script, one line>\\n            once, see `loop.script`
+    controller  <script>\\n                      once, see `loop.script`
                 <number> <tier>\\n               one tick
     node        @<nonce> begin <number> <tier> <clock>\\n
                 ...the fast files...

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from ...model import FIRST_MIG_GPU, FIRST_SECONDARY_GPU, Reading, State, Unsupported, clean, name_gpu
 from .frame import NVIDIA_TIMEOUT, Tier
-from .probe import Probe, decimal, lines, marker
+from .probe import Probe, decimal, lines
 
 MAX_GPUS = 256
 MAX_PROCESSES = 512
@@ -128,7 +128,7 @@ def is_filled(memory: int | None, free: int | None, is_shared: bool = False) -> 
 def parse(
     nvidia: bytes, amd: bytes, pci: bytes = b"", apps: bytes = b"", owners: bytes = b"", types: bytes = b""
 ) -> tuple[Gpu, ...] | Unsupported:
-    """Parse the sections that `_SETUP` prints. Each may be empty."""
+    """Parse the sections that gpus.sh prints. Each may be empty."""
     gpus, reason = _parse_nvidia(nvidia, pci) if nvidia.strip() else ([], "no GPU")
     gpus = _add_xml(gpus, apps) if b"<gpu id" in apps else _add_apps(gpus, apps)
     gpus = _add_owners([*gpus, *_parse_amd(amd, secondary=bool(gpus))][:MAX_GPUS], owners)
@@ -411,65 +411,11 @@ def metrics(value: tuple[Gpu, ...]) -> Mapping[str, float]:
     return out
 
 
-_FIELDS = "index,uuid,name,utilization.gpu,memory.total,memory.used,memory.free,temperature.gpu,power.draw"
-_NEWER_FIELDS = (
-    ",pci.bus_id,ecc.errors.uncorrected.volatile.total,clocks_throttle_reasons.hw_thermal_slowdown"
-    ",clocks_throttle_reasons.sw_thermal_slowdown,mig.mode.current"
+PROBE = Probe(
+    "gpus",
+    Tier.GPU,
+    parse,
+    metrics,
+    sections=("gpus.nvidia", "gpus.amd", "gpus.pci", "gpus.apps", "gpus.owners", "gpus.types"),
+    variables={"NVIDIA_TIMEOUT": NVIDIA_TIMEOUT},
 )
-"""Drivers before 450 reject these with status 2."""
-_CSV = "--format=csv,noheader,nounits"
-_TAGS = "gpu id|mig_device>|index>|(gpu|compute)_instance_id>|total>|used>|free>|process_(info|name)>|pid>|type>|used_memory>"
-_KFD = "/sys/class/kfd/kfd"
-
-# Each function prints its sections, and adds the PIDs that it found to $GP. $GA is set if the node has a GPU.
-_SETUP = "; ".join(
-    (
-        f"GQ={_NEWER_FIELDS} GX= GB= GK= GT=",
-        # A stuck nvidia-smi cannot be killed. It must not hold our pipe, and more of them must not pile up.
-        f"""gs() {{ ${{T:+${{T% *}} ${{GT:-{NVIDIA_TIMEOUT}}}}} sh -c '{{ nvidia-smi "$@" 2>&1; echo "status $?"; }} | cat' sh "$@"; }}""",
-        """gi() { sed -n -e 's/^[^,<]*, *\\([0-9][0-9]*\\),.*/\\1/p' -e 's/^ *<pid>\\([0-9]*\\)<.*/\\1/p' | tr '\\n' ' '; }""",
-        # Without persistence mode, each call starts all cards, so two run at once. The types of small processes cost a third call,
-        # and are kept while the processes $GK stay the same. That call ends $1 seconds after the start, so that a check has its sample in time.
-        # The last line is `slow` if all this took 3 s.
-        'gq() { read -r i r </proc/uptime; if [ "$(pgrep -c -r D -x nvidia-smi)" -lt 8 ]; then '
-        f"gs --query-gpu={_FIELDS}$GQ {_CSV} | {{ a=$(gs --query-compute-apps=gpu_uuid,pid,used_memory,process_name {_CSV}); x=$(cat); "
-        f"""printf '%s\\n' "${{x:-status 124}}"; {marker("gpus.apps")}; case $x in """
-        f"""*", Enabled"*status*) gs -q -x | grep -E '<({_TAGS})' | tr -d '\\t';; *", "*", "*status*) printf '%s\\n' "$a"; """
-        f"""{marker("gpus.types")}; x=${{GX##*gpus.types$nl}}; """
-        """if printf '%s\\n' "$a" | grep -Eq '^[^,]*, *[0-9]+, *(\\[|[0-9]{1,3},|10[0-2][0-9],)'; then """
-        """if [ "${x#*<pid>}" != "$x" ] && [ "$(printf '%s\\n' "$a" | gi)" = "$GK" ]; then printf '%s\\n' "$x"; else """
-        """read -r c r </proc/uptime; GT=$(($1 - ${c%.*} + ${i%.*})); [ $GT -lt 1 ] || gs -q -x; fi | """
-        "grep -E '<(pid|type)>'; fi;; esac; }; else echo status 124; fi; "
-        "read -r c r </proc/uptime; [ $((${c%.*} - ${i%.*})) -lt 3 ] || echo slow; }",
-        # After a slow answer, ask in the background, and repeat the last answer meanwhile.
-        'gn() { if [ "$GB" ] && ! kill -0 $GB; then GX=$(cat <&6) GB=; fi; '
-        'if [ "$GB" ]; then :; elif [ "${GX##*$nl}" = slow ] && x=$(mktemp); then exec 5>"$x" 6<"$x"; rm -f "$x"; gq 60 >&5 & GB=$!; '
-        'else GX=$(gq 38); case $GQ:$GX in ,*"status 2$nl"*) GQ=; GX=$(gq 38);; esac; fi; '
-        """printf '%s\\n' "${GX%${nl}slow}"; GA=1; x=${GX#*gpus.apps}; [ "$x" != "$GX" ] || x=; """
-        """GP=$(printf '%s\\n' "${x%gpus.types*}" | gi); GK=$GP; """
-        f"{marker('gpus.pci')}; set +f; for i in /sys/bus/pci/devices/*/vendor; do read -r a <$i; [ $a = 0x10de ] || continue; "
-        'i=${i%/*}; read -r a <$i/class; c=$(readlink $i/driver) || c=-; a="${i##*/} $a ${c##*/}"; '
-        """if grep -q 'GPU-[0-9a-f]' /proc/driver/nvidia/gpus/${i##*/}/information; then a="$a started"; fi; echo "$a"; done; set -f; """
-        """{ read -r a; read -r c; read -r c; } </proc/meminfo; printf '%s\\n' "$a" "$c"; }""",
-        "ga() { set +f; set -- /sys/class/drm/card[0-9]/device/gpu_busy_percent /sys/class/drm/card[0-9][0-9]/device/gpu_busy_percent; "
-        'if [ -e "$1" ] || [ -e "$2" ]; then set -- /sys/class/drm/card[0-9]/device /sys/class/drm/card[0-9][0-9]/device; set -f; a=; '
-        'for i in "$@"; do a="$a $i/vendor $i/device $i/product_name $i/uevent $i/drm/renderD*/dev $i/gpu_busy_percent '
-        "$i/mem_info_vram_total $i/mem_info_vram_used $i/hwmon/hwmon*/temp1_input $i/hwmon/hwmon*/in1_input "
-        '$i/hwmon/hwmon*/power1_average $i/hwmon/hwmon*/power1_input"; done; '
-        f"set +f; $T grep -s . /dev/null $a {_KFD}/topology/nodes/*/gpu_id {_KFD}/proc/*/vram_*; GA=1; "
-        f"grep -s drm_render_minor /dev/null {_KFD}/topology/nodes/*/properties; "
-        f'for i in {_KFD}/proc/[0-9]*; do [ ! -d $i ] || GP="$GP ${{i##*/}}"; done; fi; set -f; }}',
-        f'go() {{ {marker("gpus.owners")}; a=; c=; for i in $GP; do a=$a,$i c="$c /proc/$i/cgroup /proc/$i/environ"; done; '
-        'if [ "$a" ]; then LC_ALL=C.UTF-8 $T ps -ww -o pid=,user:32=,etimes=,args= -p ${a#,} | cut -b -400; '
-        "$T grep -aosH -m 1 'gridtui-[0-9a-f]\\{8\\}\\.[0-9.-]*' $c; fi; "
-        'set +f; for i in "${GRIDTUI_CLAIMS:-/dev/shm/gridtui}"/*[0-9]; do a=${i##*/}; c=${a#*,*,*,}; case $a in *[!A-Za-z0-9,._+-]*) continue;; esac; '
-        'if [ ! -s "$i" ] && { [ -d "/proc/${c%%,*}" ] || [ ! -r /proc/1/stat ]; }; then echo "claim $a"; fi; done; set -f; }',
-    )
-)
-_SHELL = (
-    f"GA= GP=; {marker('gpus.nvidia')}; if command -v nvidia-smi >/dev/null; then gn; fi; "
-    f'{marker("gpus.amd")}; ga; if [ "$GA" ]; then go; fi'
-)
-_SECTIONS = ("gpus.nvidia", "gpus.amd", "gpus.pci", "gpus.apps", "gpus.owners", "gpus.types")
-
-PROBE = Probe("gpus", Tier.GPU, parse, metrics, sections=_SECTIONS, setup=_SETUP, fragment=_SHELL)

@@ -23,9 +23,8 @@ from dataclasses import dataclass
 
 from ...model import Unsupported
 from .frame import Tier
-from .probe import Probe, lines, malformed, marker
+from .probe import Probe, lines, malformed
 
-STATUS = "/var/lib/gridtui/ids/status"
 _MAX_LINES = 32
 
 _NOW = re.compile(rb"now ([0-9]{1,11})")
@@ -113,7 +112,4 @@ def metrics(value: Ids) -> Mapping[str, float]:
     return {name: float(number) for name, number in numbers.items() if number is not None}
 
 
-# $d is the header's timestamp. Without the file, no process is started.
-_SHELL = f'{marker("ids")}; if [ -f {STATUS} ]; then echo "now ${{d%.*}}"; sed {_MAX_LINES + 1}q {STATUS}; fi'
-
-PROBE = Probe("ids", Tier.SLOW, parse, metrics, sections=("ids",), fragment=_SHELL)
+PROBE = Probe("ids", Tier.SLOW, parse, metrics, sections=("ids",), variables={"IDS_LINES": _MAX_LINES + 1})

@@ -11,14 +11,16 @@ from dataclasses import dataclass, field
 
 from ...errors import ProbeError
 from ...model import NOTHING, clean
+from .shell import build_command
 
 JOURNAL_LIMIT = 512 * 1024
 """Output limit in bytes."""
 LINES = 300
 """Default number of lines."""
 
+_MAX_LINES = 5000
+
 _UNIT = re.compile(r"[A-Za-z0-9:_.@\\-]{1,250}\.[a-z]{1,16}")
-_PROPERTIES = "ActiveState,SubState,Result,ExecMainCode,ExecMainStatus,NRestarts,StateChangeTimestamp"
 _FIELD = re.compile(rb"([A-Za-z]{1,40})=(.{0,200})")
 # A hint is journalctl's only sign that it omitted entries for lack of permission.
 _DENIED = re.compile(rb"insufficient permissions|not seeing messages from other users|Permission denied", re.I)
@@ -44,15 +46,11 @@ def journal_command(unit: str, count: int = LINES, *, sudo: bool = False) -> str
     """Build the command, optionally with `sudo -n`. Raises ProbeError for an invalid unit name."""
     if not _UNIT.fullmatch(unit) or unit.startswith("-"):
         raise ProbeError(f"invalid unit name `{clean(unit, 80)}`")
-    journalctl = f"{'sudo -n ' if sudo else ''}journalctl --no-pager -a -n {min(5000, max(1, count))} -o short-iso"
-    script = (
-        "LC_ALL=C SYSTEMD_COLORS=0 SYSTEMD_PAGER=; export LC_ALL SYSTEMD_COLORS SYSTEMD_PAGER; exec </dev/null; "
-        "if [ ! -d /run/systemd/system ]; then exit 77; fi; if ! command -v journalctl >/dev/null; then exit 78; fi; "
-        'T=; if timeout 5 true 2>/dev/null; then T="timeout 10"; fi; '
-        f'$T systemctl show -p {_PROPERTIES} -- "$1" 2>/dev/null; echo; exec $T {journalctl} -u "$1"'
-    )
+
+    variables = {"LINE_COUNT": min(_MAX_LINES, max(1, count)), "AS_ROOT": "sudo -n" if sudo else ""}
+    command = build_command("journal.sh", variables=variables)
     # Valid unit names are safe within single quotes in every shell.
-    return f"exec /bin/sh -c '{script}' sh '{unit}'"
+    return f"{command} sh '{unit}'"
 
 
 def parse_journal(unit: str, status: int | None, stdout: bytes, stderr: bytes) -> Journal:
@@ -70,7 +68,7 @@ def parse_journal(unit: str, status: int | None, stdout: bytes, stderr: bytes) -
     }
     lines = tuple(clean(line, 2000) for line in tail.split(b"\n") if line.strip() and line.strip() != _EMPTY)
     if lines:
-        return Journal(unit, state, lines[-5000:])
+        return Journal(unit, state, lines[-_MAX_LINES:])
     message = next((clean(line, 300) for line in stderr.split(b"\n") if line.strip()), "")
     if _DENIED.search(stderr):
         return Journal(unit, state, error="permission denied (needs group adm or systemd-journal)", barred=True)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from ...model import Unsupported
 from .frame import Tier
-from .probe import Probe, marker
+from .probe import Probe
 
 _TOTAL = re.compile(rb"oom_kill (\d{1,15})( container)?$", re.M)
 _COUNTER = re.compile(rb"^/sys/fs/cgroup(\S*)/memory\.(events|oom_control):(oom|oom_kill) (\d{1,15})$", re.M)
@@ -43,15 +43,4 @@ def parse(text: bytes) -> OomKills | Unsupported:
     return OomKills(total, sum(jobs.values()))
 
 
-# The details are read again only when the count has changed, and in an order in which a job's kill is never missed. $C: see `cgroup`.
-# $KO is the boot and count at which no cgroup mattered.
-_SETUP = (
-    "K=; O=; om() { x=$(grep '^oom_kill ' /proc/vmstat); read -r r </proc/sys/kernel/random/boot_id; r=$r.${x#* }; "
-    """if [ "$x" != "$K" ] && K=$x && [ "${x#* }" != 0 ]; then O=; if [ $r != "$KO" ]; then """
-    "O=$($T find /sys/fs/cgroup '(' -name memory.events -o -name memory.oom_control ')' -exec grep -sE '^oom(_kill)? [1-9]' /dev/null {} + "
-    "| sed 400q); case ${C:+container}$O in container/*|*/gridtui-*) KO=;; *) KO=$r;; esac; fi; "
-    "set +f; c=0; for i in /tmp/gridtui-oom-*/*; do O=$O$nl$i; [ $((c += 1)) -lt 2000 ] || break; done; set -f; fi; "
-    """printf '%s\\n' "$K${C:+ container}" "$O"; }"""
-)
-
-PROBE = Probe("oom", Tier.SLOW, parse, sections=("oom",), setup=_SETUP, fragment=f"{marker('oom')}; om")
+PROBE = Probe("oom", Tier.SLOW, parse, sections=("oom",))

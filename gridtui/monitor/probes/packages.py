@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from ...model import Unsupported, clean
 from ...model.metrics import MAX_LISTS_AGE
 from .frame import Tier
-from .probe import Probe, malformed, marker
+from .probe import Probe, malformed
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,30 +58,4 @@ def metrics(value: Packages) -> Mapping[str, float]:
     return {name: float(number) for name, number in values.items() if number is not None}
 
 
-# Third parties' lists say nothing about the distribution's, so those with its security updates come first. $d is the time.
-# $KP is the ctime of a database without such packages: a restored copy can keep its mtime. That second must be over.
-SETUP = (
-    """pb() { r=1; if [ "${KP:--}" != "$c" ]; then KP=; """
-    "grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status; r=$?; "
-    'if [ $r = 1 ] && [ "$c" -lt $((${d%.*} - 1)) ]; then KP=$c; fi; fi; '
-    'for i in /var/lib/dpkg/updates/[0-9]*; do if [ -e "$i" ]; then echo interrupted; return; fi; done; return $r; }; '
-    "pd() { if pb >/dev/null; then if grep -qx dpkg /proc/[0-9]*/comm || "
-    'grep -q ":$(stat -c %i /var/lib/dpkg/lock-frontend || echo none) " /proc/locks; '
-    "then echo busy; else pb | grep -e ^Package: -e ^interrupted | sed 200q; fi; fi; }; "
-    "pk() { set +f; if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then x=/var/lib/apt/lists; "
-    'set -- $x/*security*Release; [ -e "$1" ] || set -- $x/*Release; [ -e "$1" ] || set -- $x/*Packages*; '
-    'x=$(stat -L -c "%Y %Z" /var/lib/dpkg/status $x "$@" $x/gridtui-refreshed); printf "apt $d\\n%s\\n" "$x"; '
-    "c=${x#* }; c=${c%%[!0-9]*}; pd; "
-    'elif command -v dnf >/dev/null; then echo "dnf $d"; '
-    "stat -c %Y /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite | "
-    "sort -n | sed -n '$p' | grep . || echo 0; "
-    "for i in 'updates-????????????????' '*baseos*' '*'; do stat -c %Y /var/cache/*dnf*/$i/repodata/*primary* && break; done | "
-    "sort -n | sed -n '$p;$p'; "
-    "if [ -s /var/lib/dpkg/status ]; then c=$(stat -L -c %Z /var/lib/dpkg/status); pd; fi; fi; "
-    "if [ -r /var/lib/gridtui-upgrade/failed ]; then cat /var/lib/gridtui-upgrade/failed; fi; "  # from ops/updates.sh
-    "set -f; }"
-)
-
-PROBE = Probe(
-    "packages", Tier.SLOW, parse, metrics, sections=("packages",), setup=SETUP, fragment=f"{marker('packages')}; pk"
-)
+PROBE = Probe("packages", Tier.SLOW, parse, metrics, sections=("packages",))

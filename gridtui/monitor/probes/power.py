@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from ...model import Unsupported
 from .frame import Tier
-from .probe import Probe, lines, malformed, marker
+from .probe import Probe, lines, malformed
 
 MAX_SUPPLIES = 64
 
@@ -79,11 +79,4 @@ def metrics(value: Power) -> Mapping[str, float]:
     return numbers
 
 
-# A function, because `filesystems` uses the global "$@". The time limit covers drivers that query an embedded controller.
-_SETUP = (
-    'pw() { set +f; set -- /sys/class/power_supply/*/type; if [ -e "$1" ]; then '
-    "$T grep -s . /dev/null /sys/class/power_supply/*/type /sys/class/power_supply/*/scope /sys/class/power_supply/*/online "
-    "/sys/class/power_supply/*/status /sys/class/power_supply/*/capacity /sys/class/power_supply/*/present; fi; set -f; }"
-)
-
-PROBE = Probe("power", Tier.SLOW, parse, metrics, sections=("power",), setup=_SETUP, fragment=f"{marker('power')}; pw")
+PROBE = Probe("power", Tier.SLOW, parse, metrics, sections=("power",))

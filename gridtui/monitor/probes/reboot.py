@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from ...model import Unsupported
 from .frame import Tier
-from .probe import Probe, lines, malformed, marker
+from .probe import Probe, lines, malformed
 
 _REASONS = {
     b"file": "/run/reboot-required exists",
@@ -42,13 +42,4 @@ def metrics(value: Reboot) -> Mapping[str, float]:
     return {"reboot": float(value.required)}
 
 
-_SHELL = (
-    f"{marker('reboot')}; if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then echo file; fi; "
-    "if [ -r /run/systemd/shutdown/scheduled ]; then r=; while read -r i; do case $i in USEC=*) r=${i#*=};; "
-    'MODE=reboot|MODE=kexec) echo "due $r $d";; esac; done </run/systemd/shutdown/scheduled; fi; '
-    "if [ ! -e /.dockerenv ] && [ ! -e /run/.containerenv ] && [ ! -e /run/systemd/container ]; then r=; read -r r </proc/sys/kernel/osrelease; "
-    # An empty /lib/modules is a kernel without modules. `set +f` here is for this one glob.
-    'set +f; for i in /lib/modules/*/kernel; do if [ -d "$i" ] && [ "$r" ] && [ ! -d "/lib/modules/$r" ]; then echo modules; break; fi; done; set -f; fi; echo ok'
-)
-
-PROBE = Probe("reboot", Tier.SLOW, parse, metrics, sections=("reboot",), fragment=_SHELL)
+PROBE = Probe("reboot", Tier.SLOW, parse, metrics, sections=("reboot",))

@@ -10,7 +10,7 @@ import re
 
 from ...model import Obstacle, Reading, Unsupported, clean
 from .frame import Tier
-from .probe import Probe, RuleReadings, find_maxima, marker
+from .probe import Probe, RuleReadings, find_maxima
 
 WINDOW = 300.0
 """Seconds since the last restart for which a service counts as restarting."""
@@ -32,17 +32,6 @@ def parse(text: bytes) -> RuleReadings | Unsupported:
     return {"units.restarts": readings}
 
 
-# $U is the list of the probe `units`. A getty restarts at every logout. Up to the time $KR, no service had restarted.
-_SETUP = (
-    f"rs() {{ c=$((${{d%.*}} - {WINDOW:.0f})); if [ ${{KR:=0}} -gt $c ] && [ $KR -lt ${{d%.*}} ]; then c=$KR; fi; "
-    "set +f; set -- /run/systemd/units/invocation:*.service; set -f; "
-    """x=$(stat -c '@%Y %n' "$@"); set --; IFS=$nl; for i in $x $U; do """
-    "case $i in @*) r=${i%% *}; [ ${r#@} -gt $c ] || continue; i=${i#*invocation:};; "
-    "*' auto-restart'*) i=${i%%.service *}; i=${i##* }.service;; *) continue;; esac; "
-    """case $i in user@*|user-runtime-dir@*|*getty*) ;; *) set -- "$@" "$i";; esac; done; IFS=' '; """
-    """x=; if [ $# -gt 0 ]; then x=$($T systemctl show -p Id,NRestarts,ActiveState -- "$@"); fi; x="$x${nl}status $?"; """
-    """case $x in *NRestarts=[1-9]*) ;; *'status 0') KR=$((${d%.*} - 2));; esac; printf '%s\\n' "$x"; }"""
+PROBE = Probe(
+    "restarts", Tier.SLOW, parse, find_maxima, sections=("restarts",), variables={"RESTART_WINDOW": round(WINDOW)}
 )
-_SHELL = f"{marker('restarts')}; if [ -d /run/systemd/system ]; then rs; fi"
-
-PROBE = Probe("restarts", Tier.SLOW, parse, find_maxima, sections=("restarts",), setup=_SETUP, fragment=_SHELL)

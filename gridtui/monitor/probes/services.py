@@ -6,7 +6,9 @@ import calendar
 import re
 from dataclasses import dataclass
 from functools import lru_cache
+from pathlib import Path
 
+from ..._base.scripts import read_stripped_script
 from ...errors import ProbeError, UsageError
 from ...model import clean
 
@@ -31,31 +33,8 @@ _ACCESS = re.compile(
 )
 """Units that provide logins, the network or a firewall, or that take the node down."""
 
-# Arguments: `list`, `show` or a verb; then the unit. `Carrier` lines name the control groups of this login and its ancestors, which
-# identifies an SSH server under any unit name.
-SCRIPT = r"""export LC_ALL=C TZ=UTC SYSTEMD_COLORS=0; exec 2>&1 </dev/null
-[ -d /run/systemd/system ] || { echo no systemd; exit; }
-s() { systemctl --no-pager --no-ask-password --no-legend --full "$@"; }
-show() {
-  s show -p Id,Description,LoadState,ActiveState,SubState,UnitFileState,MainPID,MemoryCurrent,NRestarts,Result \
-    -p ExecMainStatus,StateChangeTimestamp,RequiredBy,BoundBy,ConsistsOf,TriggeredBy -- "$1" || exit
-  echo "Now=$(date +%s)"; echo "Uid=$(id -u)"; [ -L "/etc/systemd/system/$1" ] && echo "Link=$1"
-}
-case $1 in
-list)
-  s list-units --all --plain -t service,socket,timer,path && s list-units --all --plain --state=failed || exit
-  echo @; s list-unit-files -t service,socket,timer,path || exit ;;
-show)
-  show "$2"; p=$$
-  while [ "${p:-0}" -gt 1 ]; do
-    sed -n 's|.*/|Carrier=|p' /proc/$p/cgroup; p=$(sed -n 's/^PPid:[^0-9]*//p' /proc/$p/status)
-  done 2>/dev/null ;;
-*)
-  show "$2"; echo @; s "$1" -- "$2"; echo $?; echo @
-  case $1 in *start | reload) sleep 1 ;; esac
-  show "$2" ;;
-esac
-echo @end"""
+SCRIPT = read_stripped_script(Path(__file__).with_suffix(".sh"))
+"""The text of services.sh. Its arguments are `list`, or else `show` or a verb, and then a unit."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from ...model import Unsupported, clean
 from .frame import Tier
-from .probe import Probe, lines, marker
+from .probe import Probe, lines
 
 MAX_SENSORS = 512
 
@@ -68,19 +68,4 @@ def metrics(value: tuple[Temperature, ...]) -> Mapping[str, float]:
     return {"temp": max(sensor.celsius for sensor in value)}
 
 
-_SHELL = (
-    "t() { set +f; set -- /sys/class/hwmon/hwmon*/temp*_input /sys/class/thermal/thermal_zone*/temp "
-    "/sys/class/hwmon/hwmon*/name /sys/class/hwmon/hwmon*/temp*_label /sys/class/hwmon/hwmon*/temp*_crit /sys/class/thermal/thermal_zone*/type; set -f; "
-    'for i in "$@"; do case $i in *input|*/temp) if [ -e "$i" ]; then $T grep -s . /dev/null "$@"; '
-    '[ $? -lt 124 ] || QF="$QF temperatures"; break; fi;; esac; done; }'
-)
-
-PROBE = Probe(
-    "temperatures",
-    Tier.SLOW,
-    parse,
-    metrics,
-    sections=("temperatures",),
-    setup=_SHELL,
-    fragment=f"{marker('temperatures')}; t",
-)
+PROBE = Probe("temperatures", Tier.SLOW, parse, metrics, sections=("temperatures",))

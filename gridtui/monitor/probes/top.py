@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from ...errors import ProbeError
 from ...model import clean
+from .shell import build_command
 
 TOP_LIMIT = 32 << 20
 """Output limit in bytes: half for the readings, half for command lines."""
@@ -67,20 +68,13 @@ class Process:
 def top_command(pause: float = 0.5) -> str:
     """Build a command that takes two readings `pause` seconds apart (1 s if `sleep` has no fractions)."""
     seconds = min(10.0, max(0.1, pause))
-    # Keep the first 24 fields. The name can contain spaces and parentheses, so the greedy `.*)` matches the last one.
-    cut = r"s/^\([0-9]* (.*) [A-Za-z]\(  *-*[0-9][0-9]*\)\{21\}\).*/\1/"
-    script = (
-        "LC_ALL=C; export LC_ALL; exec 2>/dev/null; cd / ; "
-        f'r() {{ echo @uptime; cat /proc/uptime; echo @stat; cat /proc/[0-9]*/stat | sed -n -e "{cut}p"; }}; '
-        f"r; sleep {seconds:g} || sleep 1; r; "
-        "echo @login; cat /proc/sys/kernel/random/boot_id; id -u -n >/dev/null && echo $(id -u) $(id -u -n); "
-        'echo @page; getconf PAGESIZE || echo 4096; echo @owners; stat -c "%U %n" /proc/[0-9]*; echo @self; echo $$; '
-        # grep puts the PID before every line, so arguments cannot imitate another process. Reading blocks on a stuck process.
-        'echo @commands; cd /proc; T=; timeout 5 true && T="timeout 5"; '
-        f'$T grep -a -H -m {_MAX_PARTS} "" [0-9]*/cmdline | tr "\\000" " " | cut -b -{MAX_COMMAND + 32} | head -c {TOP_LIMIT // 2}; '
-        "echo; echo @end"
-    )
-    return f"exec /bin/sh -c '{script}'"
+    variables = {
+        "PAUSE": f"{seconds:g}",
+        "MAX_PARTS": _MAX_PARTS,
+        "MAX_LINE": MAX_COMMAND + 32,  # with room for `PID/cmdline:`
+        "MAX_COMMANDS": TOP_LIMIT // 2,
+    }
+    return build_command("top.sh", variables=variables)
 
 
 def parse_top(text: bytes, count: int = 20) -> tuple[Process, ...]:

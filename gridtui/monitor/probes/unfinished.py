@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from ...model import Unsupported, clean
 from .frame import Tier
-from .probe import Probe, marker
+from .probe import Probe
 
 _CHANGING = re.compile(rb"^(?:[^ -~]{1,4} |\* )? {0,8}(\S{1,256}) +\S{1,32} +(?:de)?activating ", re.M)
 _REPEATS = re.compile(rb"^Timers\w{1,16}=\{ On(?:Calendar|Unit)", re.M)
@@ -49,7 +49,4 @@ def parse_awaited(text: bytes, uptime: float) -> tuple[str, ...]:
     return tuple(names)
 
 
-# The probe `units` sets $U and $UT.
-_SHELL = f"""{marker("unfinished")}; if [ -d /run/systemd/system ]; then printf '%s\\ntimers\\n%s\\n' "$U" "$UT"; fi"""
-
-PROBE = Probe("unfinished", Tier.SLOW, parse, sections=("unfinished",), fragment=_SHELL)
+PROBE = Probe("unfinished", Tier.SLOW, parse, sections=("unfinished",))

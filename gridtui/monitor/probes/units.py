@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from ...model import Obstacle, Unsupported, clean
 from .frame import Tier
-from .probe import Probe, lines, malformed, marker
+from .probe import Probe, lines, malformed
 
 MAX_UNITS = 512
 
@@ -44,17 +44,4 @@ def metrics(value: tuple[Unit, ...]) -> Mapping[str, float]:
     return {"units.failed": float(len(value))}
 
 
-# $U has the units that are not active, and $UT describes the timers whose service runs; `restarts` and `unfinished` read them.
-# A timer is `running` if it has started the service, but stays `waiting` if a person has.
-_SETUP = (
-    "un() { U=; UT=; c=; r=; w=; "
-    "a=$($T systemctl list-units --state=failed,activating,deactivating,running,waiting --all --full --plain --no-legend --no-pager) || return; "
-    """IFS=$nl; for i in $a; do IFS=' '; set -- $i; case "$3 $4 $1" in """
-    """'active running '*.timer) c="$c $1";; 'active waiting '*.timer) w="$w $1";; """
-    """'active running '*.service) r="$r ${1%.*}.timer ";; 'active '*) ;; *) U=$U$i$nl;; esac; done; IFS=' '; """
-    'for i in $w; do case $r in *" $i "*) c="$c $i";; esac; done; '
-    'if [ "$c" ]; then UT=$($T systemctl show -p Unit,TimersCalendar,TimersMonotonic -- $c); fi; }'
-)
-_SHELL = f"""{marker("units")}; if [ -d /run/systemd/system ]; then un; printf '%s\\nstatus %s\\n' "$U" $?; fi"""
-
-PROBE = Probe("units", Tier.SLOW, parse, metrics, sections=("units",), setup=_SETUP, fragment=_SHELL)
+PROBE = Probe("units", Tier.SLOW, parse, metrics, sections=("units",))

@@ -8,10 +8,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import cache
 from pathlib import Path
 from typing import Literal
 
+from ..._base.scripts import read_stripped_script
 from ...errors import ProbeError
 from ...model import Unsupported, clean
 from . import packages
@@ -58,19 +58,15 @@ class PendingUpdates:
         return metrics
 
 
-@cache
 def read_script() -> str:
-    """Return the functions, of which `list_updates` prints what `parse_updates` reads."""
-    return f"{packages.SETUP}\n{Path(__file__).with_suffix('.sh').read_text('utf-8')}"
+    """Return the shell functions of updates.sh. Its `list_updates` prints what `parse_updates` reads."""
+    folder = Path(__file__).parent
+    return read_stripped_script(folder / "packages.sh", folder / "updates.sh")
 
 
 def build_count_input() -> bytes:
-    """At the lowest priority, counting can take minutes on a busy node. So it ends once nobody reads its standard error."""
-    watch = (
-        "(trap '' PIPE; while sleep 1 2>&- && printf . >&2; do :; done; kill -s TERM -- -$$) </dev/null >/dev/null &"
-    )
-    count = "renice -n 19 -p $$ >/dev/null 2>&1; list_updates brief </dev/null; kill $!; exit"
-    return f"{read_script()}\n{watch}\n{count}\n".encode()
+    """Return the input for `COMMAND`, which lists the updates briefly and at the lowest priority."""
+    return f"{read_script()}count_updates_and_exit\n".encode()
 
 
 def split_sections(output: bytes) -> dict[str, str]:

@@ -1,57 +1,153 @@
-# Lists pending updates from the cached package lists, in sections that begin with `@NAME`. Needs no root.
-# It follows `SETUP` of packages.py. With the argument `brief`, it leaves out what only tells held and kept-back updates apart.
+# Lists the pending updates from the cached package lists, in sections that begin with `@NAME`. It needs no root.
+#
+# updates.py sends packages.sh, which defines print_package_state, and then this file. It also parses the output.
+# The monitor calls count_updates_and_exit. ops/updates.sh follows this file, and calls list_updates.
+#
+# The argument DETAIL is `all` or `brief`. `brief` leaves out what only tells held and kept-back updates apart.
 # shellcheck disable=SC2016,SC2034,SC2086,SC3043
 LC_ALL=C
 PATH=$PATH:/usr/sbin:/sbin
 export LC_ALL PATH
 set -f
 
-list_apt_updates() {
-    local listing names source
-    listing=$(apt list --upgradable 2>&1) || { printf '@error\n%s\n' "$listing" && return; }
-    printf '@warnings\n%s\n' "$listing" | grep -e ^@ -e '^W: .*\(read\|open\)'
-    names=$(printf '%s\n' "$listing" | sed -n 's|^\([^/ ]*\)/[^ ]* [^ ]* \([^ ]*\) \[upgradable.*|\1:\2|p')
-    for source in $(apt-get update --print-uris | sed -n 's/^[^ ]* \([^ ]*\)InRelease .*/\1/p'); do
-        [ "$(find /var/lib/apt/lists/ -maxdepth 1 -name "$source*")" ] || echo "E: no package list from $source" | tr _ /
+# list_updates DETAIL: print the section @packages, the sections of the node's package manager, and @end.
+list_updates() {
+    local clock package_state
+    # print_package_state reads $clock.
+    clock=$(date +%s)
+    package_state=$(print_package_state)
+    printf '@packages\n%s\n' "$package_state"
+
+    case $package_state in
+        apt*) list_apt_updates "$1" ;;
+        dnf*) list_dnf_updates "$1" ;;
+    esac
+    echo @end
+} 2>/dev/null
+
+# List the updates briefly and at the lowest priority. On a busy node that can take minutes, so it also ends once the
+# controller has gone.
+count_updates_and_exit() {
+    end_with_controller </dev/null >/dev/null &
+    renice -n 19 -p $$ >/dev/null 2>&1
+    list_updates brief </dev/null
+    kill $!
+    exit
+}
+
+# Write a dot to standard error each second. When that fails, because nobody reads it, end our whole process group.
+end_with_controller() {
+    trap '' PIPE
+    # `sleep` must not keep standard error open after we have ended.
+    while sleep 1 2>&-; do
+        printf . >&2 || break
     done
+    kill -s TERM -- -$$
+}
+
+# ---- apt ----
+
+# list_apt_updates DETAIL: print apt's @warnings and @sources, and the @versions of the packages that have an update.
+# If apt fails, print only @error.
+list_apt_updates() {
+    local listing names
+    if ! listing=$(apt list --upgradable 2>&1); then
+        printf '@error\n%s\n' "$listing"
+        return
+    fi
+    # Only the warnings about files that apt cannot read or open matter.
+    printf '@warnings\n%s\n' "$listing" | grep -e ^@ -e '^W: .*\(read\|open\)'
+    # `vim/stable 2:9.0-2 amd64 [upgradable from: 2:9.0-1]` becomes `vim:amd64`.
+    names=$(printf '%s\n' "$listing" | sed -n 's|^\([^/ ]*\)/[^ ]* [^ ]* \([^ ]*\) \[upgradable.*|\1:\2|p')
+    warn_of_missing_apt_lists
+
     echo @sources
     apt-cache policy
     [ "$names" ] || return 0
+
     echo @versions
     apt-cache policy $names
-    [ "$1" != brief ] || return 0
-    echo @held
-    apt-mark showhold
-    listing=$(apt-get -s -q upgrade --with-new-pkgs 2>&1) || { printf '@warnings\n%s\n' "$listing" | grep -e ^@ -e '^E: ' && return; }
-    printf '@possible\n%s\n' "$listing" | grep -e ^@ -e '^Inst '
+    if [ "$1" != brief ]; then
+        list_apt_obstacles
+    fi
 }
 
+# Print an error for each source of apt whose package list has never been downloaded.
+warn_of_missing_apt_lists() {
+    local prefix
+    # Each line is `'URL' FILE SIZE`, and FILE is a name such as deb.debian.org_debian_dists_stable_InRelease.
+    # The names of all lists of that source begin like it.
+    for prefix in $(apt-get update --print-uris | sed -n 's/^[^ ]* \([^ ]*\)InRelease .*/\1/p'); do
+        if [ -z "$(find /var/lib/apt/lists/ -maxdepth 1 -name "$prefix*")" ]; then
+            echo "E: no package list from $prefix" | tr _ /
+        fi
+    done
+}
+
+# Print the packages that are @held, and the upgrades that are @possible without a removal.
+# If apt cannot work out the latter, print its errors as @warnings.
+list_apt_obstacles() {
+    local simulation
+    echo @held
+    apt-mark showhold
+    if simulation=$(apt-get -s -q upgrade --with-new-pkgs 2>&1); then
+        printf '@possible\n%s\n' "$simulation" | grep -e ^@ -e '^Inst '
+    else
+        printf '@warnings\n%s\n' "$simulation" | grep -e ^@ -e '^E: '
+    fi
+}
+
+# ---- dnf ----
+
+# list_dnf_updates DETAIL: print the updates that are @available, held ones included, and the security @advisories.
+# With `all`, also print the updates that are @allowed, and the @installed versions. If dnf fails, print @error.
 list_dnf_updates() {
-    local listing everything='--disableexcludes=all --disableplugin=versionlock'
-    case $(readlink -f "$(command -v dnf)") in */dnf5) everything='--setopt=disable_excludes=*' ;; esac
-    # dnf would silently leave out a source without a list.
-    listing=$(dnf -q -C $everything --setopt=*.skip_if_unavailable=0 check-update 2>&1)
-    case $? in 0 | 100) ;; *) printf '@warnings\n%s\n' "$listing" && listing=$(dnf -q -C $everything check-update 2>&1) ;; esac
-    case $? in 0 | 100) printf '@available\n%s\n' "$listing" ;; *) printf '@error\n%s\n' "$listing" && return ;; esac
-    if find /var/cache/dnf /var/cache/libdnf5 -name '*updateinfo*' | grep -q . && listing=$(dnf -q -C $everything updateinfo list --security); then
+    local listing with_held='--disableexcludes=all --disableplugin=versionlock'
+    case $(readlink -f "$(command -v dnf)") in
+        */dnf5) with_held='--setopt=disable_excludes=*' ;;
+    esac
+
+    # dnf would silently leave out a source without a list. So we forbid that at first, to get a warning.
+    if ! check_dnf_updates $with_held --setopt=*.skip_if_unavailable=0; then
+        printf '@warnings\n%s\n' "$listing"
+        if ! check_dnf_updates $with_held; then
+            printf '@error\n%s\n' "$listing"
+            return
+        fi
+    fi
+    printf '@available\n%s\n' "$listing"
+
+    if has_dnf_advisories && listing=$(dnf -q -C $with_held updateinfo list --security); then
         printf '@advisories\n%s\n' "$listing"
     fi
     [ "$1" != brief ] || return 0
+
     listing=$(dnf -q -C check-update)
-    case $? in 0 | 100) printf '@allowed\n%s\n' "$listing" ;; esac
+    if is_dnf_success $?; then
+        printf '@allowed\n%s\n' "$listing"
+    fi
     echo @installed
     list_installed_rpms
 }
 
-list_installed_rpms() { # of several kernels, the latest comes last
-    rpm -qa --qf '%{INSTALLTIME} %{NAME} %{EVR}\n' | sort -n | cut -d ' ' -f 2-
+# check_dnf_updates OPTION...: set the caller's $listing to the output and errors of `dnf check-update`.
+# Fails if dnf does.
+check_dnf_updates() {
+    listing=$(dnf -q -C "$@" check-update 2>&1)
+    is_dnf_success $?
 }
 
-list_updates() {
-    local d packages
-    d=$(date +%s)
-    packages=$(pk)
-    printf '@packages\n%s\n' "$packages"
-    case $packages in apt*) list_apt_updates "$1" ;; dnf*) list_dnf_updates "$1" ;; esac
-    echo @end
-} 2>/dev/null
+# is_dnf_success STATUS: succeed if `dnf check-update` has worked. It exits with 100 if there are updates.
+is_dnf_success() {
+    [ "$1" = 0 ] || [ "$1" = 100 ]
+}
+
+# Succeed if any source of dnf has published advisories.
+has_dnf_advisories() {
+    find /var/cache/dnf /var/cache/libdnf5 -name '*updateinfo*' | grep -q .
+}
+
+# Print `NAME VERSION` for each package, in the order of installation. So the latest of several kernels comes last.
+list_installed_rpms() {
+    rpm -qa --qf '%{INSTALLTIME} %{NAME} %{EVR}\n' | sort -n | cut -d ' ' -f 2-
+}

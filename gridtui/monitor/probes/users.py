@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from ...model import Unsupported, clean
 from .frame import Tier
-from .probe import Probe, lines, marker
+from .probe import Probe, lines
 
 MAX_SESSIONS = 512
 
@@ -95,24 +95,4 @@ def metrics(value: tuple[LoginSession, ...]) -> Mapping[str, float]:
     return out
 
 
-# The glob ends in a digit to skip logind's ID.ref pipes, which would block. Session files name no terminal for SSH logins, so `who` also
-# runs without utmp. Terminals are skipped if there is no session. $d is the header's timestamp.
-_SETUP = (
-    """u() { w=$(who); [ ${#w} -lt 50000 ] || w=$(who | sed 1000q); s=; set +f; """
-    "if [ -e /run/utmp ] || [ -e /var/run/utmp ]; then echo 'utmp yes'; else echo 'utmp no'; set -- /run/systemd/sessions/*[0-9]; "
-    """if [ -e "$1" ]; then [ $# -lt 500 ] || shift $(($# - 500)); s=$(grep -s -E '^(USER|TTY|TYPE|CLASS|REMOTE_HOST|STATE)=' /dev/null "$@"); fi; """
-    """set -- /dev/pts/[0-9]*; [ ! -e "$1" ] || s=${s:-$nl}; fi; """
-    """printf '%s\\n' "$w" "@$N users.sessions" "$s" "@$N users.terminals"; if [ "$w$s" ]; then echo "now ${d%.*}"; """
-    'stat -c "%X %u %n" -- /dev/pts/[0-9]* /dev/tty[1-9] /dev/tty1[0-2] /dev/ttyS[0-9] /dev/hvc0 /dev/console; fi; set -f; }'
-)
-_SHELL = f"{marker('users.who')}; u"
-
-PROBE = Probe(
-    "users",
-    Tier.SLOW,
-    parse,
-    metrics,
-    sections=("users.who", "users.sessions", "users.terminals"),
-    setup=_SETUP,
-    fragment=_SHELL,
-)
+PROBE = Probe("users", Tier.SLOW, parse, metrics, sections=("users.who", "users.sessions", "users.terminals"))

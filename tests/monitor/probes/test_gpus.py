@@ -162,7 +162,7 @@ def test_idle_time_needs_the_same_holder_in_all_samples(pid, load, pause, second
     ],
 )
 def test_faults_are_named_and_only_working_free_cards_get_jobs(tmp_path, cards, fault, problem, usable):
-    hurry = replaced((b"GT:-30}", b"GT:-0.5}")) if fault == "hangs" else bytes
+    hurry = replaced((b"NVIDIA_TIMEOUT=30", b"NVIDIA_TIMEOUT=0.5")) if fault == "hangs" else bytes
     parts = sample(tmp_path, cards, fault, change=hurry, ticks=2)
     assert len((tmp_path / "calls").read_text().splitlines()) <= 6
     problems = [reading.text for reading in read_faults(parts["gpus"]).values() if reading.value]
@@ -220,7 +220,9 @@ def test_a_slow_nvidia_smi_delays_only_the_first_sample(tmp_path, shell):
     def read_load():
         return here.ask(Tier.GPU).metrics["gpu"]
 
-    with probing(tmp_path, [{"load": 7}], shell=shell, change=replaced((b"-lt 3 ]", b"-lt 0 ]"))) as here:
+    with probing(
+        tmp_path, [{"load": 7}], shell=shell, change=replaced((b"SLOW_NVIDIA_SECONDS=3", b"SLOW_NVIDIA_SECONDS=0"))
+    ) as here:
         assert read_load() == 7
         fake_gpus.install(tmp_path, [{"load": 8}])
         assert read_load() == 7
@@ -230,7 +232,7 @@ def test_a_slow_nvidia_smi_delays_only_the_first_sample(tmp_path, shell):
 def test_a_node_without_gpus_runs_nothing(tmp_path):
     trace = replaced((b"cd /;", f"cd /; exec 2>{tmp_path}/trace; set -x;".encode()))
     assert sample(tmp_path, [{"vendor": "intel"}], change=trace)["gpus"] == Unsupported("no GPU")
-    assert not {"pgrep", "ps", "readlink", "gs", "go"} & {
+    assert not {"pgrep", "ps", "readlink", "run_nvidia_smi", "print_gpu_processes", "print_gpu_claims"} & {
         line.split()[1] for line in (tmp_path / "trace").read_text().splitlines() if line.startswith("+ ")
     }
 

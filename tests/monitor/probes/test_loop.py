@@ -186,12 +186,12 @@ def test_a_hostile_environment_changes_nothing() -> None:
         "POSIXLY_CORRECT": "1",
         "BLOCK_SIZE": "1M",
         "GREP_OPTIONS": "--color=always",
-        "F": "/etc/passwd",
-        "N": "evil",
-        "T": "false",
-        "S": "1",
-        "P": "%s",
-        "M": "x",
+        "fast_files": "/etc/passwd",
+        "nonce": "evil",
+        "time_limit": "false",
+        "has_answered": "1",
+        "block_format": "%s",
+        "mount_table": "x",
     }
     with node(env=env) as here:
         assert "devices" in here.block(Tier.FAST)[0].sections
@@ -381,7 +381,7 @@ def program(folder: Path, name: str, text: str) -> None:
 
 def test_programs_that_hang_are_ended_and_their_children_too(tmp_path: Path) -> None:
     program(tmp_path, "nvidia-smi", f"echo $$ >{tmp_path}/pid; exec sleep 60")
-    hurried = replaced((b"GT:-30}", b"GT:-0.2}"))
+    hurried = replaced((b"NVIDIA_TIMEOUT=30", b"NVIDIA_TIMEOUT=0.2"))
     with node(change=lambda text: hurried(first_in_path(tmp_path)(text))) as here:
         sample = here.ask(Tier.GPU)
     assert sample.metrics["gpu.state"] == 2
@@ -398,7 +398,7 @@ def test_a_network_home_is_found_and_tested(tmp_path, shell, skip):
         f"3 1 0:8 / {Path.cwd()}2 rw - cifs //other/share rw\n"
     )
     program(tmp_path, "stat", f"[ $# != 2 ] || while [ -e {table} ]; do sleep 0.05; done")
-    change = replaced((b"/proc/self/mountinfo", bytes(table)), (b"QH)) -lt 5", b"QH)) -lt 0"))
+    change = replaced((b"/proc/self/mountinfo", bytes(table)), (b"HOME_HANG_SECONDS=5", b"HOME_HANG_SECONDS=0"))
     with node(*shell, "-c", LOOP, change=lambda text: change(first_in_path(tmp_path)(text)), skip=skip) as here:
         homes = [here.ask(Tier.SLOW).parts["queries"].home for _ in range(3)]
         table.unlink()
@@ -536,7 +536,7 @@ def test_a_virtual_function_is_counted_by_its_master(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("dd", ["", "dd bs=7 count=1 of=/dev/stdout", "missing"])
 def test_the_loop_arrives_whole_however_much_dd_reads(dd: str) -> None:
-    with node(change=lambda text: re.sub(rb"dd bs=\d+ count=1", dd.encode(), text) if dd else text) as here:
+    with node(change=lambda text: re.sub(rb"dd bs=\S+ count=1", dd.encode(), text) if dd else text) as here:
         assert "disk" in here.ask(Tier.SLOW).metrics
 
 
@@ -626,7 +626,7 @@ def test_systemd_is_asked_about_a_start_until_it_was_no_restart(shell: tuple[str
 @pytest.mark.parametrize("shell", ORDINARY_SHELLS)
 def test_cgroups_are_searched_again_after_a_kill(shell: tuple[str, ...], tmp_path: Path) -> None:
     checks = Checks(tmp_path, shell, "/proc/vmstat", "/tmp/gridtui-oom-")
-    checks.change = lambda text, change=checks.change: change(text).replace(b"G=/sys/fs/cgroup", b"G=/none/fs/cgroup")
+    checks.change = lambda text, change=checks.change: change(text).replace(b"CGROUP=/sys/fs", b"CGROUP=/none/fs")
     program(tmp_path, "find", f"echo find >>{tmp_path}/calls; cat {tmp_path}/rows")
     job = "/sys/fs/cgroup/gridtui-1/memory.events"
     for total, rows, by_jobs, searches in [

@@ -10,6 +10,7 @@ import pytest
 from gridtui.inventory import Inventory, select
 from gridtui.model import Node, PingMethod, Reach, RoundTrips, Sample, State, Status, Verdict
 from gridtui.monitor.probes import power
+from gridtui.monitor.probes.shell import read_as_line
 
 
 def supplies(folder: Path, **files: dict[str, str]) -> None:
@@ -21,7 +22,8 @@ def supplies(folder: Path, **files: dict[str, str]) -> None:
 
 def ask(folder: Path, shell: str) -> bytes:
     """The probe's fragment over another folder of supplies, paths put back."""
-    script = f"set -f; T=; {power.PROBE.setup}; pw".replace("/sys/class/power_supply", str(folder))
+    script = f"set -f; time_limit=; begin_section() {{ :; }}; {read_as_line('power.sh')} probe_power"
+    script = script.replace("/sys/class/power_supply", str(folder))
     done = subprocess.run([shell, "-c", script], capture_output=True, check=True, timeout=20)
     assert not done.stderr
     return done.stdout.replace(str(folder).encode(), b"/sys/class/power_supply").removesuffix(b"\n")

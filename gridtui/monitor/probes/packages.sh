@@ -1,0 +1,111 @@
+# The probe `packages`: the age of the package lists, and packages that dpkg has left unconfigured ("broken").
+# packages.py parses the output.
+# It is part of the probe loop. loop.sh has the rules, and defines begin_section and $clock (the node's time in seconds,
+# perhaps with a fraction). updates.sh also calls print_package_state, outside the loop.
+#
+# $packages_finding is the ctime of a database of dpkg in which nothing was broken. It lasts from one `gridtui check` to
+# the next. The mtime would not do, because a restored copy can keep it.
+# shellcheck disable=SC2086,SC2154
+
+# Print the section of this probe.
+probe_packages() {
+    begin_section packages
+    print_package_state
+}
+
+# Print `apt CLOCK` or `dnf CLOCK`, the times of the database and the lists, and the broken packages.
+# Globbing is on in the functions that this one calls.
+print_package_state() {
+    set +f
+    if [ -s /var/lib/dpkg/status ] && command -v apt-get >/dev/null; then
+        print_apt_times
+        print_broken_packages
+    elif command -v dnf >/dev/null; then
+        print_dnf_times
+        if [ -s /var/lib/dpkg/status ]; then
+            dpkg_ctime=$(stat -L -c %Z /var/lib/dpkg/status)
+            print_broken_packages
+        fi
+    fi
+    # ops/updates.sh writes `failed TIME` there.
+    if [ -r /var/lib/gridtui-upgrade/failed ]; then
+        cat /var/lib/gridtui-upgrade/failed
+    fi
+    set -f
+}
+
+# Print `apt CLOCK`. Then print `MTIME CTIME` of dpkg's database, of the folder of the lists, of each list, and of the
+# file that `gridtui updates --refresh` leaves. Sets $dpkg_ctime.
+print_apt_times() {
+    # The lists of third parties say nothing about the distribution's, so we prefer those with its security updates.
+    apt_lists=/var/lib/apt/lists
+    set -- $apt_lists/*security*Release
+    [ -e "$1" ] || set -- $apt_lists/*Release
+    [ -e "$1" ] || set -- $apt_lists/*Packages*
+
+    apt_times=$(stat -L -c '%Y %Z' /var/lib/dpkg/status $apt_lists "$@" $apt_lists/gridtui-refreshed)
+    printf 'apt %s\n%s\n' "$clock" "$apt_times"
+
+    # Take the second number of the first line.
+    dpkg_ctime=${apt_times#* }
+    dpkg_ctime=${dpkg_ctime%%[!0-9]*}
+}
+
+# Print `dnf CLOCK`, and the time of rpm's database or else 0. Then print the time of the newest list twice, because it
+# also stands for the time of the last refresh.
+print_dnf_times() {
+    echo "dnf $clock"
+    stat -c %Y /var/lib/rpm/Packages /var/lib/rpm/rpmdb.sqlite /usr/lib/sysimage/rpm/rpmdb.sqlite |
+        sort -n | sed -n '$p' | grep . || echo 0
+
+    # Prefer the lists of the distribution: `updates-HASH` in Fedora, and `baseos` in Red Hat and its relatives.
+    for repository in 'updates-????????????????' '*baseos*' '*'; do
+        if stat -c %Y /var/cache/*dnf*/$repository/repodata/*primary*; then
+            break
+        fi
+    done | sort -n | sed -n '$p;$p'
+}
+
+# Print `Package: NAME` for each broken package, and `interrupted` if dpkg was.
+# While dpkg is at work, such states are normal, and only `busy` is printed.
+print_broken_packages() {
+    find_broken_packages >/dev/null || return 0
+    if is_dpkg_at_work; then
+        echo busy
+    else
+        find_broken_packages | grep -e ^Package: -e ^interrupted | sed 200q
+    fi
+}
+
+# Print the first lines of each broken package in dpkg's database, and `interrupted` if dpkg has left a journal.
+# Succeed if there is either. Reads $dpkg_ctime, and updates $packages_finding.
+find_broken_packages() {
+    # This is grep's status: 0 if it has found something, and 1 if it has not.
+    search_status=1
+    if [ -z "$packages_finding" ] || [ "$packages_finding" != "$dpkg_ctime" ]; then
+        packages_finding=
+        grep -B 3 -E '^Status: [a-z]+ (reinstreq|ok (half-|unpacked|triggers-))' /var/lib/dpkg/status
+        search_status=$?
+        # The second of the ctime must be over, or a further change could get the same time.
+        if [ $search_status = 1 ] && [ "$dpkg_ctime" -lt $((${clock%.*} - 1)) ]; then
+            packages_finding=$dpkg_ctime
+        fi
+    fi
+
+    for journal in /var/lib/dpkg/updates/[0-9]*; do
+        if [ -e "$journal" ]; then
+            echo interrupted
+            return 0
+        fi
+    done
+    return $search_status
+}
+
+# Succeed if dpkg runs, or if a program such as apt holds its lock. /proc/locks names a file as `MAJOR:MINOR:INODE`.
+is_dpkg_at_work() {
+    if grep -qx dpkg /proc/[0-9]*/comm; then
+        return 0
+    fi
+    lock_inode=$(stat -c %i /var/lib/dpkg/lock-frontend || echo none)
+    grep -q ":$lock_inode " /proc/locks
+}

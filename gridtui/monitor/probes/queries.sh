@@ -1,0 +1,171 @@
+# The probe `queries`: what other probes could not see, and which queries of commands.sh this node needs. Each of these
+# costs an SSH session. queries.py parses the output.
+# It is part of the probe loop. loop.sh has the rules, and defines begin_section, read_uptime (sets $uptime), $newline
+# and $login_folder. It also describes what other probes leave for this one: $timed_out_probes, $mount_table,
+# $unmeasured_mounts and $needs_mount_query.
+# shellcheck disable=SC2086,SC2154
+
+# A network home hangs if it has not answered for this many seconds.
+HOME_HANG_SECONDS=5
+# The process that tests a network home, and the uptime at its start. They last from one sample to the next.
+home_test_pid=
+home_test_start=
+
+# Print the probes that ran out of time, a word for each query that is needed, the stamp, and the network home.
+# A second section has the list of local mounts if some of them were not measured.
+probe_queries() {
+    begin_section queries
+    echo "$timed_out_probes"
+    timed_out_probes=
+
+    uses_network_mounts=
+    if has_network_mount "$mount_table"; then
+        uses_network_mounts=1
+        needs_mount_query=1
+    fi
+    if [ "$needs_mount_query" ]; then
+        echo mounts
+    fi
+    if [ -e /dev/nvidia0 ] && ! command -v nvidia-smi >/dev/null; then
+        echo nvidia-smi
+    fi
+
+    may_need_root=
+    request_disk_query
+    request_container_query
+    if [ "$may_need_root" ] || [ "$unmeasured_mounts" ]; then
+        print_stamp
+    fi
+    print_network_home
+
+    begin_section queries.mounts
+    printf %s "$unmeasured_mounts"
+}
+
+# has_network_mount TABLE: succeed if this mount table has a network file system. The type follows a single `-`.
+# The types are those of `NETWORK_TYPES` in faults.py.
+has_network_mount() {
+    case $1 in
+        *' - nfs '* | *' - nfs4 '* | *' - cifs '* | *' - smb3 '* | *' - 9p '*) return 0 ;;
+        *' - ceph '* | *' - lustre '* | *' - beegfs '* | *' - gpfs '*) return 0 ;;
+        *' - fuse.glusterfs '* | *' - fuse.sshfs '* | *' - fuse.ceph-fuse '*) return 0 ;;
+    esac
+    return 1
+}
+
+# Print `disks` and set $may_need_root if the node has disks or smartctl.
+# Sets $disk_stamp to the paths of the disks, followed by `+` if smartctl is installed.
+request_disk_query() {
+    disk_stamp=
+    set +f
+    for path in /dev/sd*[a-z] /dev/nvme?; do
+        if [ -e "$path" ]; then
+            disk_stamp=$disk_stamp$path
+        fi
+    done
+    set -f
+    if command -v smartctl >/dev/null; then
+        disk_stamp=$disk_stamp+
+    fi
+
+    if [ "$disk_stamp" ]; then
+        echo disks
+        may_need_root=1
+    fi
+}
+
+# Print `containers` and set $may_need_root if podman or Docker is installed.
+# Also print `dormant` if there is only a Docker, and it has no socket.
+request_container_query() {
+    if command -v podman >/dev/null; then
+        echo containers
+        may_need_root=1
+    elif command -v docker >/dev/null || [ -x /snap/bin/docker ]; then
+        echo containers
+        may_need_root=1
+        if [ ! -e /run/docker.sock ] && [ ! -e "$XDG_RUNTIME_DIR/docker.sock" ] && [ -z "$DOCKER_HOST" ]; then
+            echo dormant
+        fi
+    fi
+}
+
+# Print lines `stamp ...` that change when a query may get another result: with the login, the disks, sudoers or the
+# script of the playbook `visibility`. Unlike a call of sudo, a look at the times of its files is not logged.
+print_stamp() {
+    echo "stamp $HOME:$disk_stamp${GRIDTUI_MOUNTINFO:+ service}"
+    set +f
+    TZ=UTC0 stat -c 'stamp %z' /etc/sudoers* /etc/sudoers.d/* /usr/libexec/gridtui-visibility
+    set -f
+}
+
+# If the login's home is on a network mount, print `home TYPE POINT SOURCE ADDRESS`, and ` hangs` if it does.
+# A new session would hang in such a home, so the loop, which is already running, tests it.
+print_network_home() {
+    if [ "$mount_table" ]; then
+        [ "$uses_network_mounts" ] || return 0
+        find_network_home "$mount_table"
+    else
+        # The probe `filesystems` is left out, so nobody has read the table.
+        find_network_home "$(cat /proc/self/mountinfo)"
+    fi
+    [ "$network_home" ] || return 0
+
+    if ! test_network_home; then
+        network_home="$network_home hangs"
+    fi
+    printf '%s\n' "$network_home"
+}
+
+# find_network_home TABLE: look for the last mount that contains $login_folder, because later mounts cover earlier ones.
+# If it is a network mount, set $network_home to `home TYPE POINT SOURCE ADDRESS`. Otherwise that is empty.
+find_network_home() {
+    network_home=
+    IFS=$newline
+    for line in $1; do
+        IFS=' '
+        # ID PARENT DEVICE ROOT POINT OPTIONS... - TYPE SOURCE SUPER_OPTIONS
+        set -- $line
+        point=$5
+        case $login_folder/ in
+            "${point%/}"/*) describe_home_mount "$point" ${line#* - } ;;
+        esac
+    done
+    IFS=' '
+}
+
+# describe_home_mount POINT TYPE SOURCE SUPER_OPTIONS: set $network_home for this mount. It is empty for a local type.
+describe_home_mount() {
+    point=$1
+    type=$2
+    source=$3
+    options=$4
+
+    # NFS has the address of the server in its option `addr`.
+    address=
+    case $options in
+        *,addr=*)
+            address=${options##*,addr=}
+            address=${address%%,*}
+            ;;
+    esac
+    network_home=
+    if has_network_mount " - $type "; then
+        network_home="home $type $point $source $address"
+    fi
+}
+
+# Fail if the last test of the home still runs after $HOME_HANG_SECONDS. If it has ended, start the next one in the
+# background. So there is one process at a time. The first sample starts none, because the login has just worked.
+test_network_home() {
+    read_uptime
+    if [ "$home_test_pid" ] && kill -0 $home_test_pid; then
+        [ $((uptime - home_test_start)) -lt $HOME_HANG_SECONDS ]
+        return
+    fi
+
+    if [ "$home_test_start" ]; then
+        stat -f "$login_folder" >/dev/null &
+        home_test_pid=$!
+    fi
+    home_test_start=$uptime
+}
