@@ -87,7 +87,7 @@ def test_within_a_week_every_module_is_near_the_front():
     [
         ("gridtui/jobs/runner/serve.sh", True),
         ("playbooks/roles/guard/files/guard", True),
-        ("gridtui/monitor/probes/top.py", True),
+        ("gridtui/ssh/quote.py", True),
         ("gridtui/tui/app.py", False),
         ("gridtui/removed.sh", False),
         ("tests/needs.sh", False),

@@ -113,7 +113,7 @@ def top(machine: Machine, pause: float = 0.5) -> str:
 
 
 _UNIT = re.compile(r" sh '([A-Za-z0-9:_.@\\-]{1,250}\.[a-z]{1,16})'$")
-_NONCE = re.compile(r"@([0-9a-f]{16}) end")
+_NONCE = re.compile(r"nonce=([0-9a-f]{16});")
 _SIGNAL = re.compile(r"exec /bin/sh -c .*set -- [A-Z]{3,4} \d{1,10} \S{2,40} \d{1,20} .*kill -s .*")
 
 _STEPS = (
@@ -172,7 +172,7 @@ def _journal(unit: str, machine: Machine) -> str:
     return f"{head}\n" + "\n".join(lines) + "\n"
 
 
-_PAUSE = re.compile(r"sleep [0-9.]+")
+_PAUSE = re.compile(r"PAUSE=[0-9.]+")
 _FACTS = probes.facts_command()
 _TOP = _PAUSE.sub("sleep", probes.top_command())
 

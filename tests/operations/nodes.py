@@ -59,7 +59,7 @@ READS = {
     "plan sleep": r"set -- inspect ",
     "list uses": r"list_uses \"\$\{1-\}\"; echo end",
     "show unit": r"set -- (list|show \S+) \"",
-    "list containers": r"@[0-9a-f]{16} end",
+    "list containers": r"nonce=[0-9a-f]{16};",
     "list processes": r"@owners",
     "facts": r"@gridtui-facts",
     "list cards": r"ip -o addr",
