@@ -31,7 +31,7 @@ END_MARK = "#end"
 """The end of the loop's last line, up to which bootstrap.sh reads. The requests follow it."""
 
 _PATH = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin:/run/current-system/sw/bin:/usr/lib/wsl/lib"
-_UNREAD = 100
+_UNREAD = 20
 """Bytes at the end of the loop that dd leaves to `read`: see bootstrap.sh."""
 
 
